@@ -126,7 +126,8 @@ mod tests {
         let whole = blob.slices(0..blob.size).concat();
         assert_eq!(whole.len() as u64, blob.size);
         assert_eq!(sha256(&whole), blob.digest);
-        let (first, rest) = (blob.slices(0..1_000_003).concat(), blob.slices(1_000_003..blob.size).concat());
+        let first = blob.slices(0..1_000_003).concat();
+        let rest = blob.slices(1_000_003..blob.size).concat();
         assert_eq!([first, rest].concat(), whole);
     }
 

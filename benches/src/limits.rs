@@ -76,7 +76,8 @@ pub(crate) fn measure(args: &LimitsArgs) -> Result<Vec<Limit>> {
     let mut limits = Vec::new();
     for (name, unit, measurement) in MEASUREMENTS {
         eprintln!("{name}");
-        let (mut rates, mut costs) = (Vec::new(), Vec::new());
+        let mut rates = Vec::new();
+        let mut costs = Vec::new();
         for _ in 0..args.rounds.max(1) {
             let meter = Meter::start(&[std::process::id() as i32])?;
             let start = Instant::now();
@@ -95,7 +96,8 @@ pub(crate) fn table(limits: &[Limit]) -> String {
     let mut table = Table::new();
     table.load_style(ASCII_MARKDOWN).set_header(["limit", "unit", "median", "CPU ms per MiB or op"]);
     for limit in limits {
-        let (median, cpu) = (format!("{:.0}", limit.median), format!("{:.3}", limit.cpu_ms));
+        let median = format!("{:.0}", limit.median);
+        let cpu = format!("{:.3}", limit.cpu_ms);
         table.add_row([limit.name, limit.unit, &median, &cpu]);
     }
     (2..4)

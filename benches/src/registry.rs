@@ -147,7 +147,8 @@ impl Session {
 
     /// HEAD of a manifest; `Docker-Content-Digest` must be there and right.
     pub(crate) async fn head_manifest(&self, repository: &str, reference: &str, expected: &str) -> Result<()> {
-        let (client, path) = (self.client(repository), format!("/v2/{repository}/manifests/{reference}"));
+        let client = self.client(repository);
+        let path = format!("/v2/{repository}/manifests/{reference}");
         let reply =
             client.send(Method::HEAD, &path, &[("accept", OCI_MANIFEST)], Bytes::new()).await?.expect(&[200])?;
         ensure!(reply.header(CONTENT_DIGEST).is_some(), Wrong(format!("{}: no Docker-Content-Digest", reply.request)));
@@ -160,7 +161,8 @@ impl Session {
         if hash {
             return Ok(client.pull_blob(repository, &blob.digest).await?);
         }
-        let (path, mut size) = (format!("/v2/{repository}/blobs/{}", blob.digest), 0);
+        let path = format!("/v2/{repository}/blobs/{}", blob.digest);
+        let mut size = 0;
         let reply = client.download(&path, |piece| size += piece.len() as u64).await?;
         ensure!(size == blob.size, Wrong(format!("{}: {size} bytes instead of {}", reply.request, blob.size)));
         check_header(&reply, &blob.digest).map(|()| size)

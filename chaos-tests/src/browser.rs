@@ -39,7 +39,8 @@ impl Driver {
         let metrics =
             json!({"width": width, "height": if is_phone { 2400 } else { 900 }, "pixelRatio": 2, "mobile": is_phone});
         options.add_experimental_option("mobileEmulation", json!({"deviceMetrics": metrics}))?;
-        let (address, options) = (format!("http://127.0.0.1:{}", self.port), Capabilities::from(options));
+        let address = format!("http://127.0.0.1:{}", self.port);
+        let options = Capabilities::from(options);
         until_ok(SOON, "the browser starts", async || Ok(WebDriver::new(&address, options.clone()).await?)).await
     }
 }

@@ -16,7 +16,8 @@ pub struct Disk {
 impl Disk {
     /// Moves a folder to a new disk of this size.
     pub fn under(folder: &Path, mib: u64) -> anyhow::Result<Self> {
-        let (image, old) = (folder.with_extension("disk"), folder.with_extension("old"));
+        let image = folder.with_extension("disk");
+        let old = folder.with_extension("old");
         fs::File::create(&image)?.set_len(mib << 20)?;
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image))?;
         fs::create_dir_all(folder)?;

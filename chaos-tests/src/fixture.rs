@@ -74,7 +74,8 @@ pub async fn has_voters(cluster: &Cluster, asked: usize, members: usize, wanted:
 
 /// All tags and manifests of a registry, without revisions and times.
 pub async fn stored(client: &Client) -> Result<BTreeSet<String>> {
-    let (mut all, mut next) = (BTreeSet::new(), Some("/api/v1/images".to_owned()));
+    let mut all = BTreeSet::new();
+    let mut next = Some("/api/v1/images".to_owned());
     while let Some(path) = next {
         let page = client.get(&path).await?.expect(&[200])?;
         let mut rows = page.json();

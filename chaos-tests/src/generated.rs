@@ -16,7 +16,8 @@ pub fn file(file: &str, wanted: &str) -> anyhow::Result<()> {
 
 /// Compares the part of a page between `<!-- generated: NAME -->` and `<!-- end -->`.
 pub fn part(page: &str, name: &str, wanted: &str) -> anyhow::Result<()> {
-    let (text, mark) = (read(page)?, format!("<!-- generated: {name} -->\n"));
+    let text = read(page)?;
+    let mark = format!("<!-- generated: {name} -->\n");
     let (before, rest) = text.split_once(&mark).with_context(|| format!("{page} lacks {mark}"))?;
     let (_, after) = rest.split_once("<!-- end -->").with_context(|| format!("{page}: {name} has no end"))?;
     file(page, &format!("{before}{mark}\n{}\n\n<!-- end -->{after}", wanted.trim()))

@@ -43,12 +43,14 @@ impl Issuer {
     }
 
     async fn start_with(program: PathBuf, tls: Option<&Files>, redirect_uri: &str) -> Result<Self> {
-        let (port, folder) = (ports::free(1)?[0], tempfile::tempdir()?);
+        let port = ports::free(1)?[0];
+        let folder = tempfile::tempdir()?;
         let log = File::create(folder.path().join("log"))?;
         let mut command = Command::new("node");
         command.arg(program).arg(port.to_string()).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.env("REDIRECT_URI", redirect_uri);
-        let (mut scheme, mut http) = ("http", plain_http(SOON));
+        let mut scheme = "http";
+        let mut http = plain_http(SOON);
         if let Some(tls) = tls {
             command.arg(&tls.cert).arg(&tls.key);
             let authority = reqwest::Certificate::from_pem(&fs::read(&tls.authority)?)?;

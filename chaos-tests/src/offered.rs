@@ -23,7 +23,8 @@ type Lines = BTreeMap<String, String>;
 pub fn still_offered(list: &str, now: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/surface").join(list);
     let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-    let (mut recorded, now) = (by_meaning(text.lines()), by_meaning(now));
+    let mut recorded = by_meaning(text.lines());
+    let now = by_meaning(now);
     ensure!(!now.is_empty(), "{list}: nothing is offered");
     let broken = broken(&recorded, &now);
     ensure!(
@@ -51,7 +52,8 @@ fn meaning(line: &str) -> String {
 /// What does not work any more as it is recorded.
 fn broken(recorded: &Lines, now: &Lines) -> Vec<String> {
     let gone = recorded.iter().filter(|(meaning, _)| !now.contains_key(*meaning)).map(|(_, line)| line.clone());
-    let (before, after) = (required(recorded), required(now));
+    let before = required(recorded);
+    let after = required(now);
     let subjects = recorded.values().map(|line| subject(line)).collect::<std::collections::BTreeSet<_>>();
     // A required thing may have got another name, but there must not be more of them.
     let more = after.into_iter().filter(|(subject, count)| {

@@ -69,7 +69,8 @@ impl Subject<'_> {
     /// Attaches a file, as `oras attach` does. Returns the digest of its manifest.
     pub async fn attach(self, media_type: &str, content: String, annotations: Value) -> Result<String> {
         let Self { client, repository, digest } = self;
-        let (config, layer) = (Bytes::from("{}"), Bytes::from(content));
+        let config = Bytes::from("{}");
+        let layer = Bytes::from(content);
         for blob in [&config, &layer] {
             client.push_blob(repository, blob, Way::Post).await?;
         }

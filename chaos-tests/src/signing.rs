@@ -68,7 +68,8 @@ pub async fn attach(
     media_type: &str,
     layer: &Value,
 ) -> Result<Bytes> {
-    let (config, layer) = (Bytes::from("{}"), Bytes::from(layer.to_string()));
+    let config = Bytes::from("{}");
+    let layer = Bytes::from(layer.to_string());
     for blob in [&config, &layer] {
         client.push_blob(repository, blob, Way::Post).await?;
     }

@@ -147,7 +147,8 @@ impl ApiServer {
         let url = format!("https://{SERVICE}:{port}/admission/{name}?timeout={}s", self.timeout.as_secs());
         let began = Instant::now();
         let answer = self.http.post(url).json(review).send().await?;
-        let (status, took) = (answer.status(), began.elapsed());
+        let status = answer.status();
+        let took = began.elapsed();
         let body = answer.text().await?;
         ensure!(status == 200, "{name} answered {status}: {body}");
         let answer: Value = serde_json::from_str(&body).with_context(|| body.clone())?;

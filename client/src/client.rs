@@ -204,7 +204,8 @@ impl Client {
         body: Body,
         mut sink: Option<PieceSink<'_>>,
     ) -> Result<Reply, RequestError> {
-        let (request, began) = (format!("{method} {url}"), Instant::now());
+        let request = format!("{method} {url}");
+        let began = Instant::now();
         let lacks = |wanted: &str| !headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(wanted));
         let mut built = self.http.request(method.clone(), url).timeout(self.timeout);
         for (name, value) in headers {
@@ -221,7 +222,9 @@ impl Client {
             built = built.body(body);
         }
         let mut answer = built.send().await.map_err(|error| RequestError::lost(&request, error))?;
-        let (status, headers, mut body) = (answer.status().as_u16(), std::mem::take(answer.headers_mut()), Vec::new());
+        let status = answer.status().as_u16();
+        let headers = std::mem::take(answer.headers_mut());
+        let mut body = Vec::new();
         while let Some(piece) = answer.chunk().await.map_err(|error| RequestError::lost(&request, error))? {
             match &mut sink {
                 Some(sink) if status == 200 => sink(&piece),

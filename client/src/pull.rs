@@ -29,7 +29,8 @@ impl Client {
 
     /// Streams a blob and compares its digest; its size.
     pub async fn pull_blob(&self, repository: &str, digest: &str) -> Result<u64, RequestError> {
-        let (mut hasher, mut size_bytes) = (Sha256::new(), 0);
+        let mut hasher = Sha256::new();
+        let mut size_bytes = 0;
         let hash = |piece: &[u8]| {
             hasher.update(piece);
             size_bytes += piece.len() as u64;

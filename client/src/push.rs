@@ -70,7 +70,8 @@ impl Client {
 
     /// [`Client::push_blob`] for any kind of content.
     pub async fn upload(&self, repository: &str, blob: &impl Payload, way: Way) -> Result<Reply, RequestError> {
-        let (digest, size) = (format!("digest={}", blob.digest()), blob.size());
+        let digest = format!("digest={}", blob.digest());
+        let size = blob.size();
         let send = |method: Method, path: String, part: Range<u64>| async move {
             let length = (part.end - part.start).to_string();
             let is_chunk = method == Method::PATCH && way != Way::Patch;

@@ -90,7 +90,8 @@ pub fn run(checkout: &Checkout, selection: &Selection) -> Result<bool> {
     }
     print_summary(&run.record, &steps);
     if let Some(shortest) = run.postponed.iter().min() {
-        let (count, shortest) = (run.postponed.len(), humantime::format_duration(*shortest));
+        let count = run.postponed.len();
+        let shortest = humantime::format_duration(*shortest);
         println!("Steps that did not fit into the time: {count}. The shortest takes {shortest}.");
     }
     for missing in &run.missing {

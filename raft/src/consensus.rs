@@ -197,7 +197,8 @@ impl Consensus {
     }
 
     async fn open(options: Options, dialer: &Dialer) -> Result<Self, StartError> {
-        let (dir, levels) = (options.data_dir.clone(), options.levels);
+        let dir = options.data_dir.clone();
+        let levels = options.levels;
         let opened = spawn_blocking(move || {
             let mut log = RaftLog::open(&dir)?;
             let state = StateStore::open(&dir, levels)?;
@@ -255,7 +256,8 @@ impl Consensus {
         raft.runtime_config().elect(!has_moved);
         let liveness = Liveness::new(options.node_id, confirmed.clone());
         let address = options.record.peer_address.clone();
-        let (tasks, pings) = (Tasks::default(), RaftClient::new(dialer)?);
+        let tasks = Tasks::default();
+        let pings = RaftClient::new(dialer)?;
         tasks.spawn("pings", |task| liveness.clone().run(pings, address, watches.progress.clone(), task));
         let inner = ConsensusInner {
             options,
@@ -299,7 +301,8 @@ impl Consensus {
     /// The tasks of the queues end when the queues are dropped. A strong reference to `inner` would keep both alive
     /// forever.
     fn queues(&self) -> Queues {
-        let (reading, proposing) = (Arc::downgrade(&self.inner), Arc::downgrade(&self.inner));
+        let reading = Arc::downgrade(&self.inner);
+        let proposing = Arc::downgrade(&self.inner);
         let reads = ReadGate::start(move || {
             let reading = reading.upgrade();
             async move {

@@ -90,7 +90,8 @@ async fn a_change_is_recorded_with_the_actor_that_its_task_works_for() {
     let node = start(dir.path()).await;
     node.found(BTreeMap::from([(node.node_id(), node.record().clone())])).await.expect("founded");
     ready(&node).await;
-    let (repository, tag): (RepositoryName, Tag) = ("r".parse().expect("a name"), "v1".parse().expect("a tag"));
+    let repository: RepositoryName = "r".parse().expect("a name");
+    let tag: Tag = "v1".parse().expect("a tag");
     let put = ManifestPut {
         repository: repository.clone(),
         digest: flotilla_storage::Digest::of(flotilla_storage::Algorithm::Sha256, b"{}"),

@@ -186,7 +186,8 @@ impl RaftLog {
         if let Some(entries) = in_memory {
             return Ok(entries);
         }
-        let (store, end_on_disk) = (self.store.clone(), self.recent.lock().first().unwrap_or(end).min(end));
+        let store = self.store.clone();
+        let end_on_disk = self.recent.lock().first().unwrap_or(end).min(end);
         let mut entries = self
             .decoding(move || {
                 let limit = end_on_disk.min(start.saturating_add(max as u64));
@@ -315,7 +316,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        let (store, newest) = (self.store.clone(), self.recent.lock().last());
+        let store = self.store.clone();
+        let newest = self.recent.lock().last();
         self.decoding(move || {
             let purged = stored_meta::<LogIdForm>(&store, LogMeta::Purged, Kind::LogId)?.map(LogId::from);
             let stored = || {

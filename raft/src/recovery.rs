@@ -29,7 +29,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 async fn open(dir: &Path) -> Result<(RaftLog, StateRows), io::Error> {
     let folder = dir.to_owned();
     let opened = spawn_blocking(move || {
-        let (log, metadata) = (RaftLog::open(&folder)?, open_state(&folder)?);
+        let log = RaftLog::open(&folder)?;
+        let metadata = open_state(&folder)?;
         log.check_continues(&metadata)?;
         Ok::<_, StorageError>((log, metadata))
     });
@@ -73,7 +74,8 @@ pub async fn read_all(dir: &Path) -> Result<Verified, io::Error> {
 pub async fn majority_runs(dir: &Path, own: NodeId, dialer: &Dialer, within: Duration) -> Result<bool, io::Error> {
     let (_, metadata) = open(dir).await?;
     let stored = Applied::load(|key| metadata.get(key))?.membership;
-    let (membership, client) = (stored.membership(), RaftClient::new(dialer).map_err(io::Error::other)?);
+    let membership = stored.membership();
+    let client = RaftClient::new(dialer).map_err(io::Error::other)?;
     let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
     let began = Instant::now();
     loop {
@@ -93,7 +95,8 @@ pub async fn majority_runs(dir: &Path, own: NodeId, dialer: &Dialer, within: Dur
 
 /// Whether one of these addresses belongs to a node with a cluster, or does so within this time.
 pub async fn cluster_runs(peers: &[String], dialer: &Dialer, within: Duration) -> Result<bool, io::Error> {
-    let (client, began) = (RaftClient::new(dialer).map_err(io::Error::other)?, Instant::now());
+    let client = RaftClient::new(dialer).map_err(io::Error::other)?;
+    let began = Instant::now();
     loop {
         let asked = peers.iter().map(|peer| client.call::<_, Identity>(peer, None, Call::Identity, &(), ANSWER_LIMIT));
         let answers = join_all(asked).await;

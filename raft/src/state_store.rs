@@ -169,7 +169,8 @@ impl StateStore {
         };
         spawn_worker("apply", queue, move |job| worker.run(job))
             .map_err(|problem| StorageError::Corrupt { what: format!("no thread for apply: {problem}") })?;
-        let (counters, incompatible) = (Arc::new(Counters::default()), Incompatibility::default());
+        let counters = Arc::new(Counters::default());
+        let incompatible = Incompatibility::default();
         let watches = Watches {
             progress: progress_seen,
             blobs: blobs.clone(),
@@ -259,7 +260,8 @@ fn progress_at(applied: &Applied, layout: &ClusterLayout, level: u32) -> Progres
 
 /// Copies all rows of a state into a new generation of another store.
 fn copied(from: &StateRows, to: &StateRows) -> Result<Box<dyn Install>, StorageError> {
-    let (mut rows, mut install) = (from.stream()?, to.begin_install()?);
+    let mut rows = from.stream()?;
+    let mut install = to.begin_install()?;
     while let Some(chunk) = rows.next_chunk(COPY_BYTES)? {
         install.put(&chunk)?;
     }
@@ -286,7 +288,9 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        let (store, jobs, counters) = (self.store.clone(), self.jobs.clone(), self.counters.clone());
+        let store = self.store.clone();
+        let jobs = self.jobs.clone();
+        let counters = self.counters.clone();
         Builder { store, jobs, meta: self.applied.meta(), counters }
     }
 

@@ -147,7 +147,8 @@ async fn a_large_manifest_is_announced_whether_it_was_pushed_or_fetched() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_is_the_state_at_the_log_id_that_it_names_while_applies_go_on() {
-    let (from, to) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
+    let from = tempfile::tempdir().expect("a folder");
+    let to = tempfile::tempdir().expect("a folder");
     let (mut source, _, _) = StateStore::open(from.path(), Levels::SUPPORTED).expect("a state");
     apply(&mut source, [founding()].into_iter().chain((1..200).map(link))).await;
     assert!(source.get_current_snapshot().await.expect("none yet").is_none());
@@ -158,7 +159,8 @@ async fn a_copy_is_the_state_at_the_log_id_that_it_names_while_applies_go_on() {
 
     let (mut target, store, watches) = StateStore::open(to.path(), Levels::SUPPORTED).expect("a state");
     apply(&mut target, [founding()]).await;
-    let (mut rows, mut install) = (state.stream().expect("rows"), store.begin_install().expect("a generation"));
+    let mut rows = state.stream().expect("rows");
+    let mut install = store.begin_install().expect("a generation");
     let mut next = 200;
     while let Some(chunk) = rows.next_chunk(2000).expect("rows") {
         install.put(&chunk).expect("written");
@@ -193,7 +195,8 @@ async fn changes_are_read_without_a_gap_while_applies_go_on() {
         .map(|_| {
             let registry = Registry::new(store.clone());
             std::thread::spawn(move || {
-                let (mut place, mut next) = (Place::default(), 1);
+                let mut place = Place::default();
+                let mut next = 1;
                 while next <= LAST {
                     for (at, _) in registry.changes(place, 500).expect("read") {
                         assert_eq!(at.revision, next, "a change was passed over");
@@ -214,7 +217,8 @@ async fn changes_are_read_without_a_gap_while_applies_go_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_stores_nothing_past_a_level_that_it_does_not_support() {
     let dir = tempfile::tempdir().expect("a folder");
-    let (former, next) = (Levels { lowest: 1, highest: 1 }, Levels { lowest: 1, highest: 2 });
+    let former = Levels { lowest: 1, highest: 1 };
+    let next = Levels { lowest: 1, highest: 2 };
     let raise = {
         let Entry { log_id, payload } = link(3);
         let EntryPayload::Normal(proposal) = payload else { panic!("a proposal") };

@@ -59,7 +59,8 @@ impl Tasks {
     pub fn spawn<F: Future<Output = ()> + Send + 'static>(&self, name: &'static str, run: impl FnOnce(Task) -> F) {
         self.records.lock().entry(name).or_default();
         let [handle, task] = [(); 2].map(|()| Task { name, tasks: self.clone() });
-        let (running, mut stopped) = (AssertUnwindSafe(run(handle)).catch_unwind(), self.stopped.subscribe());
+        let running = AssertUnwindSafe(run(handle)).catch_unwind();
+        let mut stopped = self.stopped.subscribe();
         tokio::spawn(async move {
             tokio::select! {
                 _ = stopped.wait_for(|stopped| *stopped) => {}
@@ -130,7 +131,8 @@ impl Task {
 
     /// Records how a round ended. An error that repeats itself is logged once.
     pub fn report(&self, round: Result<(), impl Display>) {
-        let (now, mut records) = (SystemTime::now(), self.tasks.records.lock());
+        let now = SystemTime::now();
+        let mut records = self.tasks.records.lock();
         let record = records.entry(self.name).or_default();
         record.round = None;
         let Err(error) = round.map_err(|error| format!("{error:#}")) else {
@@ -175,7 +177,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_crash_is_recorded_and_a_stop_drops_the_other_tasks() {
-        let (tasks, (held, dropped)) = (Tasks::default(), tokio::sync::oneshot::channel::<()>());
+        let tasks = Tasks::default();
+        let (held, dropped) = tokio::sync::oneshot::channel::<()>();
         tasks.spawn("crashes", |_| async { unreachable!("on purpose") });
         tasks.spawn("waits", |_| std::future::pending::<()>().map(|()| drop(held)));
         tokio::task::yield_now().await;

@@ -327,8 +327,10 @@ fn rows_for_undoing_and_for_reports_keep_their_form() {
 
 #[test]
 fn commands_and_rows_for_following_keep_their_form() {
-    let (name, source) = ("follow/a".parse::<crate::DocumentName>().expect("a name"), Uuid::from_u128(9));
-    let (scope, position) = (FollowScope(vec!["prod/**".into()]), Some(SourcePosition { revision: 8, changed_ms: 5 }));
+    let name = "follow/a".parse::<crate::DocumentName>().expect("a name");
+    let source = Uuid::from_u128(9);
+    let scope = FollowScope(vec!["prod/**".into()]);
+    let position = Some(SourcePosition { revision: 8, changed_ms: 5 });
     let put = commands()
         .into_iter()
         .find_map(|(_, command)| if let Command::PutManifest(put) = command { Some(put) } else { None })

@@ -37,7 +37,8 @@ fn broken(at_ms: u64, rule: &str, detail: String) -> Result<(), Violation> {
 }
 
 fn healing(events: &Events) -> Result<(), Violation> {
-    let (mut since_ms, mut has_written) = (None, false);
+    let mut since_ms = None;
+    let mut has_written = false;
     for (at_ms, event) in events {
         match (event, since_ms) {
             // Nodes that have all moved wait for their operator.

@@ -40,7 +40,8 @@ pub(crate) async fn run(host: Arc<Host>, node: Consensus) {
 pub(crate) fn changes(node: &Consensus) -> Result<Vec<TagChange>, StorageError> {
     let all = node.registry().changes(Place::default(), usize::MAX)?.into_iter();
     let of_tags = all.filter_map(|(Place { revision, .. }, change)| {
-        let (request, tag) = (change.actor.parse().ok()?, change.tag?.as_str().chars().next()?);
+        let request = change.actor.parse().ok()?;
+        let tag = change.tag?.as_str().chars().next()?;
         let value = (change.what == Changed::TagPut).then_some(request);
         Some(TagChange { revision, request, tag, value, time_ms: change.time_ms })
     });

@@ -77,7 +77,9 @@ mod tests {
 
     #[test]
     fn a_vote_or_an_entry_that_is_not_on_the_disk_is_found() {
-        let (vote, none, mut synced) = ((3_u64, 7_u64, true), None::<LogId>, LogContent::default());
+        let vote = (3_u64, 7_u64, true);
+        let none = None::<LogId>;
+        let mut synced = LogContent::default();
         let granted = encode(Kind::Response, &(vote, true, none)).unwrap();
         assert_eq!(unsynced(Call::Vote, &[], &granted, &synced).unwrap(), "a vote in term 3");
         synced.meta.insert(LogMeta::Vote, encode(Kind::Vote, &vote).unwrap());

@@ -52,7 +52,8 @@ impl Dns {
 
     /// Exchanges the numbers of two machines. Their IP addresses contain these numbers, so both get new ones.
     pub(crate) fn swap(&self, one: usize, other: usize) {
-        let (first, second) = (self.moves(one), self.moves(other));
+        let first = self.moves(one);
+        let second = self.moves(other);
         let count = first.count.max(second.count).wrapping_add(1);
         self.0.lock().extend([(one, Moves { count, ..second }), (other, Moves { count, ..first })]);
     }

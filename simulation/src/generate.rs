@@ -33,7 +33,8 @@ pub(crate) fn plan(seed: u64) -> Plan {
     // Few seeds would get as far as a twin that is accepted.
     kinds.extend(pick(random, &[None, None, Some(Kind::Twin), Some(Kind::Readdress)]));
     // Some seeds disturb the founding of the cluster.
-    let (mut at_ms, pause_ms) = (pick(random, &[0, 2000, 2000, 2000]), pick(random, &[1000, 2500, 5000]));
+    let mut at_ms = pick(random, &[0, 2000, 2000, 2000]);
+    let pause_ms = pick(random, &[1000, 2500, 5000]);
     if random.random_bool(0.5) {
         plan.faults.push(fault(random, &plan, 1500, Kind::Burst));
     }

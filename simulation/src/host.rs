@@ -133,7 +133,8 @@ impl Simulated for Host {
     }
 
     fn open_log(&self) -> Arc<dyn Log> {
-        let (hardware, random) = (self.hardware.clone(), Mutex::new(SmallRng::from_rng(&mut *self.random.lock())));
+        let hardware = self.hardware.clone();
+        let random = Mutex::new(SmallRng::from_rng(&mut *self.random.lock()));
         let limit_ms = move || 5 + hardware.slow_sync_ms.load(Ordering::Relaxed);
         let sync_time = move || Duration::from_millis(random.lock().random_range(1..limit_ms()));
         Arc::new(OpenLog::open(self.disk.clone(), self.power.clone(), sync_time))

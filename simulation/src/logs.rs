@@ -15,7 +15,8 @@ thread_local! {
 
 /// From now on, everything that this process logs goes to the history.
 pub(crate) fn capture(history: &History) {
-    let (lines, panics) = (history.clone(), history.clone());
+    let lines = history.clone();
+    let panics = history.clone();
     let format = tracing_subscriber::fmt::layer().without_time().with_target(false).with_level(false).with_ansi(false);
     let layer = format.with_writer(move || Lines(lines.clone()));
     tracing_subscriber::registry().with(layer).with(Targets::new().with_target("flotilla_raft", Level::INFO)).init();

@@ -76,7 +76,8 @@ impl Network {
     }
 
     pub(crate) fn send(&self, mut message: Message) {
-        let (now_ms, wires) = (self.history.now_ms(), &mut *self.wires.lock());
+        let now_ms = self.history.now_ms();
+        let wires = &mut *self.wires.lock();
         wires.disturbances.retain(|disturbance| disturbance.until_ms > now_ms);
         let mut delay_ms = wires.random.random_range(1..4);
         for disturbance in wires.disturbances.iter().filter(|disturbance| disturbance.hits(&message)) {
@@ -117,7 +118,8 @@ impl Network {
 
     /// The next message that has arrived.
     pub(crate) fn receive(&self) -> Option<Message> {
-        let (now_ms, wires) = (self.history.now_ms(), &mut *self.wires.lock());
+        let now_ms = self.history.now_ms();
+        let wires = &mut *self.wires.lock();
         Some(wires.messages.first_entry().filter(|first| first.key().0 <= now_ms)?.remove())
     }
 
@@ -128,7 +130,8 @@ impl Network {
         if matches!(message.content, Content::Request { call: Call::Propose, .. }) || message.caller.is_none() {
             return;
         }
-        let (now_ms, wires) = (self.history.now_ms(), &mut *self.wires.lock());
+        let now_ms = self.history.now_ms();
+        let wires = &mut *self.wires.lock();
         let repeats = |disturbance: &&Disturbance| disturbance.kind == Kind::Repeat && disturbance.hits(message);
         let percent = wires.disturbances.iter().find(repeats).map(|disturbance| disturbance.amount);
         if percent.is_some_and(|percent| wires.random.random_range(0..100) < percent) {

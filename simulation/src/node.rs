@@ -61,7 +61,8 @@ async fn serve(host: Arc<Host>, consensus: Consensus, initial: usize) {
     }
     // There are no blobs, so the node always has all that it should.
     loop {
-        let (layout_revision, rules_revision) = (consensus.layout_revision(), consensus.rules().revision());
+        let layout_revision = consensus.layout_revision();
+        let rules_revision = consensus.rules().revision();
         consensus.set_blob_counts(BlobCounts { layout_revision, rules_revision, ..BlobCounts::default() });
         tokio::time::sleep(ROUND).await;
     }

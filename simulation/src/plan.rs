@@ -168,7 +168,8 @@ impl FromStr for Plan {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let (mut plan, mut given) = (Self::default(), Vec::new());
+        let mut plan = Self::default();
+        let mut given = Vec::new();
         // With a number, a scenario would turn into one of an upgrade as soon as there is another level.
         let text = text.replace("level newest", &format!("level {NEWEST}"));
         for (number, line) in (1..).zip(text.lines()) {

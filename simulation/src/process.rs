@@ -48,10 +48,12 @@ impl Process {
     pub(crate) fn start(host: Host, options: Options, initial: usize) -> Self {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without I/O needs nothing from the system");
-        let (host, controls) = (Arc::new(host), Arc::<Controls>::default());
+        let host = Arc::new(host);
+        let controls = Arc::<Controls>::default();
         let peers = options.peers.clone();
         runtime.spawn(node::run(host.clone(), options, initial, controls.clone()));
-        let (ran_until_ms, seen) = (host.history.now_ms(), Observed::default());
+        let ran_until_ms = host.history.now_ms();
+        let seen = Observed::default();
         Self { host, controls, peers, frozen_until_ms: 0, runtime, ran_until_ms, drifted: 0, has_work: true, seen }
     }
 
@@ -89,7 +91,8 @@ impl Process {
             if call == Call::Transfer {
                 host.record(Event::HandOver(host.id));
             }
-            let (ip, arrived_at) = (Some(host.dns.ip_of(from)), host.machine());
+            let ip = Some(host.dns.ip_of(from));
+            let arrived_at = host.machine();
             let refused = |status, reason: String| CallError::Refused { status, reason };
             let response = match node.is_none_or(|node| node == host.id.0) {
                 true => consensus.serve(call, &body, ip).await.map_err(|problem| refused(503, problem.to_string())),
@@ -158,7 +161,8 @@ impl Process {
 impl Observed {
     /// Records what has changed. Returns whether entries were applied.
     fn update(&mut self, host: &Host, consensus: &Consensus) -> bool {
-        let (node, leads) = (host.id, consensus.leader() == Some(host.id.0));
+        let node = host.id;
+        let leads = consensus.leader() == Some(host.id.0);
         if leads && !self.leads {
             host.record(Event::Leads { node, term: consensus.status().term, process: host.process });
         }

@@ -53,14 +53,18 @@ impl Search {
     pub(crate) fn run(&self) -> Result<bool> {
         let from = self.from.unwrap_or_else(|| std::time::UNIX_EPOCH.elapsed().map_or(0, |now| now.as_millis() as u64));
         println!("Seeds from {from} on.");
-        let (began, taken, stop) = (Instant::now(), AtomicU64::new(0), AtomicBool::new(false));
+        let began = Instant::now();
+        let taken = AtomicU64::new(0);
+        let stop = AtomicBool::new(false);
         let next_seed = || {
-            let (count, minutes) = (taken.fetch_add(1, Ordering::Relaxed), began.elapsed().as_secs() / 60);
+            let count = taken.fetch_add(1, Ordering::Relaxed);
+            let minutes = began.elapsed().as_secs() / 60;
             let is_left =
                 self.seeds.is_none_or(|limit| count < limit) && self.minutes.is_none_or(|limit| minutes < limit);
             (is_left && !stop.load(Ordering::Relaxed)).then(|| from.wrapping_add(count))
         };
-        let (mut totals, mut reported) = (Totals::default(), Instant::now());
+        let mut totals = Totals::default();
+        let mut reported = Instant::now();
         std::thread::scope(|scope| {
             let (results, finished) = mpsc::sync_channel(0);
             for results in vec![results; std::thread::available_parallelism().map_or(1, usize::from)] {
@@ -134,7 +138,8 @@ fn output_of(plan: &Plan, options: &[&str]) -> Result<Result<String, String>> {
     let mut command = Command::new(std::env::current_exe()?);
     let mut child = command.args(["run", "-"]).args(options).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     child.stdin.take().context("no pipe")?.write_all(plan.to_string().as_bytes())?;
-    let (mut pipe, (done, output)) = (child.stdout.take().context("no pipe")?, mpsc::sync_channel(1));
+    let mut pipe = child.stdout.take().context("no pipe")?;
+    let (done, output) = mpsc::sync_channel(1);
     std::thread::spawn(move || {
         let mut text = String::new();
         done.send(pipe.read_to_string(&mut text).map(|_| text))

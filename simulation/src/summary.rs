@@ -41,7 +41,8 @@ pub(crate) struct Summary {
 impl Summary {
     pub(crate) fn of(events: &Events) -> Self {
         let mut summary = Self { violation: checkers::check(events).err(), ..Self::default() };
-        let (mut hasher, mut healing_ms) = (DefaultHasher::new(), 0);
+        let mut hasher = DefaultHasher::new();
+        let mut healing_ms = 0;
         for (at_ms, event) in events {
             format!("{at_ms} {event:?}").hash(&mut hasher);
             summary.simulated_ms = *at_ms;
@@ -63,9 +64,12 @@ impl Summary {
 }
 
 fn decisions(events: &Events) -> BTreeSet<String> {
-    let (mut found, mut before, mut asked) = (BTreeSet::new(), Members::default(), BTreeSet::new());
+    let mut found = BTreeSet::new();
+    let mut before = Members::default();
+    let mut asked = BTreeSet::new();
     // A new cluster raises its level before the first request.
-    let (mut level, mut is_serving) = (0, false);
+    let mut level = 0;
+    let mut is_serving = false;
     for (_, event) in events {
         let mut made = |decision: &str, is_made: bool| found.extend(is_made.then(|| decision.to_owned()));
         match event {
@@ -126,7 +130,8 @@ impl Totals {
 impl fmt::Display for Totals {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seeds, faults, requests, .. } = self;
-        let (hours, healing) = (self.simulated_ms as f64 / 3.6e6, self.slowest_healing_ms as f64 / 1e3);
+        let hours = self.simulated_ms as f64 / 3.6e6;
+        let healing = self.slowest_healing_ms as f64 / 1e3;
         writeln!(out, "{seeds} seeds: {hours:.1} simulated hours, {faults} faults, {requests} requests")?;
         writeln!(out, "The slowest cluster healed in {healing:.1} s. Share of the seeds with each decision:")?;
         for decision in DECISIONS {

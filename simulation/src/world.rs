@@ -84,7 +84,8 @@ impl Machine {
 
 impl World {
     fn new(plan: Plan, history: History) -> Self {
-        let (network, random) = (Network::new(history.clone(), generator(plan.seed, 1)), generator(plan.seed, 2));
+        let network = Network::new(history.clone(), generator(plan.seed, 1));
+        let random = generator(plan.seed, 2);
         let (dns, machines, disks, members, joined, lost) = Default::default();
         let (clone_deaf_until_ms, addresses, moved_ms, twin_was_member) = Default::default();
         Self {
@@ -111,7 +112,8 @@ impl World {
 
     fn add_machine(&mut self, number: usize, highest: u32) {
         self.dns.assign(number, address_of(number, 0));
-        let (disk, down_until_ms) = (self.new_disk(number), self.now_ms() + self.random.random_range(0..300));
+        let disk = self.new_disk(number);
+        let down_until_ms = self.now_ms() + self.random.random_range(0..300);
         self.machines.insert(number, Machine { hardware: Arc::default(), disk, highest, process: None, down_until_ms });
     }
 
@@ -173,10 +175,12 @@ impl World {
     fn start(&mut self, number: usize) {
         let peers = self.peers();
         let (plan, Some(machine)) = (&self.plan, self.machines.get_mut(&number)) else { return };
-        let (id, highest) = (machine.id(), machine.highest);
+        let id = machine.id();
+        let highest = machine.highest;
         let deaf_until_ms = self.clone_deaf_until_ms.filter(|_| number == TWIN);
         let named_after = if deaf_until_ms.is_some() { id.machine() } else { number };
-        let (name, address) = (name_of(id.machine()), self.dns.address_of(named_after));
+        let name = name_of(id.machine());
+        let address = self.dns.address_of(named_after);
         let options = Options {
             data_dir: name.clone().into(),
             node_id: id.0,
@@ -221,7 +225,8 @@ impl World {
     fn follow_members(&mut self, number: usize) {
         let process = self.machines.get(&number).and_then(|machine| machine.process.as_ref());
         let Some(consensus) = process.and_then(Process::consensus) else { return };
-        let (revision, all) = (consensus.applied_index(), consensus.members());
+        let revision = consensus.applied_index();
+        let all = consensus.members();
         if revision <= self.members.0 {
             return;
         }

@@ -100,7 +100,8 @@ impl Accounts {
         let cluster = registry.cluster_id()?.unwrap_or_default();
         let issuers =
             documents.issuers(registry)?.into_iter().map(|issuer| (issuer.revision, issuer.content)).collect();
-        let (rules, revocations) = (documents.access(registry)?, documents.revocations(registry)?);
+        let rules = documents.access(registry)?;
+        let revocations = documents.revocations(registry)?;
         let mut accounts = Self { cluster, changed, issuers, rules, revocations, ..Self::default() };
         let disabled = registry.disabled_secrets()?;
         for user in documents.users(registry)? {

@@ -146,7 +146,8 @@ impl Issuers {
     /// The endpoints of an issuer.
     pub(super) async fn discover(&self, issuer: &Issuer) -> Result<Arc<OpenId>, LoginError> {
         let server = OpenIdServer { url: issuer.url.clone(), ca: issuer.ca.clone() };
-        let (keys, source) = (self.keys(Some(server.clone())), KeySource::OpenId(server));
+        let keys = self.keys(Some(server.clone()));
+        let source = KeySource::OpenId(server);
         let found = keys.look_up(&source, |published| published.server.clone()).await;
         found.and_then(|found| found.ok_or_else(Unreachable::default)).map_err(|cause| cause.of(&issuer.url))
     }

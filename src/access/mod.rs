@@ -229,7 +229,8 @@ impl Access {
 
     async fn accounts(&self) -> Result<Arc<Accounts>, StorageError> {
         // In this order, because another request may replace the accounts in the meantime.
-        let (compared, applied) = (self.0.compared.load(Ordering::Acquire), self.0.consensus.applied_index());
+        let compared = self.0.compared.load(Ordering::Acquire);
+        let applied = self.0.consensus.applied_index();
         let known = self.0.accounts.lock().clone();
         if compared == applied && !known.cluster.is_nil() {
             return Ok(known);
@@ -254,7 +255,8 @@ impl Access {
                 break (reading, known);
             }
         };
-        let (documents, registry) = (self.0.documents.clone(), self.0.consensus.registry().clone());
+        let documents = self.0.documents.clone();
+        let registry = self.0.consensus.registry().clone();
         let read = tokio::task::spawn_blocking(move || Accounts::read(&documents, &registry, changed)).await;
         let read = Arc::new(read.map_err(|error| StorageError::Corrupt { what: format!("accounts: {error}") })??);
         *self.0.accounts.lock() = read.clone();
@@ -383,7 +385,9 @@ impl Access {
         // The tokens of issuers often only live for minutes, which is too short for a large push.
         let issued_ms =
             client.expires_ms.map_or(now_ms, |expires_ms| now_ms.min(expires_ms.saturating_sub(LIFETIME_MS)));
-        let (cluster, who, secret) = (self.cluster()?, name.to_string(), self.0.secret.get());
+        let cluster = self.cluster()?;
+        let who = name.to_string();
+        let secret = self.0.secret.get();
         let source = client.credential.as_ref().map(|credential| token::source(credential, &secret));
         let revoked_ms = client.accounts.as_ref().and_then(|accounts| accounts.revoked_ms(name)).filter(|ms| *ms > 0);
         let claims = Claims { cluster, who, groups, credential, source, revoked_ms, issued_ms, scopes };

@@ -41,7 +41,8 @@ impl Access {
         else {
             return Err(LoginError::NoSession);
         };
-        let (who, now_ms) = (client.name().to_string(), self.0.consensus.now_ms());
+        let who = client.name().to_string();
+        let now_ms = self.0.consensus.now_ms();
         let groups = match accounts.issuer_of(&who) {
             Some(issuer) => fingerprints(issuer, &client.identity.groups),
             None => Vec::new(),

@@ -235,9 +235,12 @@ impl Known {
         if let Some(verdict) = self.by_address(&guess) {
             return (verdict, Duration::ZERO);
         }
-        let (here, anywhere) = (self.fingerprint_of(Some(guess.address), &guess), self.fingerprint_of(None, &guess));
+        let here = self.fingerprint_of(Some(guess.address), &guess);
+        let anywhere = self.fingerprint_of(None, &guess);
         if !self.was_right(&anywhere) {
-            let (began, address, account) = (Instant::now(), guess.address, guess.account.clone());
+            let began = Instant::now();
+            let address = guess.address;
+            let account = guess.account.clone();
             if !tokio::task::spawn_blocking(move || guess.is_right()).await.unwrap_or_default() {
                 self.wrong.insert(here, Instant::now());
                 self.failed(address, &account);
@@ -395,7 +398,8 @@ mod tests {
     #[tokio::test]
     async fn a_rollout_is_accepted_whole_also_from_a_network_with_failures() {
         for (addresses, failures) in [(1, 0), (1000, 0), (1, SUSPICIOUS)] {
-            let (passwords, hash) = (Passwords::new(), hashed("right").ok());
+            let passwords = Passwords::new();
+            let hash = hashed("right").ok();
             (0..failures).for_each(|_| passwords.known.failed(HERE, "bob"));
             let address = |number: u32| Ipv4Addr::from_bits(Ipv4Addr::new(192, 0, 2, 1).to_bits() + number % addresses);
             let logins =
@@ -407,7 +411,8 @@ mod tests {
     #[tokio::test]
     async fn a_password_from_another_address_needs_no_hash_but_a_place_in_the_queue() {
         // Nothing matches this hash, so the password can only be accepted from memory.
-        let (passwords, hash) = (Passwords::new(), Some(NOBODY.to_owned()));
+        let passwords = Passwords::new();
+        let hash = Some(NOBODY.to_owned());
         let known = &passwords.known;
         known.right.insert(known.fingerprint(None, "alice", NOBODY, "right"), Instant::now());
         let full = passwords.usual.places.try_acquire_many(WAITING_MAX as u32).expect("it is empty");
@@ -420,7 +425,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_wrong_password_of_many_clients_at_once_counts_once() {
-        let (passwords, hash) = (Passwords::new(), hashed("new").ok());
+        let passwords = Passwords::new();
+        let hash = hashed("new").ok();
         let logins = (0..50).map(|_| passwords.verify(HERE, "alice", "old", hash.clone()));
         let verdicts = futures::future::join_all(logins).await;
         assert!(verdicts.iter().all(|verdict| matches!(verdict, Err(LoginError::WrongPassword))));
@@ -429,7 +435,8 @@ mod tests {
 
     #[tokio::test]
     async fn guesses_that_arrive_at_once_have_the_same_limit() {
-        let (passwords, hash) = (Passwords::new(), hashed("right").ok());
+        let passwords = Passwords::new();
+        let hash = hashed("right").ok();
         let guesses: Vec<_> = (0..200).map(|number| format!("wrong{number}")).collect();
         let logins = guesses.iter().map(|guess| passwords.verify(HERE, "alice", guess, hash.clone()));
         let verdicts = futures::future::join_all(logins).await;

@@ -18,7 +18,8 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 impl Access {
     /// Checks the token of a robot.
     pub(super) fn log_in_robot(&self, token: &str, accounts: &Arc<Accounts>) -> Result<Arc<Client>, LoginError> {
-        let (hash, now) = (hash(token), Duration::from_millis(self.0.consensus.now_ms()));
+        let hash = hash(token);
+        let now = Duration::from_millis(self.0.consensus.now_ms());
         let (robot, expires) = accounts.tokens.get(&hash).ok_or(LoginError::WrongPassword)?;
         match *expires {
             Some(at) if at <= now => {
@@ -48,7 +49,8 @@ impl Access {
 
     /// When the last token of each robot expires, since the Unix epoch; the largest duration if it never does.
     pub(crate) fn robot_expiries(&self) -> BTreeMap<Arc<str>, Duration> {
-        let (accounts, mut last) = (self.0.accounts.lock().clone(), BTreeMap::new());
+        let accounts = self.0.accounts.lock().clone();
+        let mut last = BTreeMap::new();
         for (robot, expires) in accounts.tokens.values() {
             let known = last.entry(robot.name.clone()).or_default();
             *known = expires.unwrap_or(Duration::MAX).max(*known);

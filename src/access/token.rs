@@ -146,7 +146,8 @@ impl Claims {
     /// The claims of a token that this cluster signed and that has not expired.
     pub(super) fn verify(token: &str, secret: &Secret, cluster: Uuid, now_ms: u64) -> Option<Self> {
         let (claims, tag) = token.split_once('.')?;
-        let (claims, tag) = (URL_SAFE_NO_PAD.decode(claims).ok()?, URL_SAFE_NO_PAD.decode(tag).ok()?);
+        let claims = URL_SAFE_NO_PAD.decode(claims).ok()?;
+        let tag = URL_SAFE_NO_PAD.decode(tag).ok()?;
         let parsed: Self = serde_json::from_slice(&claims).ok()?;
         if !secret.verify(parsed.purpose(), &claims, &tag) {
             return None;
@@ -194,7 +195,8 @@ fn source_message(credential: &[u8]) -> Vec<u8> {
 /// A token that proves to the nodes of a cluster that its sender has the cluster secret.
 pub(crate) fn operator_proof(secret: &Secret, cluster: Uuid, now_ms: u64) -> String {
     let who = OPERATOR.to_owned();
-    let (groups, scopes) = (Vec::new(), Scopes::default());
+    let groups = Vec::new();
+    let scopes = Scopes::default();
     Claims { cluster, who, groups, credential: 0, source: None, revoked_ms: None, issued_ms: now_ms, scopes }
         .sign(secret)
 }
@@ -223,7 +225,8 @@ mod tests {
     fn claims(who: &str) -> Claims {
         let scopes = Scopes::parse(["repository:a:pull"].into_iter());
         let cluster = Uuid::from_u128(1);
-        let (groups, issued_ms) = (Vec::new(), 10_000_000);
+        let groups = Vec::new();
+        let issued_ms = 10_000_000;
         Claims { cluster, who: who.into(), groups, credential: 7, source: None, revoked_ms: None, issued_ms, scopes }
     }
 
@@ -243,7 +246,9 @@ mod tests {
 
     #[test]
     fn a_token_is_valid_in_its_cluster_until_it_expires() {
-        let (secret, cluster, now) = (secret(), Uuid::from_u128(1), 10_000_000);
+        let secret = secret();
+        let cluster = Uuid::from_u128(1);
+        let now = 10_000_000;
         let token = claims("user:alice").sign(&secret);
         let verify = |token: &str, cluster, now| Claims::verify(token, &secret, cluster, now);
         assert_eq!(verify(&token, cluster, now), Some(claims("user:alice")));
@@ -287,7 +292,8 @@ mod tests {
 
     #[test]
     fn a_proof_of_the_secret_is_short_lived_and_no_access_token_is_one() {
-        let (secret, cluster) = (secret(), Uuid::from_u128(1));
+        let secret = secret();
+        let cluster = Uuid::from_u128(1);
         let proof = operator_proof(&secret, cluster, 10_000_000);
         let verify = |token: &str, now| Claims::verify(token, &secret, cluster, now).is_some();
         assert!(verify(&proof, 10_000_000) && !verify(&proof, 10_000_000 + PROOF_LIFETIME_MS + SKEW_MS + 1));

@@ -47,7 +47,8 @@ mod tests {
     fn no_request_waits_for_another_one_that_has_only_waited() {
         let turn = WorkLock::default();
         let taken = turn.take_or_wait().now_or_never().flatten().expect("it is free");
-        let (mut first, mut second) = (Box::pin(turn.take_or_wait()), Box::pin(turn.take_or_wait()));
+        let mut first = Box::pin(turn.take_or_wait());
+        let mut second = Box::pin(turn.take_or_wait());
         assert!((&mut first).now_or_never().is_none() && (&mut second).now_or_never().is_none());
         drop(taken);
         assert!(matches!(second.now_or_never(), Some(None)));

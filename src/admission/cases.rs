@@ -151,8 +151,9 @@ impl Written {
                 ..Statement::default()
             }),
             ("tag", [repository, tag, digest]) => {
-                let (repository, tag, digest) =
-                    (repository.parse::<RepositoryName>()?, tag.parse::<Tag>()?, digest.parse()?);
+                let repository = repository.parse::<RepositoryName>()?;
+                let tag = tag.parse::<Tag>()?;
+                let digest = digest.parse()?;
                 self.pairs.insert((repository.clone(), tag.clone(), digest));
                 self.tags.insert((repository, tag), digest);
             }

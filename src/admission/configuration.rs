@@ -127,7 +127,8 @@ mod tests {
     use super::*;
 
     fn target() -> Target {
-        let (namespace, service) = ("flotilla".to_owned(), "flotilla".to_owned());
+        let namespace = "flotilla".to_owned();
+        let service = "flotilla".to_owned();
         Target { namespace, excluded: Vec::new(), service, port: 8443, url: None, authority: Vec::new() }
     }
 

@@ -411,7 +411,8 @@ fn judge_image(
     to_be_pinned: bool,
 ) -> Result<(Judged, BTreeSet<Finding>), StorageError> {
     let mut known = known(facts, subject, &image.text, to_be_pinned)?;
-    let (mut needs_digest, mut block) = (false, None);
+    let mut needs_digest = false;
+    let mut block = None;
     if let Ok(known) = &mut known {
         block = facts.block(known)?;
         needs_digest = matches!(block, Some((_, Blocked::MovedTag)));

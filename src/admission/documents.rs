@@ -120,7 +120,8 @@ impl Documents {
         deleted: &[DocumentName],
     ) -> Result<Compiled, InvalidDocument> {
         let mut policies = Vec::clone(&compiled.policies);
-        let (mut blocks, mut signers) = (compiled.blocks.all.clone(), Vec::clone(&compiled.signers));
+        let mut blocks = compiled.blocks.all.clone();
+        let mut signers = Vec::clone(&compiled.signers);
         for Document { name, text, .. } in documents {
             match name.kind() {
                 DocumentKind::Policy => replace(&mut policies, Policy::parse(text, 0)?, |policy| &policy.name),
@@ -139,7 +140,8 @@ impl Documents {
                 _ => {}
             }
         }
-        let (blocks, signers) = (Arc::new(Blocks::new(blocks)), Arc::new(signers));
+        let blocks = Arc::new(Blocks::new(blocks));
+        let signers = Arc::new(signers);
         Ok(Compiled { policies: Arc::new(policies), blocks, former_tags: Arc::default(), signers, ..compiled })
     }
 

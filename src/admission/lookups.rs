@@ -81,7 +81,8 @@ impl Lookups {
         images: impl FnOnce(&ImageRules) -> Vec<String> + Clone + Send + 'static,
         max_wait: Duration,
     ) -> (Self, bool) {
-        let (mut lookups, known) = (Self::within(admission, 3 * max_wait), admission.consensus.applied_index());
+        let mut lookups = Self::within(admission, 3 * max_wait);
+        let known = admission.consensus.applied_index();
         lookups.fetch_images(admission, images.clone(), 2 * max_wait).await;
         let is_stale = admission.catch_up(max_wait).await;
         // The documents say what to look up. A node that had missed a block would not recognise the image under another tag.
@@ -135,7 +136,8 @@ impl Lookups {
         let mut seen = HashSet::new();
         // An image without an upstream needs no lookup, and must not count as late.
         images.retain(|image| self.fetcher.is_cached(&image.0).unwrap_or(true) && seen.insert(image.clone()));
-        let (fetcher, until) = (self.fetcher.clone(), Instant::now() + limit);
+        let fetcher = self.fetcher.clone();
+        let until = Instant::now() + limit;
         let fetched = stream::iter(images).map(|(repository, reference)| {
             let fetcher = fetcher.clone();
             async move {

@@ -137,11 +137,14 @@ impl Admission {
         namespace: &str,
         host: &str,
     ) -> Result<Option<String>, HttpError> {
-        let (admission, lookups) = (self.clone(), Lookups::within(self, LOOKUP_TIMEOUT).offline());
-        let (namespace, guessed) = (namespace.to_owned(), format!("{host}/{}", planned.target));
+        let admission = self.clone();
+        let lookups = Lookups::within(self, LOOKUP_TIMEOUT).offline();
+        let namespace = namespace.to_owned();
+        let guessed = format!("{host}/{}", planned.target);
         blocking_http(move || {
             let Standing { revision, documents, .. } = admission.decidable()?;
-            let (mut names, mut refusal) = (Vec::from_iter(documents.rules.names_of(&planned.target)), None);
+            let mut names = Vec::from_iter(documents.rules.names_of(&planned.target));
+            let mut refusal = None;
             let advice = if names.is_empty() { "; the settings have no registry_names" } else { "" };
             names.extend(names.is_empty().then_some(guessed));
             let mut facts = AsOf::new(admission.consensus.registry().clone(), documents, revision, &lookups);

@@ -132,7 +132,8 @@ impl Review {
         let uid = uid.ok_or_else(|| no_review("the request has no uid"))?;
         let denied = |reason: String| Unreadable::Denied { uid: uid.clone(), reason };
         let request = at(document, "/request").unwrap_or(RawValue::NULL);
-        let (object, old) = (at(request, "/object"), at(request, "/oldObject"));
+        let object = at(request, "/object");
+        let old = at(request, "/oldObject");
         let request: Request = serde_json::from_str(request.get()).map_err(|error| {
             // The position would be wrong, because it refers to a part of the body.
             let reason = error.to_string();
@@ -252,7 +253,8 @@ fn pod_spec(request: &Request, rules: &ImageRules) -> Option<Place> {
     if !matches!(request.operation, Operation::Create | Operation::Update) {
         return None;
     }
-    let (group, resource) = (request.resource.group.as_str(), request.resource.resource.as_str());
+    let group = request.resource.group.as_str();
+    let resource = request.resource.resource.as_str();
     let sub_resource = request.sub_resource.as_deref().filter(|name| !name.is_empty());
     match (group, resource, sub_resource) {
         ("", "pods", None | Some("ephemeralcontainers" | "resize")) => {

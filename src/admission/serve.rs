@@ -181,7 +181,8 @@ async fn decide(
 
 /// The HTTP response. `unavailable` is why this node cannot decide anything.
 fn respond(admission: &Admission, answer: &WebhookAnswer, unavailable: Option<String>) -> HttpResponse {
-    let (mut response, is_undecided) = (HttpResponse::Ok(), answer.counted.decision == FAILED);
+    let mut response = HttpResponse::Ok();
+    let is_undecided = answer.counted.decision == FAILED;
     // The API server keeps using a connection after its node has left the Service. If the machine dies, each idle connection
     // would let one review time out, however much later.
     response.force_close();
@@ -244,8 +245,8 @@ fn log(answer: &WebhookAnswer, took: Duration) {
 impl Admission {
     /// The response to a caller that `admission.callers` does not name. A review would show it which private images exist.
     fn refuse_stranger(&self, request: &HttpRequest) -> Option<HttpResponse> {
-        let (callers, address) =
-            (&self.config.admission.callers, request.peer_addr().map(|peer| peer.ip().to_canonical()));
+        let callers = &self.config.admission.callers;
+        let address = request.peer_addr().map(|peer| peer.ip().to_canonical());
         if callers.is_empty() || address.is_some_and(|address| callers.iter().any(|network| network.contains(&address)))
         {
             return None;

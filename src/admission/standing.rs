@@ -63,7 +63,8 @@ impl Admission {
         loop {
             let Standing { revision, documents, refusal, is_unavailable } = self.standing(is_stale);
             let facts = AsOf::new(self.consensus.registry().clone(), documents, revision, lookups);
-            let (policies, now_ms) = (&facts.documents.policies, self.consensus.now_ms());
+            let policies = &facts.documents.policies;
+            let now_ms = self.consensus.now_ms();
             let grounds = Grounds { facts: &facts, policies, now_ms, is_stale, refusal };
             let decided = decide(&grounds, &facts)?;
             // A signature that is missed never admits an image, so the last attempt is safe in any case.
@@ -86,7 +87,8 @@ impl Admission {
             return None;
         }
         let stale_for = self.stale.lock().map_or(Duration::ZERO, |(since, _)| since.elapsed());
-        let (settings, lost) = (&self.config.admission, self.consensus.quorum_lost_for().max(stale_for));
+        let settings = &self.config.admission;
+        let lost = self.consensus.quorum_lost_for().max(stale_for);
         match (settings.without_quorum, settings.max_staleness) {
             (WithoutQuorum::Deny, _) => Some(
                 "the registry has no quorum, and admission.without_quorum is deny: bring back a majority of its nodes"
@@ -113,7 +115,8 @@ impl Admission {
     /// Waits for up to `max_wait` until this node is up to date. Returns whether its data may be stale.
     pub(super) async fn catch_up(&self, max_wait: Duration) -> bool {
         let is_stale = !matches!(timeout(max_wait, self.consensus.read_barrier()).await, Ok(Ok(())));
-        let (mut stale, now) = (self.stale.lock(), Instant::now());
+        let mut stale = self.stale.lock();
+        let now = Instant::now();
         // If the last failure was long ago, nothing is known about the time since then, so a new period starts.
         let since = stale.filter(|(_, last)| now - *last < ASKED_WITHIN).map_or(now, |(since, _)| since);
         *stale = is_stale.then_some((since, now));

@@ -49,7 +49,8 @@ pub(crate) struct AsOf<'a> {
 
 impl<'a> AsOf<'a> {
     pub(super) fn new(registry: Registry, documents: Compiled, revision: u64, lookups: &'a Lookups) -> Self {
-        let (has_missed, looks_ahead) = (Cell::new(false), Cell::new(false));
+        let has_missed = Cell::new(false);
+        let looks_ahead = Cell::new(false);
         Self { registry, documents, revision, lookups, has_missed, looks_ahead, planned: None }
     }
 
@@ -214,7 +215,9 @@ impl Facts for AsOf<'_> {
     }
 
     fn proof(&self, image: &Known, demand: &Demand, now_ms: u64) -> Result<Proof, StorageError> {
-        let (signers, mut unread, mut objection) = (self.signers_of(demand), None, None::<Cause>);
+        let signers = self.signers_of(demand);
+        let mut unread = None;
+        let mut objection = None::<Cause>;
         let notice = if self.looks_ahead.get() { demand.notice() } else { Duration::ZERO };
         let demand = &Demand { max_age: demand.max_age.map(|age| age - notice), ..demand.clone() };
         let mut object = |cause: Cause| {

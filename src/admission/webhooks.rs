@@ -71,7 +71,8 @@ pub(crate) fn answer(webhook: Webhook, grounds: &Grounds<'_>, body: &[u8]) -> Re
             return Ok(Reply::Review(Box::new(unreadable(webhook, &uid, &head, &reason))));
         }
     };
-    let (request, missing_template) = (review.request, review.missing_template);
+    let request = review.request;
+    let missing_template = review.missing_template;
     let subject = Subject {
         namespace: request.namespace.unwrap_or_default(),
         is_template: review.is_template,

@@ -47,7 +47,8 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
     let refused = |message: &str| HttpError::bad_request(Code::Unsupported, message);
     let asking = client(request)?;
     let who = query(request, "who").map_or_else(|| asking.name().to_string(), |who| full_name(&who));
-    let (is_self, may_audit) = (*who == **asking.name(), asking.may(Permission::Audit, None));
+    let is_self = *who == **asking.name();
+    let may_audit = asking.may(Permission::Audit, None);
     if !is_self && !may_audit {
         let message = format!("{} may only ask about itself: others need the permission audit", asking.name());
         return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));

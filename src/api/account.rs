@@ -189,8 +189,9 @@ async fn add_revocation(node: &Node, user: &str) -> Result<u64, HttpError> {
     }
     let stored =
         text_at(node, &DocumentName::default_of(DocumentKind::Revocations), node.consensus.applied_index()).await?;
-    let (revision, user, now_ms) =
-        (stored.as_ref().map_or(0, |(revision, _)| *revision), user.to_owned(), node.consensus.now_ms());
+    let revision = stored.as_ref().map_or(0, |(revision, _)| *revision);
+    let user = user.to_owned();
+    let now_ms = node.consensus.now_ms();
     let documents = blocking_http(move || {
         let known = stored.map(|(_, text)| Revocations::parse(&text)).transpose().map_err(refused)?;
         parse_stored(&known.unwrap_or_default().text_with(&user, now_ms).map_err(refused)?).map_err(refused)

@@ -24,7 +24,8 @@ pub(crate) async fn explain_image(node: web::Data<Node>, request: HttpRequest) -
         let missing = || HttpError::bad_request(Code::Unsupported, format!("the query parameter `{name}` is required"));
         query(&request, name).map(|text| text.into_owned()).ok_or_else(missing)
     };
-    let (image, namespace) = (wanted("image")?, wanted("namespace")?);
+    let image = wanted("image")?;
+    let namespace = wanted("namespace")?;
     let explanation = explained(&node.admission, namespace, image, wanted("service_account").ok()).await?;
     Ok(at_revision(explanation.revision, Freshness::Current, &explanation))
 }

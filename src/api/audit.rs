@@ -47,7 +47,8 @@ pub(super) async fn search_audit(node: web::Data<Node>, request: HttpRequest) ->
 /// A parameter is invalid, or this node cannot read its log.
 pub(crate) async fn search_all(node: &Node, request: &HttpRequest) -> Result<AuditRecords, HttpError> {
     let mut records = search(node, request).await?;
-    let (members, own) = (node.consensus.members(), node.consensus.node_id());
+    let members = node.consensus.members();
+    let own = node.consensus.node_id();
     let others = members.iter().filter(|member| member.id != own).map(async |member| {
         node.peers.audit::<Vec<AuditRecord<'static>>>(member, request.query_string()).await.map_err(|error| {
             tracing::debug!(%error, "a node did not search its audit log");

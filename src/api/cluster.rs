@@ -102,9 +102,11 @@ pub(crate) async fn status(node: &web::Data<Node>) -> Result<ClusterStatus, Http
     let consensus = &node.consensus;
     let none_yet = || HttpError::unavailable("this node does not belong to a cluster yet");
     let cluster_id = consensus.registry().cluster_id()?.ok_or_else(none_yet)?;
-    let (raft, mut nodes) = (consensus.status(), health::members::members(consensus));
+    let raft = consensus.status();
+    let mut nodes = health::members::members(consensus);
     let Health { problems, tasks, .. } = health::of_cluster(node, &mut nodes).await?;
-    let (id, replicas) = (cluster_id.to_string(), consensus.fewest_replicas());
+    let id = cluster_id.to_string();
+    let replicas = consensus.fewest_replicas();
     let replicas = node.settings.fewest_replicas().map_or(replicas, |weakest| weakest.min(replicas));
     let mut status =
         ClusterStatus { tasks, ..ClusterStatus::new(id, raft.term, raft.commit_index, nodes, problems, replicas) };

@@ -147,7 +147,8 @@ fn kept(former: &FormerManifest, rules: &Rules) -> Unused {
 #[get("/api/v1/gc/plan")]
 async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
-    let (registry, revision) = (View::of(&request)?.everything()?, node.consensus.applied_index());
+    let registry = View::of(&request)?.everything()?;
+    let revision = node.consensus.applied_index();
     let rules = node.consensus.rules();
     let grace_ms = rules.garbage_grace_ms();
     let plan = blocking_http(move || {
@@ -167,7 +168,8 @@ async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpRespons
                 }
                 Candidate::Bytes(digest) => (GarbageKind::File, None, digest, unused(since_ms, grace_ms)),
             };
-            let (repository, digest) = (repository.map(String::from), digest.to_string());
+            let repository = repository.map(String::from);
+            let digest = digest.to_string();
             Ok(Some(GcCandidate { kind, repository, digest, unused }))
         };
         let unused = found.into_iter().map(candidate).filter_map(Result::transpose);
@@ -213,7 +215,8 @@ async fn explain(
 ) -> Result<HttpResponse, HttpError> {
     let digest: Digest = digest.parse()?;
     let freshness = node.catch_up().await?;
-    let (registry, revision) = (View::of(&request)?.everything()?, node.consensus.applied_index());
+    let registry = View::of(&request)?.everything()?;
+    let revision = node.consensus.applied_index();
     let found = blocking_http(move || registry.whereabouts(&digest, PLACES_MAX)).await?;
     let unknown = || {
         let message = format!("{digest} is not in any repository");

@@ -49,7 +49,8 @@ pub(crate) struct SkippedEvents {
 #[get("/api/v1/hooks")]
 async fn list_hooks(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
-    let (revision, hooks) = (node.consensus.applied_index(), node.hooks.clone());
+    let revision = node.consensus.applied_index();
+    let hooks = node.hooks.clone();
     Ok(at_revision(revision, freshness, &HookStatuses { hooks: blocking_http(move || hooks.statuses()).await? }))
 }
 
@@ -66,7 +67,8 @@ async fn test_hook(
 ) -> Result<HttpResponse, HttpError> {
     let (_, hook, _) = find(&node, &name).await?;
     let error = node.hooks.test(hook, client(&request)?.name().to_string()).await.err();
-    let (node, error) = (node.config.name.to_string(), error.map(|error| format!("{error:#}")));
+    let node = node.config.name.to_string();
+    let error = error.map(|error| format!("{error:#}"));
     Ok(HttpResponse::Ok().json(HookTest { node, error }))
 }
 
@@ -108,7 +110,8 @@ async fn skip_events(
 async fn find(node: &Node, name: &str) -> Result<(DocumentName, Arc<Hook>, Cursor), HttpError> {
     let document = DocumentName::new(DocumentKind::Hook, name)?;
     node.consensus.read_barrier().await?;
-    let (hooks, wanted) = (node.hooks.clone(), document.clone());
+    let hooks = node.hooks.clone();
+    let wanted = document.clone();
     let (hook, cursor) = blocking_http(move || hooks.find(&wanted)).await?.ok_or_else(|| unknown(&document))?;
     Ok((document, hook, cursor))
 }

@@ -42,7 +42,8 @@ impl NamedImage {
         if text.len() > NAME_MAX {
             return Err(invalid("this name is too long".to_owned()));
         }
-        let (view, mut name) = (View::of(request)?, text.parse::<ImageName>().map_err(invalid)?);
+        let view = View::of(request)?;
+        let mut name = text.parse::<ImageName>().map_err(invalid)?;
         let literal = name::repository(&name.path);
         let exists = |it: &RepositoryName| view.repository(it.clone()).is_some_and(|it| it.exists().unwrap_or(false));
         let host =
@@ -50,7 +51,8 @@ impl NamedImage {
         let found = match host {
             Some((host, path)) if header(request, "host") == Some(host) => path.parse().ok(),
             Some(_) => {
-                let (rules, image) = (node.admission.image_rules().await?, ImageReference::parse(&name.path).ok());
+                let rules = node.admission.image_rules().await?;
+                let image = ImageReference::parse(&name.path).ok();
                 image.and_then(|image| rules.repository_of(&image.registry, &image.repository))
             }
             None => None,
@@ -83,7 +85,8 @@ impl NamedImage {
     /// # Errors
     /// 404 if there is none, 400 if a short digest fits several.
     pub(super) async fn digest(&self) -> Result<Digest, HttpError> {
-        let (Self { repository, has_unknown_host, .. }, pointer) = (self.clone(), self.pointer());
+        let Self { repository, has_unknown_host, .. } = self.clone();
+        let pointer = self.pointer();
         let is_cached = self.is_cached;
         blocking_http(move || match repository.resolve(&pointer)? {
             Some(digest) => Ok(digest),

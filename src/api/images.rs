@@ -253,7 +253,8 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
     }
     let mut response = answer(revision, freshness);
     if let Some(next) = rows.next {
-        let (pattern, next) = (encoded(&pattern).to_string(), next.to_string());
+        let pattern = encoded(&pattern).to_string();
+        let next = next.to_string();
         let what = listed.parameter();
         let path = format!("/api/v1/images?revision={revision}&repository={pattern}{what}&after={}", encoded(&next));
         response.insert_header(("link", checked(format_args!("<{path}>; rel=\"next\""))));
@@ -284,7 +285,8 @@ fn read(
     };
     let mut rows = Rows::default();
     // Entries that did not exist at the revision count as well, so that no page takes long.
-    let (mut room, mut bytes) = (ROWS_MAX, 0);
+    let mut room = ROWS_MAX;
+    let mut bytes = 0;
     while room > 0
         && bytes < PAGE_BYTES
         && let Some((repository, within)) = position.take()

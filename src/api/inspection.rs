@@ -44,7 +44,8 @@ pub(super) async fn inspect_image(node: web::Data<Node>, request: HttpRequest) -
     request.extensions_mut().insert(HandlerNotes { also: vec![image.name.to_string()], ..HandlerNotes::default() });
     let digest = image.digest().await.map_err(|error| freshness.missing(error))?;
     let [findings, packages] = ["findings", "packages"].map(|name| query(&request, name).map(String::from));
-    let (view, listing) = (View::of(&request)?, WantedRows { findings, packages, limit: ROWS_MAX });
+    let view = View::of(&request)?;
+    let listing = WantedRows { findings, packages, limit: ROWS_MAX };
     let users = node.workloads.users(&view, image.repository.name(), false).await;
     let body = node.inspector.examine(&view, READ_TIMEOUT, move |examiner| {
         let mut found =
@@ -95,7 +96,8 @@ pub(crate) struct DescribedTag {
 )]
 #[get("/api/v1/tags/{repository:.+}")]
 pub(super) async fn describe_tags(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    let (repository, view) = (Repository::of(&request)?, View::of(&request)?);
+    let repository = Repository::of(&request)?;
+    let view = View::of(&request)?;
     let after = query(&request, "after").map(|tag| tag.parse::<Tag>()).transpose()?;
     let freshness = node.catch_up().await?;
     let read = node.inspector.examine(&view, TAGS_WITHIN, move |examiner| {
@@ -103,8 +105,8 @@ pub(super) async fn describe_tags(node: web::Data<Node>, request: HttpRequest) -
             return Err(freshness.missing(HttpError::not_found(Code::NameUnknown, "no such repository")));
         }
         let records = repository.tag_records(after.as_ref(), TAGS_MAX)?;
-        let (mut last, mut tags) =
-            (records.last().map(|(tag, _)| tag.clone()).filter(|_| records.len() == TAGS_MAX), Vec::new());
+        let mut last = records.last().map(|(tag, _)| tag.clone()).filter(|_| records.len() == TAGS_MAX);
+        let mut tags = Vec::new();
         for (tag, TagRecord { digest, .. }) in records {
             if !repository.images().is_attachment_tag(&tag, &digest)? {
                 let found =
@@ -139,7 +141,9 @@ impl DescribedTag {
             _ => fact.brief,
         });
         let Inspection { digest, bytes, pushed, pushed_by, blocked, .. } = found;
-        let (tag, signature, is_blocked) = (tag.to_string(), words.unwrap_or_default(), blocked.is_some());
+        let tag = tag.to_string();
+        let signature = words.unwrap_or_default();
+        let is_blocked = blocked.is_some();
         Self { tag, digest, bytes, pushed, pushed_by, signers, signature, is_blocked }
     }
 }

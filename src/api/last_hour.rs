@@ -32,13 +32,15 @@ pub(crate) struct NodeReport {
 pub(crate) async fn own(node: &Node) -> Result<NodeReport, HttpError> {
     let disk = node.blobs.disk().clone();
     let free_bytes = blocking_http(move || disk.free_bytes()).await?;
-    let ([pulls, pushes], counted_seconds) = (node.requests.last_hour(), Some(node.requests.age().as_secs()));
+    let [pulls, pushes] = node.requests.last_hour();
+    let counted_seconds = Some(node.requests.age().as_secs());
     Ok(NodeReport { free_bytes, counted_seconds, pulls, pushes, denials: node.admission.metrics.denials() })
 }
 
 /// The reports of all nodes that answer soon. Earlier releases do not report anything.
 pub(crate) async fn all(node: &Node) -> Result<BTreeMap<NodeId, NodeReport>, HttpError> {
-    let (members, this) = (node.consensus.members(), node.consensus.node_id());
+    let members = node.consensus.members();
+    let this = node.consensus.node_id();
     let others = members.iter().filter(|member| member.id != this && node.consensus.reachable(member.id));
     let reports = others.map(async |member| Some((member.id, node.peers.report(member, SOON).await.ok()?)));
     Ok(futures::future::join_all(reports).await.into_iter().flatten().chain([(this, own(node).await?)]).collect())

@@ -30,7 +30,8 @@ const JSON_KIND: &str = "{\"kind\": \"policy\", ";
 
 /// Registers the routes without documenting them.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
-    let (policy, history) = ("/api/v1/policies/{name}", "/api/v1/policies/{name}/history");
+    let policy = "/api/v1/policies/{name}";
+    let history = "/api/v1/policies/{name}/history";
     routes
         .route("/api/v1/settings", web::get().to(get_settings))
         .route("/api/v1/settings", web::put().to(put_settings))
@@ -62,7 +63,8 @@ async fn put_settings(
 
 async fn list_policies(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
-    let (registry, revision) = (node.consensus.registry().clone(), node.consensus.applied_index());
+    let registry = node.consensus.registry().clone();
+    let revision = node.consensus.applied_index();
     let policies = blocking_http(move || {
         let mut policies = Vec::new();
         for name in registry.document_names()?.into_iter().filter(|name| name.kind() == DocumentKind::Policy) {
@@ -131,16 +133,19 @@ async fn delete_policy(
 async fn policy_history(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
     let document = policy(&name)?;
     let freshness = node.catch_up().await?;
-    let (registry, revision, wanted) =
-        (node.consensus.registry().clone(), node.consensus.applied_index(), document.clone());
+    let registry = node.consensus.registry().clone();
+    let revision = node.consensus.applied_index();
+    let wanted = document.clone();
     // There can be 100 texts.
     let memory = node.oci.memory_to_read(2 * CHANGE_MAX).await?;
     let history = blocking_http(move || {
         let _memory = memory;
-        let (mut history, mut before) = (Vec::new(), None);
+        let mut history = Vec::new();
+        let mut before = None;
         while let Some((began, version)) = registry.document_version(&wanted, before)? {
             before = Some(began);
-            let (time, text) = (rfc3339(version.time_ms), version.text.as_deref().map(without_kind));
+            let time = rfc3339(version.time_ms);
+            let text = version.text.as_deref().map(without_kind);
             history.push(json!({ "revision": began, "time": time, "actor": version.actor, "document": text }));
         }
         Ok::<_, StorageError>(history)
@@ -158,7 +163,8 @@ async fn roll_policy_back(
     name: web::Path<String>,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let (name, expected) = (policy(&name)?, revision::expected(&request)?);
+    let name = policy(&name)?;
+    let expected = revision::expected(&request)?;
     let mut memory = node.oci.bodies.share();
     let body = read_body(&request, payload, ROLLBACK_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(DocumentRollback { revision }) = serde_json::from_slice(&body)

@@ -100,7 +100,8 @@ fn page(node: &Node) -> String {
 }
 
 fn gauges_of_parts(node: &Node, mut gauge: impl FnMut(&str, &str, u64)) {
-    let (disk, copies) = (node.blobs.disk(), node.blobs.copies().len() as u64);
+    let disk = node.blobs.disk();
+    let copies = node.blobs.copies().len() as u64;
     gauge("http_requests_in_flight", "Requests in progress on the client port", node.readiness.in_flight() as u64);
     gauge("upload_sessions", "Upload sessions open on this node", node.uploads.len() as u64);
     gauge("upload_copies", "Copies on this node of upload sessions that belong to other nodes", copies);

@@ -91,7 +91,8 @@ async fn put_report(
 
 /// The document of a cluster. The guard has only checked that the client may report for some cluster.
 fn permitted(request: &HttpRequest, name: &str) -> Result<DocumentName, HttpError> {
-    let (document, client) = (DocumentName::new(DocumentKind::Cluster, name)?, client(request)?);
+    let document = DocumentName::new(DocumentKind::Cluster, name)?;
+    let client = client(request)?;
     if client.may(Permission::Report, Some(&name.parse()?)) {
         return Ok(document);
     }

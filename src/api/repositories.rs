@@ -156,7 +156,8 @@ pub(crate) fn first_by(
     is_wanted: impl Fn(&RepositoryName) -> bool,
     sort: Sort,
 ) -> Result<(Vec<SizedRepository>, u64), StorageError> {
-    let (mut found, mut total) = (BinaryHeap::new(), 0);
+    let mut found = BinaryHeap::new();
+    let mut total = 0;
     loop {
         let page = sizes(after.as_ref(), PAGE)?;
         after = page.last().map(|(repository, _)| repository.clone());
@@ -189,7 +190,8 @@ async fn list_repositories(node: web::Data<Node>, request: HttpRequest) -> Resul
     let sort = Sort::of(&request)?;
     let after = query(&request, "after").map(|name| name.parse::<RepositoryName>()).transpose()?;
     let freshness = node.catch_up().await?;
-    let (consensus, revision) = (node.consensus.clone(), node.consensus.applied_index());
+    let consensus = node.consensus.clone();
+    let revision = node.consensus.applied_index();
     let view = View::of(&request)?;
     let list = blocking_http(move || {
         let Ok(registry) = view.everything() else { return pullable(&view, consensus.now_ms(), after, sort) };

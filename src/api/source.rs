@@ -189,7 +189,8 @@ async fn source_changes(node: web::Data<Node>, request: HttpRequest) -> Result<w
     loop {
         let applied = node.consensus.applied_index();
         let now_ms = node.consensus.now_ms();
-        let (offer, query) = (offer.clone(), asked.clone());
+        let offer = offer.clone();
+        let query = asked.clone();
         let found = blocking_http(move || changes_after(&offer, &query, after, applied, now_ms)).await?;
         let wait = if found.position.revision == first.revision { WAIT_MAX } else { WAIT_BUSY };
         let left = wait.saturating_sub(began.elapsed());

@@ -71,7 +71,8 @@ pub(super) async fn tag_history(
     let is_anonymous = client(&request)?.is_anonymous();
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
-    let (read, wanted) = (repository.clone(), tag.clone());
+    let read = repository.clone();
+    let wanted = tag.clone();
     // Read one more than the limit, to find out whether there are more.
     let mut versions = blocking_http(move || read.tag_history(&wanted, before, PAGE_MAX + 1)).await?;
     if versions.is_empty() && before.is_none() {

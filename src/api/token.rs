@@ -106,7 +106,8 @@ async fn post_token(
         return Err(HttpError::bad_request(Code::Unsupported, "the only supported grant_type is password"));
     }
     node.guard.check_password_is_private(&connection)?;
-    let (name, password) = (form.username, form.password);
+    let name = form.username;
+    let password = form.password;
     let login = node.guard.access().claimed_account(&name, &password);
     request.extensions_mut().insert(HandlerNotes { login, ..HandlerNotes::default() });
     let client = node.guard.access().log_in(&name, &password, connection.address).await.map_err(refused)?;
@@ -118,7 +119,8 @@ fn issue<'a>(guard: &Guard, client: &Client, scopes: impl Iterator<Item = &'a st
     let scopes: Vec<_> = scopes.collect();
     let scope = scopes.join(" ");
     let (token, issued_ms) = guard.access().issue(client, Scopes::parse(scopes.into_iter())).map_err(refused)?;
-    let (issued_at, is_once) = (rfc3339(issued_ms), client.login == Login::IdToken);
+    let issued_at = rfc3339(issued_ms);
+    let is_once = client.login == Login::IdToken;
     let expires_in = if is_once { EXPIRES_IN_ONCE } else { EXPIRES_IN };
     Ok(HttpResponse::Ok().json(IssuedToken { access_token: token.clone(), token, expires_in, issued_at, scope }))
 }

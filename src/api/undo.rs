@@ -162,7 +162,9 @@ pub(crate) struct RestorableRepository {
 async fn list_deleted(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let after = query(&request, "after").map(|name| name.parse::<RepositoryName>()).transpose()?;
     let freshness = node.catch_up().await?;
-    let (view, rules, now_ms) = (View::of(&request)?, node.consensus.rules(), node.consensus.now_ms());
+    let view = View::of(&request)?;
+    let rules = node.consensus.rules();
+    let now_ms = node.consensus.now_ms();
     let erases = node.consensus.level() < level::UNDO;
     let list = blocking_http(move || {
         let found = view.deleted_repositories(after.as_ref(), LIST_MAX + 1, |name, deletion| {
@@ -190,7 +192,8 @@ async fn list_deleted(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
 async fn restore_repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let repository = Repository::of(&request)?;
     require_upgrade(&node).await?;
-    let (rules, now_ms) = (node.consensus.rules(), node.consensus.now_ms());
+    let rules = node.consensus.rules();
+    let now_ms = node.consensus.now_ms();
     let Some(deletion) = repository.deletion()?.filter(|it| it.kept_until_ms(repository.name(), &rules) > now_ms)
     else {
         let state = if repository.exists()? {

@@ -220,7 +220,8 @@ impl Watcher {
         if self.node.watches.stop().is_cancelled() {
             return Err(Next::End);
         }
-        let (view, after) = (self.view.clone(), self.place);
+        let view = self.view.clone();
+        let after = self.place;
         let turn = self.pool_client.turn().await.map_err(|_| Next::Crowded)?;
         let Ok(batch) = blocking_in_turn(turn, move || view.changes(after, BATCH_MAX)).await else {
             return Err(Next::End);

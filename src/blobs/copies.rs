@@ -118,7 +118,8 @@ impl Blobs {
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin,
     {
-        let (copies, disk) = (self.copies(), self.disk().clone());
+        let copies = self.copies();
+        let disk = self.disk().clone();
         let room = Arc::clone(&copies.room).try_acquire_owned().map_err(|_| CopyError::TooMany)?;
         let mut writer = StagingWriter::new(blocking(move || disk.stage_copy()).await??);
         let members = self.consensus().members();

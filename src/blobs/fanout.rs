@@ -86,9 +86,12 @@ impl Fanout {
 impl Chain {
     fn begin(blobs: &Blobs, upload: Uuid, first: Member, next: Vec<NodeId>) -> Option<Self> {
         let room = ROOM.try_acquire().ok()?;
-        let ((pieces, queued), (seal, sealed)) = (mpsc::channel(QUEUED_PIECES), oneshot::channel());
+        let (pieces, queued) = mpsc::channel(QUEUED_PIECES);
+        let (seal, sealed) = oneshot::channel();
         let max_wait = FULL_QUEUE_WAIT + WAIT_PER_HOP * u32::try_from(next.len()).unwrap_or(0);
-        let (id, blobs, sealed) = (first.id, blobs.clone(), sealed.shared());
+        let id = first.id;
+        let blobs = blobs.clone();
+        let sealed = sealed.shared();
         // Without a seal, the body ends with an error. That breaks the connection, so the node discards its copy.
         let end = sealed.clone().into_stream().filter_map(async |seal| seal.err());
         let body = ReceiverStream::new(queued).map(Ok).chain(end.map(|_| Err(ErrorKind::ConnectionAborted.into())));

@@ -163,7 +163,8 @@ where
 {
     /// Pieces of `chunks`, each of which must arrive within `stall`.
     pub(crate) fn new(chunks: S, stall: Duration) -> Self {
-        let (pace, transfer) = (Pace::new(stall), Transfer::begin());
+        let pace = Pace::new(stall);
+        let transfer = Transfer::begin();
         Self { chunks, rest: Bytes::new(), stall, linger: LINGER, pace, transfer, ended: false, broken: false }
     }
 

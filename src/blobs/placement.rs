@@ -104,7 +104,8 @@ mod tests {
 
     #[test]
     fn the_order_of_the_members_does_not_matter() {
-        let (one, other) = (nodes(&[1, 2, 3, 4, 5]), nodes(&[5, 3, 1, 4, 2]));
+        let one = nodes(&[1, 2, 3, 4, 5]);
+        let other = nodes(&[5, 3, 1, 4, 2]);
         assert_eq!(placed(&digest(1), &one, 3), placed(&digest(1), &other, 3));
     }
 
@@ -131,7 +132,8 @@ mod tests {
 
     #[test]
     fn a_node_that_leaves_or_is_drained_moves_only_its_own_copies() {
-        let (all, mut draining) = (nodes(&[1, 2, 3, 4, 5]), nodes(&[1, 2, 3, 4, 5]));
+        let all = nodes(&[1, 2, 3, 4, 5]);
+        let mut draining = nodes(&[1, 2, 3, 4, 5]);
         draining[4].seat.draining = true;
         for number in 0..1_000 {
             let before = placed(&digest(number), &all, 3);

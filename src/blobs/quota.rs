@@ -25,7 +25,8 @@ impl Blobs {
         digest: &Digest,
         size: u64,
     ) -> Result<(), StorageError> {
-        let (consensus, rules) = (self.consensus(), self.consensus().rules());
+        let consensus = self.consensus();
+        let rules = self.consensus().rules();
         for _ in 0..ENTRIES_MAX {
             let refusal = consensus.registry().over_quota(&rules, repository, digest, size)?;
             let Some(Refusal::QuotaExceeded { repositories, limit_bytes, .. }) = refusal else { break };
@@ -33,7 +34,8 @@ impl Blobs {
                 break;
             }
             let quota = Quota { repositories, bytes: limit_bytes };
-            let (registry, now_ms) = (consensus.registry().clone(), consensus.now_ms());
+            let registry = consensus.registry().clone();
+            let now_ms = consensus.now_ms();
             let abandoned = blocking(move || registry.abandoned(&quota, now_ms, ONE_ENTRY)).await??;
             let Some((first, blob)) = abandoned.first().cloned() else { break };
             // Boxed, because every push would carry this rare future.

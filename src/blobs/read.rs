@@ -120,7 +120,8 @@ impl Blobs {
                 return Ok(None);
             }
         }
-        let (blobs, digest) = (self.clone(), *digest);
+        let blobs = self.clone();
+        let digest = *digest;
         Ok(Some(Box::pin(file.after(first).inspect_err(move |_| blobs.suspect(digest)))))
     }
 
@@ -158,7 +159,8 @@ impl Blobs {
             return Ok(true);
         }
         // Files are counted with a delay.
-        let (disk, wanted) = (self.disk().clone(), *digest);
+        let disk = self.disk().clone();
+        let wanted = *digest;
         if blocking(move || disk.size(&wanted)).await??.is_some() {
             return Ok(true);
         }
@@ -193,7 +195,8 @@ impl Blobs {
 
     /// All other members. Reachable ones come first, and among these, those that should have the blob.
     pub(crate) fn holders_to_ask(&self, digest: &Digest) -> VecDeque<Member> {
-        let (own, members) = (self.node_id(), self.consensus().members());
+        let own = self.node_id();
+        let members = self.consensus().members();
         let mut ordered = placement::ordered(digest.as_bytes(), &members, self.copies_of(digest));
         // The sort is stable: reachable and unreachable nodes each stay in the order of placement.
         ordered.sort_by_key(|id| !self.consensus().reachable(*id));

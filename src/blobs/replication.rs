@@ -137,7 +137,8 @@ impl Blobs {
 
     /// How many other nodes must have a blob durably. This one counts unless it is drained.
     pub(crate) fn needed_others(&self, wanted: Redundancy) -> usize {
-        let (own, members) = (self.node_id(), self.consensus().members());
+        let own = self.node_id();
+        let members = self.consensus().members();
         let counts = members.iter().any(|member| member.id == own && !member.seat.draining);
         self.needed(wanted) - usize::from(counts)
     }
@@ -247,8 +248,11 @@ impl Replication {
         let missing = wanted.saturating_sub(self.done.len() + self.running.len());
         for peer in self.candidates().into_iter().take(missing) {
             self.asked.push(peer.id);
-            let (blobs, source) = (self.blobs.clone(), self.source.clone());
-            let (digest, size, is_retrying) = (self.digest, self.size, self.is_retrying);
+            let blobs = self.blobs.clone();
+            let source = self.source.clone();
+            let digest = self.digest;
+            let size = self.size;
+            let is_retrying = self.is_retrying;
             self.running.spawn(request_id::keep(async move {
                 let sent = blobs.send(&peer, &digest, size, source).await;
                 if let Some(error) = sent.as_ref().err().filter(|_| !is_retrying) {
@@ -324,7 +328,8 @@ impl Blobs {
     /// The other members that are reachable, have most of the log and are not drained, in the order in which they are
     /// asked to store what `key` names: first those that should store it, then their substitutes.
     pub(crate) fn replication_targets(&self, key: &[u8], copies: usize) -> Vec<Member> {
-        let (own, members) = (self.node_id(), self.consensus().members());
+        let own = self.node_id();
+        let members = self.consensus().members();
         let ordered = placement::ordered(key, &members, copies).into_iter();
         let others = ordered.filter(|id| *id != own && self.consensus().may_promise(*id));
         let member = |id| members.iter().find(|member| member.id == id && !member.seat.draining).cloned();

@@ -147,7 +147,8 @@ impl StagingWriter {
     }
 
     fn start(&mut self) -> Result<(), StorageError> {
-        let (mut staging, queue) = (self.take()?, Arc::clone(&self.queue));
+        let mut staging = self.take()?;
+        let queue = Arc::clone(&self.queue);
         queue.lock().is_watched = true;
         self.running = Some(tokio::task::spawn_blocking(move || {
             let result = write_queued(&mut staging, &queue);

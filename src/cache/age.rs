@@ -58,7 +58,8 @@ impl Fetcher {
         }
         let attestations: HashSet<Digest> = manifest.attestations().map(|(attestation, _)| attestation).collect();
         let images: Vec<_> = manifest.manifests.iter().filter(|image| !attestations.contains(&image.digest)).collect();
-        let (mut newest, mut undated) = (None, None);
+        let mut newest = None;
+        let mut undated = None;
         for image in images.iter().filter(|image| !previous.contains(&image.digest)).take(DATED_MAX) {
             match self.uploaded_image(cached, &image.digest).await {
                 Ok(uploaded) => newest = newest.max(Some(uploaded)),
@@ -88,7 +89,8 @@ impl Fetcher {
     }
 
     async fn uploaded_image(&self, cached: &Cached, digest: &Digest) -> Result<SystemTime, RemoteError> {
-        let (mut descent, mut newest) = (Descent::new([*digest]), None);
+        let mut descent = Descent::new([*digest]);
+        let mut newest = None;
         for _ in 0..DATED_MAX {
             let Some(digest) = descent.next() else { break };
             let body = self.remote(cached)?.manifest(&Reference::Digest(digest)).await?.body;
@@ -138,11 +140,13 @@ fn unknown_age(cached: &Cached) -> RemoteError {
 }
 
 fn old_enough(cached: &Cached, uploaded: SystemTime) -> Result<(), RemoteError> {
-    let (age, min_age) = (uploaded.elapsed().unwrap_or_default(), cached.upstream.min_age);
+    let age = uploaded.elapsed().unwrap_or_default();
+    let min_age = cached.upstream.min_age;
     if age >= min_age {
         return Ok(());
     }
-    let (registry, age) = (cached.upstream.registry(), timestamp::duration(Duration::from_secs(age.as_secs())));
+    let registry = cached.upstream.registry();
+    let age = timestamp::duration(Duration::from_secs(age.as_secs()));
     let min_age = timestamp::duration(min_age);
     let message = format!("this image has only been at {registry} for {age}, but min_age is {min_age}");
     Err(RemoteError::new(StatusCode::FORBIDDEN, message))

@@ -72,7 +72,8 @@ impl Fetcher {
         if self.0.attestations.due.get(&key).is_some_and(|due| due > Instant::now()) {
             return;
         }
-        let (fetcher, of) = (self.clone(), cached.clone());
+        let fetcher = self.clone();
+        let of = cached.clone();
         drop(self.0.attestations.running.start(cached, &pulled.to_string(), async move {
             let mut pause = COMPLETE_FOR;
             if let Err(problem) = fetcher.complete(&of, pulled).await {
@@ -85,7 +86,8 @@ impl Fetcher {
     }
 
     async fn complete(&self, cached: &Cached, pulled: Digest) -> Result<(), RemoteError> {
-        let (registry, repository) = (self.0.consensus.registry().clone(), cached.repository.clone());
+        let registry = self.0.consensus.registry().clone();
+        let repository = cached.repository.clone();
         let found = blocking(move || {
             let images = ImageGraph::new(&registry, &repository);
             let is_index = images.record(&pulled)?.is_some_and(|record| !record.manifests.is_empty());

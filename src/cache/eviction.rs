@@ -68,7 +68,8 @@ impl Fetcher {
     /// Makes sure that a repository may hold `size` bytes more, for the manifest or blob `needed`. Returns whether that is
     /// possible.
     pub(super) async fn make_room(&self, cached: &Cached, needed: &Digest, size: u64) -> Result<bool, StorageError> {
-        let (registry, rules) = (self.0.consensus.registry(), self.0.consensus.rules());
+        let registry = self.0.consensus.registry();
+        let rules = self.0.consensus.rules();
         let mut quotas: Vec<_> = rules.quotas(&cached.repository).collect();
         // Whatever is deleted for a narrow quota also makes room in the others.
         quotas.sort_by_key(|quota| Reverse(quota.repositories.len()));
@@ -102,9 +103,11 @@ impl Fetcher {
 
     /// Deletes images until there is room, if that is possible. Returns false if Kubernetes takes too long to say what runs.
     async fn evict_for(&self, shortage: &Shortage) -> Result<bool, StorageError> {
-        let (Shortage { quota, repository, needed, size }, maintenance) = (shortage, &self.0.maintenance);
+        let Shortage { quota, repository, needed, size } = shortage;
+        let maintenance = &self.0.maintenance;
         let max_wait = if maintenance.asks_kubernetes() { LISTED_WITHIN } else { Duration::MAX };
-        let (wanted, mut is_useful) = ((quota.bytes / FREED_PART).max(*size), true);
+        let wanted = (quota.bytes / FREED_PART).max(*size);
+        let mut is_useful = true;
         while is_useful && self.lacks(shortage, wanted)? {
             is_useful = false;
             let Ok(in_use) = tokio::time::timeout(max_wait, self.in_use()).await else { return Ok(false) };
@@ -155,8 +158,10 @@ impl Fetcher {
         let fetcher = self.clone();
         blocking(move || {
             let registry = fetcher.0.consensus.registry();
-            let (mut oldest, mut last) = (BinaryHeap::new(), None::<RepositoryName>);
-            let (mut kept, mut indexes) = (in_use.manifests(registry)?, HashMap::new());
+            let mut oldest = BinaryHeap::new();
+            let mut last = None::<RepositoryName>;
+            let mut kept = in_use.manifests(registry)?;
+            let mut indexes = HashMap::new();
             loop {
                 let page = registry.repositories(last.as_ref().map(RepositoryName::as_str), PAGE)?;
                 for repository in page.iter().filter(|repository| quota.covers(repository)) {
@@ -192,7 +197,8 @@ impl Fetcher {
 
     /// The size of everything that these images name, in bytes.
     fn bytes_of(&self, images: &[Unneeded]) -> Result<u64, StorageError> {
-        let (registry, mut blobs) = (self.0.consensus.registry(), HashMap::new());
+        let registry = self.0.consensus.registry();
+        let mut blobs = HashMap::new();
         for Unneeded { repository, digest, .. } in images {
             let Some(record) = registry.manifest(repository, digest)? else { continue };
             blobs.insert((repository, *digest), record.size);
@@ -205,7 +211,8 @@ impl Fetcher {
     /// Adds the images with an immutable tag or one that somebody set here, and the signatures of images that are here, each
     /// with everything that belongs to it.
     fn keep_tagged(&self, repository: &RepositoryName, kept: &mut Images) -> Result<(), StorageError> {
-        let (registry, rules) = (self.0.consensus.registry(), self.0.consensus.rules());
+        let registry = self.0.consensus.registry();
+        let rules = self.0.consensus.rules();
         let mut last = None;
         loop {
             let page = registry.tag_records(repository, last.as_ref(), PAGE)?;
@@ -226,7 +233,9 @@ impl Fetcher {
 
     /// The manifests of a repository that are blocked, or contain one that is.
     fn blocked_in(&self, repository: &RepositoryName) -> Result<Vec<Digest>, StorageError> {
-        let (registry, mut blocked, mut last) = (self.0.consensus.registry(), Vec::new(), None);
+        let registry = self.0.consensus.registry();
+        let mut blocked = Vec::new();
+        let mut last = None;
         if registry.kind_revision(DocumentKind::Block)? == 0 {
             return Ok(blocked);
         }
@@ -252,7 +261,8 @@ impl Fetcher {
         indexes: &mut HashMap<(RepositoryName, Digest), u64>,
         mut each: impl FnMut(Unneeded),
     ) -> Result<(), StorageError> {
-        let (registry, mut last) = (self.0.consensus.registry(), None);
+        let registry = self.0.consensus.registry();
+        let mut last = None;
         let images = ImageGraph::new(registry, repository);
         loop {
             let page = registry.manifests_at(repository, u64::MAX, last.as_ref(), PAGE)?;

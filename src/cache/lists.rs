@@ -93,13 +93,16 @@ impl<K> Weighter<K, Dated> for ByNames {
 impl Fetcher {
     /// The referrers of `subject`, which are in the repository afterwards; without one, the tags.
     pub(super) async fn list(&self, cached: &Cached, subject: Option<Digest>) -> Arc<UpstreamList> {
-        let (lists, fresh_for) = (&self.0.lists, cached.upstream.fresh_for);
+        let lists = &self.0.lists;
+        let fresh_for = cached.upstream.fresh_for;
         let lasts = |list: &UpstreamList| if list.error.is_none() { fresh_for } else { fresh_for.min(RETRY_EVERY) };
         let known = match lists.known.get(&(cached.repository.clone(), subject)) {
             Some((at, list)) if at.elapsed() < lasts(&list) => return list,
             known => known.map(|(_, list)| list),
         };
-        let (fetcher, of, before) = (self.clone(), cached.clone(), known.clone());
+        let fetcher = self.clone();
+        let of = cached.clone();
+        let before = known.clone();
         let read =
             lists.read.start(cached, &name(subject), async move { Ok(fetcher.refresh(&of, subject, before).await) });
         let limit = if known.is_some() { COMPARED_WITHIN } else { BEGINS_WITHIN };
@@ -156,7 +159,8 @@ impl Fetcher {
 
     /// Asks the upstream from this node.
     pub(super) async fn list_at_upstream(&self, cached: &Cached, subject: Option<Digest>) -> UpstreamList {
-        let (mut tags, mut referrers) = (Paged::up_to(TAGS_MAX), Paged::up_to(REFERRERS_MAX));
+        let mut tags = Paged::up_to(TAGS_MAX);
+        let mut referrers = Paged::up_to(REFERRERS_MAX);
         let listed = match (self.remote(cached), subject) {
             (Ok(remote), Some(subject)) => remote.referrers(&subject, |_| None, &mut referrers).await,
             (Ok(remote), None) => remote.tags(false, &mut tags).await,

@@ -116,7 +116,8 @@ impl Fetcher {
     /// Makes sure that a manifest is in its repository, and that a tag is up to date.
     pub(super) async fn manifest(&self, cached: &Cached, reference: &str) -> Result<Fetched, RemoteError> {
         let Ok(reference) = Reference::parse(reference) else { return Ok(Fetched::default()) };
-        let (registry, fresh_for) = (self.0.consensus.registry(), cached.upstream.fresh_for);
+        let registry = self.0.consensus.registry();
+        let fresh_for = cached.upstream.fresh_for;
         let current = match &reference {
             Reference::Digest(digest) => registry.manifest(&cached.repository, digest)?.map(|_| *digest),
             Reference::Tag(tag) => registry.tag(&cached.repository, tag)?.map(|record| record.digest),
@@ -148,7 +149,9 @@ impl Fetcher {
                 }
             }
         }
-        let (fetcher, asked, of) = (self.clone(), reference.clone(), cached.clone());
+        let fetcher = self.clone();
+        let asked = reference.clone();
+        let of = cached.clone();
         let found =
             self.0.manifests.asked.start(cached, &reference.to_string(), async move { fetcher.ask(&of, &asked).await });
         if current.is_none() {
@@ -227,7 +230,8 @@ impl Fetcher {
             Reference::Digest(digest) => *digest,
             Reference::Tag(_) => Digest::of(Algorithm::Sha256, format!("{}:{reference}", cached.repository).as_bytes()),
         };
-        let (peers, text) = (self.0.blobs.peers(), reference.to_string());
+        let peers = self.0.blobs.peers();
+        let text = reference.to_string();
         let mut found = Err(RemoteError::unavailable("no node can fetch it"));
         for node in self.nodes_for(order.as_bytes()) {
             found = match &node {
@@ -245,7 +249,8 @@ impl Fetcher {
         }
         let found = found?;
         if let Reference::Tag(tag) = reference {
-            let (warning, is_refused) = (found.warning.clone(), found.is_refused);
+            let warning = found.warning.clone();
+            let is_refused = found.is_refused;
             let compared = Compared { at: Instant::now(), warning, is_refused, blocked: found.blocked };
             self.0.manifests.compared.insert((cached.repository.clone(), tag.clone()), compared);
         }
@@ -254,7 +259,9 @@ impl Fetcher {
 
     /// Fetches a manifest, unless it is already being fetched. Then waits for that.
     pub(super) async fn fetch_once(&self, cached: &Cached, reference: &Reference) -> Result<Fetched, RemoteError> {
-        let (fetcher, of, reference) = (self.clone(), cached.clone(), reference.clone());
+        let fetcher = self.clone();
+        let of = cached.clone();
+        let reference = reference.clone();
         let what = reference.to_string();
         self.0
             .manifests
@@ -356,7 +363,8 @@ impl Fetcher {
                 let message = format!("a quota leaves no room for it in {}", cached.repository);
                 return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
             }
-            let (media_type, body) = (media_type.clone(), body.clone().into());
+            let media_type = media_type.clone();
+            let body = body.clone().into();
             manifests::store(oci, &cached.repository, tag, digest, media_type, body, ManifestOrigin::Upstream).await
         };
         match actor::on_behalf_of(cached.actor(), kept).await {

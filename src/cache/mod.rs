@@ -260,7 +260,8 @@ impl Fetcher {
 
     /// The nodes that can fetch what `key` names, best first. `None` is this one.
     fn nodes_for(&self, key: &[u8]) -> Vec<Option<Member>> {
-        let (consensus, members) = (&self.0.consensus, self.0.consensus.members());
+        let consensus = &self.0.consensus;
+        let members = self.0.consensus.members();
         let this = consensus.node_id();
         let mut ordered = placement::ordered(key, &members, self.0.config.replicas);
         ordered.retain(|id| *id == this || consensus.reachable(*id));

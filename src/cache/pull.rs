@@ -82,7 +82,8 @@ struct CachedPull {
 
 impl CachedPull {
     async fn manifest(&self, reference: &str) -> Result<HttpResponse, HttpError> {
-        let (Self { fetcher, cached, .. }, mut evicted) = (self, 0);
+        let Self { fetcher, cached, .. } = self;
+        let mut evicted = 0;
         loop {
             let found = fetcher.manifest(cached, reference).await?;
             if let Some(digest) = found.blocked.or(found.unkept.as_ref().map(|unkept| unkept.digest)) {
@@ -134,7 +135,8 @@ impl CachedPull {
     }
 
     async fn blob(self, digest: Digest) -> Result<HttpResponse, HttpError> {
-        let (Self { fetcher, request, cached }, mut evicted) = (&self, 0);
+        let Self { fetcher, request, cached } = &self;
+        let mut evicted = 0;
         loop {
             let arriving = fetcher.blob(request, cached, digest).await;
             if arriving.as_ref().is_err_and(|error| error.status_code() == StatusCode::SERVICE_UNAVAILABLE) {
@@ -161,7 +163,8 @@ impl CachedPull {
     async fn tags(&self) -> Result<HttpResponse, HttpError> {
         let Self { fetcher, request, cached } = self;
         let listing = fetcher.list(cached, None).await;
-        let (stored, error) = (Repository::of(request)?, listing.error.clone());
+        let stored = Repository::of(request)?;
+        let error = listing.error.clone();
         let response = tags::list_tags_by(&fetcher.0.oci, request, &cached.repository, move |after, limit| {
             listing.page(&stored, after, limit)
         });

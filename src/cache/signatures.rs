@@ -115,7 +115,8 @@ impl Fetcher {
         {
             return result.clone();
         }
-        let (fetcher, of) = (self.clone(), cached.clone());
+        let fetcher = self.clone();
+        let of = cached.clone();
         let attempt = async move {
             if last.is_some() {
                 fetcher.forget_referrers(&of, subject);
@@ -151,7 +152,8 @@ impl Fetcher {
         stored: &mut Vec<Digest>,
     ) -> Result<(), RemoteError> {
         let referrers = self.list(cached, Some(subject)).await;
-        let (registry, repository) = (self.0.consensus.registry().clone(), cached.repository.clone());
+        let registry = self.0.consensus.registry().clone();
+        let repository = cached.repository.clone();
         let mut digests =
             blocking(move || newest_of_each_kind(ImageGraph::new(&registry, &repository), &subject)).await??;
         // Those that could not be stored with the list, so that the reason is reported.
@@ -174,7 +176,8 @@ impl Fetcher {
     async fn fetch_signature(&self, cached: &Cached, reference: &Reference) -> Result<Digest, RemoteError> {
         let (digest, _) = self.kept(cached, reference).await?;
         let manifest = self.document(cached, &digest).await?;
-        let (layers, config) = (signatures_in(&manifest), config_of_signature(&manifest));
+        let layers = signatures_in(&manifest);
+        let config = config_of_signature(&manifest);
         for layer in layers.into_iter().filter(|layer| layer.size() <= SIZE_MAX).take(COUNT_MAX) {
             self.keep_blob(cached, layer.digest()).await?;
         }

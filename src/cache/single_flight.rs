@@ -56,7 +56,9 @@ impl<T: Clone + Send + Sync + 'static> RunningOnce<T> {
             let message = "too many images are being looked up; try again later";
             return future::err(RemoteError::new(StatusCode::TOO_MANY_REQUESTS, message)).boxed().shared();
         }
-        let (shared, own, work) = (self.all.clone(), key.clone(), work.boxed());
+        let shared = self.all.clone();
+        let own = key.clone();
+        let work = work.boxed();
         let running = tokio::spawn(request_id::keep(async move {
             // After a panic, the next request must be able to begin again.
             let found = AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| Err(RemoteError::panicked()));
@@ -78,7 +80,8 @@ mod tests {
 
     #[tokio::test]
     async fn work_that_has_panicked_is_answered_with_500_and_can_be_started_again() {
-        let (running, key) = (RunningOnce::<u8>::up_to(8), || ("hub".to_owned(), "app v1".to_owned()));
+        let running = RunningOnce::<u8>::up_to(8);
+        let key = || ("hub".to_owned(), "app v1".to_owned());
         let error = running.start_as(key(), async { panic!("on purpose") }).await.unwrap_err();
         assert_eq!(crate::http::error::HttpError::from(error).status_code(), StatusCode::INTERNAL_SERVER_ERROR);
         assert_eq!(running.start_as(key(), async { Ok(7) }).await.unwrap(), 7);

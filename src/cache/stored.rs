@@ -24,9 +24,11 @@ const VERSIONS_MAX: usize = 20;
 impl Fetcher {
     /// The newest manifests that name a blob.
     async fn naming(&self, cached: &Cached, digest: Digest) -> Result<Vec<Digest>, StorageError> {
-        let (registry, repository) = (self.0.consensus.registry().clone(), cached.repository.clone());
+        let registry = self.0.consensus.registry().clone();
+        let repository = cached.repository.clone();
         blocking(move || {
-            let (mut found, mut last) = (Vec::new(), None);
+            let mut found = Vec::new();
+            let mut last = None;
             for _ in 0..PAGES_MAX {
                 let page = registry.manifests_at(&repository, u64::MAX, last.as_ref(), PAGE)?;
                 last = page.last().map(|(digest, _)| *digest);
@@ -76,7 +78,8 @@ impl Fetcher {
     /// The newest version of a tag whose blobs are here; `None` if that is the current one, or if there is none. For when the
     /// upstream cannot provide the rest.
     pub(super) async fn complete_version(&self, cached: &Cached, tag: Tag) -> Result<Option<Digest>, StorageError> {
-        let (registry, repository) = (self.0.consensus.registry().clone(), cached.repository.clone());
+        let registry = self.0.consensus.registry().clone();
+        let repository = cached.repository.clone();
         blocking(move || complete_version(&registry, &repository, &tag)).await?
     }
 }

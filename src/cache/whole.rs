@@ -25,7 +25,8 @@ impl Fetcher {
         cached: &Cached,
         reference: &str,
     ) -> Result<Option<String>, RemoteError> {
-        let (consensus, registry) = (&self.0.consensus, self.0.consensus.registry());
+        let consensus = &self.0.consensus;
+        let registry = self.0.consensus.registry();
         // Without a quorum, the review has a warning anyway.
         if registry.kind_revision(DocumentKind::Block)? == 0 || !consensus.quorum_reachable() {
             return Ok(None);
@@ -75,7 +76,8 @@ impl Fetcher {
     ) -> Result<(), RemoteError> {
         let Some(cached) = self.cached(repository)? else { return Ok(()) };
         let (digest, _) = self.kept(&cached, reference).await?;
-        let (mut descent, mut blobs) = (Descent::new([digest]), Vec::new());
+        let mut descent = Descent::new([digest]);
+        let mut blobs = Vec::new();
         while let Some(next) = descent.next() {
             blobs.extend(self.kept(&cached, &Reference::Digest(next)).await?.1.blobs);
             descent.add(self.document(&cached, &next).await?.entries_for(platforms).map(|entry| entry.digest));
@@ -101,7 +103,8 @@ impl Fetcher {
     ) -> Result<Option<(Digest, Option<RemoteError>)>, RemoteError> {
         let Some(cached) = self.cached(repository)? else { return Ok(None) };
         let (image, _) = self.kept(&cached, reference).await?;
-        let (mut subjects, mut stored) = (Descent::new(self.store_tree(&cached, &Reference::Digest(image)).await?), 0);
+        let mut subjects = Descent::new(self.store_tree(&cached, &Reference::Digest(image)).await?);
+        let mut stored = 0;
         let mut failure = None;
         while let Some(subject) = subjects.next().filter(|_| failure.is_none()) {
             // It may have been signed since it was last pulled.
@@ -141,7 +144,8 @@ impl Fetcher {
 
     /// Stores a manifest and all below it, with their blobs. Returns their digests.
     async fn store_tree(&self, cached: &Cached, reference: &Reference) -> Result<Vec<Digest>, RemoteError> {
-        let (mut descent, mut stored) = (Descent::new([self.kept(cached, reference).await?.0]), Vec::new());
+        let mut descent = Descent::new([self.kept(cached, reference).await?.0]);
+        let mut stored = Vec::new();
         while let Some(next) = descent.next() {
             let (_, record) = self.kept(cached, &Reference::Digest(next)).await?;
             descent.add(record.manifests);

@@ -50,8 +50,8 @@ impl AccessCommand {
         parameters.extend_pairs(repository.iter().map(|repository| ("repository", repository)));
         let path = format!("/api/v1/access/explain?{}", parameters.finish());
         let text = |ExplainedAccess { allowed, reason }: &ExplainedAccess| {
-            let (may, what) =
-                (if *allowed { "may" } else { "may not" }, repository.as_deref().unwrap_or("some repositories"));
+            let may = if *allowed { "may" } else { "may not" };
+            let what = repository.as_deref().unwrap_or("some repositories");
             match permission {
                 Permission::FollowAccounts | Permission::Audit | Permission::Admin => {
                     format!("{who} {may} {permission}: {reason}")

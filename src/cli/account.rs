@@ -363,7 +363,8 @@ impl Lifetime {
 }
 
 async fn list_users(query: &Query) -> anyhow::Result<()> {
-    let (mut table, mut users) = (table(["user", "groups"]), Vec::new());
+    let mut table = table(["user", "groups"]);
+    let mut users = Vec::new();
     for text in texts(&query.node, Some("user"), None).await? {
         let User { name, groups, .. } = User::parse(&text)?;
         table.add_row([&name, &groups.join(", ")]);
@@ -373,7 +374,8 @@ async fn list_users(query: &Query) -> anyhow::Result<()> {
 }
 
 async fn list_robots(query: &Query) -> anyhow::Result<()> {
-    let (mut table, mut robots) = (table(["robot", "groups", "newest token", "previous token"]), Vec::new());
+    let mut table = table(["robot", "groups", "newest token", "previous token"]);
+    let mut robots = Vec::new();
     for text in texts(&query.node, Some("robot"), None).await? {
         let Robot { name, groups, tokens, .. } = Robot::parse(&text)?;
         let expiries = tokens.iter().rev().map(|token| token.expiry(now()));

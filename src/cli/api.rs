@@ -325,7 +325,9 @@ impl Node {
         let first = self.urls().first().context("--url is empty")?;
         let path = request.url().path().trim_start_matches(first.path().trim_end_matches('/'));
         let path = request.url().query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
-        let (mut silent, mut unready, mut is_listening) = (Vec::new(), None, false);
+        let mut silent = Vec::new();
+        let mut unready = None;
+        let mut is_listening = false;
         let is_proof =
             request.headers().get(AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer"));
         let mut request = Some(request);

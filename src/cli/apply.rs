@@ -132,7 +132,8 @@ impl Apply {
 
     /// Repeats an attempt for as long as `--wait` allows.
     async fn in_time(&self, attempt: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let (began, mut last) = (Instant::now(), String::new());
+        let began = Instant::now();
+        let mut last = String::new();
         loop {
             match attempt().await {
                 Err(error) if error.is::<NoAnswer>() && self.wait.is_some_and(|wait| began.elapsed() < wait) => {
@@ -171,8 +172,10 @@ impl Apply {
                 ensure!(self.was_in_force(document).await?, "{flaw}");
             }
         }
-        let (mut is_asked, mut deciding) = (false, Vec::new());
-        let (mut new_rules, mut deleted_rules) = (Vec::new(), Vec::new());
+        let mut is_asked = false;
+        let mut deciding = Vec::new();
+        let mut new_rules = Vec::new();
+        let mut deleted_rules = Vec::new();
         let body =
             if documents.is_empty() { "[]".to_owned() } else { join(documents.iter().map(|it| it.text.clone())) };
         let planned = match source {

@@ -265,7 +265,9 @@ impl BlockCommand {
 
     /// A line for each client that got one of these manifests, by the audit log.
     async fn pulls(&self, digests: &BTreeSet<Digest>) -> anyhow::Result<Vec<String>> {
-        let (mut times, mut is_cut, mut unreachable) = (BTreeMap::<_, Vec<String>>::new(), false, BTreeSet::new());
+        let mut times = BTreeMap::<_, Vec<String>>::new();
+        let mut is_cut = false;
+        let mut unreachable = BTreeSet::new();
         for some in Vec::from_iter(digests).chunks(SEARCHED_TOGETHER) {
             let query: Vec<_> = some.iter().map(|digest| format!("digest={digest}")).collect();
             let (found, _): (AuditRecords, _) =
@@ -293,7 +295,8 @@ impl BlockCommand {
 
 fn version_line(PlannedVersion { digest, since, current, blocked }: &PlannedVersion) -> String {
     let date = since.as_ref().map_or("date unknown".to_owned(), |time| format!("{:.16} UTC", time.replace('T', " ")));
-    let (current, fate) = (if *current { ", current" } else { "" }, if *blocked { "" } else { ", stays available" });
+    let current = if *current { ", current" } else { "" };
+    let fate = if *blocked { "" } else { ", stays available" };
     format!("  version    {:.19}…  {date}{current}{fate}", digest.to_string())
 }
 
@@ -307,7 +310,8 @@ impl Unblock {
     }
 
     async fn unblock(&self) -> anyhow::Result<()> {
-        let (asked, texts) = (without_scheme(bare(&self.image)), texts(&self.node, Some("block"), None).await?);
+        let asked = without_scheme(bare(&self.image));
+        let texts = texts(&self.node, Some("block"), None).await?;
         let full = one_image(asked).map(|image| image.to_string()).unwrap_or_default();
         let digest = lone_digest(asked);
         let is_named = |block: &Block| {

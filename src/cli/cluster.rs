@@ -102,7 +102,8 @@ impl Recover {
         let member = member.context("the node at --url belongs to a different cluster than this data directory")?;
         if status.responded != own {
             // Another node may know more than this one.
-            let (name, url) = (member.name.clone(), member.url.clone());
+            let name = member.name.clone();
+            let url = member.url.clone();
             let there = self.node.at(&url).with_context(|| format!("use the URL of {name}"))?;
             let asked = there.get::<ClusterStatus>("/api/v1/cluster").await;
             (status, _) = asked.with_context(|| format!("{name} must be running for this"))?;

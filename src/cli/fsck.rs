@@ -48,7 +48,8 @@ impl Fsck {
         let _lock = durable_file::lock_folder(dir).context("stop the node first")?;
         let disk = BlobStore::open(dir, 0)?;
         take_back(&disk)?;
-        let (mut damaged, mut files) = (HashSet::new(), 0_u64);
+        let mut damaged = HashSet::new();
+        let mut files = 0_u64;
         let blobs = disk.list()?;
         let progress = ProgressBar::start("verified", Amount::Bytes(blobs.iter().map(|(_, size)| size).sum()));
         for (digest, size_bytes) in blobs {
@@ -91,7 +92,8 @@ impl Fsck {
                 _ => error.context(lifecycle::remedy(dir)),
             }
         })?;
-        let (mut lost, mut elsewhere) = (damaged.clone(), 0_u64);
+        let mut lost = damaged.clone();
+        let mut elsewhere = 0_u64;
         each_file(&registry, &mut |digest| {
             if disk.size(&digest)?.is_some() || damaged.contains(&digest) {
             } else if members == 1 {

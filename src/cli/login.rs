@@ -79,7 +79,8 @@ impl LoginCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let mut registries = Registries::load()?;
         let registry = self.registry(&registries)?;
-        let (address, name) = (&registry.address, registry.address.name());
+        let address = &registry.address;
+        let name = registry.address.name();
         if api::run(needs_login(&registry))? {
             let mut store = DockerStore::open()?;
             if let Some(url) = address.urls().iter().find(|url| !api::is_private(url)) {
@@ -239,7 +240,8 @@ impl Logout {
         let address = known.map(|known| known.address.clone()).or(self.registry);
         let address =
             address.context("no registry is in use; `flotilla registry list` prints those that you can name")?;
-        let (mut store, mut had_login) = (DockerStore::open()?, false);
+        let mut store = DockerStore::open()?;
+        let mut had_login = false;
         for url in address.urls() {
             had_login |= store.erase(url)?;
         }

@@ -247,7 +247,9 @@ impl Decommission {
              `flotilla node remove {name}`, or `flotilla node replace {name}` if it came back with an empty disk"
         );
         self.node.send(Method::PUT, &path(name, "/drain"), |request| request).await?;
-        let (mut said, mut answered, mut awaited) = (None, Instant::now(), Vec::new());
+        let mut said = None;
+        let mut answered = Instant::now();
+        let mut awaited = Vec::new();
         loop {
             let (member, away) = self.look_around().await?;
             ensure!(member.draining, "the draining of {name} was cancelled");

@@ -38,7 +38,9 @@ pub(super) struct ProgressBar {
 impl ProgressBar {
     /// `verb` says what happens, as in `copied 1 MiB of 2 MiB`.
     pub(super) fn start(verb: &'static str, total: Amount) -> Self {
-        let (done, (running, ended), began) = (Arc::<AtomicU64>::default(), mpsc::channel(), Instant::now());
+        let done = Arc::<AtomicU64>::default();
+        let (running, ended) = mpsc::channel();
+        let began = Instant::now();
         let counter = done.clone();
         let painter = thread::Builder::new().spawn(move || {
             let pause = if status_line_width().is_some() { DRAW_EVERY } else { PRINT_EVERY };

@@ -63,7 +63,8 @@ impl Promote {
                 let before = previous
                     .filter(|previous| previous != digest)
                     .map(|it| format!(" instead of {}", ShortDigest::text_of(&it)));
-                let (digest, attachments) = (ShortDigest::text_of(digest), counted(*attachments, "attachment"));
+                let digest = ShortDigest::text_of(digest);
+                let attachments = counted(*attachments, "attachment");
                 format!(
                     "{target} now points at {digest}{}, with {attachments} (revision {})",
                     before.unwrap_or_default(),

@@ -14,7 +14,8 @@ const CONNECTION: &str = "Connection options";
 #[test]
 fn the_manual_describes_every_command_and_option() -> anyhow::Result<()> {
     let program = super::Cli::command();
-    let (mut index, mut sections) = (Vec::new(), String::new());
+    let mut index = Vec::new();
+    let mut sections = String::new();
     for (heading, names) in GROUPS {
         sections += &format!("## {heading}\n\n");
         for name in names {

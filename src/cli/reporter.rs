@@ -84,7 +84,8 @@ impl RunReporter {
     }
 
     async fn keep_reporting(&self, kubernetes: &Kubernetes) {
-        let (mut last, mut pause) = (None, api::PAUSE);
+        let mut last = None;
+        let mut pause = api::PAUSE;
         loop {
             match self.report_if_due(kubernetes, last).await {
                 Ok(ticket) => (last, pause) = (ticket, api::PAUSE),

@@ -174,7 +174,8 @@ fn tags(plan: &RetentionPlan) -> String {
         table.add_row([&one.repository, &one.tag, &one.digest, &one.moved_at, &one.reason]);
     }
     let more = if plan.total > plan.tags.len() as u64 { "\n… and more" } else { "" };
-    let (tags, size) = (counted(plan.total, "tag"), ByteSize(plan.frees_bytes));
+    let tags = counted(plan.total, "tag");
+    let size = ByteSize(plan.frees_bytes);
     let start = plan.deletes_from.as_ref().map_or_else(String::new, |time| format!(" Deletion begins at {time}."));
     format!("{}{more}\n{tags} would be deleted. That frees up to {size}.{start}", table.trim_fmt())
 }

@@ -83,7 +83,8 @@ impl RunningCommand {
 
     /// Returns whether all of them could be fetched, and the names of those that were.
     async fn fetch(&self, images: &[RunningImage]) -> anyhow::Result<(bool, BTreeSet<String>)> {
-        let (mut is_complete, mut limiting) = (true, BTreeSet::new());
+        let mut is_complete = true;
+        let mut limiting = BTreeSet::new();
         let mut fetched = BTreeSet::new();
         for RunningImage { image, digests, .. } in images.iter().filter(|one| one.can_be_fetched()) {
             let registry = ImageReference::parse(image)?.registry;

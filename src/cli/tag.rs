@@ -208,7 +208,8 @@ impl Move {
                 Some(image) => Some(name.resolve(&self.node, image).await?.to_string()),
                 None => None,
             };
-            let (repository, tag) = (name.repository.to_string(), name.tag.to_string());
+            let repository = name.repository.to_string();
+            let tag = name.tag.to_string();
             body.changes.push(TagChange { repository, tag, digest, ..TagChange::default() });
         }
         let answer = self.node.send(Method::POST, "/api/v1/transactions", |request| request.json(&body)).await;

@@ -85,7 +85,8 @@ impl List {
     }
 
     async fn describe(&self, order: TagOrder) -> anyhow::Result<()> {
-        let (mut next, mut tags) = (Some(format!("/api/v1/tags/{}", self.repository)), Vec::new());
+        let mut next = Some(format!("/api/v1/tags/{}", self.repository));
+        let mut tags = Vec::new();
         while let Some(path) = next {
             let (page, after): (DescribedTags, _) =
                 self.node.get(&path).await.map_err(image_names::if_earlier_release)?;
@@ -104,8 +105,8 @@ impl List {
             let mut table = table(["tag", "digest", "size", "pushed", "by", "signature", ""]);
             for DescribedTag { tag, digest, bytes, pushed, pushed_by, signature, is_blocked, .. } in &all.tags {
                 let size = bytes.map_or("-".to_owned(), |bytes| ByteSize(bytes).to_string());
-                let (by, note) =
-                    (if pushed_by.is_empty() { "-" } else { pushed_by }, if *is_blocked { "blocked" } else { "" });
+                let by = if pushed_by.is_empty() { "-" } else { pushed_by };
+                let note = if *is_blocked { "blocked" } else { "" };
                 table.add_row([&**tag, &ShortDigest::text_of(digest), &size, &ago(pushed), by, signature, note]);
             }
             table.trim_fmt()

@@ -85,7 +85,8 @@ impl Watch {
             let revision = answer.headers().get("flotilla-revision").and_then(|value| value.to_str().ok());
             self.since = revision.map(str::to_owned);
         }
-        let (mut chunks, mut text) = (answer.bytes_stream(), Vec::new());
+        let mut chunks = answer.bytes_stream();
+        let mut text = Vec::new();
         let lost = |error: &str| Failure::Temporary(anyhow::anyhow!("{error}"));
         while let Some(chunk) =
             tokio::time::timeout(SILENCE, chunks.next()).await.map_err(|_| lost("the node stopped sending"))?

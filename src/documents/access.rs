@@ -432,7 +432,8 @@ mod tests {
                 let rules = super::tests::rules(&rules.iter().map(written).collect::<String>());
                 may(&rules, &["user:a", "group:g"], needed, "a/b")
             };
-            let (fewer, all) = (allowed(&rules[..rules.len() - 1]), allowed(&rules));
+            let fewer = allowed(&rules[..rules.len() - 1]);
+            let all = allowed(&rules);
             prop_assert!(!fewer || all);
         }
     }

@@ -254,8 +254,8 @@ mod tests {
 
     #[test]
     fn a_new_password_changes_nothing_else() {
-        let (text, new) =
-            (format!("# on call\nkind: user\nname: a\ngroups: [b]\npassword: '{HASH}'\n"), HASH.replace("Mk", "Mg"));
+        let text = format!("# on call\nkind: user\nname: a\ngroups: [b]\npassword: '{HASH}'\n");
+        let new = HASH.replace("Mk", "Mg");
         assert_eq!(User::with_password(&text, new.clone()).unwrap(), text.replace(HASH, &new));
         // Between braces, the commas of the new hash need quotes.
         let flow = "{kind: user, name: a, password: $2y$05$LhayLxezLhK1LhWvKxCyLOj0j1u.Kj0jZ0pEmm134uzrQlFvQJLF6}";

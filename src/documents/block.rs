@@ -159,7 +159,8 @@ impl Block {
     /// Adds as many former tags as fit. Returns the others.
     pub(crate) fn add_former_tags(&mut self, tags: impl IntoIterator<Item = FormerTag>) -> Vec<FormerTag> {
         let line_bytes = |tag: &FormerTag| tag.to_string().len() + "- \"\"\n".len();
-        let (mut bytes, mut left) = (self.former_tags().map(line_bytes).sum::<usize>(), Vec::new());
+        let mut bytes = self.former_tags().map(line_bytes).sum::<usize>();
+        let mut left = Vec::new();
         for tag in tags {
             let all = self.former_tags.get_or_insert_default();
             if all.contains(&tag) {
@@ -416,8 +417,8 @@ mod tests {
             name: name.into(),
             ..Block::new("reg.example/hub/a:1", "x", &digests, false)
         };
-        let (unknown, known) =
-            (block("unknown", [].into()), block("known", [Digest::of(Algorithm::Sha256, b"")].into()));
+        let unknown = block("unknown", [].into());
+        let known = block("known", [Digest::of(Algorithm::Sha256, b"")].into());
         let blocks = Blocks::new(vec![unknown.into(), known.into()]);
         let found = |name| blocks.of_name(name, &"1".parse().unwrap(), true).map(|block| block.name.as_str());
         assert_eq!(["reg.example/hub/a", "*/hub/a"].map(found), [Some("unknown"); 2]);

@@ -42,7 +42,8 @@ impl Part {
     pub(super) fn new(name: Option<String>, delegations: Option<Vec<Delegation>>) -> Result<Self, InvalidDocument> {
         let refused = |reason: String| Err(InvalidDocument(reason));
         let is_new = name.is_some() || delegations.is_some();
-        let (name, delegations) = (name.filter(|name| name != DEFAULT), delegations.unwrap_or_default());
+        let name = name.filter(|name| name != DEFAULT);
+        let delegations = delegations.unwrap_or_default();
         if name.is_some() && !delegations.is_empty() {
             return refused("delegations: only the document without a name can have them".into());
         }

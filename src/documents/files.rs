@@ -16,7 +16,8 @@ const SUBDIRECTORIES_MAX: usize = 10_000;
 /// Reads the documents in a file, or in the files of a directory that end with `.yaml`, `.yml` or `.json`, in any
 /// case. Hidden files belong to other programs, unless they contain valid documents. Flaws name their file.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
-    let (mut documents, mut places) = (Vec::new(), BTreeMap::new());
+    let mut documents = Vec::new();
+    let mut places = BTreeMap::new();
     for file in list(path)? {
         let place = file.display().to_string();
         let parse = |text: String| {

@@ -152,7 +152,9 @@ impl Document {
                 false => InvalidDocument(reason),
             })?;
         let at = |invalid: &dyn Display| InvalidDocument(format!("{kind} document at line {line}: {invalid}"));
-        let (mut space, mut level, mut references) = (None, level::FIRST, References::default());
+        let mut space = None;
+        let mut level = level::FIRST;
+        let mut references = References::default();
         let mut blocked = Vec::new();
         let mut flaw = None;
         let mut warnings = Vec::new();

@@ -21,7 +21,8 @@ pub(crate) fn between(old: &str, new: &str) -> Vec<Removal> {
         let what = "the whole text, which cannot be compared".to_owned();
         return Vec::from_iter((old != new).then_some(Removal { what, is_protective: true }));
     };
-    let (old, new) = (with_defaults(old), with_defaults(new));
+    let old = with_defaults(old);
+    let new = with_defaults(new);
     let kind = DocumentKind::from_text(old.get("kind").and_then(Value::as_str).unwrap_or_default());
     let is_enforced = old.get("mode").is_some_and(|mode| mode == "enforce");
     let mut removals = Vec::new();

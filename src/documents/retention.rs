@@ -185,7 +185,9 @@ impl RetentionRules {
         let Some(default) = documents.iter().find(|document| document.part.name.is_none()) else {
             return Self::default();
         };
-        let (rules, scans, space) = (default.rules.clone(), default.scans.clone(), default.space.clone());
+        let rules = default.rules.clone();
+        let scans = default.scans.clone();
+        let space = default.space.clone();
         let mut merged = Self { rules, scans, space, part: Part::default() };
         for Self { rules, scans, space, part } in documents {
             let scans = scans.iter().flatten().filter(|(pattern, _)| default.part.allows(part, pattern.as_str()));
@@ -340,7 +342,8 @@ mod tests {
         let name = |name: &str| name.parse::<RepositoryName>().expect("a name");
         let tag = |tag: &str| tag.parse::<Tag>().expect("a tag");
         assert!(rules.kept(&name("team/app")).is_none());
-        let (web, other) = (name("ci/web"), name("ci/other"));
+        let web = name("ci/web");
+        let other = name("ci/other");
         let web = rules.kept(&web).expect("covered");
         assert_eq!(web.newest, 20);
         assert!(web.includes(&tag("v1"), DAY * 90) && web.includes(&tag("main"), DAY * 29));
@@ -371,7 +374,8 @@ mod tests {
     fn a_stored_rule_keeps_what_its_impossible_patterns_were_meant_for() {
         let keeps = |patterns: &str, tag: &str| {
             let rules = rules(&format!("- {{repositories: '**', keep_newest: 1, keep_tags: [{patterns}]}}"));
-            let (rules, name) = (rules.expect("still valid"), "a".parse().expect("a name"));
+            let rules = rules.expect("still valid");
+            let name = "a".parse().expect("a name");
             rules.kept(&name).expect("covered").includes(&tag.parse().expect("a tag"), DAY)
         };
         for tag in ["v1", "v2", "latest"] {

@@ -125,7 +125,8 @@ mod tests {
     #[test]
     fn only_one_public_key_makes_a_signer() {
         let pair = KeyPair::generate().unwrap();
-        let (public, private) = (pair.public_key_pem(), pair.serialize_pem());
+        let public = pair.public_key_pem();
+        let private = pair.serialize_pem();
         let with = |key: &str| format!("key: {key:?}");
         for (fields, said) in [
             (with(&public), "taken"),

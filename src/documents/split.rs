@@ -46,7 +46,8 @@ fn split_json(mut line: usize, text: &str) -> Option<Vec<(usize, String)>> {
         let stream: Result<Vec<_>, _> = serde_json::Deserializer::from_str(text).into_iter().collect();
         stream.ok().filter(|objects| objects.len() > 1)
     })?;
-    let (mut found, mut rest) = (Vec::new(), text);
+    let mut found = Vec::new();
+    let mut rest = text;
     for object in objects {
         let object = Some(object.get()).filter(|object| object.starts_with('{'))?;
         let (before, after) = rest.split_at(rest.find('{')?);

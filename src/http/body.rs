@@ -121,10 +121,12 @@ mod tests {
 
     #[actix_web::test]
     async fn bodies_of_all_requests_are_bounded_together() {
-        let (request, chunks) = (TestRequest::default().to_http_request(), || stream::iter([Ok(Bytes::from("abc"))]));
+        let request = TestRequest::default().to_http_request();
+        let chunks = || stream::iter([Ok(Bytes::from("abc"))]);
         // Three quarters are for large bodies, one quarter is for small ones.
         let budget = Budget::new(4);
-        let (mut one, mut other) = (budget.share(), budget.share());
+        let mut one = budget.share();
+        let mut other = budget.share();
         assert_eq!(read_body(&request, chunks(), 5, PAUSE, &mut one).await.unwrap(), "abc");
         let refused = read_body(&request, chunks(), 5, PAUSE, &mut other).await.unwrap_err();
         assert_eq!(refused.status_code(), StatusCode::TOO_MANY_REQUESTS);

@@ -75,7 +75,8 @@ impl Current {
             CertificateSource::Authority(secret, names) => {
                 let secret = secret.get();
                 let names: Vec<_> = names.iter().chain(&services).cloned().collect();
-                let (certificate, issuer) = (Arc::new(secret.issue(&names)?), secret.authority.clone());
+                let certificate = Arc::new(secret.issue(&names)?);
+                let issuer = secret.authority.clone();
                 return Ok(Self { certificate, authorities: Vec::new(), callers: None, issuer, services });
             }
         };
@@ -233,7 +234,8 @@ impl PortCertificate {
     }
 
     async fn reload(self: Arc<Self>) -> anyhow::Result<()> {
-        let (this, services) = (self.clone(), self.services().await);
+        let this = self.clone();
+        let services = self.services().await;
         if self.may_have_changed(&services) {
             let read = blocking(move || Current::read(&this.source, services)).await?;
             let read = read.context("cannot reload a certificate; the previous one remains in use")?;
@@ -248,7 +250,8 @@ impl PortCertificate {
 
 /// Reads the certificate and its key. What is wrong with a key is not repeated, because it could differ between two keys.
 fn certified_key(files: &TlsFiles) -> anyhow::Result<CertifiedKey> {
-    let (cert, key) = (files.cert.display(), files.key.display());
+    let cert = files.cert.display();
+    let key = files.key.display();
     let certificates = pem::certificates(&files.cert)?;
     let private_key = pem::read(&files.key)?.private_key().with_context(|| key.to_string())?;
     let provider = CryptoProvider::get_default().context("no cryptography provider is installed")?;

@@ -38,7 +38,9 @@ impl Cookie {
 
     /// The header that sets it.
     pub(crate) fn set(self, value: &str, lifetime: Duration) -> (HeaderName, String) {
-        let (prefix, name, seconds) = (self.prefix(), self.name, lifetime.as_secs());
+        let prefix = self.prefix();
+        let name = self.name;
+        let seconds = lifetime.as_secs();
         let secure = if self.is_https { "; Secure" } else { "" };
         // With `Strict`, browsers would not send it when they come back from the issuer.
         (SET_COOKIE, format!("{prefix}{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}"))

@@ -337,7 +337,8 @@ pub(crate) async fn guard(
     let body = RequestBody::of(&mut request, in_flight.clone());
     let mut record = Record::begin(guard.metrics.clone(), &request, body, id.clone());
     let origin = guard.origins.allowed(request.headers());
-    let (is_head, is_oci) = (request.method() == Method::HEAD, request.path().starts_with("/v2"));
+    let is_head = request.method() == Method::HEAD;
+    let is_oci = request.path().starts_with("/v2");
     let names_cluster = request.path() == "/startupz" && guard.access.is_required();
     let location = route.as_ref().ok().and_then(|route| Location::of(route, &request, || guard.url(&request)));
     let span = tracing::debug_span!("request", method = %request.method(), path = request.uri().path());

@@ -31,7 +31,8 @@ impl Location {
     }
 
     pub(super) fn add_to(self, answer: &mut HttpResponse) {
-        let (status, headers) = (answer.status(), answer.headers_mut());
+        let status = answer.status();
+        let headers = answer.headers_mut();
         match self {
             Self::Upload(url) if status == StatusCode::ACCEPTED => {
                 let path = headers.get(LOCATION).and_then(|path| path.to_str().ok());

@@ -45,7 +45,8 @@ impl Budget {
 
     /// An empty share, for the client of this task if it has one.
     pub(crate) fn share(&self) -> Share {
-        let (reserved, reserved_max) = (self.reserved.clone(), self.reserved_max);
+        let reserved = self.reserved.clone();
+        let reserved_max = self.reserved_max;
         let holder = PoolClient::current().map(|pool_client| pool_client.holder);
         Share { small: Held::of(&self.small), large: Held::of(&self.large), holder, reserved, reserved_max }
     }
@@ -170,7 +171,8 @@ mod tests {
     #[test]
     fn shares_are_bounded_together_and_come_back() {
         let budget = Budget::new(4 * MIB);
-        let (mut one, mut other) = (budget.share(), budget.share());
+        let mut one = budget.share();
+        let mut other = budget.share();
         assert!(one.grow(2 * MIB));
         assert!(!other.grow(2 * MIB));
         assert!(other.grow(MIB));
@@ -199,7 +201,8 @@ mod tests {
                 async { (0..99).filter_map(|_| budget.share().hold(vec![0; SMALL_MAX]).ok()).collect::<Vec<_>>() };
             PoolClient { holder: Holder::Account(name.into()), turns: None }.scope(shares).await
         };
-        let (first, second) = (fill("ci").await, fill("alice").await);
+        let first = fill("ci").await;
+        let second = fill("alice").await;
         assert_eq!((first.len(), second.len()), (24 + 2, 2));
         drop(first);
         assert_eq!(fill("ci").await.len(), 24 + 2);

@@ -92,7 +92,8 @@ mod tests {
         for length in [1, 4096, 4097, 3 * AHEAD_BYTES + 5] {
             let sent: Vec<u8> = (0..length).map(|number| (number % 251) as u8).collect();
             client.write_all(&sent).await?;
-            let (mut received, mut part) = (Vec::new(), [0; 4096]);
+            let mut received = Vec::new();
+            let mut part = [0; 4096];
             while received.len() < length {
                 let count = server.read(&mut part).await?;
                 received.extend_from_slice(&part[..count]);

@@ -131,7 +131,8 @@ impl Readiness {
     /// Whether a stopping node should wait: a request is being processed, or a client sent or accepted bytes within
     /// `max_wait`. A slow client accepts many bytes at a time, and then none for some seconds.
     pub(crate) fn is_busy(&self, max_wait: Duration) -> bool {
-        let (requests, waiting) = (self.in_flight(), self.shared.waiting.load(Ordering::Acquire));
+        let requests = self.in_flight();
+        let waiting = self.shared.waiting.load(Ordering::Acquire);
         let moves = || self.shared.moved.lock().is_some_and(|moved| moved.elapsed() < max_wait);
         requests > waiting || (requests > 0 && moves())
     }
@@ -147,7 +148,8 @@ mod tests {
     fn only_clients_that_still_move_are_waited_for() {
         let readiness = Readiness::default();
         assert!(!readiness.is_busy(IDLE_TIMEOUT));
-        let (stalled, working) = (readiness.request(), readiness.request());
+        let stalled = readiness.request();
+        let working = readiness.request();
         stalled.waits();
         *readiness.shared.moved.lock() = Instant::now().checked_sub(IDLE_TIMEOUT);
         assert!(readiness.is_busy(IDLE_TIMEOUT), "a request is being worked on");

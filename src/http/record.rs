@@ -299,7 +299,8 @@ fn written(address: IpAddr) -> String {
 impl Drop for Record {
     fn drop(&mut self) {
         let Self { metrics, kind, status, sent, .. } = &*self;
-        let (took, received) = (self.began.elapsed(), self.body.as_ref().map_or(0, RequestBody::received));
+        let took = self.began.elapsed();
+        let received = self.body.as_ref().map_or(0, RequestBody::received);
         let class = ["1xx", "2xx", "3xx", "4xx", "5xx"][usize::from(*status / 100).clamp(1, 5) - 1];
         let answered = Answered { route: kind.route, method: kind.method, status: class };
         metrics.0.requests.get_or_create(&answered).inc();

@@ -42,7 +42,8 @@ impl Kubernetes {
 
 /// What can start, and whatever else is `mentioned`. Text that names no image is left out, so that no pod can spoil the report.
 fn entries(survey: &Survey, mentioned: &HashSet<String>) -> BTreeSet<ReportedImage> {
-    let (mut entries, mut covered) = (BTreeSet::new(), HashSet::new());
+    let mut entries = BTreeSet::new();
+    let mut covered = HashSet::new();
     for (text, usage) in survey.images.iter().chain(&survey.debuggers) {
         let Ok(image) = ImageReference::parse(text) else { continue };
         covered.insert(image.to_string());
@@ -95,7 +96,8 @@ mod tests {
     #[test]
     fn a_report_has_each_image_once_however_many_pods_run_it() {
         let digest = format!("sha256:{}", "a".repeat(64));
-        let (mut survey, mut mentioned) = (Survey::default(), MentionedImages::default());
+        let mut survey = Survey::default();
+        let mut mentioned = MentionedImages::default();
         for (name, image, phase) in
             [("a", "app:v1", "Running"), ("b", "app:v1", "Running"), ("c", "app:v0", "Failed"), ("d", "?", "Pending")]
         {

@@ -31,7 +31,8 @@ impl<Authority: Fn() -> String> Controller<Authority> {
     /// Runs until the node stops.
     pub(crate) async fn run(self, task: Task) {
         // Until the API server has answered, no member counts as one without a pod.
-        let (mut watch, mut replicas) = (Watch::default(), usize::MAX);
+        let mut watch = Watch::default();
+        let mut replicas = usize::MAX;
         let mut pending: VecDeque<(u64, Notice)> = VecDeque::new();
         loop {
             self.pause().await;
@@ -63,7 +64,8 @@ impl<Authority: Fn() -> String> Controller<Authority> {
         let can_lead = || {
             self.consensus.leader() == Some(self.consensus.node_id()) && self.consensus.identity().cluster_id.is_some()
         };
-        let (began, could_lead) = (Instant::now(), can_lead());
+        let began = Instant::now();
+        let could_lead = can_lead();
         while began.elapsed() < LOOK_EVERY && (could_lead || !can_lead()) {
             tokio::time::sleep(LOOK_EVERY / 50).await;
         }

@@ -72,7 +72,8 @@ impl Watch {
         let stay = !seen.without_pod.is_empty() && seen.without_pod == self.last.without_pod;
         if stay && self.without_pod != seen.without_pod {
             self.without_pod.clone_from(&seen.without_pod);
-            let (names, size) = (seen.without_pod.join(", "), seen.replicas);
+            let names = seen.without_pod.join(", ");
+            let size = seen.replicas;
             let message = format!(
                 "these members have no pods: {names}. They are not removed, because `replicas` is below 3. Raise it again, or \
                  run `flotilla cluster resize {size}` in the pod of another node"
@@ -147,7 +148,8 @@ mod tests {
 
     #[test]
     fn each_change_is_noticed_once() {
-        let (mut watch, now) = (Watch::default(), Instant::now());
+        let mut watch = Watch::default();
+        let now = Instant::now();
         let mut seen = ClusterView { name: "n-0".into(), replicas: 3, ..ClusterView::default() };
         assert_eq!(reasons(&mut watch, &seen, now), [""; 0]);
         let changes: [Change; 6] = [
@@ -184,7 +186,8 @@ mod tests {
 
     #[test]
     fn a_drain_is_stuck_when_it_moves_nothing() {
-        let (mut watch, start) = (Watch::default(), Instant::now());
+        let mut watch = Watch::default();
+        let start = Instant::now();
         let at = |left| ClusterView { draining: Some(("n-4".into(), left)), ..ClusterView::default() };
         assert_eq!(reasons(&mut watch, &at(9), start), [""; 0]);
         assert_eq!(reasons(&mut watch, &at(8), start + DRAIN_STUCK_AFTER), [""; 0]);

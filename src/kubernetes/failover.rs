@@ -67,7 +67,9 @@ impl Failover {
     }
 
     async fn watch(&self, task: &Task) {
-        let (mut outages, started, mut failures) = (Outages::default(), Instant::now(), 0);
+        let mut outages = Outages::default();
+        let started = Instant::now();
+        let mut failures = 0;
         loop {
             let silent = self.silent_pods();
             let due = outages.update(&silent.keys().cloned().collect(), Instant::now());
@@ -166,7 +168,8 @@ impl Failover {
         }
         for name in outages.unmarked(Instant::now()) {
             let Some(Some(pod)) = pods.get(&name) else { continue };
-            let (leader, time_ms) = (&self.consensus.record().name, self.consensus.now_ms());
+            let leader = &self.consensus.record().name;
+            let time_ms = self.consensus.now_ms();
             let message = format!("{name} does not answer, so the leader {leader} took it out of the Services");
             if within(limit, self.installation.mark_pod(&name, pod, &message, time_ms)).await? {
                 tracing::warn!(pod = name, "took the pod of an unreachable node out of the Services");

@@ -259,7 +259,8 @@ impl Kubernetes {
             let Ok(rate) = self.rates.get_or_insert_with(account, new_rate);
             rate.check().map_err(drop)?;
             let place = self.waiting.clone().try_acquire_owned().map_err(drop)?;
-            let (this, question) = (self.clone(), question.clone());
+            let this = self.clone();
+            let question = question.clone();
             let answer = self.runtime.spawn(async move {
                 let _place = place;
                 this.answer(&question).await

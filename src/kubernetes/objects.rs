@@ -168,7 +168,8 @@ async fn get_once(client: &Client, path: &str, query: &str) -> anyhow::Result<Va
         return parsed;
     }
     // Limits and proxies answer in plain text.
-    let (status, code) = (parsed.unwrap_or_default(), head.status.as_u16());
+    let status = parsed.unwrap_or_default();
+    let code = head.status.as_u16();
     let message = status["message"].as_str().or(head.status.canonical_reason()).unwrap_or_default().to_owned();
     let seconds = head.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
     let next = token(&status).filter(|_| code == 410);

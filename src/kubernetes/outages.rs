@@ -96,8 +96,10 @@ mod tests {
 
     #[test]
     fn a_pod_is_marked_once_for_each_outage() {
-        let (now, none) = (Instant::now(), Vec::<String>::new());
-        let (mut outages, later) = (silent(&["a"], now), now + MARKED_AFTER);
+        let now = Instant::now();
+        let none = Vec::<String>::new();
+        let mut outages = silent(&["a"], now);
+        let later = now + MARKED_AFTER;
         outages.observe("a", Some(&pod("1", Ready)));
         assert_eq!((outages.unmarked(now), outages.unmarked(later)), (none.clone(), vec!["a".into()]));
         for readiness in [Marked, NotReady, Ready] {
@@ -131,7 +133,8 @@ mod tests {
 
     #[test]
     fn the_pod_of_a_long_outage_is_read_less_often() {
-        let (now, away) = (Instant::now(), BTreeSet::from(["a".to_owned()]));
+        let now = Instant::now();
+        let away = BTreeSet::from(["a".to_owned()]);
         let mut outages = Outages::default();
         let reads = [0, 400, 500, 60_000, 61_000, 62_000]
             .map(|ms| outages.update(&away, now + Duration::from_millis(ms)).len());

@@ -86,7 +86,9 @@ impl<T: Send + Sync + 'static> Recent<T> {
                 return (*began, outcome.clone());
             }
         }
-        let (began, asked, (sender, outcome)) = (Instant::now(), ask(), watch::channel(None));
+        let began = Instant::now();
+        let asked = ask();
+        let (sender, outcome) = watch::channel(None);
         tokio::spawn(async move {
             let result = asked.await.map(Arc::new).map_err(|error| format!("{error:#}"));
             sender.send_replace(Some((result, Instant::now())));
@@ -110,7 +112,8 @@ mod tests {
 
     #[tokio::test]
     async fn callers_that_need_a_new_result_share_the_attempt_after_the_one_that_is_running() {
-        let (recent, attempts) = (Recent::default(), AtomicU32::new(0));
+        let recent = Recent::default();
+        let attempts = AtomicU32::new(0);
         let ages = [Age::Recent, Age::New, Age::Recent, Age::New];
         let numbers = futures::future::join_all(ages.map(|age| get(&recent, &attempts, age))).await;
         assert_eq!(numbers, [1, 2, 1, 2]);
@@ -120,14 +123,15 @@ mod tests {
 
     #[test]
     fn a_command_only_takes_an_earlier_result_that_was_expensive() {
-        let (began, takes) =
-            (Instant::now(), |began, took| Age::NewIfCheap.accepts(began + 2 * EXPENSIVE, began, began + took));
+        let began = Instant::now();
+        let takes = |began, took| Age::NewIfCheap.accepts(began + 2 * EXPENSIVE, began, began + took);
         assert!(takes(began, EXPENSIVE) && !takes(began, EXPENSIVE / 2));
     }
 
     #[tokio::test]
     async fn a_failure_is_shared_and_every_outcome_expires() {
-        let (recent, attempts) = (Recent::default(), AtomicU32::new(0));
+        let recent = Recent::default();
+        let attempts = AtomicU32::new(0);
         let ended_before = |time: Duration, result: Result<Arc<u32>, String>| {
             let began = Instant::now() - time;
             *recent.0.lock() = Some(Attempt { began, outcome: watch::channel(Some((result, began))).1 });

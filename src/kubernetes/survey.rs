@@ -252,8 +252,8 @@ impl Survey {
             else {
                 continue;
             };
-            let (usage, running) =
-                (self.debuggers.entry(text.to_owned()).or_default(), digest_of(object, &container["name"]));
+            let usage = self.debuggers.entry(text.to_owned()).or_default();
+            let running = digest_of(object, &container["name"]);
             usage.add_digests(namespace, running);
             usage.resolved.extend(running.filter(|_| !text.contains('@')));
             usage.add_pod(object, running);

@@ -103,8 +103,11 @@ impl Node {
         kubernetes: Option<Kubernetes>,
         installation: Option<Installation>,
     ) -> Self {
-        let (config, consensus) = (blobs.config().clone(), blobs.consensus().clone());
-        let (readiness, tasks, requests) = (Readiness::default(), Tasks::default(), RequestMetrics::default());
+        let config = blobs.config().clone();
+        let consensus = blobs.consensus().clone();
+        let readiness = Readiness::default();
+        let tasks = Tasks::default();
+        let requests = RequestMetrics::default();
         let documents = InForce::default();
         let uploads = Uploads::new(blobs.clone());
         let maintenance = Maintenance::new(

@@ -133,7 +133,8 @@ struct Instructions<'a> {
 
 impl Instructions<'_> {
     fn markup(&self, user: &str) -> Markup {
-        let (host, token) = (escape::argument(self.host), self.token);
+        let host = escape::argument(self.host);
+        let token = self.token;
         let log_in = |command: &str, option: &str| {
             html! { pre { code { "echo " (token) " | " (command) " " (host) (option) " -u token --password-stdin" } } }
         };

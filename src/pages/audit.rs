@@ -26,7 +26,8 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let client = client(&request)?;
     let found = search_all(&node, &request).await?;
     let value = |name| query(&request, name).unwrap_or_default();
-    let (action, since) = (value("action"), value("since"));
+    let action = value("action");
+    let since = value("since");
     // Each layer needs several of these requests, and the one for the manifest says the same. Open pages watch for changes.
     let is_step =
         |path: &str| path.contains("/blobs/uploads/") || path.starts_with("/ui/static/") || path == "/api/v1/watch";

@@ -41,7 +41,8 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         }
         sum
     };
-    let (pulls, pushes) = (sum(|report| &report.pulls), sum(|report| &report.pushes));
+    let pulls = sum(|report| &report.pulls);
+    let pushes = sum(|report| &report.pushes);
     let silent = status.nodes.iter().filter(|node| !reports.contains_key(&node.id));
     let silent: Vec<_> = silent.map(|node| node.name.as_str()).collect();
     let restarts = status.nodes.iter().filter_map(|node| {
@@ -121,7 +122,8 @@ fn with_code(text: &str) -> Markup {
 
 /// A bar for each minute of the last hour.
 fn chart(title: &str, counts: &[u64]) -> Markup {
-    let (total, most) = (counts.iter().sum::<u64>(), counts.iter().max().copied().unwrap_or_default().max(1));
+    let total = counts.iter().sum::<u64>();
+    let most = counts.iter().max().copied().unwrap_or_default().max(1);
     let bars = counts.iter().enumerate().filter(|(_, count)| **count > 0).map(|(minute, count)| {
         let height = (count * CHART_HEIGHT).div_ceil(most);
         (minute * BAR_WIDTH, CHART_HEIGHT - height, height)

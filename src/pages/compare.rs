@@ -42,7 +42,8 @@ pub(super) async fn show(
     let chosen = chosen.map(|(name, digests)| (name.to_string(), *digests));
     // Images for different platforms can be compared, too.
     let chosen = chosen.or_else(|| {
-        let ((one, first), (other, second)) = (platforms[0].iter().next()?, platforms[1].iter().next()?);
+        let (one, first) = platforms[0].iter().next()?;
+        let (other, second) = platforms[1].iter().next()?;
         Some((format!("{one} and {other}"), [first, second]))
     });
     let chosen = match chosen {
@@ -98,7 +99,8 @@ fn differences(names: [&str; 2], images: &[Image; 2], platform: &str) -> Markup 
 fn layers(names: [&str; 2], images: &[Image; 2]) -> Markup {
     let digests = |image: &Image| -> BTreeSet<Digest> { image.layers().map(|(layer, _)| layer.digest).collect() };
     let [one, other] = [digests(&images[0]), digests(&images[1])];
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     for (layer, _) in images[0].layers().filter(|(layer, _)| other.contains(&layer.digest)) {
         (count, bytes) = (count + 1, layer.size.saturating_add(bytes));
     }

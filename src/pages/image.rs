@@ -55,7 +55,8 @@ pub(super) struct Image {
 impl Image {
     /// Reads an image by a tag or a digest; `None` if the repository does not have it.
     pub(super) async fn read(node: &Node, repository: &Repository, reference: &str) -> Result<Option<Self>, HttpError> {
-        let (read, wanted) = (repository.clone(), reference.to_owned());
+        let read = repository.clone();
+        let wanted = reference.to_owned();
         let found = blocking_http(move || {
             let Ok(pointer) = wanted.parse() else { return Ok(None) };
             read.resolve(&pointer)
@@ -145,7 +146,8 @@ pub(super) async fn show(
     repository: Repository,
     reference: &str,
 ) -> Result<HttpResponse, HttpError> {
-    let (client, view) = (client(request)?, View::of(request)?);
+    let client = client(request)?;
+    let view = View::of(request)?;
     let freshness = node.catch_up().await?;
     let live = Live::images(node, repository.name().as_str());
     let Some(image) = Image::read(node, &repository, reference).await? else {
@@ -161,15 +163,20 @@ pub(super) async fn show(
         _ => None,
     };
     drop(platforms);
-    let (tag, digest, listing) = (reference.parse::<Tag>().ok(), image.digest, trust::listing(request));
-    let (read, wanted, asked) = (repository.clone(), reference.to_owned(), listing.clone());
+    let tag = reference.parse::<Tag>().ok();
+    let digest = image.digest;
+    let listing = trust::listing(request);
+    let read = repository.clone();
+    let wanted = reference.to_owned();
+    let asked = listing.clone();
     let users = node.workloads.users(&view, repository.name(), true).await;
     let examined = node.inspector.examine(&view, READ_TIMEOUT, move |examiner| {
         let mut inspection = examiner.inspect(&read, (tag.as_ref(), digest), Wanted::Newest, &asked)?;
         users.add_to(&mut inspection, &read.images().versions_in_pods(digest)?);
         Ok((records(&read, &wanted, &image)?, image, inspection))
     });
-    let ((records, image, inspection), now_ms) = (examined.await?, node.consensus.now_ms());
+    let (records, image, inspection) = examined.await?;
+    let now_ms = node.consensus.now_ms();
     let (separator, name, whole) = match reference.contains(':') {
         true => ("@", short(&digest.to_string()), format!("{repository}@{digest}")),
         false => (":", html! { (reference) }, format!("{repository}:{reference}")),
@@ -345,7 +352,8 @@ fn attested(children: &[Descriptor], attestation: &Descriptor) -> String {
 /// For each layer, the nodes that should store it.
 async fn nodes(node: &Node, repository: &Repository, image: &Image) -> Result<Vec<String>, HttpError> {
     let layers: Vec<_> = image.manifest.layers.iter().map(|layer| layer.digest).collect();
-    let (blobs, read) = (node.blobs.clone(), repository.clone());
+    let blobs = node.blobs.clone();
+    let read = repository.clone();
     let nodes = move |digest: Digest| {
         Ok::<_, StorageError>(match read.link(&digest)? {
             None => "–".to_owned(),

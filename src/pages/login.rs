@@ -51,11 +51,14 @@ pub(super) async fn with_password(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let (connection, access) = (connection(&request)?, node.guard.access());
+    let connection = connection(&request)?;
+    let access = node.guard.access();
     node.guard.check_password_is_private(&connection)?;
     let fields = fields(&node, &request, payload).await?;
     let field = |name: &str| fields.get(name).map_or("", String::as_str);
-    let (name, password, next) = (field("name"), field("password"), next(Some(field("next"))));
+    let name = field("name");
+    let password = field("password");
+    let next = next(Some(field("next")));
     let login = access.claimed_account(name, password);
     request.extensions_mut().insert(HandlerNotes { login, ..HandlerNotes::default() });
     let logged_in = access.log_in(name, password, connection.address).await.map_err(HttpError::from);

@@ -239,7 +239,8 @@ pub(crate) async fn finish(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<EitherBody<impl MessageBody>>, Error> {
-    let (is_page, is_head) = (is_page(request.path()), request.method() == Method::HEAD);
+    let is_page = is_page(request.path());
+    let is_head = request.method() == Method::HEAD;
     let guard = request.app_data::<web::Data<Guard>>().filter(|_| is_page);
     if let Some(url) = guard.and_then(|guard| guard.url(&request)) {
         request.extensions_mut().insert(PublicUrl(url));

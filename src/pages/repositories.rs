@@ -72,13 +72,15 @@ impl ListQuery {
         let manifest_in = |name: &RepositoryName| {
             view.repository(name.clone())?.manifests_beginning(digest.as_ref()?).ok()?.into_iter().next()
         };
-        let (folders, is_partial) = (RefCell::new(BTreeMap::new()), Cell::new(false));
+        let folders = RefCell::new(BTreeMap::new());
+        let is_partial = Cell::new(false);
         let about = |name: &RepositoryName| {
             is_partial.set(is_partial.get() || !examiner.has_time());
             examiner.about_repository(&view.repository(name.clone()).filter(|_| !is_partial.get())?).ok().flatten()
         };
         let is_wanted = |name: &RepositoryName| {
-            let (first, mut folders) = (name.as_str().split_once('/').map(|(first, _)| first), folders.borrow_mut());
+            let first = name.as_str().split_once('/').map(|(first, _)| first);
+            let mut folders = folders.borrow_mut();
             if let Some(first) = first.filter(|first| folders.len() < FOLDERS_MAX || folders.contains_key(*first)) {
                 *folders.entry(first.to_owned()).or_default() += 1;
             }
@@ -107,11 +109,14 @@ pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<
     let sort = Sort::of(&request).unwrap_or(Sort::Name);
     let sorted = COLUMNS.iter().find(|(column, ..)| *column == sort).map_or("name", |(_, name, _)| name);
     let skipped = skipped(&request);
-    let (freshness, host) = (node.catch_up().await?, host(&request).await?);
+    let freshness = node.catch_up().await?;
+    let host = host(&request).await?;
     let live = Live::images(&node, "**");
     let folder = limited(query(&request, "path").unwrap_or_default().trim_matches('/')).to_owned();
-    let (view, now_ms) = (View::of(&request)?, node.consensus.now_ms());
-    let (asked, seen) = (ListQuery { search: search.clone(), folder: folder.clone(), sort, skipped }, view.clone());
+    let view = View::of(&request)?;
+    let now_ms = node.consensus.now_ms();
+    let asked = ListQuery { search: search.clone(), folder: folder.clone(), sort, skipped };
+    let seen = view.clone();
     let read =
         node.inspector.examine(&view, DESCRIPTIONS_WITHIN, move |examiner| Ok(asked.read(examiner, &seen, now_ms)?));
     let RepositoryList { rows: found, total, folders, is_partial } = read.await?;

@@ -43,7 +43,9 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         return Ok(Page { title: &name, client: &client, freshness, live: Live::No }.show(&content));
     }
     let asked = |name| query(&request, name).filter(|text| !text.is_empty()).map(|text| text.into_owned());
-    let (image, who, repository) = (asked("image"), asked("who"), asked("repository"));
+    let image = asked("image");
+    let who = asked("who");
+    let repository = asked("repository");
     let namespace = asked("namespace").unwrap_or_else(|| "default".to_owned());
     let may = asked("may").unwrap_or_else(|| "pull".to_owned());
     let image_explained = match &image {
@@ -58,7 +60,8 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let mut denials: Vec<_> = last_hour::all(&node).await?.into_values().flat_map(|report| report.denials).collect();
     denials.sort_by(|one, other| other.time.cmp(&one.time));
     let now_ms = node.consensus.now_ms();
-    let (read, rules) = (registry.clone(), node.consensus.rules());
+    let read = registry.clone();
+    let rules = node.consensus.rules();
     let quotas = blocking_http(move || QuotaUse::of(&read, rules.all_quotas())).await?;
     let documents = blocking_http(move || {
         let names = registry.document_names()?.into_iter();
@@ -173,7 +176,9 @@ async fn history(node: &Node, registry: Registry, name: &str) -> Result<Markup, 
     }
     let read = name.clone();
     let versions = blocking_http(move || {
-        let (mut versions, mut before, mut bytes) = (Vec::new(), None, 0);
+        let mut versions = Vec::new();
+        let mut before = None;
+        let mut bytes = 0;
         while versions.len() < VERSIONS
             && bytes < VERSIONS_BYTES
             && let Some((revision, version)) = registry.document_version(&read, before)?
@@ -184,7 +189,8 @@ async fn history(node: &Node, registry: Registry, name: &str) -> Result<Markup, 
         }
         Ok::<_, StorageError>(versions)
     });
-    let (versions, now_ms) = (versions.await?, node.consensus.now_ms());
+    let versions = versions.await?;
+    let now_ms = node.consensus.now_ms();
     if versions.is_empty() {
         return Err(unknown());
     }

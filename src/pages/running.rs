@@ -15,12 +15,14 @@ const ROWS: usize = 1000;
 
 /// `GET /ui/running`
 pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    let (client, freshness) = (client(&request)?, node.catch_up().await?);
+    let client = client(&request)?;
+    let freshness = node.catch_up().await?;
     if let Some(text) = query(&request, "search").filter(|text| !text.trim().is_empty()) {
         let content = html! { h1 { "Running" } (form(&text)) (exposure(&node, &View::of(&request)?, &text).await) };
         return Ok(Page { title: "Running", client: &client, freshness, live: Live::No }.show(&content));
     }
-    let (clusters, only) = (node.maintenance.reporters().all().await?, query(&request, "cluster"));
+    let clusters = node.maintenance.reporters().all().await?;
+    let only = query(&request, "cluster");
     let content = html! {
         h1 { "Running" @if let Some(name) = &only { " in " bdi { (name) } } }
         @if node.workloads.is_connected() || !clusters.is_empty() { (form("")) }

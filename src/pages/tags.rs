@@ -64,7 +64,9 @@ struct TagPage {
 impl TagQuery {
     /// The newest or the highest come first.
     fn read(&self, repository: &Repository) -> Result<TagPage, StorageError> {
-        let (mut first, mut page, mut after) = (BinaryHeap::new(), TagPage::default(), None::<Tag>);
+        let mut first = BinaryHeap::new();
+        let mut page = TagPage::default();
+        let mut after = None::<Tag>;
         for _ in 0..READS_MAX {
             let tags = repository.tag_records(after.as_ref(), TAGS_READ)?;
             after = tags.last().map(|(tag, _)| tag.clone());
@@ -98,7 +100,8 @@ pub(super) async fn show(
     request: &HttpRequest,
     repository: Repository,
 ) -> Result<HttpResponse, HttpError> {
-    let (client, view) = (client(request)?, View::of(request)?);
+    let client = client(request)?;
+    let view = View::of(request)?;
     let asked = TagQuery {
         search: query(request, "search").unwrap_or_default().trim().to_owned(),
         by_version: query(request, "sort").is_some_and(|order| order == "version"),
@@ -107,14 +110,17 @@ pub(super) async fn show(
     };
     let freshness = node.catch_up().await?;
     let live = Live::images(node, repository.name().as_str());
-    let (listed, wanted, seen, users) =
-        (repository.clone(), asked.clone(), view.clone(), node.workloads.users(&view, repository.name(), true).await);
+    let listed = repository.clone();
+    let wanted = asked.clone();
+    let seen = view.clone();
+    let users = node.workloads.users(&view, repository.name(), true).await;
     let read = node.inspector.examine(&view, REPORTS_WITHIN, move |examiner| {
         if !listed.exists()? {
             let folder = format!("{listed}/");
             return Ok(Err(seen.catalog(Some(&folder), 1)?.iter().any(|name| name.as_str().starts_with(&folder))));
         }
-        let (page, mut rows) = (wanted.read(&listed)?, Vec::<(Tag, Inspection)>::new());
+        let page = wanted.read(&listed)?;
+        let mut rows = Vec::<(Tag, Inspection)>::new();
         for (tag, TagRecord { digest, .. }) in &page.tags {
             let mut found = examiner.inspect(&listed, (Some(tag), *digest), Wanted::Newest, &WantedRows::default())?;
             users.add_to(&mut found, &listed.images().versions_in_pods(*digest)?);
@@ -135,7 +141,8 @@ pub(super) async fn show(
         Err(true) => return Ok(login::see(&format!("/?path={repository}")).finish()),
         Err(false) => return Err(freshness.missing(HttpError::not_found(Code::NameUnknown, "no such repository"))),
     };
-    let (now_ms, host) = (node.consensus.now_ms(), host(request).await?);
+    let now_ms = node.consensus.now_ms();
+    let host = host(request).await?;
     let TagQuery { search, by_version, of_attachments, skipped } = asked;
     let own = format!(
         "/ui/repositories/{repository}?search={}{}",

@@ -113,7 +113,8 @@ impl PeerClient {
                 .pool_idle_timeout(IDLE_TIMEOUT)
         };
         // A body may take hours, so only the time without progress is limited. Each call does that itself.
-        let (control, stream) = (builder().timeout(CONTROL_TIMEOUT).build()?, builder().build()?);
+        let control = builder().timeout(CONTROL_TIMEOUT).build()?;
+        let stream = builder().build()?;
         let long_connect = builder().connect_timeout(LONG_CONNECT_TIMEOUT).build()?;
         Ok(Self { control, stream, long_connect, dialer: dialer.clone() })
     }

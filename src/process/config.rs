@@ -329,7 +329,9 @@ pub(crate) struct TlsFiles {
 impl AdmissionConfig {
     /// The TLS files of the webhooks; `None` if there are none, or no webhooks.
     pub(crate) fn tls(&self) -> Option<TlsFiles> {
-        let (_, cert, key) = (self.listen?, self.tls_cert.clone()?, self.tls_key.clone()?);
+        self.listen?;
+        let cert = self.tls_cert.clone()?;
+        let key = self.tls_key.clone()?;
         Some(TlsFiles { cert, key, client_ca: self.client_ca.clone() })
     }
 }

@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn foreign_text_is_escaped_in_both_formats() {
-        let (file, text) = (tempfile::NamedTempFile::new().unwrap(), "a\r\nb\u{202e}");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "a\r\nb\u{202e}";
         let log = tracing_subscriber::fmt().with_writer(file.reopen().unwrap()).fmt_fields(EscapedFields).finish();
         tracing::subscriber::with_default(log, || tracing::warn!(reason = %text, "said {text}"));
         let logged = std::fs::read_to_string(file.path()).unwrap();

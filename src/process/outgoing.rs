@@ -17,7 +17,7 @@ const USER_AGENT: &str = concat!("flotilla/", env!("CARGO_PKG_VERSION"));
 /// Whether a client was built while the system had no authorities. It does not learn of those that are installed later.
 static LACKS_AUTHORITIES: AtomicBool = AtomicBool::new(false);
 
-/// A client that also trusts these `authorities`, with the settings that `configure` makes. Blocks, because it reads those of the
+/// A client that also trusts these `authorities`, with the settings that `configure` makes. Does blocking I/O, because it reads those of the
 /// system.
 ///
 /// # Errors

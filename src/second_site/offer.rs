@@ -112,7 +112,9 @@ impl Offer {
 
     /// The position of an applied revision.
     pub(crate) fn position(&self, revision: u64) -> Read<SourcePosition> {
-        let (mut low, mut high, mut changed_ms) = (0, revision, 0);
+        let mut low = 0;
+        let mut high = revision;
+        let mut changed_ms = 0;
         // Most often, the last change is a recent one.
         let mut middle = revision.saturating_sub(16);
         while low < high {
@@ -213,7 +215,9 @@ impl Offer {
 
     /// Some whole revisions after a position, up to the applied revision `last`, and the position where they end.
     pub(crate) fn changes(&self, after: SourcePosition, last: u64) -> Read<(Vec<SourceRevision>, SourcePosition)> {
-        let (mut revisions, mut end, mut count) = (Vec::<SourceRevision>::new(), after, 0);
+        let mut revisions = Vec::<SourceRevision>::new();
+        let mut end = after;
+        let mut count = 0;
         let mut place = Place::after(after.revision);
         for pages in 0.. {
             let page = self.registry.all_changes(place, PAGE)?;
@@ -284,7 +288,8 @@ impl Offer {
         let next = |after: Option<&str>| {
             Ok::<_, StorageError>(self.registry.repositories(after, 1)?.pop().map(|name| (name, None, None)))
         };
-        let (mut entries, mut key) = (Vec::new(), if after.is_some() { after } else { next(None)? });
+        let mut entries = Vec::new();
+        let mut key = if after.is_some() { after } else { next(None)? };
         while entries.len() < PAGE
             && let Some(current) = key
         {
@@ -333,7 +338,8 @@ impl Offer {
                 (None, Some(former)) => (former.record, Some(former.remains.is_some_and(|remains| remains.is_partial))),
                 (None, None) => return Ok(None),
             };
-        let (blobs, mut children) = (BTreeMap::from_iter(registry.blobs_of(repository, &record)?), Vec::new());
+        let blobs = BTreeMap::from_iter(registry.blobs_of(repository, &record)?);
+        let mut children = Vec::new();
         let mut is_partial = record.blobs.iter().any(|blob| !blobs.contains_key(blob));
         for child in record.manifests.iter().chain(&record.either) {
             if registry.manifest(repository, child)?.is_some()
@@ -354,7 +360,8 @@ impl Offer {
         if is_partial && !was_partial.map_or_else(is_settled, Ok)? {
             return Ok(None);
         }
-        let (media_type, time_ms) = (record.media_type.clone(), record.time_ms);
+        let media_type = record.media_type.clone();
+        let time_ms = record.time_ms;
         Ok(Some((record, SourceManifest { media_type, content: String::new(), time_ms, blobs, children, is_partial })))
     }
 }

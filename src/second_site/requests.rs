@@ -106,8 +106,8 @@ impl SecondSites {
             return error;
         };
         if let Some(image) = image.as_ref().filter(|_| record.role == FollowRole::Following) {
-            let (coming, wanted) =
-                (self.consensus.registry().follow_coming(&record.name).unwrap_or_default(), name_hash(image));
+            let coming = self.consensus.registry().follow_coming(&record.name).unwrap_or_default();
+            let wanted = name_hash(image);
             if coming.iter().any(|(hash, revision)| *hash == wanted && Some(*revision) > status.revision) {
                 return HttpError::unavailable(format!("{image} is on its way from another site; try again"));
             }

@@ -59,7 +59,8 @@ const RESERVE_CHECKED_EVERY: Duration = Duration::from_secs(1);
 pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let stop_request = signals::stop_request()?;
     ports::raise_file_limit();
-    let (listen, kept) = (config.listen, config.clone());
+    let listen = config.listen;
+    let kept = config.clone();
     match serve(config, &stop_request).await {
         Err(reason) if incompatible::is_reason(&reason) => {
             let starting = exit_on(&stop_request);
@@ -343,7 +344,8 @@ async fn start(node: web::Data<Node>, task: Task) {
     consensus.recognised().await;
     founding::join_or_found(consensus, config, readiness, node.installation.as_ref()).await;
     consensus.name_cluster().await;
-    let (registry, dir) = (consensus.registry().clone(), config.data_dir.clone());
+    let registry = consensus.registry().clone();
+    let dir = config.data_dir.clone();
     let kept = tokio::task::spawn_blocking(move || match registry.cluster_id()? {
         Some(cluster_id) => node_id::keep_cluster(&dir, cluster_id),
         None => Ok(()),
@@ -361,7 +363,8 @@ async fn start(node: web::Data<Node>, task: Task) {
     node.second_sites.start(&node.tasks);
     declared::start(&node);
     node.tasks.spawn("zone", |task| founding::take_seat(consensus.clone(), config.zone.clone(), task));
-    let (mut began, mut recognised) = (Instant::now(), Instant::now());
+    let mut began = Instant::now();
+    let mut recognised = Instant::now();
     loop {
         if consensus.read_barrier().await.is_ok() {
             readiness.caught_up();
@@ -483,7 +486,8 @@ async fn finish_requests(readiness: &Readiness, uploads: &Uploads, limit: Durati
 /// Stops the tasks, the ports, and then storage. A node that cannot continue waits for nothing, because requests would
 /// only fail: the sooner it stops, the sooner it starts again.
 async fn stop(node: &Node, ports: Ports, is_graceful: bool) {
-    let (consensus, limit) = (&node.consensus, node.config.shutdown_timeout);
+    let consensus = &node.consensus;
+    let limit = node.config.shutdown_timeout;
     tracing::info!("stopping");
     if let Some(installation) = node.installation.as_ref().filter(|_| is_graceful && !is_waiting_for_quorum(node)) {
         wait_for_others(node, installation, limit).await;

@@ -79,7 +79,8 @@ impl Ports {
 /// # Errors
 /// The address stays in use, or does not belong to this machine.
 pub(crate) async fn bind(address: SocketAddr, option: &str) -> anyhow::Result<TcpListener> {
-    let (began, mut is_logged) = (Instant::now(), false);
+    let began = Instant::now();
+    let mut is_logged = false;
     loop {
         match listen(address) {
             Err(error) if error.kind() == ErrorKind::AddrInUse && began.elapsed() < IN_USE_MAX => {
@@ -134,7 +135,8 @@ pub(crate) fn raise_file_limit() {
 }
 
 fn serve_peers(listener: TcpListener, node: Data<Node>) -> anyhow::Result<ServerHandle> {
-    let (accepting, tls) = (node.secret.clone(), node.secret.server_config()?);
+    let accepting = node.secret.clone();
+    let tls = node.secret.server_config()?;
     let app = move || App::new().app_data(node.clone()).wrap(from_fn(peer_api::guard)).configure(peer_api::routes);
     let server = HttpServer::new(app)
         .workers(workers())
@@ -171,16 +173,20 @@ fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Serv
             .configure(pages::configure)
             .default_service(web::to(distribution))
     };
-    let (workers, connections_max) = (workers(), connections.with_reserve());
+    let workers = workers();
+    let connections_max = connections.with_reserve();
     let service = move || {
-        let (connections, tls) = (connections.clone(), tls.clone());
+        let connections = connections.clone();
+        let tls = tls.clone();
         let accept = fn_service(move |stream: TcpStream| {
             end_when_stalled(&stream, pause);
             // Before the handshake, so that connections which never finish it count towards their address.
-            let (seat, tls) = (connections.seat(&stream), tls.clone());
+            let seat = connections.seat(&stream);
+            let tls = tls.clone();
             async move {
                 stream.set_nodelay(true)?;
-                let (peer, seat) = (stream.peer_addr()?, seat.ok_or(std::io::Error::from(ErrorKind::NotConnected))?);
+                let peer = stream.peer_addr()?;
+                let seat = seat.ok_or(std::io::Error::from(ErrorKind::NotConnected))?;
                 Ok::<_, DispatchError>((ClientSocket::accept(stream, seat, tls).await?, Some(peer)))
             }
         });

@@ -77,7 +77,8 @@ impl CredentialHelper {
 
     /// Returns the answer; `None` if the helper does not know the host.
     fn run(&self, action: &str, request: String) -> anyhow::Result<Option<Vec<u8>>> {
-        let (began, mut command) = (Instant::now(), Command::new(&self.program));
+        let began = Instant::now();
+        let mut command = Command::new(&self.program);
         if !self.is_attended {
             command.stderr(Stdio::piped()).process_group(0);
         }
@@ -88,7 +89,8 @@ impl CredentialHelper {
                  config.json"
             )
         })?;
-        let (output, errors) = (Printed::by(child.stdout.take()), Printed::by(child.stderr.take()));
+        let output = Printed::by(child.stdout.take());
+        let errors = Printed::by(child.stderr.take());
         if let Some(mut input) = child.stdin.take() {
             // If the helper does not read this, its exit status says why.
             std::thread::spawn(move || input.write_all(request.as_bytes()));

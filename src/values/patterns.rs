@@ -77,7 +77,8 @@ enum Part {
 
 /// The parts of a pattern, with their positions in bytes.
 fn parts(pattern: &str) -> Vec<(usize, Part)> {
-    let (mut parts, mut depth) = (Vec::new(), 0_usize);
+    let mut parts = Vec::new();
+    let mut depth = 0_usize;
     let mut letters = pattern.char_indices().peekable();
     while let Some((at, letter)) = letters.next() {
         let part = match letter {
@@ -113,7 +114,8 @@ fn parts(pattern: &str) -> Vec<(usize, Part)> {
 
 /// Splits a text that lists several patterns, such as `v*, latest`.
 pub(crate) fn listed(pattern: &str) -> Vec<&str> {
-    let (mut listed, mut begin) = (Vec::new(), 0);
+    let mut listed = Vec::new();
+    let mut begin = 0;
     for (at, _) in parts(pattern).into_iter().filter(|(_, part)| *part == Part::Letter(',')) {
         listed.push(pattern[begin..at].trim());
         begin = at + 1;
@@ -134,7 +136,8 @@ fn obstacle(names: Names, pattern: &str) -> Option<String> {
 fn wrong_part(names: Names, pattern: &str) -> Option<String> {
     // At the beginning, this also matches nothing at all, so its slash is no obstacle.
     let rest = if names == Names::Images { pattern } else { pattern.trim_start_matches("**/") };
-    let (parts, one) = (parts(rest), names.one());
+    let parts = parts(rest);
+    let one = names.one();
     if parts.is_empty() {
         return pattern.is_empty().then(|| "it is empty".to_owned());
     }
@@ -231,7 +234,8 @@ pub(crate) fn compile(names: Names, pattern: &str, is_new: bool) -> Result<GlobM
 /// A `**` is next to other characters. The message contains a correction.
 pub(crate) fn check_stars(pattern: &str) -> Result<(), String> {
     let stands_alone = |(at, stars): (usize, &str)| {
-        let (before, after) = (&pattern[..at], &pattern[at + stars.len()..]);
+        let before = &pattern[..at];
+        let after = &pattern[at + stars.len()..];
         (before.is_empty() || before.ends_with(['/', '{', ',']))
             && (after.is_empty() || after.starts_with(['/', '}', ',']))
     };

@@ -117,11 +117,15 @@ impl Pem {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, InvalidPem> {
         // Names beside the blocks may have another encoding, and line ends may be written as `\n`.
         let text = text::decode_lossy(bytes).replace("\\r", "").replace("\\n", "\n");
-        let (mut blocks, mut others, mut line, mut rest) = (Vec::new(), Vec::new(), 1, text.as_str());
+        let mut blocks = Vec::new();
+        let mut others = Vec::new();
+        let mut line = 1;
+        let mut rest = text.as_str();
         let mut searched = 0;
         while let Some(at) = rest[searched..].find(BEGIN).map(|at| searched + at) {
             searched = at + BEGIN.len();
-            let (before, found) = (rest[..at].trim_end_matches([' ', '\t']), Block::read(&rest[searched..]));
+            let before = rest[..at].trim_end_matches([' ', '\t']);
+            let found = Block::read(&rest[searched..]);
             // A block that is commented out, or a sentence that mentions one.
             let is_within_line = !before.is_empty() && !before.ends_with('\n');
             if is_within_line && !found.as_ref().is_ok_and(|(block, _)| block.decoded().is_ok()) {
@@ -281,7 +285,8 @@ mod tests {
 
     #[test]
     fn what_is_complete_is_read_in_every_form() {
-        let ((one, key), (other, _)) = (certificate(), certificate());
+        let (one, key) = certificate();
+        let (other, _) = certificate();
         let both = format!("{one}{other}{key}");
         let wanted = pem(&both);
         let utf16 = |unit: fn(u16) -> [u8; 2]| "\u{feff}".encode_utf16().chain(both.encode_utf16()).flat_map(unit);

@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn a_signature_of_two_plain_numbers_counts_whatever_they_begin_with() {
-        let (way, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let way = &ECDSA_P256_SHA256_FIXED_SIGNING;
+        let random = SystemRandom::new();
         let pair = EcdsaKeyPair::from_pkcs8(way, EcdsaKeyPair::generate_pkcs8(way, &random).unwrap().as_ref(), &random)
             .unwrap();
         let mut key = PublicKey { kind: KeyKind::P256, bytes: pair.public_key().as_ref().to_vec() };

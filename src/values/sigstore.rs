@@ -230,7 +230,8 @@ impl std::fmt::Debug for TrustedRoot {
 
 impl SigningCertificate {
     fn of(certificate: &CertificateInfo) -> Self {
-        let (ci, issuer) = (&certificate.ci_claims, certificate.issuer.clone().unwrap_or_default());
+        let ci = &certificate.ci_claims;
+        let issuer = certificate.issuer.clone().unwrap_or_default();
         // Certificates from before 2023 only have these.
         let old = &ci.deprecated_github;
         let old_repository = old.workflow_repository.as_ref().filter(|_| issuer == GITHUB);

@@ -19,7 +19,8 @@ pub(crate) fn parse(text: &str) -> Result<ByteSize, String> {
 
 /// Refuses 0, small numbers without a unit, and a dot that was meant to separate thousands.
 pub(crate) fn check(text: &str) -> Result<(), String> {
-    let (text, bytes) = (bare(text), parse(text)?.as_u64());
+    let bytes = parse(text)?.as_u64();
+    let text = bare(text);
     let decimals =
         text.split_once('.').and_then(|(_, rest)| rest.split(|letter: char| !letter.is_ascii_digit()).next());
     match bytes {

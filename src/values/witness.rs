@@ -16,7 +16,8 @@ const PAIRS_MAX: usize = 200_000;
 /// must complete any beginning of a name.
 pub(super) fn find(glob: &GlobMatcher, letters: &[u8], is_name: impl Fn(&str) -> bool) -> Option<String> {
     let automaton = compile(&regex(glob.as_str()).ok()?)?;
-    let (mut queue, mut seen) = (VecDeque::from([(automaton.start_anchored(), String::new())]), HashSet::new());
+    let mut queue = VecDeque::from([(automaton.start_anchored(), String::new())]);
+    let mut seen = HashSet::new();
     while let Some((id, name)) = queue.pop_front() {
         let end: Vec<u8> = name.bytes().rev().take_while(u8::is_ascii_punctuation).take(2).collect();
         if !seen.insert((id, name.is_empty(), end)) {

@@ -17,9 +17,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let store = MetadataStore::open(Path::new(folder))?;
     let last = store.get(b"last")?.map(String::from_utf8).transpose()?;
     let first = last.map(|last| last.parse::<u64>()).transpose()?.map_or(0, |last| last + 1);
-    let (batches, flush_each): (u64, u64) = (batches.parse()?, flush_each.parse()?);
+    let batches: u64 = batches.parse()?;
+    let flush_each: u64 = flush_each.parse()?;
     let mut output = std::io::stdout().lock();
-    let (started, syncs) = (Instant::now(), sync::sync_calls());
+    let started = Instant::now();
+    let syncs = sync::sync_calls();
     let mut longest = Duration::ZERO;
     for number in first..first + batches {
         let one = Instant::now();

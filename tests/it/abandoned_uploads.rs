@@ -50,7 +50,8 @@ fn the_account_with_the_most_uploads_loses_its_oldest_with_its_copies() -> Resul
             let password = add(cluster, &["user", "add", name, "--admin"]).await?;
             accounts.push(Client::new(cluster.urls()).logged_in(name, &password));
         }
-        let (alice, ci) = (&accounts[0], &accounts[1]);
+        let alice = &accounts[0];
+        let ci = &accounts[1];
         // The bytes of both are forwarded by another node.
         let (paused, digest) = begin(&alice.only(0), &alice.only(1), 10).await?;
         let (oldest, _) = begin(&ci.only(0), &ci.only(1), FILE_BYTES).await?;
@@ -75,7 +76,8 @@ fn the_account_with_the_most_uploads_loses_its_oldest_with_its_copies() -> Resul
 #[test]
 fn clients_without_a_login_are_told_apart_by_address_and_repository() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::with_args(["--max-uploads", "6"]) }, async |cluster| {
-        let (careless, other) = (&each(cluster)[0], from_elsewhere(cluster)?);
+        let careless = &each(cluster)[0];
+        let other = from_elsewhere(cluster)?;
         let (paused, digest) = begin(&other, &other, 10).await?;
         for (client, repository) in [(&other, "team/app"), (careless, "team/other")] {
             abandon(careless, 10, 1).await?;
@@ -106,7 +108,8 @@ fn abandoned_uploads_do_not_keep_the_disk_full() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let options = Options { nodes: 1, ..Options::with_args(["--min-free", "112MiB", "--body-timeout", "1s"]) };
     on_cluster_with(options, async |cluster| {
-        let (node, program) = (cluster.node(0), folder.path().join("flotilla"));
+        let node = cluster.node(0);
+        let program = folder.path().join("flotilla");
         let mount = format!("mount -t tmpfs -o size=128m tmpfs {}", node.data_dir.display());
         let flotilla = binary()?.canonicalize()?;
         let run = format!("exec {} \"$@\"", flotilla.display());
@@ -117,7 +120,8 @@ fn abandoned_uploads_do_not_keep_the_disk_full() -> Result<()> {
         node.restart()?;
         cluster.wait_ready(SOON).await?;
 
-        let (careless, other) = (&each(cluster)[0], from_elsewhere(cluster)?);
+        let careless = &each(cluster)[0];
+        let other = from_elsewhere(cluster)?;
         let mut is_full = false;
         for _ in 0..16 {
             is_full = is_full || abandon(careless, 1, 2 << 20).await.is_err();

@@ -31,7 +31,8 @@ impl User {
     }
 
     async fn pushes(&mut self, cluster: &Cluster, node: usize) -> Result<()> {
-        let (client, image) = (self.at(cluster, cluster.node(node)), Image::random(&mut rand::rng(), &[100_000]));
+        let client = self.at(cluster, cluster.node(node));
+        let image = Image::random(&mut rand::rng(), &[100_000]);
         let tag = format!("v{}", self.pushed.len());
         let pushed = until_ok(SOON, "a push", async || Ok(client.push("app", &tag, &image, Way::Put).await?)).await?;
         self.pushed.push(pushed);
@@ -40,7 +41,8 @@ impl User {
 
     /// Waits until the cluster has the addresses of its first three nodes, and each of them serves everything. Returns its id.
     async fn finds_all(&self, cluster: &Cluster) -> Result<String> {
-        let (mut cluster_id, nodes) = (String::new(), &cluster.nodes()[..3]);
+        let mut cluster_id = String::new();
+        let nodes = &cluster.nodes()[..3];
         for node in nodes {
             let client = self.at(cluster, node);
             let status = until_ok(SOON * 2, "a healthy cluster with the new addresses", async || {
@@ -70,7 +72,8 @@ fn with_logins(nodes: usize, test: impl AsyncFnOnce(&mut Cluster) -> Result<()>)
 /// Gives these stopped nodes new ports, and all nodes the new `peers`.
 fn readdress(cluster: &mut Cluster, moved: &[usize]) -> Result<()> {
     for number in moved {
-        let (node, ports) = (cluster.node_mut(*number), ports::free(2)?);
+        let node = cluster.node_mut(*number);
+        let ports = ports::free(2)?;
         let [listen, peer_listen] = [ports[0], ports[1]].map(|port| format!("127.0.0.1:{port}"));
         node.set_argument("--listen", &listen);
         node.set_argument("--peer-listen", &peer_listen);
@@ -107,7 +110,8 @@ async fn stops_with(node: &Node, words: &str) -> Result<()> {
 
 /// Copies the data directory of a stopped node to a new node with the same name.
 fn copy_of(cluster: &mut Cluster, original: usize) -> Result<usize> {
-    let (from, name) = (cluster.node(original).data_dir.clone(), cluster.node(original).name.clone());
+    let from = cluster.node(original).data_dir.clone();
+    let name = cluster.node(original).name.clone();
     let to = &cluster.prepare(&[])?.data_dir;
     ensure!(Command::new("cp").arg("-a").arg(from).arg(to).status()?.success(), "cannot copy the directory");
     let copy = cluster.nodes().len() - 1;

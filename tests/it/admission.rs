@@ -37,7 +37,8 @@ fn thousands_of_patterns_take_little_memory() -> Result<()> {
             json!({"images": Vec::from_iter((0..1000).map(|team| format!("q.example/t{team}/{end}"))), "verb": "deny"})
         });
         let policy = json!({"kind": "policy", "name": "p", "mode": "enforce", "default": "approve", "rules": rules});
-        let (api_server, before) = (cluster.api_server()?, cluster.node(0).peak_rss_bytes()?);
+        let api_server = cluster.api_server()?;
+        let before = cluster.node(0).peak_rss_bytes()?;
         cluster.client().apply(&policy.to_string()).await?;
         let review = pod("prod", &["q.example/t999/a/app:v1"]);
         wait::until_ok(SOON, "the image is denied", async || {
@@ -68,7 +69,8 @@ fn a_namespace_that_cannot_exist_is_not_explained() -> Result<()> {
 fn pods_are_judged_and_pinned_by_every_node() -> Result<()> {
     with_webhooks(&[], async |cluster, api_server| {
         let (image, _) = push_small(cluster, "team/app", "v1").await?;
-        let (ours, absent) = ("reg.example/team/app:v1", "reg.example/team/app:v2");
+        let ours = "reg.example/team/app:v1";
+        let absent = "reg.example/team/app:v2";
         for _ in cluster.nodes() {
             let free = api_server.call(Hook::Validate, &pod("prod", &["nginx", absent])).await?;
             ensure!(free.allowed, "no policy yet: {}", free.message);
@@ -207,7 +209,8 @@ async fn without_two(cluster: &Cluster, api_server: &ApiServer) -> Result<()> {
 fn without_a_quorum_a_node_decides_by_what_it_has_and_says_so() -> Result<()> {
     with_webhooks(&["--admission-max-staleness", "12s"], async |cluster, api_server| {
         without_two(cluster, api_server).await?;
-        let (fine, bad) = (pod("prod", &["reg.example/team/app:v1"]), pod("prod", &["nginx"]));
+        let fine = pod("prod", &["reg.example/team/app:v1"]);
+        let bad = pod("prod", &["nginx"]);
         wait::until_ok(SOON, "the loss is noticed", async || {
             let answer = api_server.call_at(0, Hook::Validate, &fine).await?;
             ensure!(answer.took < Duration::from_secs(4) && answer.allowed, "{}", answer.message);
@@ -286,7 +289,8 @@ fn a_node_that_has_not_caught_up_leaves_the_decision_to_the_failure_policy() -> 
         without_two(cluster, api_server).await?;
         cluster.node(0).kill();
         cluster.node(0).restart()?;
-        let (client, review) = (&each(cluster)[0], pod("prod", &["nginx"]));
+        let client = &each(cluster)[0];
+        let review = pod("prod", &["nginx"]);
         wait::until_ok(SOON, "the call fails with the reason", async || {
             let failed =
                 api_server.call_at(0, Hook::Validate, &review).await.err().context("it was decided")?.to_string();
@@ -314,9 +318,11 @@ fn no_call_fails_during_a_rolling_update() -> Result<()> {
     with_webhooks(&[], async |cluster, _| {
         each(cluster)[0].apply(OURS).await?;
         push_small(cluster, "team/app", "v1").await?;
-        let ((files, ports), listener) = (cluster.webhooks()?, TcpListener::bind("127.0.0.1:0").await?);
+        let (files, ports) = cluster.webhooks()?;
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
         let api_server = ApiServer::new(files, vec![listener.local_addr()?.port()], None)?;
-        let (endpoint, calls) = (Cell::new(0), Cell::new(0));
+        let endpoint = Cell::new(0);
+        let calls = Cell::new(0);
         // As with a Service, connections stay with their node. All of them are at the one that is stopped next.
         let service = async {
             while let Ok((mut caller, _)) = listener.accept().await {

@@ -101,7 +101,8 @@ fn many_clients_push_the_same_blob_at_the_same_moment() -> Result<()> {
         let mut tasks = JoinSet::new();
         for number in 0..CLIENTS {
             let client = cluster.client_of(cluster.node(number % 3));
-            let (image, layer) = (image.clone(), layer.clone());
+            let image = image.clone();
+            let layer = layer.clone();
             tasks.spawn(async move {
                 let repository = format!("c36/app-{number}");
                 if number % 4 == 3 {
@@ -166,7 +167,8 @@ fn the_same_object_pushed_by_many_at_once_is_there_once_and_whole() -> Result<()
             let mut tasks = JoinSet::new();
             for number in 0..random.random_range(2..12) {
                 let client = cluster.client().starting_at(number);
-                let (image, repository) = (image.clone(), repository.clone());
+                let image = image.clone();
+                let repository = repository.clone();
                 let way = Way::number(random.random_range(0..4));
                 tasks.spawn(async move { client.push(&repository, "latest", &image, way).await });
             }

@@ -112,7 +112,8 @@ type Module = Vec<String>;
 
 /// The code of each module of a crate, without its tests.
 fn modules(folder: &str) -> Result<BTreeMap<Module, String>> {
-    let (src, mut found) = (root().join(folder), BTreeMap::new());
+    let src = root().join(folder);
+    let mut found = BTreeMap::new();
     for file in sources(&src)? {
         let path = file.strip_prefix(&src)?.with_extension("");
         let module: Module = path.iter().map(|part| part.display().to_string()).filter(|part| part != "mod").collect();

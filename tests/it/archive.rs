@@ -75,7 +75,8 @@ fn a_restored_registry_equals_its_source() -> Result<()> {
         ensure!(said.contains("Exported revision"), "{said}");
         let (done, said) = import(target, &[archive, "--everything"]).await?;
         ensure!(done && said.contains("changed 6 tags"), "{said}");
-        let (before, after) = (stored(&client).await?, stored(&target.client()).await?);
+        let before = stored(&client).await?;
+        let after = stored(&target.client()).await?;
         ensure!(before == after, "{before:#?}\n{after:#?}");
         for pushed in &pushed {
             target.client().verify(pushed).await?;
@@ -94,7 +95,9 @@ fn a_restored_registry_equals_its_source() -> Result<()> {
 #[test]
 fn an_import_brings_back_a_lost_blob_and_only_counts_its_image() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
-        let (client, node, folder) = (cluster.client(), cluster.node(0), tempfile::tempdir()?);
+        let client = cluster.client();
+        let node = cluster.node(0);
+        let folder = tempfile::tempdir()?;
         let archive = folder.path().to_str().context("a path")?;
         let image = Image::random(&mut rand::rng(), &[MIB]);
         let pushed = client.push("team/app", "damaged", &image, Way::Put).await?;
@@ -205,7 +208,8 @@ fn other_tools_read_an_archive_and_other_layouts_are_imported() -> Result<()> {
         export(source, &[archive]).await?;
         let layout = format!("{archive}-layout");
         // From the archive to an ordinary layout, without a registry.
-        let (from, to) = (format!("oci:{archive}:library/app:v1"), format!("oci:{layout}:v1"));
+        let from = format!("oci:{archive}:library/app:v1");
+        let to = format!("oci:{layout}:v1");
         let copy =
             Command::new("skopeo").args(["--insecure-policy", "copy", "--preserve-digests", &from, &to]).output().await;
         let copy = copy.context("skopeo")?;
@@ -280,7 +284,8 @@ fn an_incomplete_export_does_not_take_the_place_of_a_complete_one() -> Result<()
 #[test]
 fn an_import_only_widens_blocks() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
-        let (client, folder) = (cluster.client(), tempfile::tempdir()?);
+        let client = cluster.client();
+        let folder = tempfile::tempdir()?;
         let archive = folder.path().to_str().context("a path")?;
         let block = |name: &str, digests: &str| {
             format!("kind: block\nname: {name}\nimage: reg.example/app:{name}\nreason: hostile\ndigests: [{digests}]\n")
@@ -367,7 +372,8 @@ fn retention_keeps_the_newest_releases_after_a_restore() -> Result<()> {
         let archive = folder.path().join("archive");
         let name = archive.to_str().context("a path")?;
         export(cluster, &[name]).await?;
-        let (client, newest) = (cluster.client(), ["1.10.0", "1.11.0", "1.12.0"]);
+        let client = cluster.client();
+        let newest = ["1.10.0", "1.11.0", "1.12.0"];
         client.delete("/api/v1/repositories/app").await?.expect(&[200])?;
         let (done, said) = import(cluster, &[name]).await?;
         ensure!(done, "{said}");
@@ -439,7 +445,8 @@ fn an_interrupted_import_keeps_the_order_of_more_than_a_thousand_tags() -> Resul
         tags.sort();
         write_archive(folder.path(), &Image::random(&mut rand::rng(), &[1_000]), tags.into_iter())?;
 
-        let (client, url) = (cluster.client(), &cluster.node(0).url);
+        let client = cluster.client();
+        let url = &cluster.node(0).url;
         let mut command = std::process::Command::new(binary()?);
         command.args(["import", archive, "--url", url]);
         let mut first = Process::start(command)?;

@@ -93,7 +93,8 @@ fn only_a_client_that_pushes_is_told_that_a_blocked_tag_does_not_exist() -> Resu
     on_named(async |cluster, client| {
         let (bad, _) = push_small(cluster, "app", "v1").await?;
         block(cluster, "app:v1").await?;
-        let (pushing, pulling) = (format!("{OCI_MANIFEST}, */*"), format!("{OCI_MANIFEST}, {OCI_INDEX}, */*"));
+        let pushing = format!("{OCI_MANIFEST}, */*");
+        let pulling = format!("{OCI_MANIFEST}, {OCI_INDEX}, */*");
         for (method, accept, status) in [
             (Method::HEAD, &*pushing, 404),
             (Method::GET, &pushing, 403),

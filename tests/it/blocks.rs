@@ -43,7 +43,8 @@ enum Attempt {
 #[ignore = "slow"]
 fn no_node_serves_or_admits_a_blocked_image_in_any_form_although_the_leader_is_killed() -> Result<()> {
     on_registries_with(Options { webhooks: true, ..Options::default() }, async |origin, proxy, cluster| {
-        let (client, api_server) = (cluster.client(), cluster.api_server()?);
+        let client = cluster.client();
+        let api_server = cluster.api_server()?;
         client.apply(&settings(&proxy.url, NAMES).replace("fresh_for: 1s", "fresh_for: 1h")).await?;
         let (earlier, platforms) = push_index(&origin.client(), "tool", "v1", &["amd64", "arm64"]).await?;
         let revision = client
@@ -118,7 +119,8 @@ fn no_node_serves_or_admits_a_blocked_image_in_any_form_although_the_leader_is_k
                 }
             }
         };
-        let (is_confirmed, refused) = (Cell::new(false), Cell::new(0));
+        let is_confirmed = Cell::new(false);
+        let refused = Cell::new(0);
         let trying = async {
             for number in 0..1_000_000 {
                 let counts = is_confirmed.get();
@@ -162,7 +164,8 @@ fn no_node_serves_or_admits_a_blocked_image_in_any_form_although_the_leader_is_k
 #[test]
 fn a_node_that_missed_a_block_does_not_admit_the_image_while_it_catches_up() -> Result<()> {
     on_registries_with(Options { webhooks: true, ..Options::default() }, async |origin, proxy, cluster| {
-        let (client, api_server) = (cluster.client(), cluster.api_server()?);
+        let client = cluster.client();
+        let api_server = cluster.api_server()?;
         client.apply(&settings(&proxy.url, NAMES)).await?;
         let image = Image::random(&mut rand::rng(), &[100]);
         for tag in ["v1", "latest"] {
@@ -189,7 +192,8 @@ fn a_node_that_missed_a_block_does_not_admit_the_image_while_it_catches_up() -> 
 #[test]
 fn a_blocked_image_is_kept_as_evidence_and_is_blocked_after_a_restore() -> Result<()> {
     on_registries(async |restored, _, cluster| {
-        let (client, folder) = (cluster.client(), tempfile::tempdir()?);
+        let client = cluster.client();
+        let folder = tempfile::tempdir()?;
         let (first, _) = push_small(cluster, "team/app", "live").await?;
         let (second, _) = push_small(cluster, "team/app", "live").await?;
         block(cluster, "team/app:live").await?;
@@ -212,7 +216,8 @@ fn a_blocked_image_is_kept_as_evidence_and_is_blocked_after_a_restore() -> Resul
         let archive = folder.path().display().to_string();
         succeeds(cluster, &["export", &archive]).await?;
         succeeds(restored, &["import", &archive]).await?;
-        let (client, references) = (restored.client(), [&first.digest, &second.digest, "old"]);
+        let client = restored.client();
+        let references = [&first.digest, &second.digest, "old"];
         let blocked = client.get("/api/v1/documents").await?.json()["versions"][0]["revision"].as_u64();
         let before = client.get(&format!("/api/v1/images?revision={}", blocked.unwrap_or(0))).await?.expect(&[200])?;
         ensure!(
@@ -240,8 +245,10 @@ fn a_blocked_image_is_kept_as_evidence_and_is_blocked_after_a_restore() -> Resul
 fn a_block_keeps_the_digests_that_others_add_while_it_is_written() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let (image, _) = push_small(cluster, "app", "v1").await?;
-        let (client, proxy) = (cluster.client(), Proxy::start(&cluster.node(0).url)?);
-        let (name, others) = (format!("app-v1-{}", &sha256(b"app:v1")[7..15]), [sha256(b"a"), sha256(b"b")]);
+        let client = cluster.client();
+        let proxy = Proxy::start(&cluster.node(0).url)?;
+        let name = format!("app-v1-{}", &sha256(b"app:v1")[7..15]);
+        let others = [sha256(b"a"), sha256(b"b")];
         // Just before the first write arrives, somebody creates the block. Before the second, somebody changes it.
         let text = |count| {
             format!("{{kind: block, name: {name}, image: 'app:v1', reason: x, digests: {:?}}}", &others[..count])
@@ -270,7 +277,8 @@ fn a_block_keeps_the_digests_that_others_add_while_it_is_written() -> Result<()>
 fn a_block_names_who_pulled_the_image_and_the_nodes_that_did_not_confirm() -> Result<()> {
     on_cluster_with(Options { auth: true, ..Options::default() }, async |cluster| {
         let password = add(cluster, &["user", "add", "root", "--admin"]).await?;
-        let (client, user) = (cluster.client().only(0).logged_in("root", &password), format!("root:{password}"));
+        let client = cluster.client().only(0).logged_in("root", &password);
+        let user = format!("root:{password}");
         let image = Image::random(&mut rand::rng(), &[100]);
         client.push("app", "v1", &image, Way::Put).await?;
         client.manifest("app", "v1").await?.expect(&[200])?;
@@ -323,7 +331,8 @@ fn blocks_and_signers_are_refused_while_a_node_runs_release_0_11() -> Result<()>
             cluster.wait_ready(SOON).await
         };
         upgrade(0).await?;
-        let (client, url) = (&each(cluster)[0], &cluster.node(0).url);
+        let client = &each(cluster)[0];
+        let url = &cluster.node(0).url;
         let signed = "{kind: policy, name: p, mode: warn, default: approve, rules: [{images: ['**'], verb: {require: {signed: [a]}}}]}";
         let put = async |text: String| {
             Ok(client.send(Method::PUT, "/api/v1/documents", &[], text.into()).await?.expect(&[503])?)

@@ -67,7 +67,8 @@ async fn forward(busy: Data<Busy>, request: HttpRequest) -> HttpResponse {
             }
         }
     }
-    let (path, headers) = (request.uri().to_string(), [("accept-encoding", header("accept-encoding"))]);
+    let path = request.uri().to_string();
+    let headers = [("accept-encoding", header("accept-encoding"))];
     let Ok(reply) = busy.api_server.send(Method::GET, &path, &headers, web::Bytes::new()).await else {
         return HttpResponse::BadGateway().finish();
     };
@@ -114,7 +115,8 @@ async fn run_pod(kubernetes: &Kubernetes, name: &str, image: &str) -> Result<()>
     // The API server only compresses large responses.
     let metadata = json!({"name": name, "annotations": {"a": "a".repeat(1000)}});
     let pod = json!({"metadata": metadata, "spec": {"containers": [{"name": "a", "image": image}]}});
-    let (client, headers) = (kubernetes.client(), [("content-type", "application/json")]);
+    let client = kubernetes.client();
+    let headers = [("content-type", "application/json")];
     client
         .send(Method::POST, "/api/v1/namespaces/default/pods", &headers, pod.to_string().into())
         .await?
@@ -127,7 +129,8 @@ async fn one_walk_survives_faults(kubernetes: &Kubernetes, busy: &Busy, cluster:
         run_pod(kubernetes, &format!("pod-{number}"), "reg.example/many:v1").await?;
     }
     busy.faults.lock().extend([Fault::Fail, Fault::Limit, Fault::Limit, Fault::Expire, Fault::Delay]);
-    let (client, walks) = (cluster.client().with_timeout(SOON), busy.seen.lock().walks);
+    let client = cluster.client().with_timeout(SOON);
+    let walks = busy.seen.lock().walks;
     // A new list, which the reports join or use afterwards.
     let plan = succeeds(cluster, &["retention", "plan"]);
     let reports = async {
@@ -172,7 +175,8 @@ async fn eviction_does_not_hold_up_pulls(
         anyhow::Ok(())
     };
     let is_evicted = |name: &str| {
-        let (log, repository) = (cluster.node(0).log(), format!("hub/{name}"));
+        let log = cluster.node(0).log();
+        let repository = format!("hub/{name}");
         log.lines().any(|line| line.contains("to make room") && line.contains(&repository))
     };
     let is_stored = async |name: &str| {
@@ -191,7 +195,8 @@ async fn eviction_does_not_hold_up_pulls(
     run_pod(kubernetes, "first", "hub.example/first:v1").await?;
 
     // A new walk hangs at the gate, and the eviction joins it.
-    let (closed, walks) = (busy.gate.write().await, busy.seen.lock().walks);
+    let closed = busy.gate.write().await;
+    let walks = busy.seen.lock().walks;
     let planner = client.clone();
     tokio::spawn(async move { planner.get("/api/v1/retention/plan").await });
     until(SOON, "the walk has begun", async || (busy.seen.lock().walks > walks).then_some(())).await?;

@@ -45,7 +45,9 @@ struct Cache<'a> {
 
 fn on_cache(test: impl AsyncFnOnce(&Cache<'_>) -> Result<()>) -> Result<()> {
     on_registries_with(single(), async |origin, proxy, cluster| {
-        let (origin, client, key) = (origin.client(), cluster.client(), Key::new()?);
+        let origin = origin.client();
+        let client = cluster.client();
+        let key = Key::new()?;
         let (own, _) = push_small(cluster, "hub/own", "v1").await?;
         client.apply(&format!("{}---\n{}---{POLICIES}", settings(&proxy.url, ""), key.signer("release"))).await?;
         let [pulled, other, asked] = [(); 3].map(|()| Image::random(&mut rand::rng(), &[600_000]));
@@ -141,7 +143,8 @@ fn a_cache_is_restored_as_it_was_but_only_by_an_administrator() -> Result<()> {
             let writer = add(target, &["user", "add", "writer"]).await?;
             let client = target.client().logged_in("root", &root);
             client.apply("kind: access\nrules: [{who: ['user:writer'], may: push, repositories: ['**']}]").await?;
-            let (root_login, writer_login) = (format!("root:{root}"), format!("writer:{writer}"));
+            let root_login = format!("root:{root}");
+            let writer_login = format!("writer:{writer}");
             let writer = target.client().logged_in("writer", &writer);
             let partial = index_of(OCI_MANIFEST, &[&cache.asked.manifest]);
             let path = "/v2/app/manifests/v1?restore=true&partial=true";
@@ -201,7 +204,8 @@ fn a_backup_that_does_not_record_what_the_cache_held_is_restored() -> Result<()>
 fn a_cache_that_was_exported_from_an_older_node_can_be_evicted_after_its_restore() -> Result<()> {
     let former = chaos_tests::tools::release("0.12.1")?;
     on_registries_with(Options { binary: Some(former), ..single() }, async |origin, proxy, cluster| {
-        let (origin, client) = (origin.client(), cluster.client());
+        let origin = origin.client();
+        let client = cluster.client();
         let (own, _) = push_small(cluster, "hub/own", "v1").await?;
         client.apply(&settings(&proxy.url, "")).await?;
         let [pulled, asked] = [(); 2].map(|()| Image::random(&mut rand::rng(), &[600_000]));
@@ -277,7 +281,8 @@ fn a_site_gets_the_layers_that_the_cache_has_fetched_since() -> Result<()> {
 fn an_import_leaves_a_tag_that_has_followed_its_upstream() -> Result<()> {
     on_cache(async |cache| {
         succeeds(cache.cluster, &["export", cache.archive]).await?;
-        let (client, next) = (cache.cluster.client(), Image::random(&mut rand::rng(), &[2_000]));
+        let client = cache.cluster.client();
+        let next = Image::random(&mut rand::rng(), &[2_000]);
         cache.origin.push("app", "asked", &next, Way::Put).await?;
         let has_moved = async || {
             ensure!(client.manifest("hub/app", "asked").await?.body == next.manifest);

@@ -44,7 +44,8 @@ fn revision(reply: &Reply) -> Result<u64> {
 #[test]
 fn a_tag_changes_only_on_its_condition() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, clients) = ("changes/conditions", each(cluster));
+        let repository = "changes/conditions";
+        let clients = each(cluster);
         let absent = [("if-none-match", "*")];
         put(&clients[0], repository, "v", "one", &absent).await?.expect(&[201])?;
         for client in &clients {
@@ -77,7 +78,8 @@ fn a_tag_changes_only_on_its_condition() -> Result<()> {
 #[test]
 fn the_past_of_a_tag_can_be_read_and_brought_back() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, clients) = ("changes/past", each(cluster));
+        let repository = "changes/past";
+        let clients = each(cluster);
         let first = revision(&put(&clients[0], repository, "v", "one", &[]).await?.expect(&[201])?)?;
         put(&clients[1], repository, "other", "one", &[]).await?.expect(&[201])?;
         let second = revision(&put(&clients[1], repository, "v", "two", &[]).await?.expect(&[201])?)?;
@@ -194,13 +196,16 @@ fn a_rollback_of_a_large_index_is_one_change_and_needs_room_in_the_quota() -> Re
 #[test]
 fn a_transaction_changes_all_of_its_tags_or_none() -> Result<()> {
     on_cluster(async |cluster| {
-        let (one, two, clients) = ("changes/swap-a", "changes/swap-b", each(cluster));
+        let one = "changes/swap-a";
+        let two = "changes/swap-b";
+        let clients = each(cluster);
         for (repository, tag, name) in [(one, "x", "one"), (two, "y", "two")] {
             put(&clients[0], repository, tag, name, &[]).await?.expect(&[201])?;
         }
         put(&clients[0], one, "keep", "two", &[]).await?.expect(&[201])?;
         put(&clients[0], two, "keep", "one", &[]).await?.expect(&[201])?;
-        let (first, second) = (sha256(&manifest("one")), sha256(&manifest("two")));
+        let first = sha256(&manifest("one"));
+        let second = sha256(&manifest("two"));
         let change = async |number: usize, changes: Value, statuses: &[u16]| {
             let body = json!({"changes": changes}).to_string();
             want(&clients[number % 3], Method::POST, "/api/v1/transactions", &[], body, statuses).await
@@ -233,7 +238,8 @@ fn a_transaction_changes_all_of_its_tags_or_none() -> Result<()> {
 
 /// Reads the feed by polls, each at another node, until `count` events have come.
 async fn poll(clients: &[Client], mut since: String, repository: &str, count: usize) -> Result<Vec<Value>> {
-    let (mut events, mut turn) = (Vec::new(), 0);
+    let mut events = Vec::new();
+    let mut turn = 0;
     // The changes are made meanwhile, and how long they take depends on the machine.
     let mut last_event = Instant::now();
     while events.len() < count {
@@ -262,7 +268,8 @@ async fn poll(clients: &[Client], mut since: String, repository: &str, count: us
 #[test]
 fn every_change_is_told_once_and_in_order_to_who_polls_and_to_who_streams() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, clients) = ("changes/watched", each(cluster));
+        let repository = "changes/watched";
+        let clients = each(cluster);
         let since = revision(&put(&clients[0], repository, "start", "start", &[]).await?.expect(&[201])?)?;
         let streamed = tokio::spawn(stream(cluster.urls()[1].clone(), since, repository, 8));
         put(&clients[0], repository, "v", "one", &[]).await?.expect(&[201])?;
@@ -312,7 +319,9 @@ async fn stream(url: String, since: u64, repository: &'static str, count: usize)
     let http = chaos_tests::client::plain_http(Duration::from_secs(60));
     let reply = http.get(format!("{url}/api/v1/watch?since={since}&repository={repository}")).send().await?;
     ensure!(reply.headers()["content-type"] == "text/event-stream", "{:?}", reply.headers());
-    let (mut text, mut chunks, mut events) = (String::new(), reply.bytes_stream(), Vec::new());
+    let mut text = String::new();
+    let mut chunks = reply.bytes_stream();
+    let mut events = Vec::new();
     while events.len() < count {
         text.push_str(std::str::from_utf8(&chunks.next().await.context("the stream ended")??)?);
         while let Some((event, rest)) = text.split_once("\n\n") {
@@ -329,7 +338,8 @@ async fn stream(url: String, since: u64, repository: &'static str, count: usize)
 #[test]
 fn flotilla_watch_ends_when_nobody_reads_its_output_any_more() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, client) = ("changes/unread", &each(cluster)[0]);
+        let repository = "changes/unread";
+        let client = &each(cluster)[0];
         let since = revision(&put(client, repository, "v", "one", &[]).await?.expect(&[201])?)? - 1;
         let since = since.to_string();
         let arguments = ["watch", "--repository", repository, "--since", &since, "--url", &cluster.node(0).url];

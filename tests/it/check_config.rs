@@ -18,7 +18,8 @@ fn check(folder: &Path, before: &str, flags: &str) -> Result<(Option<i32>, Strin
 
 /// Writes `NAME.crt` without its issuer, and `NAME.pem` with it.
 fn issue(folder: &Path, name: &str, key: &KeyPair, ends: SystemTime) -> Result<()> {
-    let (authority_key, mut authority) = (KeyPair::generate()?, CertificateParams::default());
+    let authority_key = KeyPair::generate()?;
+    let mut authority = CertificateParams::default();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     authority.distinguished_name.push(DnType::CommonName, "Intermediate");
     let chain = authority.self_signed(&authority_key)?.pem();
@@ -32,7 +33,9 @@ fn issue(folder: &Path, name: &str, key: &KeyPair, ends: SystemTime) -> Result<(
 #[test]
 fn certificates_names_limits_and_settings_without_effect_are_reported() -> Result<()> {
     let temporary = tempfile::tempdir()?;
-    let (folder, key, day) = (temporary.path(), KeyPair::generate()?, Duration::from_secs(24 * 60 * 60));
+    let folder = temporary.path();
+    let key = KeyPair::generate()?;
+    let day = Duration::from_secs(24 * 60 * 60);
     fs::write(folder.join("key"), key.serialize_pem())?;
     fs::write(folder.join("secret"), new_secret(&binary()?)?)?;
     issue(folder, "good", &key, SystemTime::now() + 90 * day)?;

@@ -77,7 +77,8 @@ fn metrics_are_prometheus_text_with_the_snapshot_counters() -> Result<()> {
 #[test]
 fn a_cluster_without_one_of_its_nodes_is_degraded_and_heals() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (gone, asked) = (cluster.node(2), cluster.node(0));
+        let gone = cluster.node(2);
+        let asked = cluster.node(0);
         gone.kill();
         until_ok(SOON, "the loss is noticed", async || {
             let status = cluster.status(asked).await?;

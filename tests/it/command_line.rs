@@ -100,7 +100,8 @@ fn a_login_is_remembered_and_shared_with_docker() -> Result<()> {
 }
 
 async fn logs_in(cluster: &Cluster) -> Result<()> {
-    let (alice, host) = (Person::new()?, cluster.node(0).url.trim_start_matches("http://"));
+    let alice = Person::new()?;
+    let host = cluster.node(0).url.trim_start_matches("http://");
     let secret = format!("--secret-file {}", cluster.secret_file().display());
     let operator = format!("--url https://{host} {secret}");
     until_ok(SOON, "the node is ready", async || alice.run(&format!("$F status {operator}"), 0).await).await?;
@@ -174,7 +175,8 @@ async fn uses_what_docker_has_stored(alice: &Person, host: &str) -> Result<()> {
 #[test]
 fn scripts_get_json_and_can_tell_no_from_no_answer() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
-        let (bob, url) = (Person::new()?, &cluster.node(0).url);
+        let bob = Person::new()?;
+        let url = &cluster.node(0).url;
         let (image, _) = push_small(cluster, "app", "v1").await?;
         push_small(cluster, "app", "v2").await?;
         chooses_among_registries(&bob, url).await?;

@@ -110,7 +110,8 @@ async fn the_password_is_asked_for(cluster: &Cluster, password: &str) -> Result<
     let mut command = Command::new("script");
     command.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn()?;
-    let (mut screen, mut shown) = (BufReader::new(child.stdout.take().context("a pipe")?), Vec::new());
+    let mut screen = BufReader::new(child.stdout.take().context("a pipe")?);
+    let mut shown = Vec::new();
     timeout(SOON, screen.read_until(b':', &mut shown)).await??;
     child.stdin.as_mut().context("a pipe")?.write_all(format!("{password}\n").as_bytes()).await?;
     timeout(SOON, screen.read_to_end(&mut shown)).await??;
@@ -155,12 +156,13 @@ fn tags_are_deleted_and_advice_fits_the_situation() -> Result<()> {
 
 #[tokio::test]
 async fn policy_test_writes_responses_and_prints_only_what_differs() -> Result<()> {
-    let (case, example) =
-        (tempfile::tempdir()?, Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/admission/alias-pinned"));
+    let case = tempfile::tempdir()?;
+    let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/admission/alias-pinned");
     for name in ["policy.yaml", "state.txt", "request.json"] {
         fs::copy(example.join(name), case.path().join(name))?;
     }
-    let (folder, response) = (case.path().to_str().context("a path")?, case.path().join("response.json"));
+    let folder = case.path().to_str().context("a path")?;
+    let response = case.path().join("response.json");
     let test = async |options: &[&str], succeeds: bool, parts: &[&str]| {
         let (done, said) = flotilla(&[&["policy", "test", folder], options].concat()).await?;
         ensure!(done == succeeds && !said.contains("apiVersion"), "{said}");

@@ -86,7 +86,8 @@ fn the_official_conformance_program_passes_while_the_leader_is_killed() -> Resul
 #[test]
 fn the_badge_tells_the_truth() -> Result<()> {
     let read = |file: &str| std::fs::read_to_string(format!("{}/{file}", env!("CARGO_MANIFEST_DIR")));
-    let (default, all) = (DEFAULT_CHECKS[0].1, format!("{},{:03}", ALL_CHECKS / 1000, ALL_CHECKS % 1000));
+    let default = DEFAULT_CHECKS[0].1;
+    let all = format!("{},{:03}", ALL_CHECKS / 1000, ALL_CHECKS % 1000);
     let told = format!("{default} checks by default, {all} in full: no failures");
     let [badge, readme, page] = ["docs/conformance.svg", "README.md", "docs/conformance.md"].map(read);
     ensure!(badge?.matches(&told).count() == 3, "the badge does not say «{told}»");

@@ -80,7 +80,8 @@ async fn push_to_a_node_with_little_room(cluster: &mut Cluster) -> Result<()> {
     small.stop().await?;
     small.set_argument("--max-uploads", "1");
     small.restart()?;
-    let (owner, all): (_, Vec<_>) = (cluster.node(0), cluster.nodes().iter().collect());
+    let owner = cluster.node(0);
+    let all: Vec<_> = cluster.nodes().iter().collect();
     cluster.settled(&all, SOON).await?;
     let client = cluster.client_of(owner);
     let mut uploads = Vec::new();

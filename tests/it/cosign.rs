@@ -36,7 +36,8 @@ fn pods_are_admitted_by_the_signatures_of_cosign_2_and_3_on_every_node() -> Resu
     let [two, three, etcd, api_server, kubectl] =
         tools::find(["cosign2", "cosign", "etcd", "kube-apiserver", "kubectl"])?;
     on_registries_with(Options { webhooks: true, ..Options::default() }, async |origin, proxy, cluster| {
-        let (kubernetes, folder) = (Kubernetes::start([etcd, api_server, kubectl]).await?, tempfile::tempdir()?);
+        let kubernetes = Kubernetes::start([etcd, api_server, kubectl]).await?;
+        let folder = tempfile::tempdir()?;
         let cosign = Cosign { programs: [two, three], folder: folder.path() };
         cosign.run(3, &["generate-key-pair"], "").await?;
         let signer = format!(
@@ -90,7 +91,8 @@ fn pods_are_admitted_by_the_signatures_of_cosign_2_and_3_on_every_node() -> Resu
 /// Installs the webhooks of one node.
 pub(crate) async fn call_node(kubernetes: &Kubernetes, cluster: &Cluster, node: usize) -> Result<()> {
     let (files, ports) = cluster.webhooks()?;
-    let (ca, url) = (files.authority.display().to_string(), format!("https://127.0.0.1:{}", ports[node]));
+    let ca = files.authority.display().to_string();
+    let url = format!("https://127.0.0.1:{}", ports[node]);
     let printed = succeeds(cluster, &["policy", "webhooks", "--ca", &ca, "--webhook-url", &url]).await?;
     let configurations = printed.lines().filter(|line| !line.starts_with("flotilla: ")).collect::<Vec<_>>().join("\n");
     let applied = kubernetes.kubectl_with(&["apply", "-f", "-"], &configurations).await?;

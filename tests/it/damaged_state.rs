@@ -28,7 +28,8 @@ async fn push(cluster: &Cluster) -> Result<(Bytes, String)> {
 /// The node stops by itself with the path and the command, and `fsck` agrees.
 async fn stops(node: &Node) -> Result<()> {
     until(SOON, "the node stops", async || (!node.alive()).then_some(())).await?;
-    let (log, dir) = (node.log_tail(), node.data_dir.to_str().context("a path")?);
+    let log = node.log_tail();
+    let dir = node.data_dir.to_str().context("a path")?;
     ensure!(log.contains(&format!("`flotilla node rebuild --data-dir {dir}")), "{log}");
     let (intact, said) = flotilla(&["fsck", "--data-dir", dir]).await?;
     ensure!(!intact && said.contains("flotilla node rebuild"), "{said}");
@@ -38,7 +39,8 @@ async fn stops(node: &Node) -> Result<()> {
 #[test]
 fn a_running_node_stops_when_it_reads_a_damaged_row() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
-        let ((content, digest), node) = (push(cluster).await?, cluster.node(0));
+        let (content, digest) = push(cluster).await?;
+        let node = cluster.node(0);
         node.stop().await?;
         damage_row(&node.data_dir, &content[1000..1032])?;
         node.restart()?;
@@ -52,7 +54,8 @@ fn a_running_node_stops_when_it_reads_a_damaged_row() -> Result<()> {
 #[test]
 fn a_node_with_a_damaged_file_does_not_start_until_it_is_rebuilt() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let ((content, digest), node) = (push(cluster).await?, cluster.node(1));
+        let (content, digest) = push(cluster).await?;
+        let node = cluster.node(1);
         node.stop().await?;
         // sled drops damaged writes that it has not read back yet, and the log would repeat them.
         drop(MetadataStore::open(&node.data_dir)?);
@@ -61,7 +64,8 @@ fn a_node_with_a_damaged_file_does_not_start_until_it_is_rebuilt() -> Result<()>
         stops(node).await?;
         ensure!(node.log().matches(" ready ").count() == 1, "it served requests: {}", node.log_tail());
 
-        let (client, dir) = (cluster.client_of(node), node.data_dir.to_str().context("a path")?);
+        let client = cluster.client_of(node);
+        let dir = node.data_dir.to_str().context("a path")?;
         let other = &cluster.node(0).url;
         let (done, said) = flotilla(&["node", "rebuild", "--data-dir", dir, "--url", other, "--yes"]).await?;
         ensure!(done, "{said}");

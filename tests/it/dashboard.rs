@@ -41,7 +41,9 @@ fn every_query_of_the_dashboard_finds_numbers() -> Result<()> {
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", "--web.listen-address", &address]);
         let _prometheus = Process::start(command)?;
 
-        let (client, api_server, http) = (cluster.client(), cluster.api_server()?, plain_http(SOON));
+        let client = cluster.client();
+        let api_server = cluster.api_server()?;
+        let http = plain_http(SOON);
         let queries = queries()?;
         ensure!(queries.len() > 15, "{queries:?}");
         until_ok(SOON, "all panels have numbers", async || {

@@ -51,13 +51,15 @@ fn docker_pushes_pulls_and_gets_what_only_the_kubelet_pulled_while_the_upstream_
         for (tag, listed) in [("v1", &attestation), ("disguised", &disguised)] {
             origin.client().put_manifest("app", tag, OCI_INDEX, index(&image, listed)).await?.expect(&[201])?;
         }
-        let (client, url) = (target.client(), &target.node(0).url);
+        let client = target.client();
+        let url = &target.node(0).url;
         let [here, there] = [url, &origin.node(0).url].map(|url| url.trim_start_matches("http://"));
         let settings = settings(&proxy.url, "").replace("fresh_for", "min_age: 3d, fresh_for");
         client.apply(&settings.replace("hub.example", there)).await?;
         let root = target.folder().join("machine");
         let docker = async |images: &[&str]| {
-            let (store, hosts) = (tempfile::tempdir()?, root.join("etc/containerd/certs.d"));
+            let store = tempfile::tempdir()?;
+            let hosts = root.join("etc/containerd/certs.d");
             let output = Command::new(&program).arg(store.path()).arg(hosts).args(images).output().await?;
             ensure!(output.status.success(), "{images:?}: {}", String::from_utf8_lossy(&output.stderr));
             let has = |part: &Image| store.path().join("blobs").join(sha256(&part.blobs[1]).replace(':', "/")).exists();

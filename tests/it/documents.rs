@@ -16,8 +16,10 @@ fn policy(name: &str, mode: &str) -> String {
 #[test]
 fn documents_are_put_read_and_rolled_back_on_every_node() -> Result<()> {
     on_cluster(async |cluster| {
-        let (clients, path) = (each(cluster), "/api/v1/documents/policy/kept");
-        let (first, second) = (policy("kept", "audit"), policy("kept", "warn"));
+        let clients = each(cluster);
+        let path = "/api/v1/documents/policy/kept";
+        let first = policy("kept", "audit");
+        let second = policy("kept", "warn");
         let put_one = want(&clients[0], Method::PUT, ALL, &[("if-none-match", "*")], first.clone(), &[200]).await?;
         ensure!(put_one.json()["changes"][0]["result"] == "created", "{}", put_one.text());
         let revision = put_one.json()["changes"][0]["revision"].as_u64().context("a revision")?;
@@ -65,7 +67,8 @@ fn documents_change_together_or_not_at_all_and_only_where_they_differ() -> Resul
         let mixed = format!("{settings}---\n{}", policy("a", "audit"));
         let mixed = want(&clients[2], Method::PUT, ALL, &[], mixed, &[200]).await?.json();
         ensure!(mixed["changes"][0]["result"] == "unchanged" && mixed["changes"][1]["result"] == "changed", "{mixed}");
-        let (good, rule) = (policy("b", "warn"), "rules:\n- images: [nginx]\n  verb: deny\n");
+        let good = policy("b", "warn");
+        let rule = "rules:\n- images: [nginx]\n  verb: deny\n";
         for (headers, document, said) in [
             (&[][..], format!("{good}---\n{}{rule}", policy("c", "warn")), "rules[0].images[0]"),
             (&[], format!("{good}---\n{}rule: []\n", policy("c", "warn")), "at line 10"),
@@ -92,7 +95,8 @@ fn a_folder_describes_a_whole_registry() -> Result<()> {
         let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text);
         write("settings.yaml", "# ours\nkind: settings\nregistry_names: [reg.example]\n")?;
         write("policies.yaml", &format!("{}---\n{}", policy("one", "audit"), policy("two", "warn")))?;
-        let (place, url) = (folder.path().display().to_string(), cluster.node(1).url.clone());
+        let place = folder.path().display().to_string();
+        let url = cluster.node(1).url.clone();
         let run = async |arguments: &[&str], is_done: bool| {
             let (done, said) = flotilla(&[arguments, &["--url", &url]].concat()).await?;
             ensure!(done == is_done, "{arguments:?}: {said}");
@@ -140,14 +144,12 @@ fn a_folder_describes_a_whole_registry() -> Result<()> {
 fn patterns_that_protect_nothing_are_refused_with_a_correction() -> Result<()> {
     on_cluster(async |cluster| {
         let client = &each(cluster)[0];
-        let (immutable, denied) = (
-            |rule: &str| {
-                format!("kind: settings\nregistry_names: [reg.example]\nimmutable_tags: [{{name: a, {rule}}}]\n")
-            },
-            |image: &str| {
-                policy("evil", "enforce") + format!("rules: [{{images: ['{image}'], verb: deny}}]\n").as_str()
-            },
-        );
+        let immutable = |rule: &str| {
+            format!("kind: settings\nregistry_names: [reg.example]\nimmutable_tags: [{{name: a, {rule}}}]\n")
+        };
+        let denied = |image: &str| {
+            policy("evil", "enforce") + format!("rules: [{{images: ['{image}'], verb: deny}}]\n").as_str()
+        };
         for (document, correction) in [
             ("kind: retention\nrules: [{repositories: '**', keep_tags: ['v*, latest']}]\n".into(), "{v*,latest}"),
             (immutable("repositories: 'Prod/**', tags: 'v*'"), "prod/**"),

@@ -30,7 +30,8 @@ async fn a_crash_of_the_leader_is_rehearsed_and_judged_by_the_objectives() -> Re
     let folder = tempfile::tempdir()?;
     let mut dev = Dev::start(folder.path(), free_base()?)?;
     let urls = dev.urls().await?;
-    let (program, data) = (binary()?.display().to_string(), dev.data_dir().display().to_string());
+    let program = binary()?.display().to_string();
+    let data = dev.data_dir().display().to_string();
     let crash = [program.as_str(), "dev", "node", "kill", "leader", "--for", "3s", "--data-dir", &data];
     // Bounds that hold on a busy machine: how fast it is, is not what this asks.
     let met = ["--objective", "push-gap=60s", "--objective", "lost=0", "--objective", "stale=0"];
@@ -87,7 +88,8 @@ rules:
         let leader =
             cluster.nodes().iter().find(|node| leader == node.name).and_then(Node::pid).context("its process")?;
         let hang = format!("kill -STOP {leader}; sleep 3; kill -CONT {leader}");
-        let (tester, secret) = (user("tester").await?, cluster.secret_file());
+        let tester = user("tester").await?;
+        let secret = cluster.secret_file();
         let secret = secret.to_str().context("a path")?;
         for login in [["--user", &tester], ["--secret-file", secret]] {
             let harm = ["--json", "--duration", "1s", "--", "sh", "-c", &hang];
@@ -100,7 +102,8 @@ rules:
             nothing_left(&clients, report["run"].as_str().context("run")?).await?;
         }
         // Who may not run a drill learns it before it waits for anything.
-        let (pusher, nobody) = (user("pusher").await?, user("nobody").await?);
+        let pusher = user("pusher").await?;
+        let nobody = user("nobody").await?;
         let denied: [(&[&str], &str); 4] = [
             (&["--user", &pusher], "needs the permissions `audit`, and `manage` for the repositories drill/**"),
             (&["--user", &nobody], "user:nobody may not do this: it needs the permission audit"),
@@ -152,8 +155,10 @@ fn a_drill_through_the_url_counts_the_requests_that_hang_there() -> Result<()> {
 /// Another address of a node, and the number of connections to it.
 async fn counting_relay(node: &str) -> Result<(String, Arc<AtomicU64>)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let (url, connections) = (format!("http://{}", listener.local_addr()?), Arc::new(AtomicU64::new(0)));
-    let (node, counted) = (node.replace("http://", ""), Arc::clone(&connections));
+    let url = format!("http://{}", listener.local_addr()?);
+    let connections = Arc::new(AtomicU64::new(0));
+    let node = node.replace("http://", "");
+    let counted = Arc::clone(&connections);
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             counted.fetch_add(1, Ordering::Relaxed);

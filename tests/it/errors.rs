@@ -118,7 +118,8 @@ fn names_at_the_edges_of_the_grammar_work_in_every_endpoint() -> Result<()> {
 fn names_outside_the_grammar_are_refused() -> Result<()> {
     on_cluster(async |cluster| {
         let image = Image::random(&mut rand::rng(), &[]);
-        let (too_long, absurd) = ("a".repeat(256), "a".repeat(8_000));
+        let too_long = "a".repeat(256);
+        let absurd = "a".repeat(8_000);
         let names = [
             "a..b", "a_-b", "-a", "A/b", "a//b", "a/", "a___b", "a.", "_a", "a%00b", "a/..%2fb", "%C3%A9", &too_long,
             &absurd,
@@ -175,7 +176,8 @@ fn a_request_is_found_again_by_its_id() -> Result<()> {
             let missing = client.send(Method::GET, "/v2/none/manifests/v1", &given, Bytes::new()).await?;
             ensure!(missing.header("x-request-id") == Some("proxy-7:42"), "{:?}", missing.headers);
             ensure!(missing.json()["request_id"] == "proxy-7:42", "{}", missing.text());
-            let (one, other) = (client.get("/v2/").await?, client.get("/v2/").await?);
+            let one = client.get("/v2/").await?;
+            let other = client.get("/v2/").await?;
             let id = one.header("x-request-id").unwrap_or_default();
             ensure!(id.len() == 36 && other.header("x-request-id") != Some(id), "{:?}", one.headers);
         }

@@ -18,7 +18,8 @@ const SCAN: &str = "https://cosign.sigstore.dev/attestation/vuln/v1";
 const OPERATOR: &str = "--as=system:serviceaccount:db:operator";
 
 fn in_days(days: i32) -> String {
-    let (now, span) = (SystemTime::now(), Duration::from_hours(24) * days.unsigned_abs());
+    let now = SystemTime::now();
+    let span = Duration::from_hours(24) * days.unsigned_abs();
     humantime::format_rfc3339_seconds(if days < 0 { now - span } else { now + span }).to_string()
 }
 
@@ -40,9 +41,11 @@ fn exceptions_apply_until_they_end_and_are_reported_like_expiring_attestations()
     on_cluster_with(
         Options { nodes: 1, webhooks: true, ..Options::with_args(["--kubeconfig", &kubeconfig]) },
         async |cluster| {
-            let (client, views, key) = (cluster.client(), Views::of(cluster), Key::new()?);
-            let (app, sidecar) =
-                (push_small(cluster, "app", "v1").await?.0.digest, push_small(cluster, "mesh", "v1").await?.0.digest);
+            let client = cluster.client();
+            let views = Views::of(cluster);
+            let key = Key::new()?;
+            let app = push_small(cluster, "app", "v1").await?.0.digest;
+            let sidecar = push_small(cluster, "mesh", "v1").await?.0.digest;
             let other = push_small(cluster, "mesh", "dev").await?.0.digest;
             let scan = async |days| {
                 let bundle = key.bundle(&app, SCAN, &json!({"metadata": {"scanFinishedOn": in_days(days)}}))?;

@@ -21,7 +21,8 @@ const WATCHERS: usize = 112;
 /// Runs a test on a small node, with an administrator and the `Authorization` header of a robot.
 fn on_small_node(test: impl AsyncFnOnce(&Cluster, Client, &str) -> Result<()>) -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let (binary, limits) = (with_open_files(folder.path(), 4 * CONNECTIONS)?, ["--audit-max-size", "2MiB"]);
+    let binary = with_open_files(folder.path(), 4 * CONNECTIONS)?;
+    let limits = ["--audit-max-size", "2MiB"];
     let options = Options { nodes: 1, auth: true, binary: Some(binary), ..Options::with_args(limits) };
     on_cluster_with(options, async |cluster| {
         let admin = add(cluster, &["robot", "add", "admin", "--group", "admins"]).await?;
@@ -149,7 +150,8 @@ fn an_announced_size_that_cannot_fit_is_refused_before_its_bytes_in_every_form()
 #[test]
 fn indexes_are_nested_up_to_a_limit_unless_they_are_stored_or_restored() -> Result<()> {
     on_cluster(async |cluster| {
-        let (client, repository) = (&each(cluster)[0], "fairness/nested");
+        let client = &each(cluster)[0];
+        let repository = "fairness/nested";
         let mut digest = push_small(cluster, repository, "v1").await?.1.digest;
         for _ in 0..32 {
             digest = push_index_of(client, repository, "v1", &[(&digest, "")]).await?;

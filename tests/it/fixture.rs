@@ -92,7 +92,8 @@ pub(crate) async fn push_index(
     tag: &str,
     architectures: &[&str],
 ) -> Result<(String, Vec<String>)> {
-    let (mut entries, mut images) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut images = Vec::new();
     for architecture in architectures {
         let image = Image::random(&mut rand::rng(), &[20_000]);
         client.push(repository, &image.digest, &image, Way::Put).await?;

@@ -24,7 +24,8 @@ async fn one_is_full(cluster: &mut Cluster) -> Result<()> {
     cluster.add(&["--min-free", NEVER_ENOUGH])?;
     cluster.wait_ready(SOON).await?;
     let clients = each(cluster);
-    let (full, others) = (&clients[3], Client::new(cluster.urls()[..3].to_vec()));
+    let full = &clients[3];
+    let others = Client::new(cluster.urls()[..3].to_vec());
     // Copies of some belong on the full node: the others take them.
     let mut pushed = Vec::new();
     for number in 0..8 {

@@ -46,7 +46,8 @@ async fn flotilla(arguments: &[&str]) -> Result<String> {
 #[test]
 fn what_nothing_names_goes_from_every_node_and_the_rest_stays() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (repository, clients) = ("gc/app", each(cluster));
+        let repository = "gc/app";
+        let clients = each(cluster);
         let image = Image::mixed(&mut rand::rng());
         clients[0].push(repository, "v1", &image, Way::Put).await?;
         // Pushed by digest alone, and without a tag: a signature.
@@ -107,12 +108,14 @@ fn what_nothing_names_goes_from_every_node_and_the_rest_stays() -> Result<()> {
 #[test]
 fn what_a_document_of_an_unknown_type_mentions_stays() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (repository, clients) = ("gc/unknown", each(cluster));
+        let repository = "gc/unknown";
+        let clients = each(cluster);
         let blobs: Vec<_> = (0..3).map(|_| random_bytes(&mut rand::rng(), 100)).collect();
         for blob in &blobs {
             clients[0].push_blob(repository, blob, Way::Put).await?;
         }
-        let (artifact, odd) = ("application/vnd.oci.artifact.manifest.v1+json", "application/vnd.example.odd");
+        let artifact = "application/vnd.oci.artifact.manifest.v1+json";
+        let odd = "application/vnd.example.odd";
         let document = json!({"mediaType": artifact, "blobs": [descriptor("a/b", &blobs[0])]}).to_string();
         clients[1].put_manifest(repository, "artifact", artifact, document.into()).await?.expect(&[201])?;
         let document = Bytes::from(json!({"deep": [{"in": {"it": sha256(&blobs[1])}}]}).to_string());
@@ -139,7 +142,8 @@ fn what_a_document_of_an_unknown_type_mentions_stays() -> Result<()> {
 #[test]
 fn a_head_begins_the_time_of_an_unused_blob_anew() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (repository, clients) = ("gc/touched", each(cluster));
+        let repository = "gc/touched";
+        let clients = each(cluster);
         settings(cluster, 8, 3600).await?;
         let blob = random_bytes(&mut rand::rng(), 100);
         let path = format!("/v2/{repository}/blobs/{}", sha256(&blob));
@@ -187,7 +191,8 @@ fn a_head_of_an_old_unused_blob_does_not_wait_for_the_log() -> Result<()> {
 #[test]
 fn a_deleted_manifest_stays_as_long_as_the_history_of_its_tag() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (repository, clients) = ("gc/history", each(cluster));
+        let repository = "gc/history";
+        let clients = each(cluster);
         let image = Image::random(&mut rand::rng(), &[FILE]);
         clients[0].push(repository, "v1", &image, Way::Put).await?;
         settings(cluster, 1, 3600).await?;
@@ -214,7 +219,8 @@ fn a_deleted_manifest_stays_as_long_as_the_history_of_its_tag() -> Result<()> {
 #[test]
 fn a_node_that_was_away_gives_its_space_back_when_it_returns() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (repository, clients) = ("gc/away", each(cluster));
+        let repository = "gc/away";
+        let clients = each(cluster);
         let blob = random_bytes(&mut rand::rng(), FILE);
         let digest = sha256(&blob);
         clients[0].push_blob(repository, &blob, Way::Put).await?;

@@ -57,7 +57,8 @@ fn on_one_node(test: impl AsyncFnOnce(&Cluster) -> Result<()>) -> Result<()> {
 #[test]
 fn a_source_only_deletes_its_own_documents() -> Result<()> {
     on_one_node(async |cluster| {
-        let (client, [a, b, c, d]) = (cluster.client(), ["a", "b", "c", "d"].map(policy));
+        let client = cluster.client();
+        let [a, b, c, d] = ["a", "b", "c", "d"].map(policy);
         synced(cluster, "git", &[&a, &b, &c, "kind: settings\nhistory: 1d"]).await?;
         synced(cluster, "other", &[&d]).await?;
         client.apply(&c).await?;
@@ -97,7 +98,8 @@ fn a_source_only_deletes_its_own_documents() -> Result<()> {
 fn the_directory_of_a_config_map_is_one_source_and_is_read_once() -> Result<()> {
     on_one_node(async |cluster| {
         let folder = tempfile::tempdir()?;
-        let (data, file) = (folder.path().join("..data"), folder.path().join("a.yaml"));
+        let data = folder.path().join("..data");
+        let file = folder.path().join("a.yaml");
         symlink("..data/a.yaml", &file)?;
         for name in ["a", "b"] {
             let version = folder.path().join(format!("..2027_{name}"));
@@ -115,7 +117,8 @@ fn the_directory_of_a_config_map_is_one_source_and_is_read_once() -> Result<()> 
 #[test]
 fn a_source_undoes_nothing_that_was_done_in_an_emergency() -> Result<()> {
     on_one_node(async |cluster| {
-        let (client, other) = (cluster.client(), ZEROS.replace('0', "1"));
+        let client = cluster.client();
+        let other = ZEROS.replace('0', "1");
         let (done, printed) = flotilla(&["robot", "add", "ci", "--print", "--json"]).await?;
         let printed: Value = serde_json::from_str(&printed)?;
         let robot = printed["document"].as_str().context("a document")?;
@@ -146,7 +149,8 @@ fn former_tokens_and_passwords_do_not_return_after_a_restore() -> Result<()> {
         format!("{{kind: user, name: ann, password: '$2y$05${}.{}.'}}", letter.repeat(21), letter.repeat(30))
     };
     on_one_node(async |cluster| {
-        let (declared, backup) = ([robot("a"), user("a")].join("\n---\n"), cluster.folder().join("backup"));
+        let declared = [robot("a"), user("a")].join("\n---\n");
+        let backup = cluster.folder().join("backup");
         synced(cluster, "git", &[&declared]).await?;
         cluster.client().apply(&[robot("b"), user("b")].join("\n---\n")).await?;
         succeeds(cluster, &["export", "--everything", path(&backup)?]).await?;
@@ -165,7 +169,8 @@ fn former_tokens_and_passwords_do_not_return_after_a_restore() -> Result<()> {
 #[test]
 fn a_preview_changes_no_source_and_commands_keep_it() -> Result<()> {
     on_one_node(async |cluster| {
-        let (client, folder) = (cluster.client(), cluster.folder().join("git"));
+        let client = cluster.client();
+        let folder = cluster.folder().join("git");
         let robot = format!("kind: robot\nname: ci\ntokens: [{{sha256: '{}'}}]\n", "a".repeat(64));
         fs::create_dir(&folder)?;
         fs::write(folder.join("a.yaml"), &robot)?;
@@ -202,8 +207,8 @@ fn the_chart_knows_every_field_that_takes_no_text() -> Result<()> {
         schema.as_object().into_iter().flatten().for_each(|(name, inner)| collect(name, inner, found));
         schema.as_array().into_iter().flatten().for_each(|inner| collect(name, inner, found));
     }
-    let (schema, mut found) =
-        (serde_json::from_str(include_str!("../../docs/schemas/document.json"))?, BTreeSet::new());
+    let schema = serde_json::from_str(include_str!("../../docs/schemas/document.json"))?;
+    let mut found = BTreeSet::new();
     collect("", &schema, &mut found);
     let list = format!("list {} -}}}}", Vec::from_iter(found.iter().map(|name| format!("{name:?}"))).join(" "));
     ensure!(include_str!("../../deploy/chart/templates/documents.yaml").contains(&list), "the template needs: {list}");
@@ -214,7 +219,8 @@ fn the_chart_knows_every_field_that_takes_no_text() -> Result<()> {
 #[ignore = "slow"]
 fn teams_change_their_retention_rules_at_once_and_only_within_their_paths() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (client, teams) = (cluster.client(), ["a", "b", "c", "d", "e", "f"]);
+        let client = cluster.client();
+        let teams = ["a", "b", "c", "d", "e", "f"];
         for repository in teams.iter().chain(&["other"]).map(|team| format!("{team}/app")) {
             for tag in ["v1", "v2", "v2"] {
                 client.push(&repository, tag, &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;

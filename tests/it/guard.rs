@@ -39,7 +39,8 @@ async fn in_flight(cluster: &Cluster, node: &Node) -> Result<f64> {
 #[ignore = "slow"]
 fn clients_that_stop_reading_are_disconnected() -> Result<()> {
     on_cluster(async |cluster| {
-        let (node, client) = (cluster.node(0), &each(cluster)[0]);
+        let node = cluster.node(0);
+        let client = &each(cluster)[0];
         let digest = push_large(client, "guard/stalled").await?;
         let mut stalled = Vec::new();
         for _ in 0..STALLED_CLIENTS {
@@ -68,7 +69,8 @@ fn clients_that_stop_reading_are_disconnected() -> Result<()> {
 #[ignore = "slow"]
 fn stalled_clients_do_not_delay_the_end_of_a_node() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (node, client) = (cluster.node(0), &each(cluster)[0]);
+        let node = cluster.node(0);
+        let client = &each(cluster)[0];
         let digest = push_large(client, "guard/stop").await?;
         let _download = stall(node, "guard/stop", &digest).await?;
         let location = client.open_upload("guard/stop").await?;
@@ -90,7 +92,8 @@ fn stalled_clients_do_not_delay_the_end_of_a_node() -> Result<()> {
 #[test]
 fn a_node_that_stops_lets_uploads_finish_that_are_between_two_requests() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (node, client) = (cluster.node(0), &each(cluster)[0]);
+        let node = cluster.node(0);
+        let client = &each(cluster)[0];
         let bytes = random_bytes(&mut rand::rng(), 100_000);
         let location = client.open_upload("guard/restart").await?;
         let location = client.patch(&location, None, bytes.clone()).await?.expect(&[202])?.location()?;
@@ -149,7 +152,8 @@ fn limit_files(node: &Node, limit: &str) -> Result<()> {
 #[test]
 fn too_many_open_files_are_no_damage() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (node, client) = (cluster.node(0), &each(cluster)[0]);
+        let node = cluster.node(0);
+        let client = &each(cluster)[0];
         let digest = push_large(client, "guard/files").await?;
         cluster.settled(&[node, cluster.node(1), cluster.node(2)], SOON).await?;
         let mut connection = Connection::open(&node.url).await?;

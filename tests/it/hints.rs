@@ -32,7 +32,8 @@ async fn logs(node: &Node, text: &str) -> Result<()> {
 async fn a_node_is_found_at_its_new_ip_address_and_its_copy_is_not() -> Result<()> {
     chaos_tests::namespaces::require()?;
     let folder = tempfile::tempdir()?;
-    let (program, hosts) = (folder.path().join("flotilla"), folder.path().join("hosts"));
+    let program = folder.path().join("flotilla");
+    let hosts = folder.path().join("hosts");
     fs::write(&hosts, format!("127.0.0.2 {NAME}\n"))?;
     with_hosts(&program, &hosts)?;
     let mut cluster = Cluster::start(Options { nodes: 2, binary: Some(program), ..Options::default() }).await?;
@@ -43,7 +44,8 @@ async fn a_node_is_found_at_its_new_ip_address_and_its_copy_is_not() -> Result<(
 async fn moves(cluster: &mut Cluster, hosts: &Path) -> Result<()> {
     // The calls of all nodes come from 127.0.0.1.
     let new_ip = cluster.prepare(&[])?.peer_address.clone();
-    let (advertised, old_ip) = (new_ip.replace("127.0.0.1", NAME), new_ip.replace("127.0.0.1", "127.0.0.2"));
+    let advertised = new_ip.replace("127.0.0.1", NAME);
+    let old_ip = new_ip.replace("127.0.0.1", "127.0.0.2");
     cluster.node_mut(2).set_argument("--peer-advertise", &advertised);
     cluster.node_mut(2).set_argument("--peer-listen", &old_ip);
     cluster.node(2).restart()?;
@@ -52,10 +54,12 @@ async fn moves(cluster: &mut Cluster, hosts: &Path) -> Result<()> {
 
     // On the copy's machine, the name leads to the copy. Only the other nodes see the original.
     cluster.node(2).pause()?;
-    let (original, copy) = (cluster.node(2).data_dir.clone(), cluster.prepare(&[])?.data_dir.clone());
+    let original = cluster.node(2).data_dir.clone();
+    let copy = cluster.prepare(&[])?.data_dir.clone();
     ensure!(Command::new("cp").arg("-a").args([original, copy]).status()?.success());
     cluster.node(2).resume()?;
-    let (program, own_hosts) = (hosts.with_file_name("copy"), hosts.with_file_name("hosts-of-copy"));
+    let program = hosts.with_file_name("copy");
+    let own_hosts = hosts.with_file_name("hosts-of-copy");
     fs::write(&own_hosts, format!("127.0.0.1 {NAME}\n"))?;
     with_hosts(&program, &own_hosts)?;
     let copy = cluster.node_mut(3);

@@ -100,7 +100,8 @@ fn an_issuer_may_have_a_private_authority() -> Result<()> {
     let [program] = tools::find([issuer::PROGRAM])?;
     on_protected_with(&[], async |cluster, root| {
         let folder = tempfile::tempdir()?;
-        let (own, other) = (Files::make(&folder.path().join("own"))?, Files::make(&folder.path().join("other"))?);
+        let own = Files::make(&folder.path().join("own"))?;
+        let other = Files::make(&folder.path().join("other"))?;
         let issuer = Issuer::start(program, Some(&own)).await?;
         // The last step shows that keys are no longer trusted once their authority is removed.
         for (authority, status) in [(Some(&other), 503), (Some(&own), 200), (None, 503)] {
@@ -208,7 +209,8 @@ fn service_accounts_log_in_and_get_permissions_from_roles() -> Result<()> {
         // A rollout causes one question, and does not use up those of its account.
         let questions = || Ok::<_, anyhow::Error>(kubernetes.audit_log()?.matches("/subjectaccessreviews").count());
         root.push("payments/new", "v1", &image, Way::Put).await?;
-        let (before, machine) = (questions()?, deployer.only(0));
+        let before = questions()?;
+        let machine = deployer.only(0);
         for pulled in futures::future::join_all((0..60).map(|_| machine.manifest("payments/new", "v1"))).await {
             pulled?.expect(&[200])?;
         }

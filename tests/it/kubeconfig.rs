@@ -26,7 +26,8 @@ pub(crate) fn with_variables(folder: &Path, variables: &str) -> Result<PathBuf> 
 
 /// Starts a node with these variables, and this cluster in its kubeconfig. Returns what `flotilla running` says, and its log.
 async fn running(folder: &Path, variables: &str, api_server: Value) -> Result<(String, String)> {
-    let (program, kubeconfig) = (with_variables(folder, variables)?, folder.join("kubeconfig"));
+    let program = with_variables(folder, variables)?;
+    let kubeconfig = folder.join("kubeconfig");
     let config = json!({
         "current-context": "a",
         "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],

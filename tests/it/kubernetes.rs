@@ -164,8 +164,10 @@ fn workload(kind: &str) -> Value {
 /// Has the API server call one node: the first through a Service, the others by URL.
 async fn configure(kubernetes: &Kubernetes, cluster: &Cluster, node: usize) -> Result<()> {
     let (files, ports) = cluster.webhooks()?;
-    let (ca, port) = (files.authority.display().to_string(), ports[node].to_string());
-    let (asked, url) = (&cluster.node(node).url, format!("https://127.0.0.1:{port}"));
+    let ca = files.authority.display().to_string();
+    let port = ports[node].to_string();
+    let asked = &cluster.node(node).url;
+    let url = format!("https://127.0.0.1:{port}");
     let place: &[&str] = if node == 0 { &["--port", &port] } else { &["--webhook-url", &url] };
     let excluded = ["--exclude-namespace", "storage-driver"];
     let arguments = [&["policy", "webhooks", "--ca", &ca, "--url", asked], &excluded[..], place].concat();

@@ -30,7 +30,8 @@ async fn many_documents_of_many_values_at_once_take_bounded_memory() -> Result<(
     let cluster = Cluster::start(Options { nodes: 1, webhooks: true, ..Options::default() }).await?;
     let result = async {
         // The node parses these one at a time, so a request may have a long wait.
-        let (client, repository) = (&cluster.client().with_timeout(Duration::from_secs(60)), "memory/app");
+        let client = &cluster.client().with_timeout(Duration::from_secs(60));
+        let repository = "memory/app";
         let (image, pushed) = push_small(&cluster, repository, "v1").await?;
         client.push_blob(repository, &Bytes::from_static(b"{}"), Way::Put).await?;
         let values = many_values();

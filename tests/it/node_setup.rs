@@ -58,7 +58,8 @@ fn containerd_pulls_whatever_happens_to_the_first_node() -> Result<()> {
 fn without_the_fallback_containerd_only_gets_what_the_mirror_serves() -> Result<()> {
     let programs = tools::find(["containerd", "ctr"])?;
     namespaces::require()?;
-    let (folder, one_node) = (tempfile::tempdir()?, || Options { nodes: 1, ..Options::default() });
+    let folder = tempfile::tempdir()?;
+    let one_node = || Options { nodes: 1, ..Options::default() };
     RUNTIME.block_on(async {
         let (origin, mirror) = tokio::try_join!(Cluster::start(one_node()), Cluster::start(one_node()))?;
         origin.client().push("app", "refused", &image(&[100])?, Way::Put).await?;
@@ -117,7 +118,8 @@ fn the_installed_credential_provider_answers_a_kubelet() -> Result<()> {
     ensure!(entry["matchImages"] == json!([REGISTRY]), "{entry}");
 
     let request = root.path().join("request.json");
-    let (kind, version) = ("CredentialProviderRequest", &entry["apiVersion"]);
+    let kind = "CredentialProviderRequest";
+    let version = &entry["apiVersion"];
     let asked = json!({"kind": kind, "apiVersion": version, "image": SMALL, "serviceAccountToken": "a.b.c"});
     fs::write(&request, asked.to_string())?;
     let mut command = Command::new(directory.join("bin").join(entry["name"].as_str().context("a name")?));
@@ -167,7 +169,8 @@ fn containerd_1_and_2_pull_from_ipv6_addresses() -> Result<()> {
 
 /// A program that runs `flotilla` where the names of the Services can be resolved, as in a pod.
 fn beside_services(folder: &Path) -> Result<PathBuf> {
-    let (hosts, program) = (folder.join("hosts"), folder.join("flotilla"));
+    let hosts = folder.join("hosts");
+    let program = folder.join("flotilla");
     fs::write(&hosts, format!("127.0.0.1 localhost {}\n", SERVICES.join(" ")))?;
     let flotilla = binary()?.canonicalize()?;
     let script = format!(
@@ -280,7 +283,8 @@ async fn pulls_from(cluster: &Cluster, program: &Path, programs: [PathBuf; 2], f
 
 /// The files below a directory, with their contents.
 fn files(root: &Path) -> Result<BTreeMap<PathBuf, String>> {
-    let (mut found, mut directories) = (BTreeMap::new(), vec![root.to_owned()]);
+    let mut found = BTreeMap::new();
+    let mut directories = vec![root.to_owned()];
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory)? {
             let path = entry?.path();
@@ -298,7 +302,8 @@ fn files(root: &Path) -> Result<BTreeMap<PathBuf, String>> {
 /// An image that can be unpacked, with layers of about these sizes in bytes.
 pub(crate) fn image(layers: &[usize]) -> Result<Image> {
     let layer = |size: &usize| {
-        let (mut archive, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+        let mut archive = tar::Builder::new(Vec::new());
+        let mut header = tar::Header::new_gnu();
         let content = random_bytes(&mut rand::rng(), *size);
         header.set_size(content.len() as u64);
         header.set_mode(0o644);
@@ -346,7 +351,9 @@ pub(crate) struct Containerd {
 
 impl Containerd {
     pub(crate) async fn start([containerd, ctr]: [PathBuf; 2], folder: &Path, hosts: &Path) -> Result<Self> {
-        let (root, socket, config) = (folder.join("root"), folder.join("socket"), folder.join("config.toml"));
+        let root = folder.join("root");
+        let socket = folder.join("socket");
+        let config = folder.join("config.toml");
         let platform = if cfg!(target_arch = "aarch64") { "linux/arm64" } else { "linux/amd64" };
         let text = format!(
             "version = 3\nroot = {root:?}\nstate = {:?}\ndisabled_plugins = ['io.containerd.grpc.v1.cri', \

@@ -161,7 +161,8 @@ impl Request {
             }
         }
         let mut first = lines.first().context("a request line")?.split(' ');
-        let (method, target) = (first.next().context("a method")?.to_owned(), first.next().context("a target")?);
+        let method = first.next().context("a method")?.to_owned();
+        let target = first.next().context("a target")?;
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let name = percent_decode_str(path.trim_start_matches("/backups").trim_start_matches('/')).decode_utf8()?;
         let headers = lines[1..].iter().filter_map(|line| line.split_once(':'));
@@ -192,7 +193,8 @@ impl Objects {
         let mut connection = BufReader::new(connection);
         while let Some(request) = Request::read(&mut connection).await? {
             if request.query.contains_key("partNumber") {
-                let (count, time) = (self.under_way.fetch_add(1, Ordering::Relaxed) + 1, *self.part_time.lock());
+                let count = self.under_way.fetch_add(1, Ordering::Relaxed) + 1;
+                let time = *self.part_time.lock();
                 self.most_under_way.fetch_max(count, Ordering::Relaxed);
                 tokio::time::sleep(time).await;
                 self.under_way.fetch_sub(1, Ordering::Relaxed);
@@ -254,7 +256,8 @@ impl Objects {
     }
 
     fn list(&self, request: &Request) -> Answer {
-        let (prefix, objects) = (request.query.get("prefix").map_or("", String::as_str), self.objects.lock());
+        let prefix = request.query.get("prefix").map_or("", String::as_str);
+        let objects = self.objects.lock();
         let found = objects.iter().filter(|(name, _)| name.starts_with(prefix)).map(|(name, bytes)| {
             let size = bytes.len();
             format!(

@@ -21,7 +21,8 @@ const MANIFEST_LIMIT: usize = 4 << 20;
 #[test]
 fn a_manifest_under_a_digest_that_is_not_its_own_is_refused() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, client) = ("c01/app", &each(cluster)[0]);
+        let repository = "c01/app";
+        let client = &each(cluster)[0];
         push_small(cluster, repository, "v1").await?;
         let other = Image::random(&mut rand::rng(), &[100]);
         for blob in &other.blobs {
@@ -41,7 +42,8 @@ fn a_manifest_under_a_digest_that_is_not_its_own_is_refused() -> Result<()> {
 #[test]
 fn helm_leaves_the_media_type_out_and_its_bytes_stay_as_they_are() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, client) = ("c02/charts/app", &each(cluster)[1]);
+        let repository = "c02/charts/app";
+        let client = &each(cluster)[1];
         let config = Bytes::from(r#"{"name":"app","version":"1.0.0"}"#);
         let chart = random_bytes(&mut rand::rng(), 20_000);
         for blob in [&config, &chart] {
@@ -62,7 +64,8 @@ fn helm_leaves_the_media_type_out_and_its_bytes_stay_as_they_are() -> Result<()>
 #[test]
 fn parameters_of_the_content_type_are_ignored_and_not_given_back() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, client) = ("c03/app", &each(cluster)[2]);
+        let repository = "c03/app";
+        let client = &each(cluster)[2];
         let (image, _) = push_small(cluster, repository, "v0").await?;
         let with_charset = format!("{OCI_MANIFEST}; charset=utf-8");
         client.put_manifest(repository, "v1", &with_charset, image.manifest.clone()).await?.expect(&[201])?;
@@ -77,7 +80,8 @@ fn parameters_of_the_content_type_are_ignored_and_not_given_back() -> Result<()>
 #[test]
 fn a_blob_of_zero_bytes_is_a_blob() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, client) = ("c04/app", &each(cluster)[0]);
+        let repository = "c04/app";
+        let client = &each(cluster)[0];
         let empty = Image::of(Bytes::new(), vec![Bytes::new()]);
         let digest = sha256(b"");
         let location = client.open_upload(repository).await?;
@@ -98,7 +102,8 @@ fn a_blob_of_zero_bytes_is_a_blob() -> Result<()> {
 #[test]
 fn layers_that_live_elsewhere_need_no_upload_and_others_do() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, client) = ("c05/windows", &each(cluster)[1]);
+        let repository = "c05/windows";
+        let client = &each(cluster)[1];
         let config = Bytes::from("{}");
         client.push_blob(repository, &config, Way::Put).await?;
         let missing = sha256(b"never pushed");
@@ -181,7 +186,8 @@ fn other_digests_are_refused() -> Result<()> {
 #[test]
 fn a_manifest_of_exactly_the_limit_is_taken_and_one_byte_more_is_not() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, client) = ("c49/large", &each(cluster)[0]);
+        let repository = "c49/large";
+        let client = &each(cluster)[0];
         let largest = index_of_size(MANIFEST_LIMIT);
         client.put_manifest(repository, "fits", OCI_INDEX, largest.clone()).await?.expect(&[201])?;
         manifest_everywhere(cluster, repository, &["fits", &sha256(&largest)], &largest, OCI_INDEX).await?;
@@ -501,7 +507,8 @@ async fn found_by_sha512(cluster: &Cluster, repository: &str, pushed: &BySha512)
 #[test]
 fn a_manifest_of_two_hundred_layers_is_taken_and_an_endless_artifact_type_refused() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, client) = ("many/layers", &each(cluster)[2]);
+        let repository = "many/layers";
+        let client = &each(cluster)[2];
         let layers: Vec<Bytes> = (0..200).map(|number| Bytes::from(format!("layer {number}"))).collect();
         let image = Image::of(Bytes::from("{}"), layers);
         client.push(repository, "v1", &image, Way::Put).await?;

@@ -47,7 +47,8 @@ fn a_node_with_an_older_copy_of_its_disk_does_not_count_until_it_is_rebuilt() ->
     on_own_cluster(async |cluster| {
         let leader = cluster.leader().await?;
         let mut followers = cluster.nodes().iter().filter(|node| node.name != leader.name);
-        let (node, third) = (followers.next().context("a follower")?, followers.next().context("a follower")?);
+        let node = followers.next().context("a follower")?;
+        let third = followers.next().context("a follower")?;
         let layer = Image::random(&mut rand::rng(), &[100_000]);
         cluster.client_of(leader).push("app", "before", &layer, Way::Put).await?;
         has_file(node, &sha256(&layer.blobs[1])).await?;

@@ -61,13 +61,15 @@ fn warns(reply: &Reply, text: &str) -> bool {
 fn what_the_cache_accepts_is_also_imported() -> Result<()> {
     on_registries(async |origin, proxy, target| {
         let signed = ["old", "headless", "sizeless", "paged", "html", "400", "401", "403", "404", "405", "406"];
-        let (unsigned, unknown) = (["gitlab", "untagged"], ["forbidden", "damaged"]);
+        let unsigned = ["gitlab", "untagged"];
+        let unknown = ["forbidden", "damaged"];
         let all = [&signed[..], &unsigned, &unknown].concat();
         let image = Image::random(&mut rand::rng(), &[2_000]);
         let mut signature: Value = serde_json::from_slice(&image.manifest)?;
         signature["subject"] = descriptor(OCI_MANIFEST, &image.manifest);
         let signature = Bytes::from(signature.to_string());
-        let (client, digest) = (origin.client(), sha256(&signature));
+        let client = origin.client();
+        let digest = sha256(&signature);
         for name in &all {
             client.push(name, "v1", &image, Way::Put).await?;
             client.put_manifest(name, &digest, OCI_MANIFEST, signature.clone()).await?.expect(&[201])?;
@@ -174,7 +176,8 @@ fn catalogs_may_be_empty_or_endless() -> Result<()> {
 fn the_credentials_of_a_registry_do_not_go_to_another_host_in_its_url() -> Result<()> {
     on_registries(async |origin, proxy, target| {
         push_small(origin, "app", "v1").await?;
-        let (logins, realm) = (Arc::new(AtomicUsize::new(0)), proxy.url.clone());
+        let logins = Arc::new(AtomicUsize::new(0));
+        let realm = proxy.url.clone();
         let counted = logins.clone();
         proxy.now(move |request| {
             counted.fetch_add(usize::from(login(request) == Some(BASIC)), Ordering::Relaxed);
@@ -183,7 +186,8 @@ fn the_credentials_of_a_registry_do_not_go_to_another_host_in_its_url() -> Resul
                 _ => challenge(&realm).filter(|_| login(request).is_none()),
             }
         });
-        let (client, file) = (target.client(), credentials(target, "hub.example")?);
+        let client = target.client();
+        let file = credentials(target, "hub.example")?;
         client
             .apply(&settings(&proxy.url, "").replace("fresh_for", &format!("credentials: '{file}', fresh_for")))
             .await?;
@@ -196,7 +200,8 @@ fn the_credentials_of_a_registry_do_not_go_to_another_host_in_its_url() -> Resul
 #[test]
 fn credentials_reach_a_named_login_server_and_never_follow_a_redirect() -> Result<()> {
     on_registries(async |origin, proxy, target| {
-        let (client, other) = (target.client(), Proxy::start(&origin.node(0).url)?);
+        let client = target.client();
+        let other = Proxy::start(&origin.node(0).url)?;
         let (image, _) = push_small(origin, "app", "v1").await?;
         let logins = Arc::new(AtomicUsize::new(0));
         let counted = logins.clone();
@@ -205,7 +210,8 @@ fn credentials_reach_a_named_login_server_and_never_follow_a_redirect() -> Resul
             if login(request) == Some(BASIC) { page(json!({"token": "private"}), None) } else { status(401) }
         });
         let server = other.url.replace("127.0.0.1", "localhost");
-        let (realm, moved) = (server.clone(), other.url.clone());
+        let realm = server.clone();
+        let moved = other.url.clone();
         proxy.now(move |request| {
             let to = |url: String| Some(HttpResponse::TemporaryRedirect().insert_header(("location", url)).finish());
             match request.path().strip_prefix("/v2/moved/") {
@@ -227,7 +233,8 @@ fn credentials_reach_a_named_login_server_and_never_follow_a_redirect() -> Resul
         ensure!(refused.contains("private address") && logins.load(Ordering::Relaxed) == 1, "{refused}");
 
         let (image, _) = push_small(origin, "public", "v1").await?;
-        let (url, counted) = (other.url.clone(), logins.clone());
+        let url = other.url.clone();
+        let counted = logins.clone();
         other.now(move |request| {
             counted.fetch_add(
                 usize::from(login(request).is_some_and(|login| login != "Bearer anonymous")),
@@ -258,7 +265,8 @@ fn credentials_reach_a_named_login_server_and_never_follow_a_redirect() -> Resul
 #[test]
 fn a_list_of_tags_is_that_of_the_upstream_or_says_that_it_is_partial() -> Result<()> {
     on_registries(async |origin, proxy, target| {
-        let (client, url) = (target.client(), &target.node(0).url);
+        let client = target.client();
+        let url = &target.node(0).url;
         client.apply(&settings(&proxy.url, "")).await?;
         for (name, tag) in [("app", "v1"), ("app", "v2"), ("web", "v1")] {
             let (image, _) = push_small(origin, name, tag).await?;
@@ -338,7 +346,8 @@ fn a_response_begins_before_containerd_gives_up_although_all_download_slots_are_
 #[ignore = "slow"]
 fn an_upstream_is_a_problem_until_it_answers_or_is_removed() -> Result<()> {
     on_registries(async |origin, proxy, target| {
-        let (client, views) = (target.client(), Views::of(target));
+        let client = target.client();
+        let views = Views::of(target);
         push_small(origin, "app", "v1").await?;
         client.apply(&settings(&proxy.url, "")).await?;
         let causes = async |code: u16, name: &str| {

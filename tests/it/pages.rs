@@ -90,7 +90,8 @@ fn images_are_found_and_described_on_every_node() -> Result<()> {
         ensure!(listed.contains("?image=changed\"") && !listed.contains("?image=two\""), "{listed}");
 
         // Images for one platform each, as docker builds them.
-        let (arm, amd) = (Image::random(&mut rand::rng(), &[1_000]), Image::random(&mut rand::rng(), &[3_000]));
+        let arm = Image::random(&mut rand::rng(), &[1_000]);
+        let amd = Image::random(&mut rand::rng(), &[3_000]);
         for (tag, architecture, image) in [("arm", "arm64", &arm), ("amd", "amd64", &amd)] {
             client.push("browser/app", tag, image, Way::Put).await?;
             push(&format!("only-{tag}"), &[(architecture, image)]).await?;

@@ -38,7 +38,8 @@ async fn has_no_quorum(cluster: &Cluster, node: &Node) -> Result<()> {
 fn a_node_is_ready_once_it_caught_up_and_stays_so_without_a_quorum() -> Result<()> {
     on_own_cluster(async |cluster| {
         push_small(cluster, "probes/app", "v1").await?;
-        let (alone, clients) = (cluster.node(0), each(cluster));
+        let alone = cluster.node(0);
+        let clients = each(cluster);
         let client = &clients[0];
         // It knows that this was agreed on, which the others could not tell it any more.
         client.manifest("probes/app", "v1").await?.expect(&[200])?;
@@ -100,7 +101,8 @@ fn a_disk_that_hangs_is_a_problem_and_fails_the_liveness_probe_of_its_node_alone
         let leader = cluster.leader().await?.name.clone();
         let ill = cluster.nodes().iter().rposition(|node| node.name != leader).unwrap_or_default();
         let disk = Syncs::slow(cluster.node(ill), Duration::from_secs(600))?;
-        let (clients, asked) = (each(cluster), (ill + 1) % 3);
+        let clients = each(cluster);
+        let asked = (ill + 1) % 3;
         let push = async |tag: &str| {
             let image = chaos_tests::image::Image::random(&mut rand::rng(), &[2_000]);
             clients[asked].push("probes/hung", tag, &image, chaos_tests::client::Way::Put).await

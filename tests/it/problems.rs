@@ -79,7 +79,8 @@ pub(crate) async fn of_a_hanging_disk(
     disk: Syncs,
     meanwhile: impl AsyncFnOnce() -> Result<()>,
 ) -> Result<()> {
-    let (views, path) = (Views::of(cluster), format!("/api/v1/nodes/{name}/drain"));
+    let views = Views::of(cluster);
+    let path = format!("/api/v1/nodes/{name}/drain");
     let drain = async |method| want(&views.client, method, &path, &[], "", &[204]).await;
     until_ok(SOON * 10, "it is 1,000 entries behind", async || {
         // These entries change nothing, so they are the cheapest to write and to apply.
@@ -190,7 +191,8 @@ fn settings_that_differ_are_warnings_and_a_node_with_another_secret_is_named() -
 fn a_node_that_nobody_reaches_knows_it_and_too_few_nodes_are_named() -> Result<()> {
     on(Options::with_args(["--min-copies", "3"]), async |cluster, views| {
         cluster.node(2).kill();
-        let (advertised, port) = (cluster.node(2).peer_address.clone(), chaos_tests::ports::free(1)?[0]);
+        let advertised = cluster.node(2).peer_address.clone();
+        let port = chaos_tests::ports::free(1)?[0];
         cluster.node_mut(2).set_argument("--peer-advertise", &advertised);
         cluster.node_mut(2).set_argument("--peer-listen", &format!("127.0.0.1:{port}"));
         cluster.node(2).restart()?;
@@ -252,7 +254,8 @@ fn a_disk_that_is_too_slow_for_elections() -> Result<()> {
 fn damage_missing_copies_a_quota_and_a_task_that_fails() -> Result<()> {
     on(one_node(), async |cluster, views| {
         let layer = random_bytes(&mut rand::rng(), 1_000_000);
-        let (client, image) = (&views.client, Image::of("{}".into(), vec![layer.clone()]));
+        let client = &views.client;
+        let image = Image::of("{}".into(), vec![layer.clone()]);
         client.apply("kind: retention\nquotas: [{repositories: 'team/**', limit: 1MiB}]").await?;
         client.push("team/app", "v1", &image, Way::Put).await?;
         views.show(cluster, "quota_nearly_full", "of its quota of 1.0 MiB").await?;
@@ -371,7 +374,8 @@ fn a_certificate_that_ends_soon_and_has_the_wrong_name() -> Result<()> {
 #[ignore = "needs test tools"]
 fn nodes_with_another_clock_and_another_secret_file() -> Result<()> {
     on(Options { clocks: true, ..Options::default() }, async |cluster, views| {
-        let (file, common) = (cluster.folder().join("own.secret"), fs::read_to_string(cluster.secret_file())?);
+        let file = cluster.folder().join("own.secret");
+        let common = fs::read_to_string(cluster.secret_file())?;
         let other = chaos_tests::cluster::new_secret(&binary()?)?;
         let line = other.lines().find(|line| line.starts_with("flotilla-")).context("a secret line")?;
         fs::write(&file, format!("{common}\n{line}\n"))?;

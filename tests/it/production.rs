@@ -170,9 +170,11 @@ impl Site {
     fn new(hub: &Cluster, prometheus: PathBuf) -> Result<Self> {
         let folder = hub.folder().join("site");
         let address = || anyhow::Ok(format!("127.0.0.1:{}", ports::free(1)?[0]));
-        let (mut addresses, mut replacements) = (BTreeMap::new(), Vec::new());
+        let mut addresses = BTreeMap::new();
+        let mut replacements = Vec::new();
         for node in NODES {
-            let (client, peer) = (address()?, address()?);
+            let client = address()?;
+            let peer = address()?;
             replacements.push((format!("{node}.registry.example.com:5000"), client.clone()));
             replacements.push((format!("{node}.registry.example.com:7000"), peer.clone()));
             addresses.insert(node, [client, peer]);
@@ -303,7 +305,8 @@ impl Site {
     }
 
     fn program(&self, machine: &str, program: &Path) -> Command {
-        let (root, tools) = (self.root(machine), tools::folder().unwrap_or_default());
+        let root = self.root(machine);
+        let tools = tools::folder().unwrap_or_default();
         let inherited = std::env::var("PATH").unwrap_or_default();
         let path = format!("{}:{}:{inherited}", self.folder.join("bin").display(), tools.display());
         let mut command = Command::new(program);

@@ -245,7 +245,8 @@ async fn lose_a_row(cluster: &Cluster) -> Result<()> {
     until_ok(SOON, "the tag is stored", async || {
         cluster.client_of(node).verify(&image).await?;
         node.stop().await?;
-        let (dir, tags) = (node.data_dir.clone(), [Keyspace::Tag.prefix()]);
+        let dir = node.data_dir.clone();
+        let tags = [Keyspace::Tag.prefix()];
         let lose = move || {
             let state = MetadataStore::open(&dir)?;
             let (tag, _) = state.scan(&tags, None, 1)?.pop().context("only the log has it")?;

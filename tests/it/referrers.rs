@@ -42,7 +42,8 @@ fn digests(manifests: &[Value]) -> Vec<String> {
 #[test]
 fn referrers_are_listed_filtered_and_gone_with_their_manifest_on_every_node() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, clients) = ("referrers/app", each(cluster));
+        let repository = "referrers/app";
+        let clients = each(cluster);
         let (image, pushed) = push_small(cluster, repository, "v1").await?;
         clients[0].push_blob(repository, &Bytes::from_static(b"{}"), Way::Put).await?;
         let subject = descriptor(OCI_MANIFEST, &image.manifest);
@@ -88,7 +89,8 @@ fn referrers_are_listed_filtered_and_gone_with_their_manifest_on_every_node() ->
 #[test]
 fn a_subject_may_come_later_or_never_and_what_is_no_digest_is_an_error() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, clients) = ("referrers/early", each(cluster));
+        let repository = "referrers/early";
+        let clients = each(cluster);
         clients[0].push_blob(repository, &Bytes::from_static(b"{}"), Way::Put).await?;
         let image = Image::random(&mut rand::rng(), &[100]);
         let early = referrer(&descriptor(OCI_MANIFEST, &image.manifest), Some("a/b"), 1);
@@ -118,7 +120,8 @@ fn a_subject_may_come_later_or_never_and_what_is_no_digest_is_an_error() -> Resu
 #[ignore = "slow"]
 fn many_referrers_come_in_pages_each_once() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, clients) = ("referrers/many", each(cluster));
+        let repository = "referrers/many";
+        let clients = each(cluster);
         let (image, pushed) = push_small(cluster, repository, "v1").await?;
         clients[0].push_blob(repository, &Bytes::from_static(b"{}"), Way::Put).await?;
         let subject = descriptor(OCI_MANIFEST, &image.manifest);
@@ -132,7 +135,8 @@ fn many_referrers_come_in_pages_each_once() -> Result<()> {
         for (query, kinds) in [("", vec!["a/even", "a/odd"]), ("?artifactType=a%2Fodd", vec!["a/odd"])] {
             let mut expected: Vec<String> =
                 wanted.iter().filter(|(kind, _)| kinds.contains(kind)).map(|(_, digest)| digest.clone()).collect();
-            let (mut found, mut pages) = (Vec::new(), 0);
+            let mut found = Vec::new();
+            let mut pages = 0;
             let mut next = Some(format!("/v2/{repository}/referrers/{}{query}", pushed.digest));
             while let Some(path) = next {
                 let (reply, page) = listed(&clients[pages % 3], &path).await?;
@@ -153,7 +157,8 @@ fn many_referrers_come_in_pages_each_once() -> Result<()> {
 #[test]
 fn an_index_under_the_referrers_tag_makes_no_manifest_a_referrer_that_does_not_name_the_subject() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, clients) = ("referrers/moved", each(cluster));
+        let repository = "referrers/moved";
+        let clients = each(cluster);
         let (image, pushed) = push_small(cluster, repository, "v1").await?;
         let (other, _) = push_small(cluster, repository, "v2").await?;
         clients[0].push_blob(repository, &Bytes::from_static(b"{}"), Way::Put).await?;

@@ -97,8 +97,10 @@ fn the_last_release_is_not_newer_than_the_code() -> Result<()> {
 #[test]
 fn a_node_whose_data_another_release_wrote_is_alive_and_not_ready_and_says_why() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (node, clients) = (cluster.node(2), each(cluster));
-        let (client, format) = (&clients[2], node.data_dir.join("format"));
+        let node = cluster.node(2);
+        let clients = each(cluster);
+        let client = &clients[2];
+        let format = node.data_dir.join("format");
         node.stop().await?;
         let own = fs::read(&format)?;
         fs::write(&format, "flotilla 9\nrelease 9.8.7\n")?;
@@ -177,7 +179,8 @@ fn settings(program: &Path, config: &str) -> Result<BTreeMap<String, String>> {
     let output = Command::new(program).args(["check-config", "--config", config]).env_clear().output()?;
     ensure!(output.status.success(), "{}: {}", program.display(), String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stdout)?;
-    let (mut section, mut settings) = ("", BTreeMap::new());
+    let mut section = "";
+    let mut settings = BTreeMap::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         match line.split_once(" = ") {
             // What follows is the source of the value.
@@ -289,7 +292,8 @@ fn revision_in(said: &str) -> Result<&str> {
 #[test]
 fn scripts_from_before_release_0_2_still_change_settings() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (url, folder) = (&*cluster.node(1).url, tempfile::tempdir()?);
+        let url = &*cluster.node(1).url;
+        let folder = tempfile::tempdir()?;
         let file = folder.path().join("settings.json");
         let apply = format!("settings apply -f {}", file.display());
         ensure!(script(url, "settings get").await?.trim() == "{}");
@@ -323,7 +327,8 @@ fn scripts_from_before_release_0_2_still_change_settings() -> Result<()> {
 #[test]
 fn scripts_from_before_release_0_2_still_change_policies_and_list_nodes() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (url, folder) = (&*cluster.node(1).url, tempfile::tempdir()?);
+        let url = &*cluster.node(1).url;
+        let folder = tempfile::tempdir()?;
         let file = folder.path().join("policies.yaml");
         let policy = |name: &str, mode: &str| format!("name: {name}\nmode: {mode}\ndefault: approve\n");
         fs::write(&file, format!("{}---\n{}", policy("a", "warn"), policy("b", "audit")))?;
@@ -349,7 +354,8 @@ fn scripts_from_before_release_0_2_still_change_policies_and_list_nodes() -> Res
         script(url, &format!("policy delete a --if-match {}", revision_in(&said)?)).await?;
         ensure!(script(url, "policy get a").await.is_err(), "it is deleted");
 
-        let (client, path) = (&each(cluster)[0], "/api/v1/policies/b");
+        let client = &each(cluster)[0];
+        let path = "/api/v1/policies/b";
         let named = client.get("/api/v1/policies").await?.expect(&[200])?.json();
         ensure!(named["policies"][0]["name"] == "b" && named["policies"][0]["mode"] == "audit", "{named}");
         want(client, Method::PUT, path, &[], policy("c", "warn"), &[400]).await?;

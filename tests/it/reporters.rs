@@ -34,9 +34,9 @@ fn retention_only_trusts_a_report_that_was_begun_after_its_plan() -> Result<()> 
         )
         .await?;
         reporter.get("/api/v1/clusters/other/report").await?.expect(&[403])?;
-        let (elsewhere, turn) = (root.only(1), async |query: &str| {
-            anyhow::Ok(reporter.get(&format!("{PATH}{query}")).await?.expect(&[200])?.json())
-        });
+        let elsewhere = root.only(1);
+        let turn =
+            async |query: &str| anyhow::Ok(reporter.get(&format!("{PATH}{query}")).await?.expect(&[200])?.json());
         ensure!(elsewhere.post("/api/v1/retention/run").await?.expect(&[503])?.text().contains("clusters report: v1"));
 
         let first = turn("").await?;

@@ -15,7 +15,8 @@ use crate::fixture::{SOON, flotilla, on_cluster_with, on_own_cluster};
 /// Restarts the last node with this program, and pushes a blob while it is down. It must have the blob as soon as the node
 /// `asked` calls the cluster healthy.
 async fn restart_last(cluster: &Cluster, program: &Path, asked: usize) -> Result<()> {
-    let (node, others) = (cluster.node(2), Client::new(cluster.urls()[..2].to_vec()));
+    let node = cluster.node(2);
+    let others = Client::new(cluster.urls()[..2].to_vec());
     node.stop().await?;
     let blob = random_bytes(&mut rand::rng(), 1_500_000);
     until_ok(SOON, "a push", async || Ok(others.push_blob("app", &blob, Way::Put).await?.expect(&[201])?)).await?;
@@ -69,7 +70,8 @@ fn status_waits_for_a_restarted_node_during_an_upgrade_and_on_the_way_back() -> 
 fn constant_pushes_do_not_change_the_verdict() -> Result<()> {
     on_own_cluster(async |cluster| {
         cluster.settled(&cluster.nodes().iter().collect::<Vec<_>>(), SOON).await?;
-        let (client, pushed) = (cluster.client(), Cell::new(0));
+        let client = cluster.client();
+        let pushed = Cell::new(0);
         let push = async || {
             while pushed.replace(pushed.get() + 1) < 60 {
                 let blob = random_bytes(&mut rand::rng(), 200_000);

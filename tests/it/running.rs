@@ -107,7 +107,8 @@ fn without_the_chart_running_images_are_kept_if_the_node_may_list_them() -> Resu
     std::fs::write(&kubeconfig, admin.replace("token:", "as: registry, token:"))?;
     let options = Options { nodes: 1, ..Options::with_args(["--kubeconfig", &kubeconfig]) };
     on_registries_with(options, async |origin, proxy, cluster| {
-        let (client, views) = (cluster.client(), Views::of(cluster));
+        let client = cluster.client();
+        let views = Views::of(cluster);
         client.apply(&settings(&proxy.url, "registry_names: [reg.example]\n")).await?;
         let retention = "{kind: retention, rules: [{repositories: app, keep_newest: 1}], quotas: [{repositories: 'hub/**', limit: 1MB}]}";
         client.apply(retention).await?;

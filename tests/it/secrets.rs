@@ -62,7 +62,8 @@ struct Place(tempfile::TempDir);
 
 impl Place {
     fn new() -> Result<Self> {
-        let (place, made) = (Self(tempfile::tempdir()?), made()?);
+        let place = Self(tempfile::tempdir()?);
+        let made = made()?;
         fs::write(place.file("CERT"), made.cert.pem())?;
         fs::write(place.file("KEY"), made.signing_key.serialize_pem())?;
         fs::create_dir(place.file("DIR"))?;
@@ -183,7 +184,8 @@ fn a_document_with_a_key_is_refused_without_repeating_it() -> Result<()> {
 fn a_secret_in_the_place_of_its_path_is_not_repeated() -> Result<()> {
     let place = Place::new()?;
     let file = |place: &Place, key: &str| fs::write(place.file("FILE"), format!("[tls]\nkey = '''{key}'''\n"));
-    let (key, bare) = (made()?.signing_key.serialize_pem(), STANDARD.encode(made()?.signing_key.serialize_der()));
+    let key = made()?.signing_key.serialize_pem();
+    let bare = STANDARD.encode(made()?.signing_key.serialize_der());
     for secret in [STANDARD.encode(&key), key, bare, new_secret()?] {
         file(&place, &secret)?;
         let variable = |name| [(name, secret.as_str())];
@@ -241,8 +243,10 @@ fn kubeconfig(user: &str) -> String {
 
 #[test]
 fn certificates_and_keys_that_lost_their_line_ends_are_read() -> Result<()> {
-    let (place, made) = (Place::new()?, made()?);
-    let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+    let place = Place::new()?;
+    let made = made()?;
+    let certificate = made.cert.pem();
+    let key = made.signing_key.serialize_pem();
     let changes: [fn(&str) -> String; 4] = [
         |text| text.replace('\n', "\\n"),
         |text| text.replace('\n', " "),
@@ -275,7 +279,8 @@ fn a_token_without_a_name_is_not_repeated() -> Result<()> {
 
 #[test]
 fn a_password_in_a_url_is_not_repeated() -> Result<()> {
-    let (place, password) = (Place::new()?, "Q2hvc2VuQXRSYW5kb21Gb3JUaGlzVGVzdA");
+    let place = Place::new()?;
+    let password = "Q2hvc2VuQXRSYW5kb21Gb3JUaGlzVGVzdA";
     for command in [
         "status --url http://LOGIN@127.0.0.1:1",
         "status --url LOGIN@127.0.0.1:1",

@@ -30,7 +30,8 @@ struct Container {
 
 impl Container {
     fn start(folder: &Path, arguments: &str) -> Result<Self> {
-        let (mut command, log) = (Command::new("unshare"), folder.join("container.log"));
+        let mut command = Command::new("unshare");
+        let log = folder.join("container.log");
         command.args(["--pid", "--fork", "--kill-child"]).arg(binary()?.canonicalize()?).args(arguments.split(' '));
         command.current_dir(folder).stderr(File::create(&log)?);
         Ok(Self { unshare: Process::start(command)?, log })
@@ -128,7 +129,8 @@ async fn a_node_ends_while_it_asks_for_its_secret_or_needs_another_release() -> 
     // The proxy needs one, and another test may have installed it.
     #[expect(deprecated, reason = "the registry uses ring, too")]
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let (folder, api_server) = (tempfile::tempdir()?, Proxy::start("")?);
+    let folder = tempfile::tempdir()?;
+    let api_server = Proxy::start("")?;
     let (asked, mut was_asked) = tokio::sync::watch::channel(());
     api_server.now(move |_| asked.send(()).ok().and(status(429)));
     kubeconfig(folder.path(), &api_server.url)?;
@@ -150,7 +152,8 @@ fn a_pod_ends_while_it_waits_for_its_peers() -> Result<()> {
     on_cluster_with(Options::default(), async |cluster| {
         cluster.settled(&cluster.nodes().iter().collect::<Vec<_>>(), SOON).await?;
         cluster.nodes().iter().for_each(|node| node.kill());
-        let (node, api_server) = (cluster.node(0), Proxy::start("")?);
+        let node = cluster.node(0);
+        let api_server = Proxy::start("")?;
         api_server.now(|_| status(500));
         kubeconfig(cluster.folder(), &api_server.url)?;
         let arguments = format!(
@@ -162,7 +165,8 @@ fn a_pod_ends_while_it_waits_for_its_peers() -> Result<()> {
             node.url.trim_start_matches("http://"),
             node.peer_address,
         );
-        let (container, client) = (Container::start(cluster.folder(), &arguments)?, cluster.client_of(node));
+        let container = Container::start(cluster.folder(), &arguments)?;
+        let client = cluster.client_of(node);
         let alive = until_ok(SOON, "the node is alive", async || Ok(client.get("/healthz").await?.expect(&[200])?));
         alive.await.with_context(|| container.log())?;
         container.ends(Signal::TERM, 0).await
@@ -231,7 +235,8 @@ async fn commands_end_while_they_wait_for_a_node() -> Result<()> {
     for (command, signal, code) in
         [("export archive", Signal::TERM, 143), ("export archive", Signal::INT, 130), ("import URL", Signal::TERM, 143)]
     {
-        let (folder, silent) = (tempfile::tempdir()?, TcpListener::bind("127.0.0.1:0").await?);
+        let folder = tempfile::tempdir()?;
+        let silent = TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("http://{}", silent.local_addr()?);
         let container = Container::start(folder.path(), &format!("{command} --url URL").replace("URL", &url))?;
         let _connection = timeout(SOON, silent.accept()).await.with_context(|| container.log())??;

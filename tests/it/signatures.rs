@@ -48,7 +48,8 @@ struct Signing<'a> {
 
 impl<'a> Signing<'a> {
     async fn on(cluster: &'a Cluster, settings: &str) -> Result<Self> {
-        let (client, key) = (cluster.client(), Key::new()?);
+        let client = cluster.client();
+        let key = Key::new()?;
         client.apply(&format!("{settings}---\n{}---{POLICIES}", key.signer("release"))).await?;
         Ok(Self { cluster, client, key, digest: push_small(cluster, "app", "v1").await?.0.digest })
     }
@@ -90,7 +91,8 @@ fn signing(test: impl AsyncFnOnce(&Signing<'_>) -> Result<()>) -> Result<()> {
 
 /// A scan that ended so many days from now.
 fn scan(days: i32) -> Value {
-    let (now, span) = (SystemTime::now(), Duration::from_hours(24) * days.unsigned_abs());
+    let now = SystemTime::now();
+    let span = Duration::from_hours(24) * days.unsigned_abs();
     let time = if days < 0 { now - span } else { now + span };
     json!({"metadata": {"scanFinishedOn": humantime::format_rfc3339(time).to_string()}})
 }
@@ -231,7 +233,8 @@ fn a_signature_by_another_tool_counts_or_is_refused_with_its_method() -> Result<
         };
         let payload =
             json!({"Critical": {"Image": {"Docker-manifest-digest": it.digest}, "Type": "cosign container signature"}});
-        let (payload, config) = (Bytes::from(payload.to_string()), Bytes::from("{}"));
+        let payload = Bytes::from(payload.to_string());
+        let config = Bytes::from("{}");
         std::fs::write(folder.path().join("payload"), &payload)?;
         for blob in [&payload, &config] {
             it.client.push_blob("app", blob, Way::Post).await?;
@@ -392,7 +395,8 @@ fn an_image_that_retention_deleted_is_restored_with_its_signature() -> Result<()
 fn daily_scans_at_the_upstream_do_not_hide_the_approval() -> Result<()> {
     on_registries_with(single(), async |origin, proxy, cluster| {
         let it = Signing::on(cluster, &settings(&proxy.url, NAMES)).await?;
-        let (client, digest) = (origin.client(), push_small(origin, "tool", "v1").await?.0.digest);
+        let client = origin.client();
+        let digest = push_small(origin, "tool", "v1").await?.0.digest;
         // Referrers are listed by their digests, so most of these come before a signature that is among the last.
         for day in 1..100 {
             attach(&client, "tool", Some(&digest), BUNDLE, &it.key.bundle(&digest, SCAN, &scan(-day))?).await?;
@@ -481,7 +485,8 @@ fn the_cache_keeps_signatures_with_their_image_and_an_upstream_that_is_away_leav
 #[test]
 fn a_promotion_asks_the_upstream_of_a_signer_whose_signatures_need_no_age_of_their_own() -> Result<()> {
     on_registries_with(single(), async |origin, proxy, cluster| {
-        let (client, key) = (cluster.client(), Key::new()?);
+        let client = cluster.client();
+        let key = Key::new()?;
         let (image, _) = push_small(origin, "app", "v1").await?;
         client.apply(&format!("{}repository: hub/sigs\n", key.signer("release"))).await?;
         client.apply(&settings(&proxy.url, "")).await?;

@@ -77,7 +77,8 @@ fn many_clients_that_race_for_the_last_space_never_exceed_a_quota() -> Result<()
                 clients[number % clients.len()].push_blob(&format!("team/r{}", number % 5), &blob, way).await
             })
         });
-        let (mut accepted, mut refused) = (0, None);
+        let mut accepted = 0;
+        let mut refused = None;
         for push in pushes.collect::<Vec<_>>() {
             match push.await? {
                 Ok(_) => accepted += 1,
@@ -161,8 +162,8 @@ fn a_refused_push_only_takes_from_a_quota_for_an_hour() -> Result<()> {
         let client = cluster.client();
         client.apply("kind: retention\nquotas:\n- {repositories: 'team/**', limit: 1MiB}\n").await?;
         let (_, kept) = push_small(cluster, "team/large", "kept").await?;
-        let (large, small) =
-            (Image::random(&mut rand::rng(), &[900_000; 2]), Image::random(&mut rand::rng(), &[500_000]));
+        let large = Image::random(&mut rand::rng(), &[900_000; 2]);
+        let small = Image::random(&mut rand::rng(), &[500_000]);
         for (repository, image) in [("team/large", &large), ("team/small", &small)] {
             let refused = client.push(repository, "v1", image, Way::Put).await.err().context("it was accepted")?;
             ensure!(refused.status() == Some(403), "{refused}");

@@ -23,7 +23,8 @@ fn the_unit_starts_the_node_that_the_documentation_configures() -> Result<()> {
         documented.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).context("a block of TOML")?;
 
     let folder = tempfile::tempdir()?;
-    let (secret, file) = (folder.path().join("cluster.secret"), folder.path().join("flotilla.toml"));
+    let secret = folder.path().join("cluster.secret");
+    let file = folder.path().join("flotilla.toml");
     fs::write(&secret, Command::new(binary()?).args(["secret", "new"]).output()?.stdout)?;
     fs::write(&file, config.replace("/etc/flotilla/cluster.secret", &secret.to_string_lossy()))?;
     let arguments = start.replace("/etc/flotilla/flotilla.toml", &file.to_string_lossy());

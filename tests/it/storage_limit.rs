@@ -35,7 +35,8 @@ fn is_within_limit(node: &Node) -> Result<()> {
 fn at_its_limit_a_node_refuses_pushes_passes_on_cached_images_and_can_be_cleaned_up() -> Result<()> {
     let options = Options { nodes: 1, ..Options::with_args(["--storage-limit", "1MB"]) };
     on_registries_with(options, async |origin, proxy, cluster| {
-        let (client, views) = (cluster.client(), Views::of(cluster));
+        let client = cluster.client();
+        let views = Views::of(cluster);
         client.apply(&settings(&proxy.url, "garbage_grace: 1s\nhistory: 1s\n")).await?;
         let image = Image::random(&mut rand::rng(), &[BLOB_BYTES; 3]);
         let pushed = client.push("app", "v1", &image, Way::Put).await?;

@@ -35,7 +35,8 @@ fn routes_and_fields_that_a_release_offered_still_work() -> Result<()> {
             let route = format!("{} {path}", method.to_uppercase());
             let parameters = operation["parameters"].as_array().into_iter().flatten();
             for parameter in parameters.filter(|parameter| parameter["in"] != "path") {
-                let (place, name) = (parameter["in"].as_str(), parameter["name"].as_str());
+                let place = parameter["in"].as_str();
+                let name = parameter["name"].as_str();
                 let required = if parameter["required"] == true { " (required)" } else { "" };
                 lines.insert(format!("{route}: {} {}{required}", place.context("in")?, name.context("name")?));
             }
@@ -87,7 +88,8 @@ fn add_values(schema: &Value, default: &Value, path: &str, lines: &mut BTreeSet<
     inner.extend(members(&schema["properties"]).chain(members(&schema["items"]["properties"])));
     let separator = if schema["items"].is_object() { "[]." } else { "." };
     for (name, schema) in inner {
-        let (path, default) = (format!("{path}{separator}{name}"), &default[name]);
+        let path = format!("{path}{separator}{name}");
+        let default = &default[name];
         if members(default).next().is_none() && schema["properties"].is_null() {
             let is_empty = ["null", "\"\"", "[]", "{}"].contains(&default.to_string().as_str());
             let shown = if is_empty { String::new() } else { format!(" = {default}") };

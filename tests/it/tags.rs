@@ -176,7 +176,8 @@ pub(crate) async fn put_tags(client: &Client, repository: &str, digest: &str, co
 #[test]
 fn a_manifest_with_thousands_of_tags_is_deleted_with_all_of_them() -> Result<()> {
     on_cluster(async |cluster| {
-        let (repository, clients) = ("delete/many", each(cluster));
+        let repository = "delete/many";
+        let clients = each(cluster);
         let (_, pushed) = push_small(cluster, repository, "first").await?;
         push_small(cluster, repository, "other").await?;
         put_tags(&clients[1], repository, &pushed.digest, 2500).await?;
@@ -224,7 +225,8 @@ fn a_deletion_that_was_cut_off_is_finished_by_the_next_request() -> Result<()> {
 #[test]
 fn an_immutable_tag_keeps_its_manifest_and_all_other_tags() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (repository, clients) = ("delete/kept", each(cluster));
+        let repository = "delete/kept";
+        let clients = each(cluster);
         let (_, pushed) = push_small(cluster, repository, "v1").await?;
         put_tags(&clients[0], repository, &pushed.digest, 1500).await?;
         let settings =
@@ -242,7 +244,8 @@ fn a_blob_that_a_manifest_needs_stays_and_then_goes_from_one_repository_alone() 
     on_cluster(async |cluster| {
         let clients = each(cluster);
         let image = Image::random(&mut rand::rng(), &[20_000]);
-        let (one, other) = ("c26/a", "c26/b");
+        let one = "c26/a";
+        let other = "c26/b";
         clients[0].push(one, "v1", &image, Way::Put).await?;
         let whole = clients[1].push(other, "v1", &image, Way::Put).await?;
         let layer = &image.blobs[1];
@@ -266,7 +269,8 @@ fn a_blob_that_a_manifest_needs_stays_and_then_goes_from_one_repository_alone() 
 #[test]
 fn deletes_that_find_nothing_say_so_and_leave_no_entry_in_the_log() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (repository, clients) = ("c27/app", each(cluster));
+        let repository = "c27/app";
+        let clients = each(cluster);
         let (image, pushed) = push_small(cluster, repository, "v1").await?;
         let of = |name: &str, what: &str| format!("/v2/{name}/{what}");
         for (what, code) in [

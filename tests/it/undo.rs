@@ -23,7 +23,8 @@ fn a_stolen_token_cannot_erase_and_only_its_own_images_are_blocked() -> Result<(
     on_protected(async |cluster, root| {
         let thief = cluster.client().logged_in("manager", &add(cluster, &["user", "add", "manager"]).await?);
         root.apply("{kind: settings, immutable_tags: [{name: releases, repositories: '**', tags: 'r*'}]}").await?;
-        let (good, bad) = (image(), image());
+        let good = image();
+        let bad = image();
         let kept = root.push("team/app", "v1", &good, Way::Put).await?;
         let revision =
             root.manifest("team/app", "v1").await?.header("flotilla-revision").context("a revision")?.to_owned();

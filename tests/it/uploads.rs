@@ -74,10 +74,12 @@ fn a_chunk_that_comes_twice_or_too_early_is_refused_and_the_upload_goes_on() -> 
     on_cluster(async |cluster| {
         let clients = each(cluster);
         for node in 0..clients.len() {
-            let (client, other) = (&clients[node], &clients[(node + 1) % 3]);
+            let client = &clients[node];
+            let other = &clients[(node + 1) % 3];
             let bytes = random_bytes(&mut rand::rng(), 30);
             let location = client.open_upload("c12/app").await?;
-            let (first, early) = (bytes.slice(..10), bytes.slice(20..));
+            let first = bytes.slice(..10);
+            let early = bytes.slice(20..);
             client.patch(&location, Some("0-9"), first.clone()).await?.expect(&[202])?;
             for (range, chunk) in [("0-9", first), ("20-29", early)] {
                 let refused = client.patch(&location, Some(range), chunk.clone()).await?;
@@ -218,7 +220,8 @@ fn a_mounted_blob_is_in_its_new_repository_on_every_node() -> Result<()> {
         each(cluster)[0].push("mount/source", "v1", &image, Way::Put).await?;
         for (node, client) in each(cluster).iter().enumerate() {
             for blob in &image.blobs {
-                let (repository, digest) = (format!("mount/target-{node}"), sha256(blob));
+                let repository = format!("mount/target-{node}");
+                let digest = sha256(blob);
                 let encoded = digest.replace(':', "%3A");
                 let path = format!("/v2/{repository}/blobs/uploads/?from=mount%2Fsource&mount={encoded}");
                 let mounted = client.post(&path).await?.expect(&[201])?;
@@ -268,7 +271,8 @@ fn sessions_that_nobody_finishes_cost_next_to_nothing() -> Result<()> {
         let count_files =
             || cluster.nodes().iter().map(|node| files_beside_metadata(&node.data_dir).len()).sum::<usize>();
         let rss = || cluster.nodes().iter().map(|node| node.peak_rss_bytes()).sum::<Result<u64>>();
-        let (files_before, rss_before) = (count_files(), rss()?);
+        let files_before = count_files();
+        let rss_before = rss()?;
         let open = |number: usize| clients[number % 3].open_upload("c48/checks");
         let opened: Vec<String> = stream::iter(0..SESSIONS).map(open).buffer_unordered(16).try_collect().await?;
         let grown = count_files().saturating_sub(files_before);
@@ -436,7 +440,8 @@ fn a_body_that_stands_still_is_given_up() -> Result<()> {
 #[test]
 fn a_slow_body_that_keeps_moving_is_not_given_up() -> Result<()> {
     on_cluster(async |cluster| {
-        let (node, client) = (cluster.node(0), &each(cluster)[0]);
+        let node = cluster.node(0);
+        let client = &each(cluster)[0];
         let bytes = random_bytes(&mut rand::rng(), 4_000);
         let digest = sha256(&bytes);
         let location = client.open_upload("slow/app").await?;
@@ -528,7 +533,8 @@ async fn unknown_to(clients: &[Client], location: &str) -> Result<()> {
 #[test]
 fn unfinished_uploads_are_counted_until_they_end() -> Result<()> {
     on_own_cluster(async |cluster| {
-        let (node, client) = (&cluster.nodes()[0], &each(cluster)[0]);
+        let node = &cluster.nodes()[0];
+        let client = &each(cluster)[0];
         let figures = async || {
             let sessions = cluster.metric(node, "flotilla_upload_sessions").await?;
             Ok::<_, anyhow::Error>((sessions, cluster.metric(node, "flotilla_staging_bytes").await?))

@@ -171,7 +171,8 @@ async fn works_as_in_0_11(cluster: &Cluster) -> Result<()> {
 #[ignore = "needs test tools"]
 fn apply_says_what_it_removes_and_asks_a_terminal() -> Result<()> {
     on_cluster_with(one_node(), async |cluster| {
-        let (other, settings) = ("kind: settings\nhistory: 1h\n", async || run(cluster, "get settings/", "").await);
+        let other = "kind: settings\nhistory: 1h\n";
+        let settings = async || run(cluster, "get settings/", "").await;
         run(cluster, "apply -f -", PROTECTED).await?;
         says(&run(cluster, "apply -f - --diff", other).await?, &["\n-immutable_tags:", "\n+history: 1h", "--yes"])?;
         ensure!(settings().await? == PROTECTED);
@@ -271,7 +272,8 @@ fn references_logins_and_names_are_read_as_they_were_meant() -> Result<()> {
 #[tokio::test]
 async fn test_cases_may_come_from_windows_and_lie_in_a_git_repository() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let (case, command) = (folder.path().join("case"), ["policy", "test", folder.path().to_str().context("a path")?]);
+    let case = folder.path().join("case");
+    let command = ["policy", "test", folder.path().to_str().context("a path")?];
     fs::create_dir(folder.path().join(".git"))?;
     fs::create_dir(&case)?;
     for name in ["policy.yaml", "state.txt", "request.json", "response.json"] {

@@ -28,7 +28,8 @@ pub(crate) async fn run(tags: usize, repositories: usize) -> anyhow::Result<()> 
         }
     }
     let list = "/v2/tags/many/tags/list";
-    let (first, last) = (page(list, ""), page(list, &format!("t{:07}", tags - 101)));
+    let first = page(list, "");
+    let last = page(list, &format!("t{:07}", tags - 101));
     let [few, first, last] = in_turns(&one, ["/v2/tags/few/tags/list?n=100", &first, &last], TIMES).await?;
     println!("page of 100 of {tags} tags, the last against the first: {}", ratio(last, first));
     println!("the first page of {tags} tags against that of 100: {}", ratio(first, few));
@@ -39,7 +40,8 @@ pub(crate) async fn run(tags: usize, repositories: usize) -> anyhow::Result<()> 
     let [of_few] = in_turns(&one, [few], TIMES).await?;
     let rest = (98..repositories).map(|number| (format!("r{number:07}"), "v".to_owned(), manifest("r")));
     put_all(&client, rest).await?;
-    let (first, last) = (page("/v2/_catalog", ""), page("/v2/_catalog", &format!("r{:07}", repositories - 101)));
+    let first = page("/v2/_catalog", "");
+    let last = page("/v2/_catalog", &format!("r{:07}", repositories - 101));
     let [first, last] = in_turns(&one, [&first, &last], TIMES).await?;
     println!("page of 100 of {repositories} repositories, the last against the first: {}", ratio(last, first));
     println!("the first page of {repositories} repositories against that of 100: {}", ratio(first, of_few));

@@ -29,7 +29,8 @@ pub(crate) async fn run(count: usize) -> anyhow::Result<()> {
             (0..count).map(|n| if n == 0 { "**".into() } else { format!("other/r{n}") }).collect::<Vec<_>>(),
         ),
     ] {
-        let (mut with, mut without) = (Vec::new(), Vec::new());
+        let mut with = Vec::new();
+        let mut without = Vec::new();
         let mut seen = 0;
         for _ in 0..ROUNDS {
             without.push(rate(&client).await?);
@@ -78,13 +79,16 @@ struct Watching {
 
 impl Watching {
     async fn start(cluster: &Cluster, globs: &[String]) -> anyhow::Result<Self> {
-        let (mut feeds, events, over) = (JoinSet::new(), Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
+        let mut feeds = JoinSet::new();
+        let events = Arc::<AtomicU64>::default();
+        let over = Arc::<AtomicBool>::default();
         let http = plain_http(Duration::from_secs(600));
         for (number, glob) in globs.iter().enumerate() {
             let node = &cluster.nodes()[number % cluster.nodes().len()];
             let url = format!("{}/api/v1/watch?repository={glob}", node.url);
             let reply = http.get(url).send().await?.error_for_status()?;
-            let (events, over) = (events.clone(), over.clone());
+            let events = events.clone();
+            let over = over.clone();
             feeds.spawn(async move {
                 let mut chunks = reply.bytes_stream();
                 while let Some(Ok(chunk)) = chunks.next().await {

@@ -48,10 +48,12 @@ impl Fixture {
         if !self.done.lock().expect("no holder of this lock panics").insert(registry.label.clone()) {
             return Ok(false);
         }
-        let (fixture, target) = (self.clone(), registry.clone());
+        let fixture = self.clone();
+        let target = registry.clone();
         let load = plan.unlimited(PREPARING_CLIENTS, self.images.len() as u64);
         let tally = drive(registry, load, move |_, index| {
-            let (fixture, session) = (fixture.clone(), target.session());
+            let fixture = fixture.clone();
+            let session = target.session();
             async move {
                 let image = &fixture.images[index as usize];
                 session.push_image(&fixture.repository, &tag(index), image, Way::Put).await?;

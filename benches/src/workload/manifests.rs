@@ -83,9 +83,13 @@ impl Case for Manifests {
             Read::HeadAbsentBlob => (0..load.count).map(|index| absent_digest(round.into(), index)).collect(),
             _ => Arc::default(),
         };
-        let (fixture, target, read) = (self.fixture.clone(), registry.clone(), self.read);
+        let fixture = self.fixture.clone();
+        let target = registry.clone();
+        let read = self.read;
         drive(registry, load, move |_, index| {
-            let (fixture, session, absent) = (fixture.clone(), target.session(), absent.clone());
+            let fixture = fixture.clone();
+            let session = target.session();
+            let absent = absent.clone();
             async move {
                 let repository = &fixture.repository;
                 let number = index % fixture.images.len() as u64;

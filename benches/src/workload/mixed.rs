@@ -53,10 +53,15 @@ impl Case for Mixed {
         let load = self.plan.load(self.clients, 2000);
         let mut generator = self.plan.generator(&format!("{} {} {round}", self.name(), registry.label));
         let pushes: Arc<[_]> = (0..load.count.div_ceil(PUSH_EACH)).map(|_| generator.small_image()).collect();
-        let (fixture, target) = (self.fixture.clone(), registry.clone());
-        let (way, hash, clients) = (self.plan.args.upload.way(), self.plan.hash_inline(), self.clients);
+        let fixture = self.fixture.clone();
+        let target = registry.clone();
+        let way = self.plan.args.upload.way();
+        let hash = self.plan.hash_inline();
+        let clients = self.clients;
         drive(registry, load, move |_, index| {
-            let (fixture, pushes, session) = (fixture.clone(), pushes.clone(), target.session());
+            let fixture = fixture.clone();
+            let pushes = pushes.clone();
+            let session = target.session();
             async move {
                 let repository = &fixture.repository;
                 if index % PUSH_EACH == 0 {

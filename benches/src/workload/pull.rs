@@ -75,9 +75,12 @@ impl Case for Pull {
 
     async fn round(&self, registry: &Arc<Registry>, _round: u32) -> Result<Tally> {
         self.fixture.verify(registry).await?;
-        let (fixture, target, hash) = (self.fixture.clone(), registry.clone(), self.plan.hash_inline());
+        let fixture = self.fixture.clone();
+        let target = registry.clone();
+        let hash = self.plan.hash_inline();
         drive(registry, self.plan.load(self.clients, self.default_count), move |_, index| {
-            let (fixture, session) = (fixture.clone(), target.session());
+            let fixture = fixture.clone();
+            let session = target.session();
             async move {
                 let number = index % fixture.images.len() as u64;
                 let image = &fixture.images[number as usize];

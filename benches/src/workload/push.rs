@@ -52,10 +52,15 @@ impl Case for Small {
         let images: Arc<[_]> = (0..load.count).map(|_| generator.small_image()).collect();
         let repositories: Arc<[String]> = self.repositories().into();
         let tag = move |index: u64, clients: usize| format!("c{clients}-r{round}-{index}");
-        let (way, clients) = (self.plan.args.upload.way(), self.clients);
-        let (work, names, target) = (images.clone(), repositories.clone(), registry.clone());
+        let way = self.plan.args.upload.way();
+        let clients = self.clients;
+        let work = images.clone();
+        let names = repositories.clone();
+        let target = registry.clone();
         let tally = drive(registry, load, move |_, index| {
-            let (work, names, session) = (work.clone(), names.clone(), target.session());
+            let work = work.clone();
+            let names = names.clone();
+            let session = target.session();
             async move {
                 let image = &work[index as usize];
                 session.push_image(&names[(index % REPOSITORIES) as usize], &tag(index, clients), image, way).await?;
@@ -66,7 +71,8 @@ impl Case for Small {
         if tally.errors == 0 {
             let pushed = tally.operations.min(load.count) as usize;
             for index in (0..pushed).step_by(pushed.div_ceil(VERIFIED_IMAGES)) {
-                let (session, image) = (registry.session(), &images[index]);
+                let session = registry.session();
+                let image = &images[index];
                 let repository = &repositories[index % repositories.len()];
                 session
                     .get_manifest(repository, &tag(index as u64, clients), &image.digest)
@@ -111,9 +117,13 @@ impl Case for Large {
         let blobs: Arc<[_]> = (0..load.count).map(|_| generator.large_blob(self.plan.args.large_mib << 20)).collect();
         let repository: Arc<str> = self.plan.repository("push-large").into();
         let way = if self.chunked { Way::Chunks(usize::try_from(self.plan.args.chunk_mib << 20)?) } else { Way::Put };
-        let (work, name, target) = (blobs.clone(), repository.clone(), registry.clone());
+        let work = blobs.clone();
+        let name = repository.clone();
+        let target = registry.clone();
         let tally = drive(registry, load, move |_, index| {
-            let (work, name, session) = (work.clone(), name.clone(), target.session());
+            let work = work.clone();
+            let name = name.clone();
+            let session = target.session();
             async move {
                 let blob = &work[index as usize];
                 session.push_blob(&name, blob, way).await?;

@@ -62,12 +62,17 @@ impl Case for TagMove {
             .collect();
         let turns: Arc<[AtomicU64]> = (0..self.clients).map(|_| AtomicU64::new(0)).collect();
         let last: Arc<Mutex<HashMap<String, Option<String>>>> = Arc::default();
-        let (repository, target, outcome) = (self.fixture.repository.clone(), registry.clone(), last.clone());
-        let (clients, tags_each) = (self.clients as u64, (TAGS / self.clients).max(1) as u64);
+        let repository = self.fixture.repository.clone();
+        let target = registry.clone();
+        let outcome = last.clone();
+        let clients = self.clients as u64;
+        let tags_each = (TAGS / self.clients).max(1) as u64;
         let tally = drive(registry, load, move |client, index| {
             let turn = turns[client].fetch_add(1, Ordering::Relaxed) % tags_each;
             let tag = fixture::tag(client as u64 + clients * turn);
-            let (repository, manifests, session) = (repository.clone(), manifests.clone(), target.session());
+            let repository = repository.clone();
+            let manifests = manifests.clone();
+            let session = target.session();
             let outcome = outcome.clone();
             async move {
                 let manifest = &manifests[index as usize];

@@ -65,9 +65,11 @@ impl Case for TagListing {
         if !self.fixture.prepare(&self.plan, registry).await? {
             return Ok(());
         }
-        let (fixture, target) = (self.fixture.clone(), registry.clone());
+        let fixture = self.fixture.clone();
+        let target = registry.clone();
         let tally = drive(registry, self.plan.unlimited(PREPARING_CLIENTS, self.plan.args.tags), move |_, index| {
-            let (fixture, session) = (fixture.clone(), target.session());
+            let fixture = fixture.clone();
+            let session = target.session();
             async move {
                 session.put_manifest(&fixture.repository, &fixture::tag(index), &fixture.images[0]).await?;
                 Ok(0)
@@ -78,12 +80,17 @@ impl Case for TagListing {
     }
 
     async fn round(&self, registry: &Arc<Registry>, _round: u32) -> Result<Tally> {
-        let (fixture, target, part, tags) = (self.fixture.clone(), registry.clone(), self.part, self.plan.args.tags);
+        let fixture = self.fixture.clone();
+        let target = registry.clone();
+        let part = self.part;
+        let tags = self.plan.args.tags;
         let count = if part == ListedPages::Walk { 5 } else { PAGE_REQUESTS };
         let seen: Arc<Oddities> = Arc::default();
         let oddities = seen.clone();
         let mut tally = drive(registry, self.plan.load(1, count), move |_, _| {
-            let (fixture, session, seen) = (fixture.clone(), target.session(), oddities.clone());
+            let fixture = fixture.clone();
+            let session = target.session();
+            let seen = oddities.clone();
             async move {
                 let repository = &fixture.repository;
                 let (start, page) = match part {

@@ -196,7 +196,8 @@ impl Cluster {
             .enumerate()
             .map(|(index, (port, peer_port))| {
                 let more = webhooks.as_ref().map_or_else(Vec::new, |files: &Files| {
-                    let (cert, key) = (files.cert.display().to_string(), files.key.display().to_string());
+                    let cert = files.cert.display().to_string();
+                    let key = files.key.display().to_string();
                     let listen = ["--admission-listen".to_owned(), address(webhook_listen[index])];
                     let identity = ["--admission-tls-cert".to_owned(), cert, "--admission-tls-key".to_owned(), key];
                     [&listen[..], &identity].concat()

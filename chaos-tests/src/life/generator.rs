@@ -77,7 +77,8 @@ struct Generator {
 
 impl Generator {
     fn push(&mut self) {
-        let (repository, image) = (self.repository(), self.image());
+        let repository = self.repository();
+        let image = self.image();
         let tag = *self.tags.choose(&mut self.random).expect("there are tags");
         let blocked =
             self.recent(
@@ -121,7 +122,8 @@ impl Generator {
     }
 
     fn promote(&mut self) {
-        let (source, target) = (self.name(), self.repository());
+        let source = self.name();
+        let target = self.repository();
         let target = if target.is_cached() || self.chance(0.5) {
             self.one_of(&[Repository::App, Repository::Web])
         } else {

@@ -74,7 +74,8 @@ impl Listing {
 impl Inventory {
     /// Reads it. No request lists deleted manifests and unused blobs, so those of `earlier` are looked up.
     pub(super) async fn read(client: &Client, earlier: &Self) -> Result<Self> {
-        let (listing, mut found) = (Listing::read(client).await?, Self::default());
+        let listing = Listing::read(client).await?;
+        let mut found = Self::default();
         for ListedTag { repository, tag, digest, pushed, revision } in listing.tags {
             let tagged = Tagged { pushed, revision, manifest: Manifest::with_digest(&digest)? };
             found.tags.insert((repository.parse()?, Tag::with_text(&tag)?), tagged);

@@ -130,14 +130,17 @@ impl Model {
 
     /// Records what the registry holds now.
     pub(super) fn observe(&mut self, held: Inventory) {
-        let (now, past, blocked) = (self.now, &mut self.past, held.blocked());
+        let now = self.now;
+        let past = &mut self.past;
+        let blocked = held.blocked();
         past.journal.record(&self.held, &held);
         past.withheld.retain(|place| !held.manifests.contains(place));
         past.withheld_blobs.retain(|(repository, blob)| {
             !held.manifests.iter().any(|(of, manifest)| of == repository && manifest.blobs().contains(blob))
         });
         for (&(repository, tag), tagged) in &held.tags {
-            let (manifest, revision) = (tagged.manifest, tagged.revision);
+            let manifest = tagged.manifest;
+            let revision = tagged.revision;
             let versions = past.versions.entry((repository, tag)).or_default();
             match versions.last_mut().filter(|last| last.revision == revision) {
                 Some(last) => last.until = now,

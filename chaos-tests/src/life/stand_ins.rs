@@ -50,7 +50,8 @@ impl<State: Default + Send + 'static> StandIn<State> {
     /// If `answer` returns nothing, the connection is closed.
     async fn start(answer: fn(&mut State, &str) -> Option<Answer>) -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let (url, state) = (format!("http://{}", listener.local_addr()?), Arc::new(Mutex::default()));
+        let url = format!("http://{}", listener.local_addr()?);
+        let state = Arc::new(Mutex::default());
         let shared = state.clone();
         let service = service_fn(move |request: Request<Incoming>| {
             future::ready(answer(&mut shared.lock(), request.uri().path()).ok_or(io::Error::other("switched off")))

@@ -51,7 +51,8 @@ impl Life {
     async fn compare_standby(&self, client: &Client) -> Result<()> {
         let list = client.get("/api/v1/follows").await?.json();
         ensure!(list["follows"][0]["state"] == "following", "{list}");
-        let (mut copy, mut held) = (Inventory::read(client, &Inventory::default()).await?, self.model.held.clone());
+        let mut copy = Inventory::read(client, &Inventory::default()).await?;
+        let mut held = self.model.held.clone();
         held.tags.retain(|(repository, _), _| !repository.is_cached());
         held.manifests.retain(|(repository, _)| !repository.is_cached());
         let tags =

@@ -197,7 +197,8 @@ impl Life {
 
     async fn rollback(&mut self, repository: Repository, tag: Tag) -> Result<()> {
         let model = &self.model;
-        let (current, versions) = (model.held.tag(repository, tag), model.past.versions.get(&(repository, tag)));
+        let current = model.held.tag(repository, tag);
+        let versions = model.past.versions.get(&(repository, tag));
         let earlier = versions.into_iter().flatten().rfind(|version| Some(version.manifest) != current);
         let Some(&version) = earlier.filter(|_| !repository.is_cached() && !model.documents.is_immutable(tag)) else {
             return Ok(());
@@ -287,7 +288,8 @@ impl Life {
     }
 
     async fn pull_filler(&self, size_bytes: usize) -> Result<()> {
-        let (client, repository) = (&self.world.registry.client, format!("hub/{FILLER}"));
+        let client = &self.world.registry.client;
+        let repository = format!("hub/{FILLER}");
         let (manifest, layer) = self.world.upstream.add_filler(size_bytes);
         client.pull_manifest(&repository, &manifest, &manifest).await?;
         client.pull_blob(&repository, &layer).await?;

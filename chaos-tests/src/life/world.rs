@@ -88,7 +88,8 @@ pub(super) struct Pull {
 
 impl World {
     pub(super) async fn start(nodes: usize, clocks: bool) -> Result<Self> {
-        let (upstream, kubernetes) = (StandIn::upstream().await?, StandIn::kubernetes().await?);
+        let upstream = StandIn::upstream().await?;
+        let kubernetes = StandIn::kubernetes().await?;
         let folder = tempfile::Builder::new().prefix("flotilla-life-").tempdir()?;
         let kubeconfig = folder.path().join("kubeconfig");
         fs::write(&kubeconfig, kubernetes.kubeconfig().to_string())?;
@@ -269,7 +270,8 @@ impl Registry {
         for blob in manifest.blobs() {
             self.client.push_blob(&name, &blob.piece().bytes, Way::Post).await?;
         }
-        let (reference, piece) = (tag.map_or(manifest.digest().to_owned(), Tag::text), manifest.piece());
+        let reference = tag.map_or(manifest.digest().to_owned(), Tag::text);
+        let piece = manifest.piece();
         Ok(self.client.put_manifest(&name, &reference, piece.media_type, piece.bytes.clone()).await?)
     }
 
@@ -286,7 +288,9 @@ impl Registry {
 
     /// Pulls as a machine does.
     pub(super) async fn pull(&self, name: Reference, architecture: Architecture) -> Result<Pull> {
-        let (repository, mut served, mut next) = (name.repository, Vec::new(), name);
+        let repository = name.repository;
+        let mut served = Vec::new();
+        let mut next = name;
         let image = loop {
             let manifest = match self.manifest(next).await? {
                 Ok(manifest) => manifest,

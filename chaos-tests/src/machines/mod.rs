@@ -130,7 +130,8 @@ impl Machines {
 
     /// Starts everything besides the API server.
     async fn complete(&mut self, programs: &Path, addresses: &Addresses, node_grace: Duration) -> anyhow::Result<()> {
-        let (kubeconfig, corefile) = (self.kubernetes.kubeconfig(), self.kubernetes.path("Corefile"));
+        let kubeconfig = self.kubernetes.kubeconfig();
+        let corefile = self.kubernetes.path("Corefile");
         let grace = format!("--node-monitor-grace-period={}s", node_grace.as_secs());
         self.kubernetes.start_controllers_with(&programs.join("kube-controller-manager"), &grace)?;
         let command = |name: &str, arguments: &[&str]| {

@@ -65,7 +65,8 @@ impl Cut {
 
     /// Some of the packets to these nodes.
     pub fn lossy(nodes: &[&Node], share: f64) -> anyhow::Result<Self> {
-        let (mut cut, share) = (Self::default(), share.to_string());
+        let mut cut = Self::default();
+        let share = share.to_string();
         for node in nodes {
             cut.drop_packets(node, &["-m", "statistic", "--mode", "random", "--probability", &share])?;
         }

@@ -66,7 +66,8 @@ async fn run(source: &Cluster, target: &Cluster, folder: &Path, images: usize, s
     let began = Instant::now();
     let (done, said) = flotilla(&arguments).await?;
     ensure!(done, "{said}");
-    let (written, new) = (size(folder)? - before, more * LAYER_BYTES);
+    let written = size(folder)? - before;
+    let new = more * LAYER_BYTES;
     let ratio = written as f64 / new as f64;
     println!("{more} new images, {:.1?}: {written} bytes written, {ratio:.2} times their layers", began.elapsed());
     let index = folder.join("index.json").metadata()?.len();
@@ -77,7 +78,8 @@ async fn run(source: &Cluster, target: &Cluster, folder: &Path, images: usize, s
     let (done, said) = flotilla(&["import", "--url", &target.node(0).url, archive]).await?;
     ensure!(done, "{said}");
     println!("{}{:.1?}", said, began.elapsed());
-    let (there, here) = (stored(&source.client()).await?, stored(&target.client()).await?);
+    let there = stored(&source.client()).await?;
+    let here = stored(&target.client()).await?;
     ensure!(there == here, "{} entries in the source, {} after the restore", there.len(), here.len());
     println!("source and restore have the same {} tags and manifests; {} MiB", here.len(), size(folder)? / MIB);
     Ok(())

@@ -35,7 +35,9 @@ pub async fn big_model(mib: u64, seed: u64) -> anyhow::Result<()> {
 }
 
 async fn run(origin: &Cluster, cache: &Cluster, blob: &GeneratedBlob) -> anyhow::Result<()> {
-    let (pusher, config, size) = (origin.client().with_timeout(REQUEST_TIMEOUT), Bytes::from("{}"), blob.mib * MIB);
+    let pusher = origin.client().with_timeout(REQUEST_TIMEOUT);
+    let config = Bytes::from("{}");
+    let size = blob.mib * MIB;
     put(&pusher, blob).await?;
     pusher.push_blob(REPOSITORY, &config, Way::Post).await?;
     let layer = json!({"mediaType": "application/vnd.ollama.image.model", "digest": blob.digest, "size": size});
@@ -43,12 +45,14 @@ async fn run(origin: &Cluster, cache: &Cluster, blob: &GeneratedBlob) -> anyhow:
     let manifest = json!({"schemaVersion": 2, "config": config, "layers": [layer]}).to_string();
     pusher.put_manifest(REPOSITORY, "v1", OCI_MANIFEST, manifest.into()).await?.expect(&[201])?;
     let upstream = json!({"images": "models.example/**", "repositories": "cache/**", "url": origin.node(0).url});
-    let (client, repository) = (cache.client(), format!("cache/{REPOSITORY}"));
+    let client = cache.client();
+    let repository = format!("cache/{REPOSITORY}");
     client.apply(&json!({"kind": "settings", "upstreams": [upstream]}).to_string()).await?;
     client.manifest(&repository, "v1").await?.expect(&[200])?;
     client.pull_blob(&repository, config["digest"].as_str().context("a digest")?).await?;
 
-    let (began, received) = (Instant::now(), AtomicU64::new(0));
+    let began = Instant::now();
+    let received = AtomicU64::new(0);
     let path = format!("/v2/{repository}/blobs/{}", blob.digest);
     let range = |number: u64| size * number / RANGES..size * (number + 1) / RANGES;
     let pulls =
@@ -104,7 +108,9 @@ async fn pull_range(
 }
 
 async fn export(cache: &Cluster, blob: &GeneratedBlob) -> anyhow::Result<()> {
-    let (folder, urls, began) = (tempfile::tempdir()?, cache.urls().join(","), Instant::now());
+    let folder = tempfile::tempdir()?;
+    let urls = cache.urls().join(",");
+    let began = Instant::now();
     let arguments = ["export", "--everything", "--url", &urls, folder.path().to_str().context("a path")?];
     let files = || fs::read_dir(folder.path().join("blobs/sha256")).into_iter().flatten().flatten();
     let kill = async {

@@ -40,7 +40,8 @@ pub struct CatchUp {
 
 /// One node is stopped, misses the writes, and must serve everything after its restart.
 pub async fn catch_up(size: CatchUp, seed: u64) -> anyhow::Result<()> {
-    let (every, keep) = (size.snapshot_every.to_string(), size.keep.to_string());
+    let every = size.snapshot_every.to_string();
+    let keep = size.keep.to_string();
     let options = Options::with_args(["--raft-snapshot-every", &every, "--raft-keep", &keep]);
     let cluster = Cluster::start(options).await?;
     let result = run(&cluster, size, seed).await;
@@ -76,7 +77,8 @@ async fn run(cluster: &Cluster, size: CatchUp, seed: u64) -> anyhow::Result<()> 
     };
     let writes_go_on = async {
         // The node that comes back would send clients elsewhere.
-        let (client, mut writes) = (cluster.client_of(leader), writes);
+        let client = cluster.client_of(leader);
+        let mut writes = writes;
         while !is_back.load(Ordering::Relaxed) {
             write_tags(&client, &image, writes..writes + AT_ONCE).await?;
             writes += AT_ONCE;
@@ -111,7 +113,8 @@ fn repository_of(number: usize) -> String {
 async fn write_while_away(cluster: &Cluster, leader: &Node, image: &Image, size: CatchUp) -> anyhow::Result<usize> {
     let client = cluster.client();
     let built = async || cluster.metric(leader, "flotilla_raft_snapshots_built_total").await;
-    let (began, mut writes) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut writes = 0;
     while writes < size.writes || began.elapsed() < AWAY_FOR {
         let before = built().await?;
         write_tags(&client, image, writes..writes + size.snapshot_every).await?;
@@ -130,7 +133,8 @@ async fn write_while_away(cluster: &Cluster, leader: &Node, image: &Image, size:
 
 async fn write_tags(client: &Client, image: &Image, numbers: Range<usize>) -> anyhow::Result<()> {
     let put = |number: usize| async move {
-        let (repository, tag) = (repository_of(number), format!("w{number}"));
+        let repository = repository_of(number);
+        let tag = format!("w{number}");
         let put = client.put_manifest(&repository, &tag, OCI_MANIFEST, image.manifest.clone()).await?;
         put.expect(&[201]).map(drop)
     };

@@ -50,14 +50,18 @@ pub async fn ci_pushes(pushes: usize, seed: u64) -> anyhow::Result<()> {
 async fn run(cluster: &Cluster, pushes: usize, seed: u64) -> anyhow::Result<()> {
     let disks = small_disks(cluster, DISK_MIB).await?;
     cluster.client().apply(RULES).await?;
-    let (done, next, began) = (AtomicBool::new(false), AtomicUsize::new(0), Instant::now());
+    let done = AtomicBool::new(false);
+    let next = AtomicUsize::new(0);
+    let began = Instant::now();
     let builders = async {
         let kept = try_join_all((0..BUILDERS).map(|builder| build(cluster, builder, pushes, &next, seed))).await;
         done.store(true, Ordering::Release);
         kept
     };
     let (kept, most, kills) = futures::join!(builders, clean_until(cluster, &done), kill_until(cluster, &done));
-    let (kept, most_mib, kills) = (kept?, most?, kills?);
+    let kept = kept?;
+    let most_mib = most?;
+    let kills = kills?;
     println!(
         "{pushes} images with {} MiB in {:.0?}; the leader was killed {kills} times; at most {most_mib} MiB on a disk",
         pushes as u64 * LAYER_BYTES as u64 / MIB,
@@ -93,8 +97,10 @@ async fn build(
     next: &AtomicUsize,
     seed: u64,
 ) -> anyhow::Result<VecDeque<Pushed>> {
-    let (client, mut random) = (cluster.client().starting_at(builder), random(seed, 10, builder as u64));
-    let (repository, mut newest) = (format!("ci/app{builder}"), VecDeque::new());
+    let client = cluster.client().starting_at(builder);
+    let mut random = random(seed, 10, builder as u64);
+    let repository = format!("ci/app{builder}");
+    let mut newest = VecDeque::new();
     loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
         if number >= pushes {
@@ -133,7 +139,8 @@ fn is_refused(problem: &RequestError) -> bool {
 
 /// Deletes what the rules do not keep, as the leader does every hour. Returns the most MiB that a node had on its disk.
 async fn clean_until(cluster: &Cluster, done: &AtomicBool) -> anyhow::Result<u64> {
-    let (client, mut most) = (cluster.client().with_timeout(Duration::from_secs(60)), 0);
+    let client = cluster.client().with_timeout(Duration::from_secs(60));
+    let mut most = 0;
     while !done.load(Ordering::Acquire) {
         for path in ["/api/v1/retention/run", "/api/v1/gc/run"] {
             // While there is no leader, the next attempt does the work.
@@ -150,7 +157,8 @@ async fn clean_until(cluster: &Cluster, done: &AtomicBool) -> anyhow::Result<u64
 
 /// Kills the leader now and then, and starts it again. Returns how often.
 async fn kill_until(cluster: &Cluster, done: &AtomicBool) -> anyhow::Result<usize> {
-    let (mut kills, mut last) = (0, Instant::now());
+    let mut kills = 0;
+    let mut last = Instant::now();
     while !done.load(Ordering::Acquire) {
         tokio::time::sleep(Duration::from_millis(100)).await;
         if last.elapsed() < KILL_EVERY {

@@ -45,7 +45,8 @@ async fn one(client: Client, number: usize, seed: u64) -> anyhow::Result<()> {
     let mut random = random(seed, 8, number as u64);
     for round in 0..ROUNDS {
         let image = Image::random(&mut random, &LAYERS);
-        let (repository, tag) = (format!("crowd/app-{}", number % 20), format!("c{number}-{round}"));
+        let repository = format!("crowd/app-{}", number % 20);
+        let tag = format!("c{number}-{round}");
         let pushed = client
             .push(&repository, &tag, &image, Way::number(number + round))
             .await

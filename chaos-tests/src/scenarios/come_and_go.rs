@@ -73,7 +73,8 @@ async fn grown(cluster: &mut Cluster, seed: u64) -> anyhow::Result<()> {
         println!("{name} has left after {:.1?}", history.now() - from);
         anyhow::Ok(Outage { node: name.to_owned(), from, until: Duration::MAX })
     };
-    let (first, second) = ("n5", "n4");
+    let first = "n5";
+    let second = "n4";
     let outages = [leaves(first, &history).await?, leaves(second, &history).await?];
     has_voters(cluster, 0, 3, 3).await?;
     println!("three nodes again after {:.1?}", history.now());
@@ -96,7 +97,8 @@ async fn replaced(cluster: &Cluster, seed: u64) -> anyhow::Result<()> {
     let pushes = Pushes::start(cluster, &history, seed, "disk", WORKERS);
     let pulls = Pulls::start(cluster, &history, seed);
     pushed(&history, BEFORE).await?;
-    let (lost, from) = (cluster.node(2), history.now());
+    let lost = cluster.node(2);
+    let from = history.now();
     lost.kill();
     lost.wipe()?;
     lost.restart()?;

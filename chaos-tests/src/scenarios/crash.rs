@@ -84,9 +84,11 @@ async fn crashes(
     registry.kill();
     let disks = folders.iter().map(|folder| Disk::under(folder, DISK_MIB)).collect::<anyhow::Result<Vec<_>>>()?;
     registry.start().await?;
-    let (mut random, mut lost_ever) = (random(seed, 5, 0), 0);
+    let mut random = random(seed, 5, 0);
+    let mut lost_ever = 0;
     for (fault, cuts_power) in [("kill -9", false), ("power cut", true)] {
-        let (mut pushed, mut lost) = (0, 0);
+        let mut pushed = 0;
+        let mut lost = 0;
         for round in 0..times {
             let lasts = Duration::from_millis(random.random_range(1_000..4_000));
             let name = format!("crash/{}-{round}", if cuts_power { "power" } else { "kill" });
@@ -108,9 +110,11 @@ async fn crashes(
 
 /// Returns the pushes that were acknowledged before the registry was killed.
 async fn push_until_killed(registry: &mut Victim, name: &str, lasts: Duration, seed: u64) -> Vec<Pushed> {
-    let (client, is_over) = (registry.client(), AtomicBool::new(false));
+    let client = registry.client();
+    let is_over = AtomicBool::new(false);
     let workers = join_all((0..WORKERS).map(async |worker| {
-        let (mut random, mut pushed) = (random(seed, 6, worker), Vec::new());
+        let mut random = random(seed, 6, worker);
+        let mut pushed = Vec::new();
         for number in 0_u32.. {
             if is_over.load(Ordering::Relaxed) {
                 break;

@@ -98,7 +98,8 @@ pub async fn without_checksums_a_flipped_bit_never_reaches_a_client_in_a_whole_b
         let sums = node.blob_file(&digest).with_extension("sums");
         until_ok(SOON, "they are made as the blob comes in", async || Ok(fs::remove_file(&sums)?)).await?;
         flip_a_bit(node, &digest, 5)?;
-        let (client, path) = (cluster.client_of(node), format!("/v2/rot/app/blobs/{digest}"));
+        let client = cluster.client_of(node);
+        let path = format!("/v2/rot/app/blobs/{digest}");
         // Each answer is whole and right, or it breaks.
         let right = async || Ok(client.get(&path).await.context("it broke")?.expect(&[200])?.body == blob);
         ensure!(until_ok(SOON, "the blob can be had", right).await?, "wrong bytes came as a whole blob");

@@ -67,7 +67,8 @@ const FLOODS: [(Flood, Option<&str>); 10] = [
 
 /// Writes a script into `folder` that runs a node with this limit of open files, and returns it.
 pub fn with_open_files(folder: &Path, files: usize) -> Result<PathBuf> {
-    let (script, program) = (folder.join("flotilla"), binary()?.canonicalize()?);
+    let script = folder.join("flotilla");
+    let program = binary()?.canonicalize()?;
     fs::write(&script, format!("#!/bin/sh\nexec prlimit --nofile={files} '{}' \"$@\"\n", program.display()))?;
     fs::set_permissions(&script, Permissions::from_mode(0o755))?;
     Ok(script)
@@ -160,7 +161,8 @@ async fn prepare(cluster: &Cluster, url: &str) -> Result<(Account, Account)> {
         let authorization = format!("Basic {}", BASE64_STANDARD.encode(format!("{name}:{token}")));
         anyhow::Ok(Account { url: url.to_owned(), authorization })
     };
-    let (other, robot) = (account("other", &["--group", "admins"]).await?, account("flood", &[]).await?);
+    let other = account("other", &["--group", "admins"]).await?;
+    let robot = account("flood", &[]).await?;
     let admin = other.connect();
     admin.apply("kind: access\nrules:\n- {who: ['robot:flood'], may: push, repositories: ['ci/**']}\n").await?;
     let digest = admin.push("ci/app", "v1", &Image::random(&mut rand::rng(), &[100]), Way::Put).await?.digest;
@@ -175,14 +177,16 @@ async fn prepare(cluster: &Cluster, url: &str) -> Result<(Account, Account)> {
 impl Flood {
     /// Floods until `end`. The robot ignores all errors, and never waits as `Retry-After` asks.
     fn start(self, robot: &Account, end: Instant) -> JoinSet<()> {
-        let (mut tasks, client) = (JoinSet::new(), robot.connect());
+        let mut tasks = JoinSet::new();
+        let client = robot.connect();
         let count = match self {
             Self::Nothing => 0,
             Self::AbandonedUploads | Self::AuditLog | Self::TagLists | Self::Pages => LOOPS,
             _ => HELD,
         };
         for _ in 0..count {
-            let (robot, client) = (robot.clone(), client.clone());
+            let robot = robot.clone();
+            let client = client.clone();
             tasks.spawn(async move {
                 while Instant::now() < end {
                     if self.once(&robot, &client, end).await.is_err() {
@@ -267,7 +271,8 @@ impl Figures {
 }
 
 async fn measure(end: Instant, attempt: impl AsyncFn() -> Result<()>) -> Figures {
-    let (mut took, mut failures) = (Vec::new(), Vec::new());
+    let mut took = Vec::new();
+    let mut failures = Vec::new();
     while Instant::now() < end {
         let began = Instant::now();
         failures.extend(attempt().await.err().map(|error| format!("{error:#}")));

@@ -62,7 +62,8 @@ async fn run(cluster: &Cluster, pushes: usize, kills: bool, seed: u64) -> anyhow
     let mut source = random(seed, 9, 0);
     // Half of them lie in the log, half are files.
     let layers: Vec<Bytes> = (0..LAYERS).map(|number| random_bytes(&mut source, 900 + 20_000 * (number % 2))).collect();
-    let (tally, done) = (PushOutcomes::default(), AtomicBool::new(false));
+    let tally = PushOutcomes::default();
+    let done = AtomicBool::new(false);
     let workers = (0..WORKERS).map(|worker| {
         let client = cluster.client().starting_at(worker);
         let random = random(seed, 9, 1 + worker as u64);

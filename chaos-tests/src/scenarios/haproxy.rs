@@ -110,7 +110,8 @@ impl Setup<'_> {
         let leader = self.cluster.leader().await?;
         let victim = self.cluster.nodes().iter().find(|node| (node.name == leader.name) == is_leader);
         let victim = victim.context("a node")?;
-        let (died, dead) = (Instant::now(), DeadMachine::of(victim)?);
+        let died = Instant::now();
+        let dead = DeadMachine::of(victim)?;
         sleep(DEAD_FOR).await;
         drop(dead);
         victim.restart()?;
@@ -162,7 +163,8 @@ impl Setup<'_> {
     async fn push_slowly(&self, duration: Duration) -> Result<()> {
         let pieces = duration.div_duration_f64(PIECE_EVERY) as usize;
         let blob = random_bytes(&mut StdRng::seed_from_u64(self.seed ^ pieces as u64), pieces * PIECE_BYTES);
-        let (digest, length) = (sha256(&blob), Some(blob.len() as u64));
+        let digest = sha256(&blob);
+        let length = Some(blob.len() as u64);
         let body = Body::wrap_stream(stream::iter(0..pieces).then(move |number| {
             let piece = blob.slice(number * PIECE_BYTES..(number + 1) * PIECE_BYTES);
             async move {

@@ -46,9 +46,12 @@ pub async fn import(images: usize, seed: u64) -> anyhow::Result<()> {
 }
 
 async fn run(origin: &Distribution, cluster: &Cluster, pushed: &[Pushed], seed: u64) -> anyhow::Result<()> {
-    let (is_over, began) = (AtomicBool::new(false), Instant::now());
+    let is_over = AtomicBool::new(false);
+    let began = Instant::now();
     let clients = stream::iter(0..PULLERS).map(async |number| {
-        let (client, mut random, mut pulls) = (origin.client(), random(seed, 15, number), 0_u64);
+        let client = origin.client();
+        let mut random = random(seed, 15, number);
+        let mut pulls = 0_u64;
         while !is_over.load(Ordering::Relaxed) {
             client.verify(pushed.choose(&mut random).context("an image")?).await?;
             pulls += 1;
@@ -76,7 +79,8 @@ async fn import_twice(origin: &Distribution, cluster: &Cluster, pushed: &[Pushed
     let mut command = std::process::Command::new(binary()?);
     command.args(arguments);
     let mut first = Process::start(command)?;
-    let (client, middle) = (cluster.client(), pushed.len() * LAYER_BYTES.iter().sum::<usize>() / 2);
+    let client = cluster.client();
+    let middle = pushed.len() * LAYER_BYTES.iter().sum::<usize>() / 2;
     until_ok(HALF_WITHIN, "half of it is imported", async || {
         ensure!(first.ended()?.is_none(), "the import ended before it was killed");
         let list = client.get("/api/v1/repositories").await?.expect(&[200])?.json();

@@ -59,7 +59,8 @@ async fn run(cluster: &Cluster, end: End, times: u32, seed: u64) -> anyhow::Resu
     let load = Load::start(cluster, seed, WORKERS, Pushes::PACE);
     let history = &load.history;
     let mut random = random(seed, 3, 0);
-    let (mut gaps, mut outages) = (Vec::new(), Vec::new());
+    let mut gaps = Vec::new();
+    let mut outages = Vec::new();
     for round in 1..=times {
         let began = history.now();
         pushed_since(history, began, GOES_ON).await?;

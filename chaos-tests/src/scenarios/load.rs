@@ -100,7 +100,8 @@ async fn have_equal_images(cluster: &Cluster) -> anyhow::Result<()> {
         listed["revision"].as_u64().context("a revision")
     };
     let states = until_ok(HEALED_WITHIN, "the state stays the same while it is read", async || {
-        let (before, mut states) = (revision().await?, Vec::new());
+        let before = revision().await?;
+        let mut states = Vec::new();
         for node in cluster.nodes() {
             states.push((&node.name, stored(&cluster.client_of(node)).await?));
         }

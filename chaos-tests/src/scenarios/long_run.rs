@@ -161,7 +161,9 @@ async fn rounds(machines: &Machines, duration: Duration, seed: u64) -> anyhow::R
     let upkeep = Upkeep::start(cluster);
     let mut random = random(seed, 4, 0);
     let mut log = File::create(cluster.folder().join("faults.log"))?;
-    let (began, mut outages, mut counts) = (Instant::now(), Vec::new(), BTreeMap::new());
+    let began = Instant::now();
+    let mut outages = Vec::new();
+    let mut counts = BTreeMap::new();
     while began.elapsed() < duration {
         let fault = Fault::ALL[random.random_range(0..Fault::ALL.len())];
         let node = cluster.node(random.random_range(0..cluster.nodes().len()));
@@ -209,7 +211,8 @@ async fn inject<'a>(
     random: &mut StdRng,
 ) -> anyhow::Result<&'a Node> {
     let Machines { cluster, disks, programs } = machines;
-    let (one, every) = ([node], all(cluster));
+    let one = [node];
+    let every = all(cluster);
     match fault {
         Fault::Kill => {
             node.kill();
@@ -412,7 +415,8 @@ struct Upkeep {
 
 impl Upkeep {
     fn start(cluster: &Cluster) -> Self {
-        let (is_over, urls) = (Arc::new(AtomicBool::new(false)), cluster.urls().join(","));
+        let is_over = Arc::new(AtomicBool::new(false));
+        let urls = cluster.urls().join(",");
         let task = tokio::spawn(work(is_over.clone(), urls, archive(cluster).display().to_string()));
         Self { is_over, task }
     }
@@ -425,7 +429,9 @@ impl Upkeep {
 
 /// During a fault, both may fail. Without one, they must not.
 async fn work(is_over: Arc<AtomicBool>, urls: String, archive: String) -> anyhow::Result<()> {
-    let (mut tried, mut exported, mut collected) = (0, 0, 0);
+    let mut tried = 0;
+    let mut exported = 0;
+    let mut collected = 0;
     loop {
         let is_last = is_over.load(Ordering::Relaxed);
         let (is_exported, said) = flotilla(&["export", "--url", &urls, &archive]).await?;

@@ -193,7 +193,8 @@ async fn not_recognised(cluster: &mut Cluster) -> Result<()> {
         let document = each(cluster)[0].get("/api/v1/cluster").await?.expect(&[200])?.json();
         document["cluster_id"].as_str().map(str::to_owned).context("an id")
     };
-    let (own_id, other_id) = (id_of(cluster).await?, id_of(&other).await?);
+    let own_id = id_of(cluster).await?;
+    let other_id = id_of(&other).await?;
     other.node(0).stop().await?;
     let foreign = cluster.prepare(&[])?;
     copy(&other.node(0).data_dir, &foreign.data_dir)?;

@@ -98,7 +98,8 @@ async fn fill(cluster: &Cluster, manifests: usize, seed: u64) -> anyhow::Result<
     let began = Instant::now();
     let mut random = random(seed, 6, 0);
     let client = cluster.client().with_timeout(Duration::from_secs(60));
-    let (step, tags) = (manifests.div_ceil(10).max(1), (TAGS / manifests.max(1)).clamp(1, TAGS_EACH_MAX));
+    let step = manifests.div_ceil(10).max(1);
+    let tags = (TAGS / manifests.max(1)).clamp(1, TAGS_EACH_MAX);
     for from in (0..manifests).step_by(step) {
         let to = (from + step).min(manifests);
         let images: Vec<(usize, Image)> = (from..to).map(|number| (number, image(&mut random))).collect();
@@ -146,7 +147,8 @@ fn slowest_by_stretch(writes: &[(Duration, Duration)], snapshots: &[Duration]) -
         *entry = (*entry).max(*took);
     }
     let with: BTreeSet<u128> = snapshots.iter().map(stretch_of).collect();
-    let (mut near, mut far) = (Vec::new(), Vec::new());
+    let mut near = Vec::new();
+    let mut far = Vec::new();
     for (stretch, took) in slowest {
         // What a snapshot leaves behind, such as a log to be purged, comes after its end.
         let is_near = with.contains(&stretch) || stretch.checked_sub(1).is_some_and(|before| with.contains(&before));
@@ -194,7 +196,8 @@ async fn retention_under_writes(cluster: &Cluster, seed: u64) -> anyhow::Result<
     let plan = client.get("/api/v1/retention/plan").await?.expect(&[200])?.json();
     println!("a plan to delete {} tags took {:.1?}", plan["total"], asked.elapsed());
     let began = Instant::now();
-    let (mut from, mut to) = (Duration::ZERO, Duration::ZERO);
+    let mut from = Duration::ZERO;
+    let mut to = Duration::ZERO;
     let writes = write_during(cluster, seed, began, async {
         from = began.elapsed();
         let report = client.post("/api/v1/retention/run").await?.expect(&[200])?.json();
@@ -217,17 +220,21 @@ async fn write_during(
     began: Instant,
     work: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<Vec<(Duration, Duration)>> {
-    let (over, writes) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
+    let over = Arc::new(AtomicBool::new(false));
+    let writes = Arc::new(Mutex::new(Vec::new()));
     let mut writers = tokio::task::JoinSet::new();
     for writer in 0..WATCHED {
         let client = cluster.client_of(cluster.leader().await?).with_timeout(Duration::from_secs(60));
-        let (over, writes, mut random) = (over.clone(), writes.clone(), random(seed, 7, writer as u64));
+        let over = over.clone();
+        let writes = writes.clone();
+        let mut random = random(seed, 7, writer as u64);
         writers.spawn(async move {
             for number in 0_usize.. {
                 if over.load(Ordering::Relaxed) {
                     break;
                 }
-                let (image, at) = (image(&mut random), Instant::now());
+                let image = image(&mut random);
+                let at = Instant::now();
                 put(&client, 10_000_000 + writer * 1_000_000 + number, TAGS_WATCHED, image).await?;
                 writes.lock().push((at - began, at.elapsed()));
             }
@@ -247,9 +254,11 @@ async fn write_during(
 fn compared(writes: &[(Duration, Duration)], what: &str, near: &[Duration], far: &[Duration]) -> Duration {
     let mut all: Vec<Duration> = writes.iter().map(|(_, took)| *took).collect();
     all.sort_unstable();
-    let (p50, count) = (median(&all), all.len());
+    let p50 = median(&all);
+    let count = all.len();
     let p99 = all.get(count * 99 / 100).copied().unwrap_or_default();
-    let (with, without) = (median(near), median(far));
+    let with = median(near);
+    let without = median(far);
     println!(
         "{count} pushes: median {p50:.1?}, p99 {p99:.1?}; the slowest of a stretch of {STRETCH:?}: \
          with {what} {with:.1?} (at most {:.1?}), without {without:.1?} (at most {:.1?})",

@@ -44,11 +44,13 @@ async fn run(cluster: &Cluster, other: &Path, seed: u64) -> anyhow::Result<()> {
         let is_enough = async || (load.pushed(from, history.now()).len() >= CONTINUED).then_some(());
         until(WITHIN, "pushes continue", is_enough).await
     };
-    let (mut outages, mut kinds) = (Vec::new(), BTreeSet::new());
+    let mut outages = Vec::new();
+    let mut kinds = BTreeSet::new();
     while kinds.len() < 2 {
         ensure!(outages.len() < KILLS_MAX, "all {KILLS_MAX} leaders ran {kinds:?}");
         continues(history.now()).await?;
-        let (leader, from) = (cluster.leader().await?, history.now());
+        let leader = cluster.leader().await?;
+        let from = history.now();
         let kind = if leader.name == cluster.node(0).name { "the other program" } else { "this machine's program" };
         leader.kill();
         continues(history.now()).await?;

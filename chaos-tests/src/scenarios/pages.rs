@@ -204,7 +204,8 @@ async fn click_through(cluster: &Cluster, browser: &Browser, window: &WebDriver)
     ensure!(shown.contains("1 layer in common") && shown.contains("VERSION=1.4.0"), "{shown}");
     println!("found an image and compared two tags");
 
-    let (node, other) = (cluster.node(1), cluster.client_of(cluster.node(2)));
+    let node = cluster.node(1);
+    let other = cluster.client_of(cluster.node(2));
     browser.log_in(window, node).await?;
     window.goto(format!("{}/ui/repositories/shop/cart", node.url)).await?;
     window.execute("window.isSamePage = true", Vec::new()).await?;

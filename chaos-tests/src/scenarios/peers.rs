@@ -87,8 +87,10 @@ struct SteadyPushes {
 impl SteadyPushes {
     fn start(cluster: &Cluster, repository: &'static str) -> Self {
         let clients = each(cluster);
-        let (ends, pushed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (ended, counted) = (ends.clone(), pushed.clone());
+        let ends = Arc::new(AtomicBool::new(false));
+        let pushed = Arc::new(AtomicU64::new(0));
+        let ended = ends.clone();
+        let counted = pushed.clone();
         let task = tokio::spawn(async move {
             for (number, client) in clients.iter().cycle().enumerate() {
                 if ended.load(Ordering::Relaxed) {
@@ -114,7 +116,8 @@ impl SteadyPushes {
 /// Changes the secret file of all nodes, and waits until `cluster status` shows that all use it.
 async fn change_secret(cluster: &Cluster, text: &str) -> Result<()> {
     let secret = async || Ok::<_, anyhow::Error>(cluster.status(cluster.node(0)).await?.nodes[0].secret.clone());
-    let (former, new) = (secret().await?, cluster.folder().join("new.secret"));
+    let former = secret().await?;
+    let new = cluster.folder().join("new.secret");
     fs::write(&new, text)?;
     fs::rename(new, cluster.secret_file())?;
     until_ok(SOON, "all nodes use the changed secret", async || {

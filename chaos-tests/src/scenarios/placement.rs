@@ -32,8 +32,8 @@ pub async fn placement() -> Result<()> {
 async fn push_many(cluster: &Cluster, repository: &str, blobs: usize) -> Result<Vec<Pushed>> {
     let clients = each(cluster);
     let pushes = (0..blobs / BLOBS_OF_AN_IMAGE).map(|number| {
-        let (client, image) =
-            (&clients[number % clients.len()], Image::random(&mut rand::rng(), &[BLOB_BYTES; BLOBS_OF_AN_IMAGE]));
+        let client = &clients[number % clients.len()];
+        let image = Image::random(&mut rand::rng(), &[BLOB_BYTES; BLOBS_OF_AN_IMAGE]);
         async move { client.push(repository, &format!("v{number}"), &image, Way::Put).await }
     });
     Ok(try_join_all(pushes).await?)

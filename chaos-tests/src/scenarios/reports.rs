@@ -37,11 +37,13 @@ pub async fn reports(images: usize) -> Result<()> {
 }
 
 async fn measure(cluster: &Cluster, kubernetes: &Kubernetes, images: usize) -> Result<()> {
-    let (client, key) = (cluster.client().with_timeout(Duration::from_secs(90)), Key::new()?);
+    let client = cluster.client().with_timeout(Duration::from_secs(90));
+    let key = Key::new()?;
     client.apply(&format!("kind: settings\nregistry_names: [reg.example]\n---\n{}", key.signer("scanner"))).await?;
     let added = stream::iter(0..images).map(|number| add_image(&client, kubernetes, &key, number));
     added.buffer_unordered(4).try_collect::<()>().await?;
-    let (large, daily) = (push(&client, "large").await?, push(&client, "daily").await?);
+    let large = push(&client, "large").await?;
+    let daily = push(&client, "daily").await?;
     let document = sbom(packages("large", 25_000));
     println!("the large SBOM has {} MB", document.to_string().len() / 1_000_000);
     Subject { client: &client, repository: "large", digest: &large }.attest(&key, SBOM, &document).await?;
@@ -49,7 +51,8 @@ async fn measure(cluster: &Cluster, kubernetes: &Kubernetes, images: usize) -> R
         let subject = Subject { client: &client, repository: "daily", digest: &daily };
         subject.attest(&key, SCAN, &findings(&format!("day-{days}"), 24 * days)).await?;
     }
-    let (node, affected) = (cluster.node(0), images.div_ceil(10));
+    let node = cluster.node(0);
+    let affected = images.div_ceil(10);
     let asked = client.only(0);
     for (path, wanted) in [
         ("/ui/repositories/large?image=v1", "25000 packages".to_owned()),
@@ -100,7 +103,8 @@ async fn add_image(client: &Client, kubernetes: &Kubernetes, key: &Key, number: 
     subject.attest(key, SBOM, &sbom(packages(&format!("group-{}", number % 10), PACKAGES))).await?;
     let container = json!({"name": "main", "image": format!("reg.example/{repository}:v1")});
     let pod = json!({"metadata": {"name": format!("app-{number}")}, "spec": {"containers": [container]}});
-    let (path, headers) = ("/api/v1/namespaces/default/pods", [("content-type", "application/json")]);
+    let path = "/api/v1/namespaces/default/pods";
+    let headers = [("content-type", "application/json")];
     kubernetes.client().send(Method::POST, path, &headers, pod.to_string().into()).await?.expect(&[201])?;
     Ok(())
 }

@@ -34,7 +34,8 @@ registry_names: [reg.example]
 /// An image was denied, or signatures cost too much.
 pub async fn signatures(images: usize) -> Result<()> {
     on_own_cluster(Options { webhooks: true, ..Options::default() }, async |cluster| {
-        let (key, client) = (&Key::new()?, &cluster.client());
+        let key = &Key::new()?;
+        let client = &cluster.client();
         client.apply(&format!("{}---{POLICIES}", key.signer("release"))).await?;
         let pushes = stream::iter(0..images).map(|number| async move {
             for repository in ["plain", "signed"] {
@@ -59,7 +60,8 @@ pub async fn signatures(images: usize) -> Result<()> {
 }
 
 async fn compare(cluster: &Cluster, images: usize, when: &str) -> Result<()> {
-    let (api_server, mut times) = (cluster.api_server()?, [Vec::new(), Vec::new()]);
+    let api_server = cluster.api_server()?;
+    let mut times = [Vec::new(), Vec::new()];
     for number in 0..images {
         for side in [number % 2, 1 - number % 2] {
             let name = ["plain", "signed"][side];

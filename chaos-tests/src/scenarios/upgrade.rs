@@ -46,7 +46,8 @@ async fn run(cluster: &Cluster, former: &Path, seed: u64) -> anyhow::Result<()> 
         let began = history.now();
         for index in 0..AWAY {
             if step == "upgraded again" && index == AWAY / 2 {
-                let (leader, from) = (cluster.leader().await?, history.now());
+                let leader = cluster.leader().await?;
+                let from = history.now();
                 leader.kill();
                 leader.restart()?;
                 outages.push(until_ready(cluster, leader, from, &load).await?);

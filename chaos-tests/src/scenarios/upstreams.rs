@@ -69,7 +69,8 @@ async fn fetch_once(
     let pushed = upstream.client().push(repository, "v1", &image, Way::Put).await?;
     let originals = Originals::of(image);
     let sent_mib = async || Ok::<_, anyhow::Error>(sent_bytes(upstream).await? / MIB as f64);
-    let (before, began) = (sent_mib().await?, Instant::now());
+    let before = sent_mib().await?;
+    let began = Instant::now();
     let mut pulls = JoinSet::new();
     for number in 0..clients {
         let client = cluster.client().starting_at(number).with_timeout(PULLED_WITHIN);
@@ -114,13 +115,16 @@ async fn exceed_quota(upstream: &Cluster, cluster: &Cluster, quota_mib: usize, s
                 .await?,
         );
     }
-    let (done, next, began, before) =
-        (AtomicBool::new(false), AtomicUsize::new(0), Instant::now(), sent_bytes(upstream).await?);
+    let done = AtomicBool::new(false);
+    let next = AtomicUsize::new(0);
+    let began = Instant::now();
+    let before = sent_bytes(upstream).await?;
     let pulls = images.len() * 3;
     let pullers = async {
         let pulled = try_join_all((0..PULLERS).map(|number| {
-            let (client, images, next) =
-                (cluster.client().starting_at(number).with_timeout(PULLED_WITHIN), &images, &next);
+            let client = cluster.client().starting_at(number).with_timeout(PULLED_WITHIN);
+            let images = &images;
+            let next = &next;
             let mut random = crate::workload::random(seed, 13, number as u64);
             async move {
                 while next.fetch_add(1, Ordering::Relaxed) < pulls {
@@ -136,7 +140,8 @@ async fn exceed_quota(upstream: &Cluster, cluster: &Cluster, quota_mib: usize, s
     };
     let (pulled, most) = futures::join!(pullers, largest_until(cluster, &done));
     pulled?;
-    let (most_mib, fetched) = (most? / MIB, (sent_bytes(upstream).await? - before) / MIB as f64);
+    let most_mib = most? / MIB;
+    let fetched = (sent_bytes(upstream).await? - before) / MIB as f64;
     println!(
         "{pulls} pulls of {} images with {IMAGE_MIB} MiB each in {:.0?}; the cache held at most {most_mib} MiB; the upstream sent {fetched:.0} MiB",
         images.len(),

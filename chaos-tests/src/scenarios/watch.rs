@@ -33,7 +33,8 @@ pub async fn watch(changes: usize, kills: usize) -> anyhow::Result<()> {
 
 async fn watched(cluster: &Cluster, changes: usize, kills: usize) -> anyhow::Result<()> {
     let watcher = Watcher::start(cluster, REPOSITORY);
-    let (written, began) = (AtomicUsize::new(0), Instant::now());
+    let written = AtomicUsize::new(0);
+    let began = Instant::now();
     let write = async {
         let client = cluster.client();
         for number in 0..changes {

@@ -36,7 +36,9 @@ impl Pulls {
         let mut pulls = Self { over: Arc::default(), workers: JoinSet::new() };
         for (number, node) in cluster.nodes().iter().enumerate() {
             let client = cluster.client_of(node).with_timeout(PULL_TIMEOUT);
-            let (name, history, over) = (node.name.clone(), Arc::clone(history), Arc::clone(&pulls.over));
+            let name = node.name.clone();
+            let history = Arc::clone(history);
+            let over = Arc::clone(&pulls.over);
             let mut random = random(seed, 2, number as u64);
             pulls.workers.spawn(async move {
                 while !over.load(Ordering::Relaxed) {

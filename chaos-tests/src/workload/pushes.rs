@@ -45,7 +45,8 @@ impl Pushes {
         let mut pushes = Self { over: Arc::default(), problems: Arc::default(), workers: JoinSet::new() };
         for (worker, client) in (0..).zip(clients) {
             let client = client.with_timeout(REQUEST_TIMEOUT).starting_at(usize::try_from(worker).unwrap_or(0));
-            let (over, problems) = (Arc::clone(&pushes.over), Arc::clone(&pushes.problems));
+            let over = Arc::clone(&pushes.over);
+            let problems = Arc::clone(&pushes.problems);
             let history = Arc::clone(history);
             let repository = format!("chaos/{name}-{worker}");
             let mut random = random(seed, 1, worker);

@@ -40,7 +40,8 @@ impl Tags {
         tags.tasks.spawn(write(client, Arc::clone(history), Arc::clone(&tags.over), seed));
         for node in cluster.nodes() {
             let client = cluster.client_of(node).with_timeout(REQUEST_TIMEOUT);
-            let (history, over) = (Arc::clone(history), Arc::clone(&tags.over));
+            let history = Arc::clone(history);
+            let over = Arc::clone(&tags.over);
             tags.tasks.spawn(read(client, node.name.clone(), history, over));
         }
         tags
@@ -57,7 +58,8 @@ impl Tags {
 }
 
 async fn write(client: Client, history: Arc<History>, over: Arc<AtomicBool>, seed: u64) {
-    let (mut random, mut current) = (random(seed, 2, 0), None);
+    let mut random = random(seed, 2, 0);
+    let mut current = None;
     for turn in 1.. {
         let start = history.now();
         let (action, digest, changed) = if turn % PUTS == 0 {

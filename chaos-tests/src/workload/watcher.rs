@@ -27,7 +27,8 @@ pub struct Watcher {
 impl Watcher {
     /// Follows all changes since the cluster was founded.
     pub fn start(cluster: &Cluster, repository: &str) -> Self {
-        let (seen, connections) = (Arc::default(), Arc::default());
+        let seen = Arc::default();
+        let connections = Arc::default();
         let mut feed = Feed { since: "0".to_owned(), seen: Arc::clone(&seen) };
         let paths: Vec<_> =
             cluster.urls().iter().map(|url| format!("{url}/api/v1/watch?repository={repository}")).collect();
@@ -66,7 +67,8 @@ impl Feed {
         let path = format!("{path}&since={}", self.since);
         let reply = plain_http(Duration::from_secs(600)).get(path).send().await?.error_for_status()?;
         connections.fetch_add(1, Ordering::Relaxed);
-        let (mut text, mut chunks) = (Vec::new(), reply.bytes_stream());
+        let mut text = Vec::new();
+        let mut chunks = reply.bytes_stream();
         while let Some(chunk) = tokio::time::timeout(SILENCE, chunks.next()).await? {
             text.extend_from_slice(&chunk?);
             while let Some(end) = text.windows(2).position(|pair| pair == b"\n\n") {

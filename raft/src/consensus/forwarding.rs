@@ -78,7 +78,9 @@ fn gather(
     first: Waiting,
     waiting: &mut mpsc::Receiver<Waiting>,
 ) -> (Vec<Arc<Proposal>>, Vec<oneshot::Sender<Outcome>>) {
-    let (mut proposals, mut answers, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut proposals = Vec::new();
+    let mut answers = Vec::new();
+    let mut bytes = 0;
     let mut next = Some(first);
     while let Some(Waiting { proposal, answer }) = next {
         bytes += proposal.command.bulk_bytes();

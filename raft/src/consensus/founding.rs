@@ -59,7 +59,8 @@ impl Consensus {
         let others = self.options().peers.iter().filter(|peer| **peer != own.record.peer_address);
         let asked = others.map(|peer| async move { (peer, self.identity_of(peer, ASK_LIMIT).await) });
         let mut known = BTreeMap::from([(own.id, own.clone())]);
-        let (mut silent, mut clusters) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut silent = Vec::new();
+        let mut clusters = BTreeMap::<_, Vec<_>>::new();
         for (peer, answer) in join_all(asked).await {
             match answer {
                 Ok(identity) => {
@@ -73,7 +74,8 @@ impl Consensus {
         }
         // The address of a node that no longer exists may belong to another cluster by now.
         if let Some(((one, at), (other, there))) = clusters.iter().zip(clusters.iter().skip(1)).next() {
-            let (at, there) = (at[0], there[0]);
+            let at = at[0];
+            let there = there[0];
             return Err(format!(
                 "the peers belong to different clusters ({at} to {one}, {there} to {other}): remove those from \
                  `peers` that are not in this node's cluster"
@@ -102,9 +104,11 @@ impl Consensus {
 
     /// Checks that the others reach this node at the address that it advertises. It may not reach itself there, behind a NAT.
     async fn check_own_address(&self, known: &[Identity]) -> Result<(), String> {
-        let (own, address) = (self.node_id(), &self.record().peer_address);
+        let own = self.node_id();
+        let address = &self.record().peer_address;
         let asked = known.iter().filter(|other| other.id != own).map(async |other| {
-            let (at, name) = (&other.record.peer_address, &other.record.name);
+            let at = &other.record.peer_address;
+            let name = &other.record.name;
             // Releases before 0.14 refuse this call. Why others do not answer is reported later.
             let found: Result<Identity, String> =
                 self.client().call(at, Some(other.id), Call::Reach, address, ASK_LIMIT).await.ok()?;
@@ -214,7 +218,8 @@ impl Consensus {
         if self.is_member() {
             return Ok(());
         }
-        let (own, client) = (self.node_id(), self.client());
+        let own = self.node_id();
+        let client = self.client();
         let members = self.other_members();
         // If the members have moved since, only the configuration has their addresses.
         let mut addresses: BTreeSet<&String> = members.iter().map(|(_, address)| address).collect();
@@ -235,8 +240,11 @@ impl Consensus {
     }
 
     async fn join(&self, peer: &str, cluster_id: Uuid) -> Result<(), String> {
-        let (id, record, levels) = (self.node_id(), self.record().clone(), self.options().levels);
-        let (request, mut address) = (JoinRequest { id, record, cluster_id, levels }, peer.to_owned());
+        let id = self.node_id();
+        let record = self.record().clone();
+        let levels = self.options().levels;
+        let request = JoinRequest { id, record, cluster_id, levels };
+        let mut address = peer.to_owned();
         // A follower names the leader, which may change in the meantime.
         for _ in 0..3 {
             match self.client().call(&address, None, Call::Join, &request, ASK_LIMIT).await {

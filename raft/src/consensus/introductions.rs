@@ -66,7 +66,8 @@ impl Consensus {
         if self.is_held() {
             return Ok(());
         }
-        let (address, others) = (&self.record().peer_address, self.other_addresses());
+        let address = &self.record().peer_address;
+        let others = self.other_addresses();
         if let Err(reason) = introduce(self.client(), self.node_id(), address, &others, INTRODUCTION_LIMIT).await {
             self.stop_because(reason);
         }
@@ -85,7 +86,8 @@ impl Consensus {
     /// its address.
     pub(super) async fn introduced(&self, introduction: Introduction, ip: Option<IpAddr>) -> Option<Pong> {
         let Introduction { id, address, process } = introduction;
-        let (port, members) = (port_of_name(&address)?, self.members());
+        let port = port_of_name(&address)?;
+        let members = self.members();
         self.note_introduction(id, &members);
         if address == self.record().peer_address {
             return self.pong_of(id).filter(|_| id == self.node_id());

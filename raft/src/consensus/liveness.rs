@@ -172,7 +172,8 @@ impl Liveness {
     /// Records that pings are sent now.
     fn pinging(&self) {
         let mut seen = self.shared.seen.lock();
-        let (pause, now) = (self.own_pause(), Instant::now());
+        let pause = self.own_pause();
+        let now = Instant::now();
         for at in seen.values_mut().filter_map(|seen| seen.at.as_mut()) {
             *at = now.min(*at + pause);
         }
@@ -245,7 +246,8 @@ impl Liveness {
 
     /// Pings a member, and records how long that took or why it failed.
     async fn ping(&self, client: &RaftClient, member: &Member) -> Result<Pong, CallError> {
-        let (address, began) = (&member.record.peer_address, Instant::now());
+        let address = &member.record.peer_address;
+        let began = Instant::now();
         let answer = client.call(address, Some(member.id), Call::Ping, &self.shared.own_id, PING_LIMIT).await;
         let failure = match &answer {
             Ok(_) => None,
@@ -348,14 +350,12 @@ impl Liveness {
                 if has_left || in_flight.lock().insert(member.id, ()).is_some() {
                     continue;
                 }
-                let (liveness, client, member, in_flight, members, progress) = (
-                    self.clone(),
-                    client.clone(),
-                    member.clone(),
-                    in_flight.clone(),
-                    members.clone(),
-                    progress.clone(),
-                );
+                let liveness = self.clone();
+                let client = client.clone();
+                let member = member.clone();
+                let in_flight = in_flight.clone();
+                let members = members.clone();
+                let progress = progress.clone();
                 tokio::spawn(async move {
                     let address = &member.record.peer_address;
                     let answer = liveness.ping(&client, &member).await;

@@ -74,7 +74,8 @@ impl Consensus {
         if !self.is_held() {
             return None;
         }
-        let (own, logged) = (&self.record().peer_address, self.inner.routes.logged(self.node_id()));
+        let own = &self.record().peer_address;
+        let logged = self.inner.routes.logged(self.node_id());
         let former = logged.map(|record| record.peer_address).filter(|former| former != own);
         let moved = format!("this node has moved{} to {own}", former.map_or(String::new(), |at| format!(" from {at}")));
         Some(match &self.inner.own_move.lock().obstacle {
@@ -274,7 +275,9 @@ impl Consensus {
     /// Pings the configured peers that are not at a member's address. If this node was removed and the members have moved since,
     /// only they can tell it.
     async fn ask_whether_removed(&self) {
-        let (own, index, members) = (self.node_id(), self.applied_index(), self.members());
+        let own = self.node_id();
+        let index = self.applied_index();
+        let members = self.members();
         let is_member = |id| members.iter().any(|member| member.id == id);
         let is_unknown = |peer: &&String| members.iter().all(|member| member.record.peer_address != **peer);
         let peers = self.options().peers.iter().filter(is_unknown).filter(|_| is_member(own));

@@ -120,7 +120,8 @@ impl Consensus {
         if self.is_held() {
             return 0;
         }
-        let (id, others) = (self.node_id(), self.other_members());
+        let id = self.node_id();
+        let others = self.other_members();
         let synced = self.raft().watch_log_progress().get().and_then(|synced| synced.last_log_id);
         // Entries may be applied before they are synced. After a power cut, they would be missing.
         let index = synced.map_or(0, |log_id| log_id.index).min(self.applied_index());

@@ -127,7 +127,8 @@ pub(crate) async fn check(
     }
     // If the whole machine was copied, the copy has the same address. The others may reach an original that this node does
     // not, if its name resolves to its own machine here.
-    let (id, others) = (options.node_id, others.iter().map(|(_, address)| address));
+    let id = options.node_id;
+    let others = others.iter().map(|(_, address)| address);
     let pinged = client.call::<_, Pong>(configured, Some(id), Call::Ping, &id, LIMIT);
     let introduced = introduce(client, id, configured, others, LIMIT);
     let (pong, peers, introduced) = join3(pinged, check_peers(options, client, cluster, has_images), introduced).await;
@@ -195,7 +196,8 @@ mod tests {
 
     #[test]
     fn only_if_every_peer_belongs_to_another_cluster_a_node_is_in_the_wrong_place() {
-        let (own, other) = (Uuid::from_u128(1), Uuid::from_u128(2));
+        let own = Uuid::from_u128(1);
+        let other = Uuid::from_u128(2);
         assert_eq!(judge(own, &[]), Verdict::Fine);
         assert_eq!(judge(own, &[None, None]), Verdict::Fine, "after a power cut");
         assert_eq!(judge(own, &[Some(own), Some(other)]), Verdict::Fine, "a stranger at the address of a lost node");

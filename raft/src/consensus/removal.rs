@@ -64,7 +64,8 @@ impl Consensus {
                 None => RemoveReply::NotLeader,
                 Some(leader) if leader.id == self.node_id() => self.remove_here(id, how).await,
                 Some(leader) => {
-                    let (address, request) = (leader.record.peer_address, (id, how));
+                    let address = leader.record.peer_address;
+                    let request = (id, how);
                     let call = self.client().call(&address, Some(leader.id), Call::Remove, &request, REMOVE_LIMIT);
                     call.await.unwrap_or_else(|problem| {
                         reason = problem.to_string();

@@ -37,7 +37,8 @@ impl Consensus {
             lost.clear();
             return;
         }
-        let (members, commit_index) = (self.members(), self.status().commit_index);
+        let members = self.members();
+        let commit_index = self.status().commit_index;
         let keeps_up = |member: &&Member| {
             self.pong_of(member.id).is_some_and(|pong| commit_index.saturating_sub(pong.applied_index) < LAG_MAX)
         };

@@ -18,7 +18,8 @@ const LOG_MAX_BYTES: u64 = 256 << 20;
 impl Consensus {
     /// Builds a snapshot when the log has grown enough since the last one.
     pub(super) async fn build_snapshots(self, task: Task) {
-        let (mut last_bytes, mut last_snapshot) = (0, 0);
+        let mut last_bytes = 0;
+        let mut last_snapshot = 0;
         let mut ticks = tokio::time::interval(Duration::from_secs(1));
         loop {
             ticks.tick().await;

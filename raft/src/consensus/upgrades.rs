@@ -133,7 +133,8 @@ mod tests {
             next(1, &members.iter().enumerate().map(support).collect::<Vec<_>>(), crate::Options::UPGRADE_AFTER)
         };
         let waits = |reason: &str| Some(Err(reason.to_owned()));
-        let (day, now) = (24 * HOUR, Duration::ZERO);
+        let day = 24 * HOUR;
+        let now = Duration::ZERO;
         assert_eq!(next(&[(2, day, now), (3, 2 * day, now), (2, day, now)]), Some(Ok(2)));
         assert_eq!(
             next(&[(2, day, now), (1, day, now), (1, day, now)]),

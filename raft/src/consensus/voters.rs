@@ -168,7 +168,8 @@ impl Consensus {
     /// Keeps the set of voters right while this node leads. Runs until the node stops.
     pub(crate) async fn keep_voters(self, task: Task) {
         let mut kept_up: BTreeMap<NodeId, Instant> = BTreeMap::new();
-        let (mut lost, mut handed_over) = (Lost::default(), None);
+        let mut lost = Lost::default();
+        let mut handed_over = None;
         let mut ticks = tokio::time::interval(LOOK_EACH);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -206,7 +207,9 @@ impl Consensus {
             // The leader of a joint change failed between its two steps.
             return self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await;
         }
-        let (members, by, now) = (self.members(), self.measure(), Instant::now());
+        let members = self.members();
+        let by = self.measure();
+        let now = Instant::now();
         let keeps_up = |member: &&Member| {
             let pong = self.pong_of(member.id);
             match kept_up.contains_key(&member.id) {

@@ -36,7 +36,8 @@ impl Consensus {
             actor: actor::current().to_string(),
             command,
         });
-        let (mut sent, began) = (false, Instant::now());
+        let mut sent = false;
+        let began = Instant::now();
         let attempts = async {
             while self.quorum_reachable() {
                 if let Some(answer) = self.attempt(&proposal, &mut sent).await {

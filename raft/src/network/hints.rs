@@ -33,7 +33,8 @@ impl Hints {
 
     /// Records that the node which advertises `address` has answered at `socket`.
     pub(crate) fn answered(&self, address: &str, socket: SocketAddr) {
-        let (mut hints, now) = (self.0.lock(), Instant::now());
+        let mut hints = self.0.lock();
+        let now = Instant::now();
         if let Some(hint) = hints.get_mut(address).filter(|hint| hint.socket == socket) {
             hint.answered = now;
             return;

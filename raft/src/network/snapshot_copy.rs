@@ -60,7 +60,9 @@ impl Sender<'_> {
     /// Sends all rows and waits until the node has installed them.
     pub(crate) async fn send(&self, vote: Vote, state: &StateRows) -> Result<SnapshotResponse<TypeConfig>, CallError> {
         let copy = Uuid::new_v4();
-        let (address, to, begin) = (self.address, Some(self.to), (copy, VoteForm::from(vote)));
+        let address = self.address;
+        let to = Some(self.to);
+        let begin = (copy, VoteForm::from(vote));
         let begun = self.client.call(address, to, Call::CopyBegin, &begin, CALL_LIMIT).await;
         if !matches!(begun, Ok(CopyReply::Taken)) {
             // openraft would retry immediately, and each attempt costs a flush.

@@ -38,7 +38,8 @@ impl Registry {
     /// The names of all documents in byte order, including deleted ones whose history is kept.
     pub fn document_names(&self) -> Result<Vec<DocumentName>, StorageError> {
         let prefix = keys::documents();
-        let (mut names, mut after) = (Vec::new(), None);
+        let mut names = Vec::new();
+        let mut after = None;
         while let Some((key, _)) = self.store.scan(&prefix, after.as_deref(), 1)?.pop() {
             let name: DocumentName = keys::name_of_version(&key, prefix.len())?;
             after = Some(keys::after_versions(&prefix, name.as_str()));

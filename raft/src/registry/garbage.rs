@@ -74,7 +74,8 @@ impl Registry {
         now_ms: u64,
         limit: usize,
     ) -> Result<Vec<(RepositoryName, Digest)>, StorageError> {
-        let (mut found, mut after) = (Vec::new(), None::<Vec<u8>>);
+        let mut found = Vec::new();
+        let mut after = None::<Vec<u8>>;
         loop {
             for (key, _) in self.store.scan(&keys::garbage(keys::Queue::Link), after.take().as_deref(), WALK_PAGE)? {
                 match keys::parse_candidate(&key)? {

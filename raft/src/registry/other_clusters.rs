@@ -10,7 +10,8 @@ use crate::state_machine::keys;
 impl Registry {
     /// All clusters that a document declares, even one that this release cannot read.
     pub fn report_heads(&self) -> Result<Vec<(DocumentName, ReportHead)>, StorageError> {
-        let (prefix, mut heads) = (keys::report_heads(), Vec::new());
+        let prefix = keys::report_heads();
+        let mut heads = Vec::new();
         self.each_row(&prefix, |key, stored| {
             let name = keys::text_after(key, prefix.len())?;
             heads.extend(self.scanned(key, stored)?.map(|head| (name, head)));

@@ -94,7 +94,8 @@ impl Registry {
         limit: usize,
     ) -> Result<Vec<(Tag, Option<Digest>)>, StorageError> {
         let prefix = keys::histories(repository);
-        let (mut tags, mut after) = (Vec::new(), after.map(|tag| keys::after_versions(&prefix, tag.as_str())));
+        let mut tags = Vec::new();
+        let mut after = after.map(|tag| keys::after_versions(&prefix, tag.as_str()));
         while tags.len() < limit
             && let Some((key, _)) = self.store.scan(&prefix, after.as_deref(), 1)?.pop()
         {
@@ -206,7 +207,8 @@ impl Registry {
         // might be found and an earlier one missed, so they are left out.
         let applied: Option<AppliedRow> = self.row(&keys::applied())?;
         let applied = applied.and_then(|row| row.log_id).map_or(0, |log_id| log_id.index);
-        let (mut changes, mut row_before) = (Vec::new(), CHANGES.before(after.revision));
+        let mut changes = Vec::new();
+        let mut row_before = CHANGES.before(after.revision);
         loop {
             let rows = self.store.scan(&CHANGES.rows(), row_before.as_deref(), CHANGE_ROWS)?;
             for envelope in rows.iter().flat_map(|(_, row)| envelopes(row)) {

@@ -224,7 +224,8 @@ fn put_link(
         return Ok(false);
     }
     let uses = uses::link_begins(state, repository, digest)?;
-    let (revision, unused_since_ms) = (state.index(), state.time_ms());
+    let revision = state.index();
+    let unused_since_ms = state.time_ms();
     blob.links += 1;
     sizes::begin(state, &key, repository, blob)?;
     let former_uses = shelf::take(state, repository, digest, blob)?.map_or(0, |shelved| shelved.uses);

@@ -46,7 +46,8 @@ pub(super) fn refusal_below(
     if state.level()? < level::FORMER_TAGS || state.first_after(&keys::all_blocked(), None)?.is_none() {
         return refusal(state, digest);
     }
-    let (mut left, mut seen) = (vec![*digest], BTreeSet::new());
+    let mut left = vec![*digest];
+    let mut seen = BTreeSet::new();
     while seen.len() < BELOW_MAX
         && let Some(next) = left.pop()
     {
@@ -68,7 +69,8 @@ pub(super) fn refusal_below(
 /// The refusal to delete a repository, if it holds a blocked manifest or keeps one for history. From
 /// [`level::FORMER_TAGS`] on, also if one of its indexes only lists it.
 pub(super) fn refusal_in(state: &State<'_>, repository: &RepositoryName) -> Result<Option<Refusal>, StorageError> {
-    let (prefix, mut after) = (keys::all_blocked(), None::<Vec<u8>>);
+    let prefix = keys::all_blocked();
+    let mut after = None::<Vec<u8>>;
     loop {
         for (key, _) in state.scan_some(&prefix, after.take().as_deref(), PAGE)? {
             let digest = key.get(prefix.len()..).and_then(Digest::from_key);

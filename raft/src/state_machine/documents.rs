@@ -108,7 +108,8 @@ fn write(
         state.put(keys::space_rules(), &SpaceRecord { rules: space.clone(), time_ms: state.time_ms() })?;
     }
     if rules.is_some() || space.is_some() {
-        let (rules, space) = (state.get(&keys::rules())?, state.get(&keys::space_rules())?);
+        let rules = state.get(&keys::rules())?;
+        let space = state.get(&keys::space_rules())?;
         state.set_rules(compiled(rules, space)?);
         garbage::begin_shortening(state)?;
     }
@@ -211,7 +212,8 @@ fn displaced(
         return Ok(Some(Vec::new()));
     }
     let prefix = keys::documents();
-    let (mut deleted, mut after) = (Vec::new(), None);
+    let mut deleted = Vec::new();
+    let mut after = None;
     while let Some((key, row)) = state.first_after(&prefix, after.as_deref())? {
         let name: DocumentName = keys::name_of_version(&key, prefix.len())?;
         after = Some(keys::after_versions(&prefix, name.as_str()));

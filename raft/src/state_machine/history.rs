@@ -150,7 +150,8 @@ pub(super) fn forget(state: &mut State<'_>) -> Result<(), StorageError> {
     }
     let Some(limit) = state.time_ms().checked_sub(state.rules().history_ms()) else { return Ok(()) };
     let mut left = 2 * made.max(STEP * FEW) as usize;
-    let (mut floor, mut last) = (None, None);
+    let mut floor = None;
+    let mut last = None;
     while left > 0 {
         let Some((key, row)) = state.first_after(&CHANGES.rows(), last.as_deref())? else { break };
         // Entries are still appended to this block, and its rows must begin with the first.

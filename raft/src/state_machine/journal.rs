@@ -70,7 +70,8 @@ impl Journal {
     /// than [`crate::wire::MESSAGE_MAX`] allows.
     fn parts(&self, state: &State<'_>) -> Result<u32, StorageError> {
         let has = |part: u32| state.exists(&self.row(state.index(), part));
-        let (mut there, mut absent) = (0, 1);
+        let mut there = 0;
+        let mut absent = 1;
         if !has(0)? {
             return Ok(0);
         }

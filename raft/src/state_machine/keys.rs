@@ -458,7 +458,8 @@ impl Queue {
     /// All queues with the age in milliseconds at which their candidates are deleted, in the order of collection: each
     /// may add candidates to a later one.
     pub(crate) fn aged(rules: &Rules) -> [(Self, u64); 3] {
-        let (kept, grace) = (rules.history_ms(), rules.garbage_grace_ms());
+        let kept = rules.history_ms();
+        let grace = rules.garbage_grace_ms();
         [(Self::Former, kept), (Self::Link, grace), (Self::Bytes, grace)]
     }
 }

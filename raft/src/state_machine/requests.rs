@@ -34,7 +34,8 @@ impl Requests {
     /// Loads them from the rows.
     pub(crate) fn load(reader: &dyn Reader) -> Result<Self, StorageError> {
         let floor = reader.get(&keys::request_floor())?.map_or(Ok(0), |row| wire::decode(Kind::Row, &row))?;
-        let (mut applied, mut after) = (BTreeMap::new(), None);
+        let mut applied = BTreeMap::new();
+        let mut after = None;
         loop {
             let rows = reader.scan(&REQUESTS.rows(), after.as_deref(), ROWS)?;
             for (_, row) in &rows {

@@ -134,7 +134,8 @@ fn resize_total(state: &mut State<'_>, bytes: i64, shared: i64) -> Result<(), St
 
 /// Adds to the growth of the current day.
 fn grow(state: &mut State<'_>, repository: &RepositoryName, bytes: i64) -> Result<(), StorageError> {
-    let (key, day) = (keys::repository(repository), state.time_ms() / DAY_MS);
+    let key = keys::repository(repository);
+    let day = state.time_ms() / DAY_MS;
     let mut record: RepositoryRecord = state.get(&key)?.unwrap_or_default();
     let size = &mut record.size;
     if size.day != day {

@@ -54,7 +54,8 @@ pub(super) struct Derived {
 impl Derived {
     pub(super) fn of(store: &StateRows, checksums: &Checksums) -> Result<Self, StorageError> {
         let generation = store.generation();
-        let (cache, rules) = (RowCache::default(), Arc::new(load_rules(store)?));
+        let cache = RowCache::default();
+        let rules = Arc::new(load_rules(store)?);
         let index = Applied::load(|key| store.get(key))?.log_id.map_or(0, |log_id| log_id.index);
         let checksum = Checksum::load(store, index)?;
         // Checksums of the former rows may be wrong.
@@ -103,7 +104,9 @@ impl Worker {
             requests,
         );
         let mut answers = Vec::new();
-        let (mut named, mut files, mut are_same_members) = (Vec::new(), Vec::new(), true);
+        let mut named = Vec::new();
+        let mut files = Vec::new();
+        let mut are_same_members = true;
         for (entry, responder) in work {
             let log_id = entry.log_id();
             state.set_index(log_id.index);
@@ -141,11 +144,13 @@ impl Worker {
         let level = state.level()?;
         self.levels.check(level)?;
         applied.time_ms = state.time_ms();
-        let (rules, layout) = (state.current_rules(), state.layout().clone());
+        let rules = state.current_rules();
+        let layout = state.layout().clone();
         if files.iter().any(|file| matches!(file, File::Collected { .. })) {
             named.push(AppliedBlob::Collected);
         }
-        let (mut rows, mut changed) = (Vec::new(), *checksum);
+        let mut rows = Vec::new();
+        let mut changed = *checksum;
         for (key, value) in state.into_rows() {
             let former = reader.get(&key)?;
             // Putting a manifest again, for example under another tag, writes the row with its content again.
@@ -190,7 +195,8 @@ impl Worker {
         if self.store.unflushed_bytes() < FLUSH_EACH || self.flushing.swap(true, Ordering::AcqRel) {
             return;
         }
-        let (store, flushing) = (self.store.clone(), self.flushing.clone());
+        let store = self.store.clone();
+        let flushing = self.flushing.clone();
         let spawned = spawn_thread("flush", move || {
             if let Err(problem) = store.flush() {
                 tracing::error!(error = %problem, "could not sync the state");

@@ -81,10 +81,11 @@ impl Checksum {
     }
 
     fn of_keyspace(store: &StateRows, space: Keyspace) -> Result<Self, StorageError> {
-        let (own, own_parts) =
-            ([keys::applied(), keys::checksum(), keys::snapshot_marker()], long_rows::parts_of(&keys::applied()));
+        let own = [keys::applied(), keys::checksum(), keys::snapshot_marker()];
+        let own_parts = long_rows::parts_of(&keys::applied());
         let counts = |key: &Vec<u8>| !own.contains(key) && !key.starts_with(&own_parts);
-        let (mut checksum, mut after) = (Self::default(), None::<Vec<u8>>);
+        let mut checksum = Self::default();
+        let mut after = None::<Vec<u8>>;
         loop {
             let rows = store.scan(&[space.prefix()], after.as_deref(), PAGE)?;
             for (key, value) in rows.iter().filter(|(key, _)| counts(key)) {

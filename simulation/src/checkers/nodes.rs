@@ -28,9 +28,12 @@ fn check_twins(events: &Events) -> Result<(), Violation> {
 
 pub(super) fn check(events: &Events) -> Result<(), Violation> {
     check_twins(events)?;
-    let (mut checksums, mut leaders) = (BTreeMap::new(), BTreeMap::new());
-    let (mut starts, mut level) = (BTreeMap::<Id, u32>::new(), 0);
-    let (mut members, mut gone) = (Members::default(), BTreeSet::new());
+    let mut checksums = BTreeMap::new();
+    let mut leaders = BTreeMap::new();
+    let mut starts = BTreeMap::<Id, u32>::new();
+    let mut level = 0;
+    let mut members = Members::default();
+    let mut gone = BTreeSet::new();
     for (place, (at_ms, event)) in events.iter().enumerate() {
         match event {
             Event::Panicked(text) => return broken(*at_ms, "no node panics", text.clone()),

@@ -71,7 +71,8 @@ fn a_change_with_an_unknown_outcome_may_take_effect_later_or_never() {
 
 #[test]
 fn wrong_replies_are_found() {
-    let (only_first, both) = (|| end(1, &[(10, 1)]), || end(1, &[(10, 1), (12, 2)]));
+    let only_first = || end(1, &[(10, 1)]);
+    let both = || end(1, &[(10, 1), (12, 2)]);
     breaks("I1:", vec![end(1, &[])]);
     breaks("I6:", vec![end(1, &[(10, 1), (11, 1)])]);
     breaks("I2: reads", vec![asked(2, READ), answered(2, Reply::Found(None)), only_first()]);

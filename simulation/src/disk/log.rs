@@ -96,7 +96,8 @@ impl Log for OpenLog {
     }
 
     fn read(&self, start: u64, end: u64, _max_bytes: u64) -> Result<Vec<(u64, Bytes)>, StorageError> {
-        let (content, disk) = (self.content.lock(), self.disk.lock());
+        let content = self.content.lock();
+        let disk = self.disk.lock();
         let wanted = content.entries.range(start..end.max(start));
         let synced = wanted.take_while(|(index, entry)| disk.log.entries.get(index) == Some(entry));
         Ok(synced.map(|(index, entry)| (*index, entry.clone())).collect())

@@ -49,7 +49,9 @@ impl World {
     pub(super) fn run_faults(&mut self) {
         let mut faults = self.plan.faults.clone();
         faults.sort_by_key(|fault| fault.at_ms);
-        let (mut coming, mut waiting, mut ongoing) = (VecDeque::from(faults), Vec::new(), Ongoing::default());
+        let mut coming = VecDeque::from(faults);
+        let mut waiting = Vec::new();
+        let mut ongoing = Ongoing::default();
         while self.now_ms() < self.plan.heal_at {
             let now_ms = self.now_ms();
             if now_ms.is_multiple_of(RETRY_MS) {
@@ -104,7 +106,8 @@ impl World {
     }
 
     fn allows(&self, fault: Fault, targets: &[usize], ongoing: &Ongoing) -> bool {
-        let (members, is_one) = (self.members.1.all(), targets.len() == 1);
+        let members = self.members.1.all();
+        let is_one = targets.len() == 1;
         match fault.kind {
             // A copy with the name of an original that nobody hears cannot be told from a node that has moved.
             _ if self.clone_deaf_until_ms.is_some() => {
@@ -143,7 +146,8 @@ impl World {
 
     fn hit(&mut self, number: usize, fault: Fault, ongoing: &mut Ongoing) {
         let (Some(machine), until_ms) = (self.machines.get_mut(&number), fault.at_ms + fault.for_ms) else { return };
-        let (node, process) = (machine.id(), machine.process.as_mut());
+        let node = machine.id();
+        let process = machine.process.as_mut();
         if matches!(fault.kind, Kind::Kill | Kind::Stop | Kind::Move | Kind::Readdress | Kind::Release | Kind::LoseDisk)
         {
             machine.down_until_ms = machine.down_until_ms.max(until_ms);
@@ -181,7 +185,8 @@ impl World {
                 self.twin_was_member = false;
                 self.dns.assign(TWIN, address_of(TWIN, fault.at_ms as i64));
                 self.clone_deaf_until_ms = (fault.kind == Kind::Clone).then_some(until_ms);
-                let (disk, highest) = (Arc::new(Mutex::new(copy_of(machine, &mut self.random))), machine.highest);
+                let disk = Arc::new(Mutex::new(copy_of(machine, &mut self.random)));
+                let highest = machine.highest;
                 let twin = Machine { hardware: Arc::default(), disk, highest, process: None, down_until_ms: 0 };
                 self.machines.insert(TWIN, twin);
             }
@@ -226,7 +231,8 @@ impl World {
         let Some((copy, _)) = ongoing.copy.as_ref().filter(|(_, fault)| now_ms >= fault.at_ms + fault.for_ms) else {
             return;
         };
-        let (node, end) = (copy.id, copy.log.end());
+        let node = copy.id;
+        let end = copy.log.end();
         let had_more = |(at_ms, event): &(u64, Event)| {
             at_ms + CALM_MS < now_ms
                 && matches!(event, Event::Applied { node: by, revision, .. } if *by == node && *revision > end)

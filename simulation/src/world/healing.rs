@@ -91,7 +91,8 @@ impl World {
         if members.all() != nodes {
             return Some(format!("the members are {}, but the nodes are {}", names(&members.all()), names(&nodes)));
         }
-        let (voters, possible) = (members.voters.len(), nodes.len().min(self.plan.max_voters as usize));
+        let voters = members.voters.len();
+        let possible = nodes.len().min(self.plan.max_voters as usize);
         if voters != (possible - 1) | 1 && (voters, possible) != (2, 2) {
             return Some(format!("{voters} of {} members vote", nodes.len()));
         }

@@ -24,7 +24,8 @@ impl World {
     /// Lets the twin and its original change places once the cluster has the twin's address. Both keep running as they are.
     pub(super) fn follow_twin(&mut self) {
         let Some(twin) = self.machines.get(&TWIN).filter(|_| self.clone_deaf_until_ms.is_none()) else { return };
-        let (node, highest) = (twin.id(), twin.highest);
+        let node = twin.id();
+        let highest = twin.highest;
         if self.addresses.get(&node) != Some(&self.dns.address_of(TWIN)) {
             return;
         }

@@ -205,7 +205,8 @@ impl Log {
 
     /// A record that says how many before it are missing.
     fn gap(&self, lost: u64) -> AuditRecord<'_> {
-        let (time, node) = (rfc3339(now().as_millis() as u64).into(), Cow::Borrowed(&*self.0.node));
+        let time = rfc3339(now().as_millis() as u64).into();
+        let node = Cow::Borrowed(&*self.0.node);
         AuditRecord { time, node, lost, ..AuditRecord::default() }
     }
 
@@ -280,7 +281,8 @@ impl AuditWriter {
 
     fn run(mut self) {
         let created = self.shared().dir.join(CURRENT).metadata().and_then(|metadata| metadata.created());
-        let (mut synced, mut began) = (Instant::now(), created.unwrap_or_else(|_| SystemTime::now()));
+        let mut synced = Instant::now();
+        let mut began = created.unwrap_or_else(|_| SystemTime::now());
         loop {
             let is_closed = self.shared().is_closed.load(Ordering::Relaxed);
             let waiting = self.log.take();
@@ -399,7 +401,9 @@ impl AuditWriter {
         if !self.must_prune || self.pruning.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return;
         }
-        let (dir, config, shortage) = (self.shared().dir.clone(), self.config.clone(), self.shortage.clone());
+        let dir = self.shared().dir.clone();
+        let config = self.config.clone();
+        let shortage = self.shortage.clone();
         let pruner = self.pruner.clone();
         let prune = move || {
             if let Err(error) = pruner.lock().prune(&dir, &config, &shortage) {
@@ -483,10 +487,12 @@ pub(super) mod tests {
 
     #[test]
     fn only_the_client_that_outruns_the_disk_is_slowed_down() {
-        let (known, anonymous) = (Log::new("unused".into(), "n1"), Log::new("unused".into(), "n1"));
+        let known = Log::new("unused".into(), "n1");
+        let anonymous = Log::new("unused".into(), "n1");
         let log = AuditLog(Arc::new(Logs { known, anonymous, shortage: Shortage::of(Pool::AuditLog) }));
         let add = |who: &str, bytes: usize| {
-            let (who, path) = (who.into(), "x".repeat(bytes).into());
+            let who = who.into();
+            let path = "x".repeat(bytes).into();
             log.add(&AuditRecord { who, path, authenticated_by: Some("password".into()), ..AuditRecord::default() });
         };
         let slowed = || ["robot:ci", "user:alice"].map(|who| log.is_behind_with(&Holder::Account(who.into())));

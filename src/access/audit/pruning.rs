@@ -82,7 +82,8 @@ impl Pruner {
 
     /// If a client has more than a quarter of these files, removes its records from the oldest one, and returns it.
     fn remove_from_largest(&mut self, all: &[(SystemTime, PathBuf)], file_max: u64) -> io::Result<Option<Holder>> {
-        let (mut tally, mut total) = (PoolUsage::default(), 0);
+        let mut tally = PoolUsage::default();
+        let mut total = 0;
         for (_, path) in all {
             if !self.written.contains_key(path) {
                 self.written.insert(path.clone(), larger_clients(path)?);
@@ -192,7 +193,8 @@ mod tests {
     /// Writes 50 files of 20 records, whose accounts `who` chooses by these two numbers. Returns what is left, and the
     /// subjects of the problems.
     fn left(who: impl Fn(u64, u64) -> String) -> (String, Vec<String>) {
-        let (folder, shortage) = (tempfile::tempdir().expect("a folder"), Shortage::of(Pool::AuditLog));
+        let folder = tempfile::tempdir().expect("a folder");
+        let shortage = Shortage::of(Pool::AuditLog);
         let config = AuditConfig { stdout: false, max_size: ByteSize::b(MAX_SIZE), max_age: Duration::from_secs(3600) };
         let mut pruner = Pruner::default();
         let began = SystemTime::now() - Duration::from_secs(60);
@@ -222,7 +224,8 @@ mod tests {
 
     #[test]
     fn a_flood_in_the_current_file_pushes_out_no_older_records() {
-        let (folder, shortage) = (tempfile::tempdir().expect("a folder"), Shortage::of(Pool::AuditLog));
+        let folder = tempfile::tempdir().expect("a folder");
+        let shortage = Shortage::of(Pool::AuditLog);
         let config = AuditConfig { stdout: false, max_size: ByteSize::b(MAX_SIZE), max_age: Duration::from_secs(3600) };
         let record = |who| format!("{}\n", serde_json::json!({"who": who, "address": "::1", "authenticated_by": "a"}));
         let older = folder.path().join("audit-1.jsonl");

@@ -121,7 +121,8 @@ impl Lines {
         ];
         let lists =
             [(",\"groups\":[", groups), (",\"tags\":[", tags), (",\"also\":[", also), (",\"manifests\":[", manifests)];
-        let (start, mut quotes) = (self.text.len(), 0);
+        let start = self.text.len();
+        let mut quotes = 0;
         for (name, value) in texts {
             if let Some(value) = value {
                 self.text.extend_from_slice(name.as_bytes());
@@ -169,7 +170,8 @@ impl Lines {
 /// Whether texts that were added between `quotes` quotes may contain characters to escape. Looks at every byte, in
 /// pieces whose quotes a `u8` can count, because the compiler vectorizes that.
 fn needs_escapes(added: &[u8], quotes: usize) -> bool {
-    let (mut found, mut is_odd) = (0, false);
+    let mut found = 0;
+    let mut is_odd = false;
     for piece in added.chunks(128) {
         let mut in_piece = 0u8;
         for byte in piece {

@@ -52,7 +52,8 @@ impl Log {
         let digests: HashSet<&str> = wanted.digests.iter().map(|digest| abbreviated(digest)).collect();
         for (_, path) in files(&self.0.dir)?.into_iter().rev() {
             let room = FOUND_MAX - found.len();
-            let (mut matching, mut is_older) = (VecDeque::new(), false);
+            let mut matching = VecDeque::new();
+            let mut is_older = false;
             // It may have been renamed or deleted since it was listed.
             let file = match File::open(path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
@@ -170,7 +171,8 @@ mod tests {
         let log = AuditLog::start(folder.path(), "n1", &config(1 << 20)).expect("started");
         (0..10).for_each(|number| log.add(&record(number)));
         let also = Cow::Owned(vec!["payments/app:v1".to_owned()]);
-        let (node, authenticated_by) = (log.node().into(), Some("robot token".into()));
+        let node = log.node().into();
+        let authenticated_by = Some("robot token".into());
         log.add(&AuditRecord { node, also, authenticated_by, repository: None, who: "robot:ci".into(), ..record(10) });
         log.close();
         assert_eq!(found(&log, 7, None, None), ["team/app-7", "team/app-8", "team/app-9"]);

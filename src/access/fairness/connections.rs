@@ -149,7 +149,8 @@ impl Connections {
             Holding::new(&usage.holder, (usage.requests == 0).then_some(idle))
         });
         let open: Vec<_> = open.collect();
-        let (limit, half_reserve) = (self.0.limit, self.0.limit / 16);
+        let limit = self.0.limit;
+        let half_reserve = self.0.limit / 16;
         let is_urgent = open.len() > limit + half_reserve;
         // A little more than needed, so that the next connections find room.
         let mut ended = crowding::surplus(&open, open.len().saturating_sub(limit - half_reserve), |seat, is_large| {
@@ -281,7 +282,8 @@ mod tests {
     #[tokio::test]
     async fn a_connection_is_not_idle_while_its_request_waits_for_the_node() -> std::io::Result<()> {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-        let (pool, listener) = (Connections::up_to(0), tokio::net::TcpListener::bind("127.0.0.1:0").await?);
+        let pool = Connections::up_to(0);
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let mut client = TcpStream::connect(listener.local_addr()?).await?;
         let (mut accepted, _) = listener.accept().await?;
         let seat = pool.seat(&accepted).expect("a seat");

@@ -73,9 +73,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_that_trickles_is_ended_and_a_slow_one_is_not() {
-        let (pause, between) = (Duration::from_millis(40), Duration::from_millis(5));
+        let pause = Duration::from_millis(40);
+        let between = Duration::from_millis(5);
         for (bytes, is_ended) in [(1, true), (100_000, false)] {
-            let (mut pace, mut ended) = (Pace::new(pause), false);
+            let mut pace = Pace::new(pause);
+            let mut ended = false;
             for _ in 0..20 {
                 ended |= pace.wait(pause, tokio::time::sleep(between)).await.is_none();
                 pace.stored(bytes);

@@ -57,7 +57,8 @@ impl Watchers {
             let number = *table.taken.keys().nth(position)?;
             table.taken.remove(&number)?.1.cancel();
         }
-        let (number, lost) = (table.next, CancellationToken::new());
+        let number = table.next;
+        let lost = CancellationToken::new();
         table.next += 1;
         table.taken.insert(number, (holder.clone(), lost.clone()));
         Some(WatcherPlace { places: self.places.clone(), number, lost })
@@ -78,7 +79,8 @@ mod tests {
     fn a_client_takes_places_from_another_until_both_have_as_many() {
         let watchers = Watchers::within(4);
         let take = |name: &str| (0..9).filter_map(|_| watchers.take(&Holder::Account(name.into()))).collect::<Vec<_>>();
-        let (first, second) = (take("ci"), take("alice"));
+        let first = take("ci");
+        let second = take("alice");
         assert_eq!((first.len(), second.len()), (4, 2));
         assert_eq!(first.iter().filter(|place| place.lost.is_cancelled()).count(), 2);
         drop(second);

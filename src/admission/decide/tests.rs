@@ -84,7 +84,8 @@ fn a_template_whose_pods_get_digests_may_name_tags() {
 
 #[test]
 fn whatever_a_pattern_approves_gets_the_denials_and_requirements_with_that_pattern() {
-    let (a, b) = (digest('a'), digest('b'));
+    let a = digest('a');
+    let b = digest('b');
     let endings = ["", ":v1", ":v9", ":live"].map(|tag| [tag.to_owned(), format!("{tag}@{a}"), format!("{tag}@{b}")]);
     let names = ["reg.example/app", "quay.io/app"];
     let texts =
@@ -112,7 +113,8 @@ fn with_rule(default: &str, rule: &str, pod: Subject) -> (bool, usize) {
 
 #[test]
 fn an_exception_needs_its_image_its_namespace_and_its_time() {
-    let (a, b) = (digest('a'), digest('b'));
+    let a = digest('a');
+    let b = digest('b');
     for verb in ["deny", "{require: {signed: [release]}}"] {
         let except = "[{images: ['reg.example/app:v1', 'quay.io/app:v1'], namespaces: [prod], until: 1970-01-02}]";
         let rule = format!("{{images: ['**'], verb: {verb}, except: {except}}}");
@@ -183,7 +185,8 @@ fn a_denied_tag_is_only_a_label_before_a_digest_that_may_run_without_it() {
 }
 
 fn images() -> impl Strategy<Value = Vec<String>> {
-    let (a, b) = (digest('a'), digest('b'));
+    let a = digest('a');
+    let b = digest('b');
     let texts = [
         "reg.example/app:v1".to_owned(),
         "reg.example/app:live".to_owned(),
@@ -272,8 +275,8 @@ impl Facts for Counting {
 
 #[test]
 fn an_image_in_many_containers_is_checked_once_and_reported_for_each() {
-    let (facts, policies) =
-        (Counting(facts(), Cell::new(0)), policies(&[("mode: enforce\ndefault: deny\n".into(), vec![])]));
+    let facts = Counting(facts(), Cell::new(0));
+    let policies = policies(&[("mode: enforce\ndefault: deny\n".into(), vec![])]);
     let subject = subject(vec!["reg.example/app:v1".to_owned(); 9], false);
     let decision = decide(&facts, &policies, &subject).unwrap();
     assert_eq!(facts.1.get(), 1);
@@ -286,7 +289,8 @@ proptest! {
     fn a_policy_that_warns_reports_what_it_would_deny_and_changes_nothing_else(
         written in prop::collection::vec(written(), 1..5), images in images(),
     ) {
-        let (all, subject) = (policies(&written), subject(images, false));
+        let all = policies(&written);
+        let subject = subject(images, false);
         let objections = |policies: &[Policy], name: &str| {
             let found = decide(&facts(), policies, &subject).unwrap().findings.into_iter();
             BTreeSet::from_iter(found.filter(|one| one.policy == name).map(|one| (one.image, one.rule, one.reason)))

@@ -59,7 +59,8 @@ impl RunningWorkloads {
         reporter: &Reporter,
         is_wanted: impl Fn(&ReportedImage) -> bool + Send + 'static,
     ) -> Result<Survey, HttpError> {
-        let (registry, name) = (self.consensus.registry().clone(), reporter.name.clone());
+        let registry = self.consensus.registry().clone();
+        let name = reporter.name.clone();
         let facts = reporter.head.facts.clone().unwrap_or_default();
         blocking_http(move || {
             let mut entries = registry.reported_images(&name)?;

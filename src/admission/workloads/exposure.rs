@@ -132,7 +132,8 @@ impl RunningWorkloads {
         let (limit, age) = if is_urgent { (PAGE_WITHIN, Age::Recent) } else { (5 * PAGE_WITHIN, Age::NewIfCheap) };
         for cluster in self.clusters(None).await.unwrap_or_default() {
             let images = async {
-                let (registry, rules) = (self.consensus.registry().clone(), self.admission.image_rules().await?);
+                let registry = self.consensus.registry().clone();
+                let rules = self.admission.image_rules().await?;
                 let images = move |survey: &Survey| Ok::<_, HttpError>(in_use(survey, &registry, &rules)?);
                 if let Surveyed::Reporting(reporter) = &cluster {
                     let survey = self.report_of(reporter, is_wanted.clone()).await?;
@@ -164,7 +165,8 @@ impl RunningWorkloads {
         question: Question,
         only: Option<&str>,
     ) -> Result<Exposure, HttpError> {
-        let (mut exposure, deadline) = (Exposure::default(), Instant::now() + SEARCH_WITHIN);
+        let mut exposure = Exposure::default();
+        let deadline = Instant::now() + SEARCH_WITHIN;
         for cluster in self.clusters(only).await? {
             let is_full = exposure.affected.len() + exposure.unknown.len() + exposure.unverified.len() >= LISTED_MAX;
             if let Surveyed::Reporting(reporter) = &cluster
@@ -192,12 +194,14 @@ impl RunningWorkloads {
     ) -> Result<(), HttpError> {
         let (survey, machines) =
             futures::try_join!(self.survey_of(cluster, REPORT_WITHIN), self.platforms_of(cluster))?;
-        let (registry, rules) = (view.everything()?, self.admission.image_rules().await?);
+        let registry = view.everything()?;
+        let rules = self.admission.image_rules().await?;
         let mut images = blocking_http(move || in_use(&survey, &registry, &rules)).await?.into_iter();
         exposure.total += images.len() as u64;
         while images.len() > 0 {
-            let (some, question, machines) =
-                (Vec::from_iter(images.by_ref().take(ONE_TURN)), question.clone(), machines.clone());
+            let some = Vec::from_iter(images.by_ref().take(ONE_TURN));
+            let question = question.clone();
+            let machines = machines.clone();
             let left = deadline.saturating_duration_since(Instant::now());
             let timeouts = ReadTimeouts { all: left, older: left.saturating_sub(SEARCH_WITHIN / 2) };
             let answers = inspector.examine(view, timeouts, move |examiner| {
@@ -289,13 +293,16 @@ fn some_users(usage: &Usage, digest: Option<Digest>, pods: u64) -> Vec<String> {
 impl Exposure {
     /// What the search has found, and what it could not tell. `question` is what was asked.
     pub(crate) fn summary(&self, question: &Question) -> Vec<String> {
-        let (total, images) = (self.total, if self.total == 1 { "image" } else { "images" });
+        let total = self.total;
+        let images = if self.total == 1 { "image" } else { "images" };
         let (report, gap) = match question {
             Question::Vulnerability(_) => ("scan", "no complete scan"),
             Question::Package(..) => ("SBOM", "no complete list of packages"),
         };
         let has = |count: usize| if count == 1 { "has" } else { "have" };
-        let (affected, unknown, unverified) = (self.affected.len(), self.unknown.len(), self.unverified.len());
+        let affected = self.affected.len();
+        let unknown = self.unknown.len();
+        let unverified = self.unverified.len();
         let mut lines = vec![match (affected, unknown) {
             (0, _) if unknown as u64 == total => format!("Nothing is known about {question}."),
             (0, 1..) => format!("No report names {question}."),

@@ -79,7 +79,8 @@ impl RunningWorkloads {
         kubernetes: Option<Kubernetes>,
         reporters: Reporters,
     ) -> Self {
-        let (config, consensus) = (blobs.config().clone(), blobs.consensus().clone());
+        let config = blobs.config().clone();
+        let consensus = blobs.consensus().clone();
         Self {
             config,
             consensus,
@@ -177,7 +178,8 @@ impl RunningWorkloads {
     /// Those of [`RunningWorkloads::survey`], or no decision is possible.
     pub(crate) async fn images(&self, mirrored: &[String], only: Option<&str>) -> Result<RunningImages, HttpError> {
         let mut report = RunningImages { revision: self.consensus.applied_index(), ..RunningImages::default() };
-        let (mut left_out, mut has_webhooks) = (Vec::new(), false);
+        let mut left_out = Vec::new();
+        let mut has_webhooks = false;
         for cluster in self.clusters(only).await? {
             if let Surveyed::Reporting(reporter) = &cluster
                 && report.images.len() >= LISTED_MAX
@@ -221,7 +223,8 @@ impl RunningWorkloads {
         survey: &Survey,
         platforms: &[Platform],
     ) -> Result<(), HttpError> {
-        let (placed, rules) = (placed(survey), self.admission.image_rules().await?);
+        let placed = placed(survey);
+        let rules = self.admission.image_rules().await?;
         let verdicts = self.admission.verdicts(placed.clone(), Assumption::Offline).await?;
         let policies = self.admission.policies().await?;
         let mut images = Vec::with_capacity(survey.images.len());
@@ -302,7 +305,8 @@ impl RunningWorkloads {
     /// # Errors
     /// The first of the upstream.
     pub(crate) async fn store(&self, image: &ImageReference, digests: &BTreeSet<Digest>) -> Result<(), HttpError> {
-        let (rules, mut platforms) = (self.admission.image_rules().await?, Vec::new());
+        let rules = self.admission.image_rules().await?;
+        let mut platforms = Vec::new();
         for cluster in self.clusters(None).await? {
             platforms.extend(self.platforms_of(&cluster).await?);
         }

@@ -92,7 +92,9 @@ impl RunningWorkloads {
         let registry = self.consensus.registry();
         let tagged = image.tag.as_ref().map(|tag| registry.tag(repository, tag)).transpose()?.flatten();
         let Some(digest) = image.digest.or(tagged.map(|tag| tag.digest)) else { return Ok(Some(Lack::Tag)) };
-        let (mut descent, mut needed, mut has_image) = (Descent::new([digest]), Vec::new(), false);
+        let mut descent = Descent::new([digest]);
+        let mut needed = Vec::new();
+        let mut has_image = false;
         while let Some(digest) = descent.next() {
             if registry.blocked_by(&digest)?.is_some() {
                 return Ok(Some(Lack::Block));
@@ -110,7 +112,8 @@ impl RunningWorkloads {
         if !has_image {
             return Ok(Some(Lack::Platform));
         }
-        let (registry, repository) = (registry.clone(), repository.clone());
+        let registry = registry.clone();
+        let repository = repository.clone();
         // Each row is read quickly, but a report reads those of all layers of all images, and would not yield in between.
         let parts = blocking_http(move || ImageGraph::new(&registry, &repository).parts(needed)).await?;
         if let Some(gap) = parts.gaps.first() {
@@ -130,7 +133,8 @@ impl RunningWorkloads {
         usage: &Usage,
         repository: Option<RepositoryName>,
     ) -> Result<(u64, Vec<String>), HttpError> {
-        let (registry, digests) = (self.consensus.registry().clone(), usage.digests.clone());
+        let registry = self.consensus.registry().clone();
+        let digests = usage.digests.clone();
         let blocked = blocking_http(move || {
             let mut blocked = Vec::new();
             for digest in digests {

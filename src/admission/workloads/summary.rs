@@ -133,7 +133,8 @@ impl RunningImages {
 
     /// The one sentence to read before maintenance.
     pub(crate) fn summary(&self) -> String {
-        let (total, images) = (self.images.len(), if self.images.len() == 1 { "image" } else { "images" });
+        let total = self.images.len();
+        let images = if self.images.len() == 1 { "image" } else { "images" };
         let blocked = match self.blocked_pods {
             0 => String::new(),
             1 => " 1 pod runs a blocked image: delete it.".to_owned(),

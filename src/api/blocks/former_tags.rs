@@ -36,7 +36,8 @@ pub(in crate::api) async fn blocked_tags(
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
     let view = View::of(&request)?;
-    let (registry, documents) = (view.everything()?, node.documents.clone());
+    let registry = view.everything()?;
+    let documents = node.documents.clone();
     let rules = node.admission.image_rules().await?;
     let found = blocking_http(move || {
         let mut found = BlockedTags::default();

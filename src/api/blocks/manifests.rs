@@ -60,7 +60,8 @@ impl<'a> ManifestSearch<'a> {
         images: &[Digest],
         platforms: &[Platform],
     ) -> Result<BTreeSet<Digest>, HttpError> {
-        let (mut descent, mut found) = (Descent::new(images.iter().copied()), BTreeSet::new());
+        let mut descent = Descent::new(images.iter().copied());
+        let mut found = BTreeSet::new();
         let mut perhaps_indexes: HashSet<Digest> = images.iter().copied().collect();
         while descent.added() <= READ_MAX
             && let Some(digest) = descent.next()

@@ -134,7 +134,8 @@ impl<'a> Planner<'a> {
         asked: &'a BlockRequest,
         own: Option<RepositoryName>,
     ) -> Result<Self, HttpError> {
-        let (mut repository, mut is_own) = (own.clone(), own.is_some());
+        let mut repository = own.clone();
+        let mut is_own = own.is_some();
         if let BlockTarget::Image(image) = &asked.target {
             repository = repository.or_else(|| rules.repository_of(&image.registry, &image.repository));
             is_own |= rules.is_own(&image.registry);
@@ -155,7 +156,9 @@ impl<'a> Planner<'a> {
         let mut search = ManifestSearch::new(self.node, holders, upstream);
         let narrowed = *choice != VersionChoice::All || !platforms.is_empty();
         let mut plan = BlockPlan { narrowed, ..BlockPlan::default() };
-        let (mut versions, mut users, mut is_resolved) = (Versions::default(), Vec::new(), true);
+        let mut versions = Versions::default();
+        let mut users = Vec::new();
+        let mut is_resolved = true;
         match target {
             BlockTarget::Digest(digest) | BlockTarget::Image(ImageReference { digest: Some(digest), .. }) => {
                 versions.entry(*digest);
@@ -188,7 +191,9 @@ impl<'a> Planner<'a> {
         if matches!(target, BlockTarget::Image(image) if image.digest.is_none()) {
             plan.versions = versions.0.into_iter().take(DIGESTS_MAX).collect();
         }
-        let (documents, registry, holders) = (self.node.documents.clone(), self.registry.clone(), search.holders);
+        let documents = self.node.documents.clone();
+        let registry = self.registry.clone();
+        let holders = search.holders;
         let mut plan = blocking_http(move || {
             let blocks = documents.blocks(&registry).map_err(|error| HttpError::unavailable(error.to_string()))?;
             let name = Block::name_for(&plan.image);
@@ -236,7 +241,8 @@ impl<'a> Planner<'a> {
             run.into_iter().for_each(|digest| versions.entry(digest).current = true);
             return Ok(versions);
         };
-        let (registry, reference) = (self.registry.clone(), Reference::Tag(tag.clone()));
+        let registry = self.registry.clone();
+        let reference = Reference::Tag(tag.clone());
         let mut versions = blocking_http(move || Versions::stored(&registry, &repository, &tag, &run)).await?;
         match search.at_upstream(&reference).await {
             Some(digest) => versions.set_current(Some(digest)),

@@ -44,7 +44,9 @@ impl PlaceSearch {
     /// The repositories that hold a manifest or keep it for history. The state counts them, so the search ends with the last.
     pub(super) fn of(&mut self, digest: &Digest) -> Result<Vec<(RepositoryName, ManifestRecord)>, StorageError> {
         let total = usize::try_from(self.registry.manifest_holders(digest)?).unwrap_or(usize::MAX);
-        let (mut found, mut page, mut last) = (Vec::new(), self.likely.clone(), None::<RepositoryName>);
+        let mut found = Vec::new();
+        let mut page = self.likely.clone();
+        let mut last = None::<RepositoryName>;
         let searched = BTreeSet::from_iter(page.clone());
         while found.len() < total {
             for repository in page {

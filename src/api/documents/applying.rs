@@ -101,7 +101,8 @@ pub(in crate::api) async fn retention_with(
     put: Vec<Document>,
     deleted: Vec<DocumentName>,
 ) -> Result<(RetentionRules, u64), HttpError> {
-    let (registry, in_force) = (node.consensus.registry().clone(), node.documents.clone());
+    let registry = node.consensus.registry().clone();
+    let in_force = node.documents.clone();
     blocking_http(move || {
         let known = registry.kind_revision(DocumentKind::Retention)?;
         match in_force.retention_with(&registry, &put, &deleted) {
@@ -198,8 +199,11 @@ async fn put_once(
     terms: Terms,
 ) -> Result<Vec<ChangedDocument>, HttpError> {
     node.consensus.read_barrier().await?;
-    let (registry, in_force, config) = (node.consensus.registry().clone(), node.documents.clone(), node.config.clone());
-    let (now_ms, gone) = (node.consensus.now_ms(), deleted.clone());
+    let registry = node.consensus.registry().clone();
+    let in_force = node.documents.clone();
+    let config = node.config.clone();
+    let now_ms = node.consensus.now_ms();
+    let gone = deleted.clone();
     // Revocations are merged with those in force, so apply must refuse them if another one comes in between.
     let applied = node.consensus.applied_index();
     let merged_at = documents.iter().any(|it| it.name.kind() == DocumentKind::Revocations).then_some(applied);
@@ -208,7 +212,8 @@ async fn put_once(
         check_follows(&registry, &documents, &gone)?;
         check_unchanged(&registry, &gone, terms.unchanged_since)?;
         let defined = in_force.defined_with(&registry, &documents)?;
-        let (mut changes, mut differing) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut differing = Vec::new();
         let mut documents = documents;
         if terms.is_restored && !terms.revives_secrets {
             for SyncWarning { document, reason } in keep_declared_secrets(&registry, &mut documents)? {

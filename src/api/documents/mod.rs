@@ -147,7 +147,8 @@ pub(crate) struct DocumentRollback {
 #[get("/api/v1/documents")]
 async fn list_documents(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
-    let (registry, revision) = (node.consensus.registry().clone(), wanted_revision(&node, &request).await?);
+    let registry = node.consensus.registry().clone();
+    let revision = wanted_revision(&node, &request).await?;
     let versions = blocking_http(move || {
         let names = registry.document_names()?.into_iter();
         let in_force = names.map(|name| Ok(registry.document_at(&name, revision)?.map(|found| listed(name, found))));
@@ -294,7 +295,8 @@ async fn delete_document(
     request: HttpRequest,
     path: web::Path<(String, String)>,
 ) -> Result<HttpResponse, HttpError> {
-    let (document, expected) = (name(path)?, revision::expected(&request)?);
+    let document = name(path)?;
+    let expected = revision::expected(&request)?;
     if document.kind() == DocumentKind::Revocations && node.consensus.level() >= level::ENDED_SECRETS {
         node.consensus.read_barrier().await?;
         let stored = text_at(&node, &document, node.consensus.applied_index()).await?;
@@ -327,10 +329,12 @@ async fn delete_document(
 async fn document_history(node: web::Data<Node>, path: web::Path<(String, String)>) -> Result<HttpResponse, HttpError> {
     let name = name(path)?;
     let freshness = node.catch_up().await?;
-    let (registry, revision, wanted) =
-        (node.consensus.registry().clone(), node.consensus.applied_index(), name.clone());
+    let registry = node.consensus.registry().clone();
+    let revision = node.consensus.applied_index();
+    let wanted = name.clone();
     let versions = blocking_http(move || {
-        let (mut versions, mut before) = (Vec::new(), None);
+        let mut versions = Vec::new();
+        let mut before = None;
         // Versions are read one by one, so that only one text is in memory at a time.
         while let Some(found) = registry.document_version(&wanted, before)? {
             before = Some(found.0);
@@ -368,7 +372,8 @@ async fn roll_document_back(
     path: web::Path<(String, String)>,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let (name, expected) = (name(path)?, revision::expected(&request)?);
+    let name = name(path)?;
+    let expected = revision::expected(&request)?;
     let mut memory = node.oci.bodies.share();
     let body = read_body(&request, payload, ROLLBACK_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(DocumentRollback { revision }) = serde_json::from_slice(&body)
@@ -427,7 +432,8 @@ pub(super) async fn text_at(
     name: &DocumentName,
     revision: u64,
 ) -> Result<Option<(u64, String)>, HttpError> {
-    let (registry, name) = (node.consensus.registry().clone(), name.clone());
+    let registry = node.consensus.registry().clone();
+    let name = name.clone();
     blocking_http(move || {
         let Some((began, version)) = registry.document_at(&name, revision)? else { return Ok(None) };
         let text =

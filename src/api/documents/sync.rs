@@ -68,7 +68,8 @@ pub(super) struct Synced {
 pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms) -> Result<Synced, HttpError> {
     let SyncTerms { source, since, is_dry_run, postpones } = terms;
     node.consensus.read_barrier().await?;
-    let (registry, applied) = (node.consensus.registry().clone(), node.consensus.applied_index());
+    let registry = node.consensus.registry().clone();
+    let applied = node.consensus.applied_index();
     let follows = node.second_sites.clone();
     let in_force = node.documents.clone();
     let level = node.consensus.level();

@@ -27,7 +27,8 @@ pub(super) struct CompanionTags {
 impl CompanionTags {
     /// Adds those of an image that has been copied.
     pub(super) async fn add(&mut self, node: &Node, plan: &PromotionPlan) -> Result<(), HttpError> {
-        let (source, target) = (plan.route.source.repository.clone(), &plan.route.target);
+        let source = plan.route.source.repository.clone();
+        let target = &plan.route.target;
         let subjects = Vec::from_iter(plan.manifests.iter().map(|(digest, _)| *digest));
         let tags = blocking_http(move || {
             let mut tags = Vec::new();
@@ -95,7 +96,8 @@ async fn merge(node: &Node, target: &Repository, own: Digest, theirs: Digest) ->
             if let Some(config) = config {
                 add_config(node, target.name(), config.into()).await?;
             }
-            let (digest, bytes) = (Digest::of(Algorithm::Sha256, &manifest), Bytes::from(manifest));
+            let digest = Digest::of(Algorithm::Sha256, &manifest);
+            let bytes = Bytes::from(manifest);
             manifests::store(&node.oci, target.name(), None, digest, Some(media_type), bytes, ManifestOrigin::Registry)
                 .await?;
             Some(digest)
@@ -104,7 +106,8 @@ async fn merge(node: &Node, target: &Repository, own: Digest, theirs: Digest) ->
 }
 
 async fn add_config(node: &Node, repository: &RepositoryName, bytes: Bytes) -> Result<(), HttpError> {
-    let (digest, size) = (Digest::of(Algorithm::Sha256, &bytes), bytes.len() as u64);
+    let digest = Digest::of(Algorithm::Sha256, &bytes);
+    let size = bytes.len() as u64;
     let link = async |body| {
         let command = Command::LinkBlob { repository: repository.clone(), digest, size, body };
         Ok::<_, HttpError>(node.consensus.propose(Uuid::new_v4(), command).await?)

@@ -40,7 +40,8 @@ pub(super) async fn copy(node: &Node, plan: &PromotionPlan) -> Result<(), HttpEr
 }
 
 async fn add_blob(node: &Node, route: &PromotionRoute, digest: Digest) -> Result<(), HttpError> {
-    let (from, repository) = (route.source.repository.name(), route.target.name());
+    let from = route.source.repository.name();
+    let repository = route.target.name();
     let Some(link) = route.source.repository.link(&digest)? else { return Ok(()) };
     if route.target.link(&digest)?.is_some_and(|held| held.uses > held.former_uses) {
         return Ok(());

@@ -116,7 +116,8 @@ pub(super) async fn promote(
     let also = images.iter().flat_map(|one| [&one.target, &one.source]).map(|name| format!("{name:.400}")).collect();
     request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
     node.consensus.read_barrier().await?;
-    let (mut routes, mut targets) = (Vec::new(), BTreeSet::new());
+    let mut routes = Vec::new();
+    let mut targets = BTreeSet::new();
     for Promotion { source, target } in &images {
         let route = PromotionRoute::of(&node, &request, source, target).await?;
         if !targets.insert(route.to_string()) {
@@ -124,7 +125,8 @@ pub(super) async fn promote(
         }
         routes.push(route);
     }
-    let (mut plans, mut warnings) = (Vec::new(), Vec::new());
+    let mut plans = Vec::new();
+    let mut warnings = Vec::new();
     for route in routes {
         let plan = PromotionPlan::of(&node, route, &mut warnings).await?;
         plan.check_admitted(&node, &request, &admitted_in, &mut warnings).await?;
@@ -149,12 +151,14 @@ pub(super) async fn promote(
 async fn move_tags(node: &Node, plans: &[PromotionPlan], warnings: &mut Vec<String>) -> Result<u64, HttpError> {
     for _ in 0..ATTEMPTS {
         node.consensus.read_barrier().await?;
-        let (mut changes, mut companions) = (Vec::new(), CompanionTags::default());
+        let mut changes = Vec::new();
+        let mut companions = CompanionTags::default();
         for plan in plans {
             // Copying may have taken a while.
             plan.check_not_blocked(node)?;
             companions.add(node, plan).await?;
-            let (repository, tag) = (plan.route.target.name().clone(), plan.route.tag.clone());
+            let repository = plan.route.target.name().clone();
+            let tag = plan.route.tag.clone();
             changes.push(TagChange { repository, tag, digest: Some(plan.digest), condition: None });
         }
         changes.extend(companions.changes.into_values());

@@ -37,9 +37,10 @@ pub(super) struct PromotionRoute {
 
 impl PromotionRoute {
     pub(super) async fn of(node: &Node, request: &HttpRequest, source: &str, target: &str) -> Result<Self, HttpError> {
-        let (source, target) =
-            (NamedImage::of(node, request, source).await?, NamedImage::of(node, request, target).await?);
-        let (view, path) = (View::of(request)?, &target.name.path);
+        let source = NamedImage::of(node, request, source).await?;
+        let target = NamedImage::of(node, request, target).await?;
+        let view = View::of(request)?;
+        let path = &target.name.path;
         if !view.client().may(Permission::Push, Some(target.repository.name())) {
             return Err(denied(&view, "push", path));
         }
@@ -77,7 +78,8 @@ pub(super) struct PromotionPlan {
 
 impl PromotionPlan {
     pub(super) async fn of(node: &Node, route: PromotionRoute, warnings: &mut Vec<String>) -> Result<Self, HttpError> {
-        let (source, name) = (route.source.repository.clone(), route.source.name.clone());
+        let source = route.source.repository.clone();
+        let name = route.source.name.clone();
         let reference = match route.source.pointer() {
             Pointer::Tag(tag) => Reference::Tag(tag),
             Pointer::Digest(digest) => Reference::Digest(digest),
@@ -95,14 +97,17 @@ impl PromotionPlan {
         if let Some(rule) =
             node.consensus.rules().immovable(route.target.name(), &route.tag).filter(|_| current.is_some())
         {
-            let (repository, tag, rule) = (route.target.name().clone(), route.tag.clone(), rule.to_owned());
+            let repository = route.target.name().clone();
+            let tag = route.tag.clone();
+            let rule = rule.to_owned();
             return Err(Refusal::TagImmutable { repository, tag, rule }.into());
         }
         let view = route.view.clone();
         let found = blocking_http(move || SourceManifests::of(&source, digest, &view)).await?;
         let mut plan = Self { route, digest, parts: found.parts, manifests: Vec::new(), omissions: Vec::new() };
         plan.check_not_blocked(node)?;
-        let (mut usable, mut left_out) = (HashSet::new(), 0);
+        let mut usable = HashSet::new();
+        let mut left_out = 0;
         let mut images = Vec::new();
         for (part, record) in found.manifests {
             let lack = match &record {
@@ -228,7 +233,9 @@ impl PromotionPlan {
                     format!("{omission}. They would be left out, so admission cannot be checked: delete them");
                 return Err(HttpError::conflict(message));
             }
-            let (source, target, tag) = (source.repository.name().clone(), target.name().clone(), tag.clone());
+            let source = source.repository.name().clone();
+            let target = target.name().clone();
+            let tag = tag.clone();
             let planned = PlannedImage { source, target, tag, digest: self.digest, time_ms: node.consensus.now_ms() };
             let host = header(request, "host").unwrap_or("localhost");
             if let Some(refusal) = node.admission.refusal_of_planned(planned, namespace, host).await? {
@@ -257,7 +264,8 @@ struct SourceManifests {
 
 impl SourceManifests {
     fn of(source: &Repository, image: Digest, view: &View) -> Result<Self, HttpError> {
-        let (images, mut all) = (source.images(), Vec::new());
+        let images = source.images();
+        let mut all = Vec::new();
         for digest in images.whole([image])? {
             all.push((images.record(&digest)?.map(|record| record.revision), digest));
         }
@@ -267,7 +275,8 @@ impl SourceManifests {
             )));
         }
         all.sort();
-        let (mut open, mut seen) = (Vec::from_iter(all.into_iter().rev().map(|(_, it)| (it, None))), HashSet::new());
+        let mut open = Vec::from_iter(all.into_iter().rev().map(|(_, it)| (it, None)));
+        let mut seen = HashSet::new();
         let mut manifests = Vec::new();
         while let Some((digest, finished)) = open.pop() {
             if let Some(record) = finished {

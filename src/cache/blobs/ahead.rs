@@ -42,7 +42,9 @@ pub(super) struct RangeAhead {
 
 impl RangeAhead {
     pub(super) fn new(fetcher: &Fetcher, cached: &Cached, digest: Digest, arrival: Arrival, size: u64) -> Self {
-        let (fetcher, cached, transfer) = (fetcher.clone(), cached.clone(), Transfer::begin());
+        let fetcher = fetcher.clone();
+        let cached = cached.clone();
+        let transfer = Transfer::begin();
         Self { fetcher, cached, digest, arrival, size, rest: 0..size, transfer, requests: 0, passed_on: None }
     }
 
@@ -61,7 +63,8 @@ impl RangeAhead {
 
     /// The next bytes, from whichever has them first.
     async fn piece(&mut self) -> io::Result<Bytes> {
-        let (arrival, start) = (self.arrival.clone(), self.rest.start);
+        let arrival = self.arrival.clone();
+        let start = self.rest.start;
         tokio::select! {
             biased;
             () = arrival.reaches(start) => {}

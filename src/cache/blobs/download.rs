@@ -47,7 +47,8 @@ impl BlobDownload {
         if fetcher.has(cached, digest).await? {
             return Ok(());
         }
-        let (mut attempts, mut file) = (Attempts::new(self.for_peer), None);
+        let mut attempts = Attempts::new(self.for_peer);
+        let mut file = None;
         loop {
             let nodes = if self.for_peer { vec![None] } else { fetcher.nodes_for(digest.as_bytes()) };
             let peer = attempts.choose(&nodes)?;

@@ -61,7 +61,8 @@ impl BlobDownload {
     async fn verify_and_store(&self, mut writer: StagingWriter, peer: Option<&Member>) -> Result<(), RemoteError> {
         let Self { fetcher, cached, progress, .. } = self;
         let digest = self.digest;
-        let (blobs, size) = (&fetcher.0.blobs, writer.len());
+        let blobs = &fetcher.0.blobs;
+        let size = writer.len();
         let (actual, _) = writer.digests(digest.algorithm()).await?;
         if actual != digest {
             let message = format!("{} sent something other than {digest}", cached.upstream.registry());
@@ -104,7 +105,8 @@ impl BlobDownload {
             None if self.is_stored_by(peer).await? => return Ok(()),
             None => {
                 // Pin first, then look: the file is collected if a quota refused the blob, or if it was evicted meanwhile.
-                let (replication, disk) = (replication(), blobs.disk().clone());
+                let replication = replication();
+                let disk = blobs.disk().clone();
                 if blocking(move || disk.size(&digest)).await??.is_none() {
                     tracing::debug!(repository = %cached.repository, %digest, "a fetched blob was not kept");
                     return Ok(());
@@ -121,7 +123,8 @@ impl BlobDownload {
     async fn is_stored_by(&self, peer: Option<&Member>) -> Result<bool, StorageError> {
         let Self { fetcher, cached, digest, .. } = self;
         let Some(peer) = peer else { return Ok(false) };
-        let (consensus, began) = (&fetcher.0.consensus, Instant::now());
+        let consensus = &fetcher.0.consensus;
+        let began = Instant::now();
         while began.elapsed() < STORED_WITHIN {
             let was_reachable = consensus.reachable(peer.id);
             if consensus.read_barrier().await.is_ok()
@@ -143,7 +146,8 @@ impl BlobDownload {
     }
 
     async fn link(&self, size: u64, body: Body) -> Result<Answer, HttpError> {
-        let (repository, digest) = (self.cached.repository.clone(), self.digest);
+        let repository = self.cached.repository.clone();
+        let digest = self.digest;
         self.record(Command::LinkBlob { repository, digest, size, body }).await
     }
 

@@ -51,7 +51,8 @@ impl Addresses {
     /// A redirect must not lead into the network of this node, unless an upstream is exactly there, or the storage of this
     /// one.
     pub(super) fn allows_redirect(&self, upstream: &Upstream, from: &Url, url: &Url) -> bool {
-        let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
+        let host = url.host_str().unwrap_or_default();
+        let port = url.port_or_known_default().unwrap_or_default();
         let is_storage =
             |(named, at): (String, Option<u16>)| named == host && at.map_or(url.port().is_none(), |at| at == port);
         is_same_host(from, url)

@@ -66,7 +66,8 @@ impl RemoteClient {
     /// `data_dir` is that of the node. Without one, an operator runs it, as with `flotilla import`. Then it may use private
     /// addresses, and its errors contain the names of files.
     pub(crate) fn new(upstreams: Arc<[Upstream]>, observed: Observed, data_dir: Option<PathBuf>) -> Self {
-        let (addresses, is_operator) = (Arc::new(Addresses::of(&upstreams)), data_dir.is_none());
+        let addresses = Arc::new(Addresses::of(&upstreams));
+        let is_operator = data_dir.is_none();
         let configure = |builder: ClientBuilder| {
             let builder = builder
                 // Without this, a server may choose to compress.
@@ -85,7 +86,8 @@ impl RemoteClient {
         for upstream in upstreams.iter() {
             http.entry(upstream.ca.clone()).or_insert_with(|| client(upstream));
         }
-        let (keychain, logins) = (Keychain::new(data_dir), Logins::new());
+        let keychain = Keychain::new(data_dir);
+        let logins = Logins::new();
         let (answers_head, anonymous) = Default::default();
         Self { upstreams, http, addresses, is_operator, keychain, logins, answers_head, anonymous, observed }
     }
@@ -103,7 +105,9 @@ impl RemoteClient {
         let outages = self.observed.outages.current(&self.upstreams);
         let repeated = outages.iter().filter(|outage| !outage.error.is_limit()).map(async |outage| {
             let Outage { upstream, image, path, .. } = outage;
-            let (method, headers, scope) = (Method::HEAD, HeaderMap::new(), format!("repository:{image}:pull"));
+            let method = Method::HEAD;
+            let headers = HeaderMap::new();
+            let scope = format!("repository:{image}:pull");
             let mut request = RemoteRequest { upstream, method, headers, image: image.clone(), scope };
             let mut result = self.send_with_login(&request, path).await;
             if result.as_ref().is_err_and(|error| error.answered == Some(401)) {
@@ -117,7 +121,8 @@ impl RemoteClient {
 
     async fn send_with_login(&self, request: &RemoteRequest<'_>, path: &str) -> Result<Response, RemoteError> {
         let RemoteRequest { upstream, scope, .. } = request;
-        let (began, key) = (Instant::now(), format!("{} {scope} {:?}", upstream.url(), upstream.credentials));
+        let began = Instant::now();
+        let key = format!("{} {scope} {:?}", upstream.url(), upstream.credentials);
         let had_login = self.logins.get(&key).is_some();
         match self.send_once(request, path, &key, None).await {
             // A password may have expired. ECR then answers 403, without a new challenge.
@@ -145,7 +150,8 @@ impl RemoteClient {
         let url = format!("{}/v2/{path}", upstream.url());
         let is_elsewhere = |answer: &Response| Url::parse(&url).is_ok_and(|url| url.origin() != answer.url().origin());
         let mut answer = self.attempt(request, &url, self.logins.get(key)).await?;
-        let (mut secret, mut is_basic) = (None, false);
+        let mut secret = None;
+        let mut is_basic = false;
         if wants_login(&answer) && !is_elsewhere(&answer) {
             let failed = |error| self.cannot_log_in(upstream, &error);
             let challenge = Challenge::of(&answer, Some(&request.scope)).map_err(failed)?;
@@ -197,7 +203,8 @@ impl RemoteClient {
 
     /// Repeats a request at the host to which it was redirected. The credentials are not for that one.
     async fn send_anonymously(&self, request: &RemoteRequest<'_>, refusal: &Response) -> Result<Response, RemoteError> {
-        let (upstream, url) = (request.upstream, refusal.url());
+        let upstream = request.upstream;
+        let url = refusal.url();
         let origin = url.origin().ascii_serialization();
         let needs_login = || {
             let message = format!(
@@ -254,7 +261,8 @@ impl RemoteClient {
         challenge: &Challenge,
         secret: Option<&RemoteLogin>,
     ) -> Result<Authorization, RemoteError> {
-        let (upstream, http) = (request.upstream, self.http(request.upstream)?);
+        let upstream = request.upstream;
+        let http = self.http(request.upstream)?;
         self.check_realm(upstream, &challenge.realm)?;
         let asked = match secret {
             Some(RemoteLogin::RefreshToken(token)) => {

@@ -70,7 +70,8 @@ impl Keychain {
         since: Option<Instant>,
     ) -> anyhow::Result<Option<Result<RemoteLogin, NoCredentials>>> {
         let Some(file) = upstream.credentials.clone() else { return Ok(None) };
-        let (image, data_dir) = (format!("{}/{repository}", upstream.host()), self.data_dir.clone());
+        let image = format!("{}/{repository}", upstream.host());
+        let data_dir = self.data_dir.clone();
         let stored = tokio::task::spawn_blocking(move || anyhow::Ok(read(&file, data_dir.as_deref())?.find(&image)));
         Ok(Some(match stored.await?? {
             Ok(Stored::Login(secret)) => Ok(secret),
@@ -93,7 +94,8 @@ impl Keychain {
         since: Option<Instant>,
     ) -> Result<RemoteLogin, NoCredentials> {
         let runs = self.runs.lock().entry((host, name.clone())).or_default().clone();
-        let (mut changes, is_node) = (runs.subscribe(), self.data_dir.is_some());
+        let mut changes = runs.subscribe();
+        let is_node = self.data_dir.is_some();
         runs.send_if_modified(|state| {
             let is_due = state.is_due(since);
             if is_due {

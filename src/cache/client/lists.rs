@@ -61,7 +61,8 @@ impl<T: DeserializeOwned> Paged<T> {
         query: &str,
         is_enough: impl Fn(&[T]) -> bool,
     ) -> Result<(), RemoteError> {
-        let (upstream, mut query) = (request.upstream, query.to_owned());
+        let upstream = request.upstream;
+        let mut query = query.to_owned();
         let invalid =
             |reason: &str| RemoteError::invalid(format!("the list {path} of {} {reason}", upstream.registry()));
         loop {

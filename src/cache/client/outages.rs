@@ -45,11 +45,14 @@ impl Outages {
     }
 
     pub(super) fn note(&self, upstream: &Upstream, image: &str, path: &str, result: &Result<Response, RemoteError>) {
-        let (mut outages, registry) = (self.0.lock(), upstream.registry());
+        let mut outages = self.0.lock();
+        let registry = upstream.registry();
         let is_limited = outages.get(registry).is_some_and(|outage| outage.error.is_limit());
         match (failure(upstream, path, result), result) {
             (Some(error), _) => {
-                let (upstream, image, path) = (upstream.clone(), image.to_owned(), path.to_owned());
+                let upstream = upstream.clone();
+                let image = image.to_owned();
+                let path = path.to_owned();
                 outages.insert(registry.to_owned(), Outage { upstream, image, path, error, at: Instant::now() });
             }
             // Docker Hub still answers HEAD while it refuses pulls.

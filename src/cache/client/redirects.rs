@@ -25,7 +25,8 @@ pub(super) async fn follow(
 ) -> Result<Response, RemoteError> {
     let registry = upstream.registry();
     for redirects in 0..=REDIRECTS_MAX {
-        let (url, again) = (request.url().clone(), request.try_clone());
+        let url = request.url().clone();
+        let again = request.try_clone();
         let answer = execute(http, request).await.map_err(|error| match PrivateName::caused(&error) {
             true if redirects == 0 => private_login(upstream, &url),
             true => private_storage(upstream, &url),

@@ -76,7 +76,8 @@ impl RemoteRepository<'_> {
     /// Reads a manifest, and verifies it.
     pub(crate) async fn manifest(&self, reference: &Reference) -> Result<RemoteManifest, RemoteError> {
         let answer = self.send(self.request(Method::GET), &format!("manifests/{reference}")).await?;
-        let (wanted, media_type) = (digest_of(reference, &answer), header(&answer, CONTENT_TYPE));
+        let wanted = digest_of(reference, &answer);
+        let media_type = header(&answer, CONTENT_TYPE);
         let body = read(answer, self.upstream, self.manifest_max).await?;
         let digest = Digest::of(wanted.map_or(Algorithm::Sha256, |wanted| wanted.algorithm()), &body);
         let wrong = |what: &str| RemoteError::invalid(format!("{} sent {what}", self.upstream.registry()));
@@ -140,8 +141,8 @@ impl RemoteRepository<'_> {
     /// Asks for one of the `manifests` or `blobs`. `None` if only `GET` can tell: registries without `HEAD` refuse it with
     /// all sorts of statuses.
     async fn head(&self, kind: &'static str, name: &(impl Display + Sync)) -> Result<Option<Response>, RemoteError> {
-        let (answer, url) =
-            (self.send(self.request(Method::HEAD), &format!("{kind}/{name}")).await, self.upstream.url());
+        let answer = self.send(self.request(Method::HEAD), &format!("{kind}/{name}")).await;
+        let url = self.upstream.url();
         let mut works = self.client.answers_head.lock();
         match answer {
             Ok(answer) => {
@@ -166,7 +167,8 @@ impl RemoteRepository<'_> {
     }
 
     pub(super) fn request(&self, method: Method) -> RemoteRequest<'_> {
-        let (image, headers) = (self.path(), HeaderMap::from_iter([(ACCEPT, MANIFESTS)]));
+        let image = self.path();
+        let headers = HeaderMap::from_iter([(ACCEPT, MANIFESTS)]);
         RemoteRequest { upstream: self.upstream, method, headers, scope: format!("repository:{image}:pull"), image }
     }
 }

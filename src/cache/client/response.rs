@@ -57,7 +57,8 @@ pub(super) async fn accepted(answer: Response, upstream: &Upstream, repository: 
 
 /// The error behind the status and the headers of a response.
 pub(super) fn refused(answer: &Response, upstream: &Upstream, repository: &str) -> RemoteError {
-    let (registry, status) = (upstream.registry(), answer.status());
+    let registry = upstream.registry();
+    let status = answer.status();
     let (status, message) = match status {
         StatusCode::NOT_FOUND => (status, format!("{registry} has no such image in {repository}")),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
@@ -89,7 +90,8 @@ pub(super) fn refused(answer: &Response, upstream: &Upstream, repository: &str) 
 pub(super) fn unreachable(upstream: &Upstream, error: reqwest::Error) -> RemoteError {
     // Without a connection, the cause may be the network of this node. Otherwise, other nodes would not get an answer either.
     let address = error.url().map(|url| url.origin().ascii_serialization()).unwrap_or_default();
-    let (is_of_node, failure) = (error.is_connect(), ConnectionFailure::of(&error));
+    let is_of_node = error.is_connect();
+    let failure = ConnectionFailure::of(&error);
     if failure == ConnectionFailure::NotHttps {
         return RemoteError::misconfigured(format!("{} does not use HTTPS; try http://", upstream.registry()));
     }

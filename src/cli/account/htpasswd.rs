@@ -76,7 +76,8 @@ impl Import {
 
 /// The users in a file, and what is wrong with its other lines. These are never quoted, because they may have a password.
 fn parse(text: &str, groups: &[String]) -> (Vec<User>, Vec<String>) {
-    let (mut users, mut flaws) = (Vec::<User>::new(), Vec::new());
+    let mut users = Vec::<User>::new();
+    let mut flaws = Vec::new();
     let lines = (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     for (number, line) in lines {
         match user(line, groups) {
@@ -96,7 +97,8 @@ fn parse(text: &str, groups: &[String]) -> (Vec<User>, Vec<String>) {
 fn user(line: &str, groups: &[String]) -> anyhow::Result<User> {
     // nginx allows a comment as the third field.
     let mut fields = line.split(':').map(str::trim);
-    let (name, hash) = (user_name(fields.next().unwrap_or_default()), fields.next().unwrap_or_default());
+    let name = user_name(fields.next().unwrap_or_default());
+    let hash = fields.next().unwrap_or_default();
     ensure!(!hash.is_empty(), "expected NAME:HASH");
     ensure!(is_name(&name), "the name {name:.60} must consist of letters and digits, with any of -._@+ between them");
     ensure!(is_bcrypt(hash), "the hash of {name} is not bcrypt; `flotilla user add {name}` gives them a new password");

@@ -87,7 +87,8 @@ pub(in crate::cli) async fn succeeded(answer: Response) -> Result<Response, Fail
 /// # Errors
 /// The last failure; with the context [`GaveUp`] if it was temporary.
 pub(in crate::cli) async fn with_retries<T>(mut work: impl AsyncFnMut() -> Result<T, Failure>) -> anyhow::Result<T> {
-    let (mut failing_since, mut last) = (None, String::new());
+    let mut failing_since = None;
+    let mut last = String::new();
     loop {
         let result = work().await;
         // Not since the beginning: the first node may have failed in the middle of a large blob.

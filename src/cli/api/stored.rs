@@ -52,7 +52,8 @@ impl Node {
         if is_token(&old.password) {
             return Ok(());
         }
-        let (mut store, new) = (DockerStore::open()?, Credentials { password: password.to_owned(), ..old.clone() });
+        let mut store = DockerStore::open()?;
+        let new = Credentials { password: password.to_owned(), ..old.clone() };
         for url in self.remembered(used).map_or(self.urls(), |registry| registry.address.urls()) {
             if store.get(url)?.as_ref() == Some(&old) {
                 store.put(url, &new)?;

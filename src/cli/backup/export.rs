@@ -314,7 +314,8 @@ impl Export {
         earlier: Option<Listing>,
         cluster: &str,
     ) -> anyhow::Result<ExitCode> {
-        let (revision, blobs) = (listing.revision, listing.blobs.len() - lost_blobs.len());
+        let revision = listing.revision;
+        let blobs = listing.blobs.len() - lost_blobs.len();
         let lost = listing.lost.iter().map(|(_, digest)| *digest).chain(lost_blobs).collect::<HashSet<_>>().len();
         // An import changes a tag only if it points at an image of an earlier export.
         if let Some(earlier) = earlier {
@@ -408,7 +409,8 @@ async fn put_documents(archive: &Archive, media_type: &str, texts: Vec<String>) 
         return Ok(None);
     }
     let text = Bytes::from(crate::documents::join(texts));
-    let (digest, size) = (Digest::of(Algorithm::Sha256, &text), text.len() as u64);
+    let digest = Digest::of(Algorithm::Sha256, &text);
+    let size = text.len() as u64;
     archive.put_blob(&digest, size, stream::once(future::ready(Ok(text)))).await.map_err(Failure::into_error)?;
     Ok(Some(Descriptor { media_type: media_type.into(), digest, size, annotations: BTreeMap::new() }))
 }

@@ -271,7 +271,8 @@ impl Import {
         let copies = copies.buffer_unordered(PUSHES).inspect(|_| progress.add(1)).filter_map(future::ready);
         let images: BTreeMap<_, _> = copies.collect().await;
 
-        let (outcomes, mut failed) = (outcomes.lock(), BTreeMap::<_, (_, Vec<&str>)>::new());
+        let outcomes = outcomes.lock();
+        let mut failed = BTreeMap::<_, (_, Vec<&str>)>::new();
         let key = |(to, image): &(Destination, Descriptor)| (to.repository.clone(), image.digest);
         for image in images.values() {
             if let Some(Err(error)) = outcomes.get(&key(image)) {
@@ -306,7 +307,8 @@ impl Import {
         push(digest).await?;
         // An archive lists them like all others.
         let Provider::Registry(other) = &source.provider else { return Ok(()) };
-        let (mut descent, mut subjects) = (Descent::new([digest]), Vec::new());
+        let mut descent = Descent::new([digest]);
+        let mut subjects = Vec::new();
         let mut indexes =
             HashSet::<Digest>::from_iter(source.media_type(&digest).filter(|kind| is_index(kind)).map(|_| digest));
         while let Some(subject) = descent.next() {
@@ -393,7 +395,8 @@ impl Import {
             }
             let manifest = source.provider.manifest(&repository, &digest).await?;
             let parts = Parts::parse(&digest, source.media_type(&digest).as_deref(), &manifest)?;
-            let (document, absent) = (&parts.document, source.absent(&key, &parts));
+            let document = &parts.document;
+            let absent = source.absent(&key, &parts);
             // Some registries allow images with missing parts. The one here decides for itself.
             let mut lacking = None;
             for child in document.manifests.iter().filter(|child| !absent.contains(*child)) {

@@ -62,7 +62,8 @@ pub(super) struct Inventory {
 impl Inventory {
     /// Reads the index of an export, and its settings if they are needed.
     pub(super) async fn of(archive: &Archive, index: &Index) -> Self {
-        let (mut listed, mut fetched) = (HashMap::<_, HashSet<_>>::new(), HashSet::new());
+        let mut listed = HashMap::<_, HashSet<_>>::new();
+        let mut fetched = HashSet::new();
         let is_exact = index.annotations.contains_key(LOST);
         let mut needs_settings = !is_exact;
         for entry in &index.manifests {
@@ -114,7 +115,8 @@ impl Inventory {
 
     /// For an export that does not record it, infers that everything below a partial index came from its upstream.
     pub(super) async fn infer_fetched(&mut self, archive: &Archive, index: &Index) {
-        let (mut children, mut below) = (HashMap::new(), Vec::new());
+        let mut children = HashMap::new();
+        let mut below = Vec::new();
         for entry in index.manifests.iter().filter(|entry| entry.is_manifest() && is_index(&entry.media_type)) {
             let Some(repository) = entry.repository().filter(|name| self.had_upstream(name)) else { continue };
             let key = (repository, entry.digest);

@@ -37,7 +37,8 @@ struct Noted {
 impl Missing {
     /// Notes that something was not copied.
     pub(super) fn note(&self, name: impl Display, error: &anyhow::Error) {
-        let (mut noted, line) = (self.0.lock(), format!("{name} was not imported: {error:#}"));
+        let mut noted = self.0.lock();
+        let line = format!("{name} was not imported: {error:#}");
         match &mut noted.left {
             _ if !error.is::<GaveUp>() => noted.lines.push(line),
             Some((_, others)) => *others += 1,

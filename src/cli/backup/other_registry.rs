@@ -181,7 +181,8 @@ impl OtherRegistry {
         digest: &Digest,
         image: &str,
     ) -> anyhow::Result<Vec<RemoteReferrer>> {
-        let (remote, known) = (self.remote(repository), |digest: &Digest| self.manifests.lock().get(digest).cloned());
+        let remote = self.remote(repository);
+        let known = |digest: &Digest| self.manifests.lock().get(digest).cloned();
         let (found, listed) = match self.referrers_limit.get() {
             Some(limit) => (Vec::new(), Err(limit.clone().into())),
             None => self.list(REFERRERS_MAX, async |list| remote.referrers(digest, known, list).await).await,

@@ -60,8 +60,10 @@ pub(super) async fn prune(archive: &Archive, keep: u32) -> anyhow::Result<Pruned
     let present = archive.blobs().await?;
     let mut holdings = Holdings::of(archive, present.keys().copied().collect()).await?;
     let mut used = holdings.used_by(&archive.get(INDEX).await?).await?;
-    let (mut parts, mut old) = (HashMap::<_, Newer>::new(), Vec::new());
-    let (mut spared, mut is_next_kept) = (0, false);
+    let mut parts = HashMap::<_, Newer>::new();
+    let mut old = Vec::new();
+    let mut spared = 0;
+    let mut is_next_kept = false;
     for export in exports {
         let index: Index = archive.get(export.location.as_ref()).await?;
         // An export of some repositories does not take the place of one of all.
@@ -88,7 +90,8 @@ pub(super) async fn prune(archive: &Archive, keep: u32) -> anyhow::Result<Pruned
     for export in &old {
         archive.delete(&export.location).await?;
     }
-    let (mut blobs, mut bytes) = (0, 0);
+    let mut blobs = 0;
+    let mut bytes = 0;
     for (digest, object) in present {
         let age_ms = now().as_millis() as i64 - object.last_modified.timestamp_millis();
         if !used.contains(&digest) && age_ms > BLOB_AGE_MS {
@@ -98,7 +101,8 @@ pub(super) async fn prune(archive: &Archive, keep: u32) -> anyhow::Result<Pruned
     }
     archive.remove_unfinished(Duration::from_millis(BLOB_AGE_MS as u64))?;
     let pruned = Pruned { exports: old.len(), blobs, freed_bytes: bytes };
-    let (exports, blobs) = (counted(old.len(), "export"), counted(blobs, "blob"));
+    let exports = counted(old.len(), "export");
+    let blobs = counted(blobs, "blob");
     say(format_args!("Deleted {exports} and {blobs}; freed {}.", ByteSize(bytes)));
     if spared > 0 {
         say(format_args!("Kept {}, because newer ones are incomplete.", counted(spared, "older export")));

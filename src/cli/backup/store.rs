@@ -240,7 +240,8 @@ impl Archive {
 
     /// Writes a JSON document.
     pub(super) async fn put(&self, path: &str, document: &impl Serialize) -> anyhow::Result<()> {
-        let (location, bytes) = (Path::from(path), PutPayload::from(serde_json::to_vec(document)?));
+        let location = Path::from(path);
+        let bytes = PutPayload::from(serde_json::to_vec(document)?);
         let mut put = self.writer().put(&location, bytes.clone()).await;
         // Buckets with Object Lock demand checksums, and other stores refuse them. What they answer differs.
         if let (Err(object_store::Error::Generic { .. }), Some(writer)) = (&put, &self.checksum_writer)
@@ -313,8 +314,10 @@ struct Reading {
 impl Reading {
     async fn start(store: &Arc<dyn ObjectStore>, path: Path) -> object_store::Result<Self> {
         let found = store.get(&path).await?;
-        let (size_bytes, e_tag) = (found.meta.size, found.meta.e_tag.clone());
-        let (store, rest) = (store.clone(), found.into_stream());
+        let size_bytes = found.meta.size;
+        let e_tag = found.meta.e_tag.clone();
+        let store = store.clone();
+        let rest = found.into_stream();
         Ok(Self { store, path, size_bytes, e_tag, rest, position: 0, interrupted_at: None })
     }
 

@@ -41,7 +41,8 @@ impl Verify {
         let read = async |digest: Digest| (digest, is_intact(archive, &digest, &progress).await);
         let digests: Vec<_> = blobs.keys().copied().collect();
         let mut found = stream::iter(digests).map(read).buffer_unordered(READS);
-        let (mut damaged, mut unreadable) = (BTreeSet::new(), BTreeSet::new());
+        let mut damaged = BTreeSet::new();
+        let mut unreadable = BTreeSet::new();
         while let Some((digest, is_intact)) = found.next().await {
             match is_intact {
                 Ok(true) => continue,
@@ -64,7 +65,8 @@ impl Verify {
 
         let exports = archive.list(EXPORTS).await?;
         let mut holdings = Holdings::of(archive, blobs.into_keys().collect()).await?;
-        let (mut missing, mut doubtful) = (BTreeSet::new(), BTreeSet::new());
+        let mut missing = BTreeSet::new();
+        let mut doubtful = BTreeSet::new();
         for path in exports.iter().map(|export| export.location.as_ref()).chain([INDEX]) {
             let index: Index = archive.get(path).await?;
             if !index.is_elsewhere() {
@@ -76,7 +78,9 @@ impl Verify {
         missing.retain(|digest| !damaged.contains(digest) && !unreadable.contains(digest));
         let result = json!({ "blobs": count, "damaged": damaged, "missing": missing, "unreadable": unreadable });
         self.format.report(&result)?;
-        let (missing_count, damaged, unreadable) = (missing.len(), damaged.len(), unreadable.len());
+        let missing_count = missing.len();
+        let damaged = damaged.len();
+        let unreadable = unreadable.len();
         say(format_args!("Read {}; {damaged} damaged, {missing_count} missing.", counted(count, "blob")));
         missing.iter().take(NAMED_MAX).for_each(|digest| complain(format_args!("{archive} lacks {digest}")));
         if missing_count > 0 {
@@ -101,7 +105,8 @@ impl Verify {
 }
 
 async fn is_intact(archive: &Archive, digest: &Digest, progress: &ProgressBar) -> anyhow::Result<bool> {
-    let (mut hasher, mut pieces) = (Hasher::new(digest.algorithm()), archive.blob(digest).await?);
+    let mut hasher = Hasher::new(digest.algorithm());
+    let mut pieces = archive.blob(digest).await?;
     let unreadable = |error| anyhow!("cannot read the blob {digest} in {archive}: {error}");
     while let Some(piece) = pieces.try_next().await.map_err(unreadable)? {
         hasher.update(&piece);

@@ -98,7 +98,8 @@ impl Fleet {
         let peers: Vec<String> = self.nodes.iter().map(|node| node.peer.to_string()).collect();
         node.spawn(&self.binary, &peers, &self.home.secret_file(), self.auth)
             .with_context(|| format!("cannot start {}", node.name))?;
-        let (node, dir) = (Arc::clone(node), self.home.dir.clone());
+        let node = Arc::clone(node);
+        let dir = self.home.dir.clone();
         tokio::spawn(async move {
             let end = node.ended().await;
             if !node.is_expected_to_end() {
@@ -194,7 +195,8 @@ impl Fleet {
 
     /// What clients notice of the stopped nodes: an empty text while a majority is running.
     pub(super) fn outlook(&self) -> String {
-        let (all, running) = (self.nodes.len(), self.nodes.iter().filter(|node| node.is_serving()).count());
+        let all = self.nodes.len();
+        let running = self.nodes.iter().filter(|node| node.is_serving()).count();
         let down = all - running;
         match running {
             0 => "No node is running. ".to_owned(),

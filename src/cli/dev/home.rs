@@ -196,7 +196,8 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
 }
 
 fn write_whole(dir: &Path, name: &str, content: &[u8]) -> anyhow::Result<()> {
-    let (path, staged) = (dir.join(name), dir.join(format!("{name}.new")));
+    let path = dir.join(name);
+    let staged = dir.join(format!("{name}.new"));
     let write = || {
         let mut file = File::create(&staged)?;
         file.write_all(content)?;

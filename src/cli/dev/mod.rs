@@ -182,7 +182,8 @@ async fn introduce(fleet: &Fleet, with_demo: bool) {
     let repository = if with_demo { demo::REPOSITORY } else { "library/alpine" };
     let image = format!("{repository}:{}", demo::TAG);
     if fleet.auth {
-        let (secret, url) = (fleet.home.secret_file(), &fleet.nodes[0].url);
+        let secret = fleet.home.secret_file();
+        let url = &fleet.nodes[0].url;
         say("");
         say("Clients must log in. Create the first user, then log in with the password that this prints:");
         say(format_args!(

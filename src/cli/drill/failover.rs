@@ -83,7 +83,9 @@ impl Endpoint {
         if let Some((_, client)) = known.filter(|(made, _)| made.elapsed() < LOGIN_FOR) {
             return Ok(client);
         }
-        let (login, url, made) = (self.login.clone(), self.url.clone(), Instant::now());
+        let login = self.login.clone();
+        let url = self.url.clone();
+        let made = Instant::now();
         let client = match tokio::task::spawn_blocking(move || login.authorization(&url)).await?? {
             Some(header) => self.anonymous.authorized(header.to_str()?),
             None => self.anonymous.clone(),
@@ -153,7 +155,8 @@ impl FailoverClient {
             // Each of the two requests is counted, with its own start.
             Mode::ThroughUrl => {
                 let open = |client: Client| async move { client.open_upload(repository).await };
-                let (location, digest) = (&self.send(first, open).await?.0, &sha256(blob));
+                let location = &self.send(first, open).await?.0;
+                let digest = &sha256(blob);
                 let close = |client: Client| async move {
                     client.close_upload(location, digest, blob.clone()).await?.expect(&[201])
                 };

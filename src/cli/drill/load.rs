@@ -294,7 +294,8 @@ impl LoadClient {
         let (every, in_progress_max) = self.fixed_pace();
         let mut ticks = tokio::time::interval(every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let (mut in_progress, mut number) = (JoinSet::new(), 0);
+        let mut in_progress = JoinSet::new();
+        let mut number = 0;
         while !over.load(Ordering::Relaxed) {
             ticks.tick().await;
             while let Some(ended) = in_progress.try_join_next() {
@@ -319,7 +320,8 @@ impl LoadClient {
 impl Load {
     /// Starts the clients.
     pub(super) fn start(rehearsal: &Arc<Rehearsal>) -> Self {
-        let (over, mut clients) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
+        let over = Arc::new(AtomicBool::new(false));
+        let mut clients = JoinSet::new();
         let mode = rehearsal.registry.mode;
         let (pushers, pullers, readers) = match mode {
             Mode::Members => (PUSHERS, PULLERS, READERS),
@@ -329,7 +331,8 @@ impl Load {
         let pullers = std::iter::repeat_n(LoadClient::Puller, pullers);
         let readers = std::iter::repeat_n(LoadClient::Reader, readers);
         for client in pushers.chain(pullers).chain(readers).chain([LoadClient::Lister, LoadClient::Mover]) {
-            let (rehearsal, over) = (Arc::clone(rehearsal), Arc::clone(&over));
+            let rehearsal = Arc::clone(rehearsal);
+            let over = Arc::clone(&over);
             clients.spawn(async move {
                 match mode {
                     Mode::Members => client.work(&rehearsal, &over).await,

@@ -202,7 +202,8 @@ impl fmt::Display for Requests {
         let slowest = time(*slowest_ok_ms);
         writeln!(out, "{failed} of {sent} requests failed{lasting}. The slowest successful one took {slowest}.")?;
         periods.iter().try_for_each(|FailingPeriod { first_at_ms, last_at_ms, failed }| {
-            let (first, last) = (first_at_ms / 1_000.0, last_at_ms / 1_000.0);
+            let first = first_at_ms / 1_000.0;
+            let last = last_at_ms / 1_000.0;
             writeln!(out, "  {failed} began between {first:.1} s and {last:.1} s after the start")
         })
     }

@@ -53,7 +53,8 @@ pub(super) async fn run(named: &Node, order: &Order) -> anyhow::Result<Report> {
     let observer = Observer::new(named, order.mode).await?;
     let rehearsal = Arc::new(Rehearsal::begin(observer.registry.clone()));
     check_permission(named, &rehearsal).await?;
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let mut told_to_stop = async || {
         tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
     };

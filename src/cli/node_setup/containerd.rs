@@ -76,8 +76,11 @@ impl Containerd {
                 file.display()
             );
         }
-        let (mut files, mut read) = (vec![file.clone()], 0);
-        let (mut version, mut config_path, mut has_mirrors) = (None, None, false);
+        let mut files = vec![file.clone()];
+        let mut read = 0;
+        let mut version = None;
+        let mut config_path = None;
+        let mut has_mirrors = false;
         let mut replaced_by = None;
         while let Some(path) = files.get(read).cloned() {
             read += 1;

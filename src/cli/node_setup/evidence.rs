@@ -69,7 +69,8 @@ impl Evidence {
         is_watching: bool,
     ) -> Self {
         let expects_process = is_watching && stated.is_none();
-        let (runtime, root) = (runtime.clone(), root.to_owned());
+        let runtime = runtime.clone();
+        let root = root.to_owned();
         Self { runtime, root, node_name, stated, expects_process, process: None, answers: None }
     }
 
@@ -196,7 +197,8 @@ mod tests {
 
     #[test]
     fn only_a_known_kubelet_accepts_and_only_evidence_refuses() {
-        let (on, off) = (format!("{GATE}=true"), format!("{GATE}=false"));
+        let on = format!("{GATE}=true");
+        let off = format!("{GATE}=false");
         let only_this = format!("AllBeta=false,{on}");
         for (minor, flags, has_gap, wanted) in [
             (Some(34), "", false, "Accepts"),

@@ -67,7 +67,8 @@ impl<'a> Installer<'a> {
             ),
             None => format!("For pods to pull without a secret, {advice}"),
         };
-        let (registries, config) = (registries.join(", "), kubelet.config.display());
+        let registries = registries.join(", ");
+        let config = kubelet.config.display();
         Ok(format!("{registries}: the credential provider is configured in {config}. {state}{doubt}"))
     }
 

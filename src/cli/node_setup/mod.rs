@@ -165,7 +165,8 @@ impl NodeSetup {
         mirrors.rotate_left(first);
 
         let containerd = Containerd::find(&self.root, self.hosts_dir.as_deref())?;
-        let (mut said, mut failures) = (String::new(), Vec::new());
+        let mut said = String::new();
+        let mut failures = Vec::new();
         for registry in &self.registries {
             let setup = Setup {
                 owner: self.owner(),

@@ -22,7 +22,8 @@ pub(super) fn reachable(runtime: &Handle, mirror: &Url, objects: &MirrorObjects)
     let Some(host) = mirror.host_str().filter(|host| host.ends_with(".svc")) else {
         return Ok(mirror.origin().ascii_serialization());
     };
-    let (name, port) = (host.split('.').next().unwrap_or(host), mirror.port_or_known_default().unwrap_or_default());
+    let name = host.split('.').next().unwrap_or(host);
+    let port = mirror.port_or_known_default().unwrap_or_default();
     let address = match objects.services.get(name) {
         Some(Seen::Present(address)) => {
             let address: IpAddr = address.parse().with_context(|| format!("the Service {name} has no IP address"))?;

@@ -203,7 +203,8 @@ struct Config<'a> {
 
 impl<'a> Config<'a> {
     fn open(path: &'a Path) -> anyhow::Result<Self> {
-        let (shown, directory) = (path.display(), path.parent().unwrap_or(path));
+        let shown = path.display();
+        let directory = path.parent().unwrap_or(path);
         let lock = File::open(directory).with_context(|| format!("cannot open {}", directory.display()))?;
         lock.try_lock().with_context(|| format!("cannot lock {shown}: another node-setup may be changing it"))?;
         let (providers, is_json) = Self::read(path)?;

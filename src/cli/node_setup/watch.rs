@@ -34,7 +34,8 @@ impl NodeSetup {
         let watch =
             self.kubernetes_release.as_ref().map(|release| runtime.block_on(MirrorWatch::start(release, hosts)));
         let mut watch = watch.transpose()?;
-        let (mut effect, mut told) = (Effect::of_watch(), String::new());
+        let mut effect = Effect::of_watch();
+        let mut told = String::new();
         loop {
             let provider = if self.credentials_for.is_empty() {
                 installer.remove()

@@ -43,7 +43,8 @@ impl Explain {
         );
         self.image = image_names::completed(&self.query.node, &self.image).await?;
         let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-        let (image, namespace) = (encoded(without_scheme(&self.image)), encoded(&self.namespace));
+        let image = encoded(without_scheme(&self.image));
+        let namespace = encoded(&self.namespace);
         let account =
             self.created_by.as_deref().map_or_else(String::new, |it| format!("&service_account={}", encoded(it)));
         let path = format!("/api/v1/admission/explain?image={image}&namespace={namespace}{account}");
@@ -115,7 +116,8 @@ impl Explain {
 
     /// Whether the image may run, with the first objection if there is one.
     fn verdict(&self, explanation: &Explanation) -> String {
-        let (image, namespace) = (escape::line(&self.image), &self.namespace);
+        let image = escape::line(&self.image);
+        let namespace = &self.namespace;
         if let Some(refusal) = &explanation.refusal {
             return format!("{image} may not run in namespace {namespace}: no decision is possible, because {refusal}");
         }

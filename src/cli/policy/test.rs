@@ -28,7 +28,8 @@ pub(in crate::cli) struct Test {
 impl Test {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let folders = case_folders(&self.folder)?;
-        let (mut failed, mut cases) = (0, Vec::new());
+        let mut failed = 0;
+        let mut cases = Vec::new();
         for (name, folder) in &folders {
             match played(folder, self.update) {
                 Ok(result) => {

@@ -174,7 +174,8 @@ mod tests {
     #[test]
     fn a_login_keeps_everything_else_and_the_link_and_makes_the_file_private() {
         let folder = tempfile::tempdir().unwrap();
-        let (file, link) = (folder.path().join("dotfile"), folder.path().join("config.json"));
+        let file = folder.path().join("dotfile");
+        let link = folder.path().join("config.json");
         let other = json!({"auth": "YTpi", "future": 1});
         let auths = json!({"other": other, "reg": {"email": "a@b", "identitytoken": "x"}, "https://reg": other});
         fs::write(&file, json!({"psFormat": "x", "auths": auths, "plugins": {"a": [1]}}).to_string()).unwrap();

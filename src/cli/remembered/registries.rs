@@ -115,7 +115,8 @@ impl Registries {
     /// As [`Self::named`].
     pub(in crate::cli) fn require(&self, address: &Address) -> anyhow::Result<&KnownRegistry> {
         let Some(known) = self.named(address) else {
-            let (name, url) = (address.name(), address.origin());
+            let name = address.name();
+            let url = address.origin();
             bail!("{name} is not remembered: see `flotilla registry list`, or run `flotilla login {url}`")
         };
         Ok(known)

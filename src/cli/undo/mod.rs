@@ -180,7 +180,8 @@ pub(super) async fn restore(query: &Query, repository: &RepositoryName) -> anyho
         if report.is_empty() {
             return format!("{}Nothing was restored.", text::conflicts(report));
         }
-        let (tags, manifests) = (counted(report.tags.len(), "tag"), counted(report.restored.len(), "manifest"));
+        let tags = counted(report.tags.len(), "tag");
+        let manifests = counted(report.restored.len(), "manifest");
         format!("{}Restored {repository}, with {tags} and {manifests}.", text::conflicts(report))
     })
 }

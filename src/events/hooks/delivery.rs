@@ -114,7 +114,10 @@ impl Delivery {
 
     async fn read(&self, applied: u64) -> anyhow::Result<Pending> {
         let _turn = self.hooks.reading.acquire().await?;
-        let (hooks, name, hook, after) = (self.hooks.clone(), self.name.clone(), self.hook.clone(), self.cursor.place);
+        let hooks = self.hooks.clone();
+        let name = self.name.clone();
+        let hook = self.hook.clone();
+        let after = self.cursor.place;
         let read =
             move || events::pending(hooks.consensus.registry(), &hooks.documents, (&name, &hook), after, applied);
         Ok(blocking(read).await??)

@@ -29,7 +29,8 @@ impl Notification {
 
 /// The structured mode of CloudEvents 1.0.
 fn cloud_event(event: &HookEvent, id: &str, registry: &str) -> Value {
-    let (revision, actor) = (event.place.revision, &event.actor);
+    let revision = event.place.revision;
+    let actor = &event.actor;
     let (subject, data) = match &event.about {
         About::Tag { repository, tag, digest, previous } => (
             format!("{repository}:{tag}"),
@@ -115,13 +116,15 @@ mod tests {
     }
 
     fn body(format: HookFormat, kind: EventType, about: About) -> Value {
-        let (place, time) = (Place { revision: 812, number: 1 }, Duration::from_secs(1_798_300_000));
+        let place = Place { revision: 812, number: 1 };
+        let time = Duration::from_secs(1_798_300_000);
         let event = HookEvent { place, kind, about, actor: "robot:ci".into(), time, provenance: Default::default() };
         serde_json::from_str(&Notification::new(format, &event, "c_812_1".into(), "reg.example:5000").body).unwrap()
     }
 
     fn pushed() -> About {
-        let (repository, tag) = ("team/web/app".parse().unwrap(), "v1".parse().unwrap());
+        let repository = "team/web/app".parse().unwrap();
+        let tag = "v1".parse().unwrap();
         About::Tag { repository, tag, digest: Some(digest().parse().unwrap()), previous: None }
     }
 

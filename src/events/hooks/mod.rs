@@ -85,7 +85,8 @@ impl Hooks {
 
     /// The status of each hook, by name. Does blocking I/O.
     pub(crate) fn statuses(&self) -> Result<Vec<HookStatus>, StorageError> {
-        let (registry, now_ms) = (self.consensus.registry(), self.consensus.now_ms());
+        let registry = self.consensus.registry();
+        let now_ms = self.consensus.now_ms();
         let hooks = self.documents.hooks(registry)?.into_iter();
         let status = |name: DocumentName| {
             let failure = self.supervisor.failure(&name);
@@ -120,7 +121,8 @@ impl Hooks {
     /// # Errors
     /// Why the receiver has not accepted it.
     pub(crate) async fn test(&self, hook: Arc<Hook>, actor: String) -> anyhow::Result<()> {
-        let (repository, tag) = ("flotilla/test".parse()?, "test".parse()?);
+        let repository = "flotilla/test".parse()?;
+        let tag = "test".parse()?;
         let about = About::Tag { repository, tag, digest: Some(Digest::of(Algorithm::Sha256, b"")), previous: None };
         let event = HookEvent {
             place: Place::default(),
@@ -130,14 +132,16 @@ impl Hooks {
             time: now(),
             provenance: Provenance::Own,
         };
-        let (id, origin) = (format!("test_{}", Uuid::new_v4().simple()), self.origin(&hook).await?);
+        let id = format!("test_{}", Uuid::new_v4().simple());
+        let origin = self.origin(&hook).await?;
         let notification = Notification::new(hook.format, &event, id, &origin.registry);
         let sent = Sender::new(hook, &self.config.secrets_dir).await?.send(&notification).await;
         sent.map_err(|undelivered| anyhow::anyhow!(undelivered.reason))
     }
 
     async fn origin(&self, hook: &Hook) -> anyhow::Result<EventSource> {
-        let (hooks, named) = (self.clone(), hook.registry.clone());
+        let hooks = self.clone();
+        let named = hook.registry.clone();
         let read = move || {
             let state = hooks.consensus.registry();
             let listed = || hooks.documents.settings(state).ok()?.registry_names.first().cloned();

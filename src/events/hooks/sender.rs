@@ -79,10 +79,12 @@ impl Sender {
     /// The receiver has not answered with a status of 2xx.
     pub(super) async fn send(&self, notification: &Notification) -> Result<(), Undelivered> {
         let failed = |reason: String| Undelivered { reason, retry_after: None };
-        let (hook, folder) = (self.hook.clone(), self.secrets.clone());
+        let hook = self.hook.clone();
+        let folder = self.secrets.clone();
         let secrets = blocking(move || Secrets::read(&hook, &folder)).await.map_err(anyhow::Error::from);
         let secrets = secrets.flatten().map_err(|error| failed(format!("{error:#}")))?;
-        let (Notification { id, content_type, body }, timestamp) = (notification, now().as_secs());
+        let Notification { id, content_type, body } = notification;
+        let timestamp = now().as_secs();
         let mut request = self.http.post(secrets.url.clone()).header(CONTENT_TYPE, *content_type);
         request = request.header("webhook-id", id).header("webhook-timestamp", timestamp);
         if let Some(key) = &secrets.key {
@@ -94,7 +96,8 @@ impl Sender {
         let response = request.body(body.clone()).send().await;
         let response =
             response.map_err(|error| failed(outgoing::explain(&ConnectionFailure::of(&error.without_url()))))?;
-        let (status, retry_after) = (response.status(), retry_after(&response));
+        let status = response.status();
+        let retry_after = retry_after(&response);
         // Also after a success, or the connection could not be used again.
         let excerpt = secrets.excerpt(&beginning(response).await);
         let reason = match status.as_u16() {

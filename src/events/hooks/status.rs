@@ -90,7 +90,8 @@ impl HookStatus {
     }
 
     pub(super) fn problems(&self) -> Vec<Problem> {
-        let (name, lag) = (&self.name, Duration::from_secs(self.lag_seconds));
+        let name = &self.name;
+        let lag = Duration::from_secs(self.lag_seconds);
         let late = match (&self.error, &self.failure) {
             (Some(error), _) if lag >= FAILS_AFTER => Some((
                 format!("the hook {name} cannot run: {error}"),

@@ -80,7 +80,8 @@ impl Watches {
     /// Sends the changes between two places, and possibly newer ones. Advances `place`.
     async fn pass_on(&self, consensus: &Consensus, place: &mut Place, applied: Place) -> Result<(), StorageError> {
         loop {
-            let (registry, from) = (consensus.registry().clone(), *place);
+            let registry = consensus.registry().clone();
+            let from = *place;
             // Read the floor after the changes, because some may have been deleted in the meantime.
             let read = move || {
                 Ok::<_, StorageError>((registry.changes(from, BATCH_MAX)?, Place::after(registry.history_floor()?)))

@@ -143,7 +143,8 @@ impl Guard {
         if is_page(request.path()) {
             return Some(PAGE_CHALLENGE);
         }
-        let (realm, service) = (self.url(request)?, self.access.cluster().ok()?);
+        let realm = self.url(request)?;
+        let service = self.access.cluster().ok()?;
         let mut challenge = format!("Bearer realm=\"{realm}/token\",service=\"{service}\"");
         for (name, value) in [("scope", scope), ("error", error)] {
             if let Some(value) = value {

@@ -31,7 +31,9 @@ pub(crate) async fn join_or_found(
     readiness: &Readiness,
     installation: Option<&Installation>,
 ) {
-    let (mut said, mut since, mut reported) = (String::new(), Instant::now(), false);
+    let mut said = String::new();
+    let mut since = Instant::now();
+    let mut reported = false;
     while consensus.is_empty() {
         let waiting = match attempt(consensus, config, installation).await {
             Ok(()) => return,
@@ -85,7 +87,8 @@ pub(crate) async fn take_seat(consensus: Consensus, zone: String, task: flotilla
         match members.iter().find(|member| member.id == consensus.node_id()) {
             Some(own) if own.seat.zone == zone => return task.succeeded(),
             Some(_) => {
-                let (node, zone) = (consensus.node_id(), zone.clone());
+                let node = consensus.node_id();
+                let zone = zone.clone();
                 let placed = consensus.propose(uuid::Uuid::new_v4(), Command::PlaceNode { node, zone }).await;
                 task.report(placed.map(drop));
             }

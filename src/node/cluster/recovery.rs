@@ -115,7 +115,8 @@ pub(crate) fn recover_if_requested(
         return Ok(());
     }
     if !StartRequest::has_begun(dir)? {
-        let (own, dialer) = (node_id::load_or_make(dir)?, dialer()?);
+        let own = node_id::load_or_make(dir)?;
+        let dialer = dialer()?;
         tracing::info!("before forming a new cluster, waiting {QUORUM_WITHIN:?} for a majority of the old one");
         let majority = recovery::majority_runs(dir, own, &dialer, QUORUM_WITHIN);
         if tokio::runtime::Handle::current().block_on(majority).context("cannot recover the cluster")? {
@@ -211,7 +212,8 @@ pub(crate) fn incomplete_images(
     missing: &HashSet<Digest>,
     report: &mut dyn FnMut(&str, Digest),
 ) -> Result<u64, StorageError> {
-    let (mut incomplete, mut repository) = (0, None::<RepositoryName>);
+    let mut incomplete = 0;
+    let mut repository = None::<RepositoryName>;
     while let Some(name) = registry.repositories(repository.as_ref().map(RepositoryName::as_str), 1)?.pop() {
         let mut after = None::<Tag>;
         loop {

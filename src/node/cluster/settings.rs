@@ -145,8 +145,9 @@ mod tests {
     fn only_values_that_nodes_have_reported_are_compared() {
         let of =
             |pairs: &[(&str, &str)]| pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        let (usual, odd, older): (SharedSettings, _, _) =
-            (of(&[("upgrade", "auto"), ("auth", "off")]), of(&[("upgrade", "manual")]), of(&[]));
+        let usual: SharedSettings = of(&[("upgrade", "auto"), ("auth", "off")]);
+        let odd = of(&[("upgrade", "manual")]);
+        let older = of(&[]);
         let nodes = [("n3", &usual), ("n2", &odd), ("n1", &usual), ("n4", &older)];
         let messages: Vec<_> = differences(nodes.into_iter()).map(|problem| problem.message).collect();
         assert_eq!(messages, ["`upgrade` is auto on n1, n3, but manual on n2"]);

@@ -131,7 +131,8 @@ impl Blobs {
 
 /// All members, sorted by name.
 pub(crate) fn members(consensus: &Consensus) -> Vec<NodeStatus> {
-    let (raft, members) = (consensus.status(), consensus.members());
+    let raft = consensus.status();
+    let members = consensus.members();
     // An unreachable leader remains known until the next election, but should not be reported.
     let leader = raft.leader.filter(|leader| consensus.reachable(*leader) && has_quorum(consensus, &members));
     let mut nodes: Vec<_> =

@@ -71,7 +71,8 @@ pub(crate) async fn own(node: Data<Node>, counts: bool) -> Result<Health, Storag
 /// If there is a quorum, this replaces the counts of blobs in `nodes` with those that cover everything committed so far.
 pub(crate) async fn of_cluster(node: &Data<Node>, nodes: &mut [NodeStatus]) -> Result<Health, StorageError> {
     let counts = members::voters_to_spare(nodes).is_some();
-    let (members, this) = (node.consensus.members(), node.consensus.node_id());
+    let members = node.consensus.members();
+    let this = node.consensus.node_id();
     let is_reachable = |member: &&Member| nodes.iter().any(|one| one.reachable && one.id == node_id_text(member.id));
     let others: Vec<_> = members.iter().filter(|member| member.id != this).filter(is_reachable).collect();
     let own = async { if counts { own_blobs(node).await } else { None } };
@@ -88,7 +89,8 @@ pub(crate) async fn of_cluster(node: &Data<Node>, nodes: &mut [NodeStatus]) -> R
             }
         }
     }
-    let (mut problems, mut tasks) = (node.problems.dated(look(node, nodes).await?), tasks::statuses(node));
+    let mut problems = node.problems.dated(look(node, nodes).await?);
+    let mut tasks = tasks::statuses(node);
     for other in reports {
         tasks.extend(other.tasks);
         for problem in other.problems {
@@ -120,7 +122,8 @@ async fn own_blobs(node: &Node) -> Option<Blobs> {
 async fn look(node: &Data<Node>, nodes: &[NodeStatus]) -> Result<Vec<Problem>, StorageError> {
     node.guard.access().refresh().await?;
     node.settings.refresh(&node.consensus, &node.peers, &node.config).await;
-    let (node, mut of_members) = (node.clone(), of_members::of_members(nodes));
+    let node = node.clone();
+    let mut of_members = of_members::of_members(nodes);
     if node.installation.is_some() {
         of_members::advise_on_pods(&mut of_members, nodes);
     }
@@ -134,7 +137,8 @@ async fn ask(node: &Node, member: &Member, counts: bool) -> Health {
         // Releases before 0.12.1.
         Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => Health::default(),
         Err(_) => {
-            let (name, remedy) = (&member.record.name, "Try again. If this persists, check its disk and its log");
+            let name = &member.record.name;
+            let remedy = "Try again. If this persists, check its disk and its log";
             let message = format!("{name} did not report in time, so its problems are unknown");
             let problem =
                 Problem { degrades: member.voter, ..Problem::new(ProblemKind::NodeAway, name, message, remedy) };

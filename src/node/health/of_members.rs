@@ -24,7 +24,8 @@ pub(crate) fn of_members(nodes: &[NodeStatus]) -> Vec<Problem> {
     for node in nodes.iter().filter(|node| !node.has_left()) {
         // A learner that is away or catching up does not reduce the number of failures that are tolerated. But blobs
         // that it lacks are copies that the cluster relies on.
-        let (name, votes) = (&node.name, node.role != Role::Learner);
+        let name = &node.name;
+        let votes = node.role != Role::Learner;
         found.extend(absence(node, nodes).map(|problem| Problem { degrades: votes, ..problem }));
         found.extend(node.blobs.and_then(|blobs| copies(name, blobs)));
         if let Some(lag) = node.lag.filter(|lag| votes && *lag > MAX_LAG_ENTRIES) {

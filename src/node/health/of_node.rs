@@ -80,7 +80,8 @@ fn unknown_authorities(node: &Node) -> Vec<Problem> {
 /// A node answers pings until it has finished its requests.
 fn stopping(node: &Node) -> Option<Problem> {
     node.readiness.is_stopping().then(|| {
-        let (consensus, remedy) = (&node.consensus, "Start it again before you stop another node");
+        let consensus = &node.consensus;
+        let remedy = "Start it again before you stop another node";
         let votes = consensus.members().iter().any(|member| member.id == consensus.node_id() && member.voter);
         Problem {
             degrades: votes,
@@ -90,7 +91,8 @@ fn stopping(node: &Node) -> Option<Problem> {
 }
 
 fn moved(node: &Node) -> Option<Problem> {
-    let (consensus, name) = (&node.consensus, &node.config.name);
+    let consensus = &node.consensus;
+    let name = &node.config.name;
     if let Some(held) = consensus.why_held() {
         return Some(Problem::new(ProblemKind::MoveWaiting, name, held.reason, held.remedy).degrading());
     }
@@ -100,7 +102,8 @@ fn moved(node: &Node) -> Option<Problem> {
 }
 
 fn unreached(node: &Node) -> Option<Problem> {
-    let (consensus, config) = (&node.consensus, &node.config);
+    let consensus = &node.consensus;
+    let config = &node.config;
     (consensus.is_unreached() && !node.readiness.is_stopping()).then(|| {
         let message =
             format!("the node reaches the leader, but the leader does not reach it at {}", config.peer_advertise);
@@ -114,7 +117,8 @@ fn unreached(node: &Node) -> Option<Problem> {
 }
 
 fn too_few_nodes(node: &Node) -> Option<Problem> {
-    let (consensus, config) = (&node.consensus, &node.config);
+    let consensus = &node.consensus;
+    let config = &node.config;
     let needed = consensus.copies_needed(config.replicas, config.min_copies);
     let present =
         consensus.members().iter().filter(|member| !member.seat.draining && consensus.reachable(member.id)).count();

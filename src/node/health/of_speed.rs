@@ -5,12 +5,14 @@ use crate::process::problems::{Problem, ProblemKind};
 
 /// The problems of this node's disk, and of its links to the others.
 pub(super) fn of_speed(node: &Node) -> Vec<Problem> {
-    let (consensus, raft) = (&node.consensus, &node.config.raft);
+    let consensus = &node.consensus;
+    let raft = &node.config.raft;
     let mut found = Vec::new();
     // An election waits for two syncs in a row: the candidate's and a voter's.
     let limit = raft.election_min / 2;
     if let Some(sync) = consensus.latencies().log_sync.recent_median().filter(|sync| *sync > limit) {
-        let (sync_ms, limit_ms) = (sync.as_millis(), limit.as_millis());
+        let sync_ms = sync.as_millis();
+        let limit_ms = limit.as_millis();
         let message = format!("a sync of the log takes {sync_ms} ms; above {limit_ms} ms, elections may fail");
         let remedy = "Put `data_dir` on a faster disk, or take other load off it. Otherwise, raise `raft.election_min` and \
                       `raft.election_max` on all nodes";
@@ -19,7 +21,9 @@ pub(super) fn of_speed(node: &Node) -> Vec<Problem> {
     for member in consensus.members().iter() {
         // openraft gives up a heartbeat when the next one is due.
         let Some(trip) = consensus.round_trip_to(member.id).filter(|trip| *trip > raft.heartbeat) else { continue };
-        let (name, trip_ms, limit_ms) = (&member.record.name, trip.as_millis(), raft.heartbeat.as_millis());
+        let name = &member.record.name;
+        let trip_ms = trip.as_millis();
+        let limit_ms = raft.heartbeat.as_millis();
         let message =
             format!("{name} takes {trip_ms} ms to answer; above {limit_ms} ms, reads and heartbeats time out");
         let remedy = "Check the network, and the processors of both nodes. If they are far apart, raise `raft.heartbeat`, \

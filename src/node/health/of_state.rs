@@ -28,8 +28,8 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     for (robot, ends) in
         node.guard.access().robot_expiries().into_iter().filter(|(_, ends)| *ends < now() + EXPIRES_SOON)
     {
-        let (name, message) =
-            (robot.trim_start_matches("robot:"), format!("the last token of {robot} {}", expiry(ends)));
+        let name = robot.trim_start_matches("robot:");
+        let message = format!("the last token of {robot} {}", expiry(ends));
         let remedy = format!("Get a new one with `flotilla robot token {name}`, or run `flotilla delete robot/{name}`");
         found.push(Problem::new(ProblemKind::RobotExpiring, &robot, message, remedy));
     }
@@ -53,12 +53,13 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
 }
 
 fn ending_exceptions(node: &Node) -> Result<Vec<Problem>, StorageError> {
-    let (now_ms, mut found) = (node.consensus.now_ms(), Vec::new());
+    let now_ms = node.consensus.now_ms();
+    let mut found = Vec::new();
     let soon_ms = now_ms + EXPIRES_SOON.as_secs() * 1000;
     for policy in node.documents.policies_at(node.consensus.registry(), node.consensus.applied_index())? {
         for (rule, exception) in policy.exceptions().filter(|(_, it)| it.has_ended(soon_ms)).take(EXCEPTIONS_MAX) {
-            let (name, verb) =
-                (policy.name_of(rule, exception), if exception.has_ended(now_ms) { "has ended" } else { "ends soon" });
+            let name = policy.name_of(rule, exception);
+            let verb = if exception.has_ended(now_ms) { "has ended" } else { "ends soon" };
             let remedy =
                 "Extend its `until`, or remove it. `flotilla running` shows the images that it still applies to";
             found.push(Problem::new(

@@ -23,7 +23,9 @@ const DELETE: &str = "delete images: `flotilla repository list --sort size` show
 
 /// The problems of this node's disk. Does blocking I/O.
 pub(super) fn of_storage(node: &Node) -> Vec<Problem> {
-    let (name, store, size) = (&node.config.name, node.blobs.disk(), node.maintenance.storage_size());
+    let name = &node.config.name;
+    let store = node.blobs.disk();
+    let size = node.maintenance.storage_size();
     let enlarge = if node.config.storage_limit.is_some() {
         "Raise `storage_limit`"
     } else {
@@ -61,8 +63,8 @@ fn disk(name: &str, free: ByteSize, used: ByteSize, min_free: ByteSize) -> Optio
 
 fn storage(name: &str, size: StorageSize, used: u64, is_at_limit: bool, enlarge: &str) -> Option<Problem> {
     let room = size.limit.or(size.volume)?;
-    let (usage, remedy) =
-        (format!("blobs use {} of {}", ByteSize(used), ByteSize(room)), format!("{enlarge}, or {DELETE}"));
+    let usage = format!("blobs use {} of {}", ByteSize(used), ByteSize(room));
+    let remedy = format!("{enlarge}, or {DELETE}");
     if is_at_limit {
         let message = format!("pushes that do not fit are refused: {usage}");
         return Some(Problem::new(ProblemKind::StorageFull, name, message, remedy).degrading());

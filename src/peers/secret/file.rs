@@ -93,7 +93,8 @@ impl Secret {
         let incomplete =
             "the certificate authority at the end is missing or damaged: copy the file again from another node";
         let pem = Pem::parse(text.as_ref()).ok().context(incomplete)?;
-        let (mut peers, mut signing) = (Vec::new(), Vec::new());
+        let mut peers = Vec::new();
+        let mut signing = Vec::new();
         for (number, line) in pem.others.iter().filter(|(_, line)| !line.starts_with('#')) {
             ensure!(
                 !line.contains("flotilla-robot-") && !line.contains("flotilla-user-"),
@@ -138,7 +139,8 @@ impl Secret {
         if let Some(name) = valid.iter().find(|name| !name.is_ascii()) {
             crate::values::name::dns(name).map_err(|reason| anyhow::anyhow!("tls.names: {name:?}: {reason}"))?;
         }
-        let (key, now) = (KeyPair::generate()?, SystemTime::now());
+        let key = KeyPair::generate()?;
+        let now = SystemTime::now();
         let mut certificate = CertificateParams::new(valid)?;
         certificate.distinguished_name.push(DnType::CommonName, "Flotilla registry");
         certificate.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -263,8 +265,10 @@ pub(super) mod tests {
 
     #[test]
     fn a_new_file_is_valid_and_differs_from_every_other() {
-        let (one, other) = (generate(&[]).expect("made"), generate(&["registry.example".into()]).expect("made"));
-        let (one, other) = (Secret::parse(&one).expect("valid"), Secret::parse(&other).expect("valid"));
+        let one = generate(&[]).expect("made");
+        let other = generate(&["registry.example".into()]).expect("made");
+        let one = Secret::parse(&one).expect("valid");
+        let other = Secret::parse(&other).expect("valid");
         assert_ne!(one.fingerprint(), other.fingerprint());
         assert!(Pem::parse(one.authority.as_bytes()).is_ok_and(|authority| authority.certificates().is_ok()));
         assert!(!one.authority.contains("PRIVATE"));
@@ -272,7 +276,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_line_may_be_appended_and_the_order_counts() {
-        let (one, other) = (generate(&[]).expect("made"), generate(&[]).expect("made"));
+        let one = generate(&[]).expect("made");
+        let other = generate(&[]).expect("made");
         let both = Secret::parse(joined(&[&one, &other])).expect("valid");
         let turned = Secret::parse(joined(&[&other, &one])).expect("valid");
         let other = Secret::parse(&other).expect("valid");
@@ -303,7 +308,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_line_that_was_appended_without_a_line_end_counts() {
-        let (one, other) = (generate(&[]).expect("made"), generate(&[]).expect("made"));
+        let one = generate(&[]).expect("made");
+        let other = generate(&[]).expect("made");
         let appended = one.trim_end().to_owned() + other.lines().next().expect("a line");
         let windows = format!("\u{feff}  {}", one.replace('\n', "\r\n"));
         for (text, lines) in [(appended, 2), (windows, 1)] {

@@ -139,7 +139,8 @@ impl ClusterSecret {
     }
 
     fn reload(&self) -> anyhow::Result<()> {
-        let (former, new) = (self.keys.get(), read(&self.file)?);
+        let former = self.keys.get();
+        let new = read(&self.file)?;
         // Without a common line, this node would lose the connections to all others at once.
         ensure!(
             new.peers.iter().any(|key| former.accepts(&key.cert[0])),

@@ -20,7 +20,8 @@ fn connect(client: &Arc<Keys>, server: &Arc<Keys>) -> Result<(), rustls::Error> 
     let mut server = ServerConnection::new(Arc::new(server.server_config()?))?;
     client.writer().write_all(b"?").expect("buffered");
     server.writer().write_all(b"!").expect("buffered");
-    let (mut asked, mut answered) = ([0], [0]);
+    let mut asked = [0];
+    let mut answered = [0];
     for _ in 0..4 {
         let mut sent = Vec::new();
         while client.wants_write() {
@@ -42,7 +43,8 @@ fn connect(client: &Arc<Keys>, server: &Arc<Keys>) -> Result<(), rustls::Error> 
 
 #[test]
 fn nodes_connect_at_each_step_of_a_rotation_and_not_beyond() {
-    let (old, new) = (&*generate(&[]).expect("made"), &*generate(&[]).expect("made"));
+    let old = &*generate(&[]).expect("made");
+    let new = &*generate(&[]).expect("made");
     let steps = [keys(&[old]), keys(&[old, new]), keys(&[new, old]), keys(&[new])];
     for (one, other) in [(0, 0), (0, 1), (1, 1), (1, 2), (2, 2), (2, 3), (3, 3)] {
         assert_eq!(connect(&steps[one], &steps[other]), Ok(()), "steps {one} and {other}");
@@ -58,7 +60,8 @@ fn nodes_connect_at_each_step_of_a_rotation_and_not_beyond() {
 fn a_changed_file_is_used_only_if_it_is_valid_and_has_a_line_in_common() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("cluster.secret");
-    let (old, new) = (&*generate(&[]).expect("made"), &*generate(&[]).expect("made"));
+    let old = &*generate(&[]).expect("made");
+    let new = &*generate(&[]).expect("made");
     let secret = ClusterSecret { file: file.clone(), keys: keys(&[old]), connections: Arc::default() };
     let reload = |text: &str| {
         std::fs::write(&file, text).expect("written");

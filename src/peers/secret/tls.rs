@@ -91,7 +91,8 @@ impl Keys {
             return Ok(());
         }
         self.refused.inc();
-        let (whose, mut logged) = (whose(), self.logged.lock());
+        let whose = whose();
+        let mut logged = self.logged.lock();
         if logged.get(&whose).is_none_or(|at| at.elapsed() > LOGGED_EVERY) {
             tracing::warn!(
                 "refused {whose}: it does not use this cluster's secret; compare the secret files of both nodes"
@@ -195,7 +196,8 @@ impl ServerCertVerifier for Keys {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let (name, mut strangers) = (server_name.to_str(), self.strangers.lock());
+        let name = server_name.to_str();
+        let mut strangers = self.strangers.lock();
         if let Err(error) = self.check(end_entity, || format!("the node at {name}")) {
             strangers.insert(name.into_owned(), Instant::now());
             return Err(error);

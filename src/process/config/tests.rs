@@ -250,7 +250,8 @@ fn values_mean_the_same_in_every_source_and_spelling() {
     ] {
         let wanted = load(&format!("{key} = '{meant}'"), &[], &[]).expect(key).config;
         assert_eq!(wanted.flaws, []);
-        let (variable, flag) = (key.replace('.', "_").to_uppercase(), key.replace(['.', '_'], "-"));
+        let variable = key.replace('.', "_").to_uppercase();
+        let flag = key.replace(['.', '_'], "-");
         for value in [format!("{written} "), format!("\"{written}\"\r"), format!("\u{feff}'{written}'\n")] {
             for loaded in [
                 load(&format!("{key} = {}", serde_json::json!(value)), &[], &[]),

@@ -53,7 +53,9 @@ pub(crate) struct Problem {
 impl Problem {
     /// A problem that does not change the verdict. The texts have no full stop.
     pub(crate) fn new(kind: ProblemKind, subject: impl Display, message: impl Display, remedy: impl Display) -> Self {
-        let (subject, message, remedy) = (subject.to_string(), message.to_string(), remedy.to_string());
+        let subject = subject.to_string();
+        let message = message.to_string();
+        let remedy = remedy.to_string();
         let since = rfc3339(now().as_millis() as u64);
         Self { name: kind.name().to_owned(), subject, nodes: Vec::new(), since, degrades: false, message, remedy }
     }
@@ -146,7 +148,8 @@ impl Problems {
 
     /// Gives problems the time at which they were first seen, and limits their number.
     pub(crate) fn dated(&self, found: Vec<Problem>) -> Vec<Problem> {
-        let (list, mut dated) = (self.0.lock(), Vec::<Problem>::new());
+        let list = self.0.lock();
+        let mut dated = Vec::<Problem>::new();
         for mut problem in found {
             let mut alike = dated.iter().filter(|other| other.name == problem.name);
             if alike.clone().count() < OF_ONE_KIND_MAX && alike.all(|other| other.subject != problem.subject) {
@@ -161,13 +164,15 @@ impl Problems {
 
     /// The problems that have lasted long enough to be announced.
     pub(crate) fn lasting(&self) -> Vec<Problem> {
-        let (list, now) = (self.0.lock(), Instant::now());
+        let list = self.0.lock();
+        let now = Instant::now();
         list.open.values().filter(|open| open.due <= now).map(|open| open.problem.clone()).collect()
     }
 
     /// Adds the metric. Everyone may read it, so it has the names of problems and nothing else.
     pub(crate) fn register(&self, registry: &mut Registry) {
-        let (family, lasting) = (Family::<[(&str, &str); 1], Gauge>::default(), self.lasting());
+        let family = Family::<[(&str, &str); 1], Gauge>::default();
+        let lasting = self.lasting();
         for kind in ProblemKind::ALL {
             let count = lasting.iter().filter(|problem| problem.is(*kind)).count();
             family.get_or_create(&[("name", kind.name())]).set(count as i64);
@@ -188,14 +193,16 @@ mod tests {
 
     #[test]
     fn an_election_is_not_announced_but_a_lost_quorum_is() {
-        let (problems, start) = (Problems::default(), Instant::now());
+        let problems = Problems::default();
+        let start = Instant::now();
         let logged = [0, 4, 5].map(|seconds| is_logged(&problems, start, ProblemKind::NoQuorum, "", seconds));
         assert_eq!(logged, [false, false, true]);
     }
 
     #[test]
     fn refused_logins_are_logged_once_a_minute() {
-        let (problems, start) = (Problems::default(), Instant::now());
+        let problems = Problems::default();
+        let start = Instant::now();
         let logged = [("a", 0), ("b", 1), ("a", 59), ("a", 60)];
         let logged = logged.map(|(who, seconds)| is_logged(&problems, start, ProblemKind::LoginsRefused, who, seconds));
         assert_eq!(logged, [true, false, false, true]);
@@ -203,8 +210,8 @@ mod tests {
 
     #[test]
     fn a_problem_keeps_its_beginning_and_one_kind_does_not_fill_the_list() {
-        let (problems, of) =
-            (Problems::default(), |number: usize| Problem::new(ProblemKind::RobotExpiring, number, "", ""));
+        let problems = Problems::default();
+        let of = |number: usize| Problem::new(ProblemKind::RobotExpiring, number, "", "");
         problems.update(vec![Problem { since: "earlier".into(), ..of(0) }], Instant::now());
         let dated = problems.dated((0..1000).map(of).collect());
         assert_eq!((dated.len(), dated[0].since.as_str()), (OF_ONE_KIND_MAX, "earlier"));

@@ -65,7 +65,8 @@ impl Artifact {
     pub(crate) fn pull(self, name: &str, is_plain: bool) -> String {
         let plain = |flag| if is_plain { flag } else { "" };
         let url = format!("oci://{name}");
-        let (name, url) = (escape::argument(name), escape::argument(&url));
+        let name = escape::argument(name);
+        let url = escape::argument(&url);
         match self {
             Self::Image => format!("docker pull {name}"),
             Self::Chart => format!("helm pull {}{url}", plain("--plain-http ")),

@@ -56,7 +56,8 @@ impl<'a> ImageGraph<'a> {
 
     /// A manifest and all below it: nested indexes, platforms and BuildKit's attestations. Those that are not here have no record.
     pub(crate) fn manifests(&self, image: Digest) -> Read<Vec<(Digest, Option<ManifestRecord>)>> {
-        let (mut descent, mut found) = (Descent::new([image]), Vec::new());
+        let mut descent = Descent::new([image]);
+        let mut found = Vec::new();
         while let Some(digest) = descent.next() {
             let record = self.record(&digest)?;
             if let Some(record) = &record {
@@ -87,7 +88,8 @@ impl<'a> ImageGraph<'a> {
 
     /// All manifests that belong to these images: those below them, and everything that is attached to any of these.
     pub(crate) fn whole(&self, images: impl IntoIterator<Item = Digest>) -> Read<Vec<Digest>> {
-        let (mut descent, mut found) = (Descent::new(images), Vec::new());
+        let mut descent = Descent::new(images);
+        let mut found = Vec::new();
         while let Some(digest) = descent.next() {
             if let Some(record) = self.record(&digest)? {
                 descent.add(self.entries(&record)?);
@@ -155,7 +157,8 @@ impl<'a> ImageGraph<'a> {
 
     /// Up to `limit` indexes that contain a manifest, directly or through other indexes. The innermost come first.
     pub(crate) fn containers(&self, digest: Digest, limit: usize) -> Read<Vec<Digest>> {
-        let (mut ascent, mut found) = (Descent::new([digest]), Vec::new());
+        let mut ascent = Descent::new([digest]);
+        let mut found = Vec::new();
         while found.len() < limit
             && let Some(next) = ascent.next()
         {

@@ -22,8 +22,8 @@ pub(crate) enum Merged {
 
 /// `None` unless both have layers, or both are indexes. Does blocking I/O.
 pub(crate) fn merged(first: &[u8], second: &[u8]) -> Option<Merged> {
-    let (mut first, second): (Value, Value) =
-        (serde_json::from_slice(first).ok()?, serde_json::from_slice(second).ok()?);
+    let mut first: Value = serde_json::from_slice(first).ok()?;
+    let second: Value = serde_json::from_slice(second).ok()?;
     let list = ["layers", "manifests"].into_iter().find(|list| first[list].is_array() && second[list].is_array())?;
     // All signatures of an image have the same content. The signature itself is an annotation.
     let identity = |entry: &Value| {
@@ -31,9 +31,10 @@ pub(crate) fn merged(first: &[u8], second: &[u8]) -> Option<Merged> {
         annotations.sort_by_key(|(name, _)| *name);
         format!("{} {annotations:?}", entry["digest"])
     };
-    let (own, theirs) = (first[list].as_array_mut()?, second[list].as_array()?);
-    let (mut known, all_theirs): (HashSet<_>, HashSet<_>) =
-        (own.iter().map(identity).collect(), theirs.iter().map(identity).collect());
+    let own = first[list].as_array_mut()?;
+    let theirs = second[list].as_array()?;
+    let mut known: HashSet<_> = own.iter().map(identity).collect();
+    let all_theirs: HashSet<_> = theirs.iter().map(identity).collect();
     if known.is_superset(&all_theirs) {
         return Some(Merged::First);
     }

@@ -49,7 +49,9 @@ impl ImageGraph<'_> {
 
     /// The manifests of a deleted image that are only kept for history, each before the indexes that list it.
     pub(crate) fn deleted_parts(&self, image: Digest) -> Result<Vec<(Digest, ManifestRecord)>, StorageError> {
-        let (mut open, mut seen, mut found) = (vec![(image, None)], HashSet::new(), Vec::new());
+        let mut open = vec![(image, None)];
+        let mut seen = HashSet::new();
+        let mut found = Vec::new();
         while let Some((digest, finished)) = open.pop() {
             if let Some(record) = finished {
                 found.push((digest, record));

@@ -40,7 +40,8 @@ impl Maintenance {
     /// # Errors
     /// There is no quorum, or this node's disk failed.
     pub(crate) async fn collect(&self) -> Result<(Collected, u64), CollectError> {
-        let (own, members) = (self.blobs.node_id(), self.consensus.members());
+        let own = self.blobs.node_id();
+        let members = self.consensus.members();
         let others = members.iter().filter(|member| member.id != own && self.consensus.reachable(member.id));
         let asked = others.map(|peer| async move {
             let orphans = self.blobs.peers().collect_orphans(peer).await;
@@ -117,7 +118,8 @@ impl Maintenance {
     /// may still get a name.
     fn orphans(&self) -> Result<Vec<Digest>, StorageError> {
         let grace = Duration::from_millis(self.consensus.rules().garbage_grace_ms());
-        let (mut orphans, mut failed) = (Vec::new(), None);
+        let mut orphans = Vec::new();
+        let mut failed = None;
         self.blobs.disk().for_each(&mut |digest, _| {
             if orphans.len() >= ORPHANS_MAX || failed.is_some() {
                 return;
@@ -188,7 +190,8 @@ impl Maintenance {
             }
             let round = async {
                 if self.may_collect() {
-                    let (tags, untagged) = (self.retain().await?, self.collect_untagged(NOTICE, LEADER_TIMEOUT).await?);
+                    let tags = self.retain().await?;
+                    let untagged = self.collect_untagged(NOTICE, LEADER_TIMEOUT).await?;
                     if tags + untagged > 0 {
                         tracing::info!(tags, untagged, "deleted images that no rule keeps");
                     }

@@ -93,7 +93,8 @@ impl Maintenance {
         loop {
             let maintenance = self.clone();
             awaited = blocking(move || maintenance.still_missing(awaited)).await.flatten().ok()?;
-            let (missing, missing_bytes) = (awaited.len() as u64, awaited.values().sum());
+            let missing = awaited.len() as u64;
+            let missing_bytes = awaited.values().sum();
             *counts = Some(BlobCounts { missing, missing_bytes, nowhere: 0, nowhere_bytes: 0, ..self.blobs.counts() });
             if awaited.is_empty() {
                 return Some(());

@@ -54,7 +54,8 @@ impl Maintenance {
     pub(super) async fn forget_deletions(&self) -> Result<(), CollectError> {
         let mut after = None::<RepositoryName>;
         loop {
-            let (registry, rules) = (self.consensus.registry().clone(), self.consensus.rules());
+            let registry = self.consensus.registry().clone();
+            let rules = self.consensus.rules();
             let mut page = blocking(move || registry.deleted_repositories(after.as_ref(), PAGE)).await??;
             let Some((last, _)) = page.last() else { return Ok(()) };
             after = Some(last.clone());

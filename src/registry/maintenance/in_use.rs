@@ -273,15 +273,18 @@ impl Maintenance {
     }
 
     async fn in_use_by(&self, age: Age, besides: Option<Uuid>) -> Result<InUse, CollectError> {
-        let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
+        let documents = self.documents().clone();
+        let registry = self.consensus.registry().clone();
         let signatures = blocking(move || documents.signature_repositories(&registry)).await??;
-        let (own, others) = (self.own_workloads(age).await?, self.reporters().all().await?);
+        let own = self.own_workloads(age).await?;
+        let others = self.reporters().all().await?;
         let followers = self.followers().clone();
         let at_followers = blocking(move || followers.images(besides)).await??;
         if own.is_none() && others.is_empty() && at_followers.is_empty() {
             return Ok(InUse { signatures, ..InUse::default() });
         }
-        let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
+        let documents = self.documents().clone();
+        let registry = self.consensus.registry().clone();
         let listed_ms =
             own.as_ref().map(|own| self.consensus.now_ms().saturating_sub(own.began.elapsed().as_millis() as u64));
         let in_use = blocking(move || {

@@ -85,7 +85,8 @@ impl Maintenance {
         kubernetes: Option<Kubernetes>,
         installation: Option<Installation>,
     ) -> Self {
-        let (config, consensus) = (blobs.config().clone(), blobs.consensus().clone());
+        let config = blobs.config().clone();
+        let consensus = blobs.consensus().clone();
         let contacts = Contacts::new(consensus.clone(), blobs.peers().clone());
         let own = Own {
             repair_rate: Rate::new(config.repair_rate.as_u64()),

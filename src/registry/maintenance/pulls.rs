@@ -55,7 +55,8 @@ impl Pulls {
             return Ok(());
         }
         let _turn = self.reporting.lock().await;
-        let (registry, now_ms) = (consensus.registry().clone(), consensus.now_ms());
+        let registry = consensus.registry().clone();
+        let now_ms = consensus.now_ms();
         let noted = self.noted.lock().clone();
         // There may be many, and their rows may have to be read from the disk.
         let unknown = blocking(move || {

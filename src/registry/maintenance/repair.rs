@@ -171,7 +171,8 @@ impl Repair {
     }
 
     fn publish_counts(&self) {
-        let (consensus, counts) = (&self.maintenance.consensus, self.maintenance.blobs.counts());
+        let consensus = &self.maintenance.consensus;
+        let counts = self.maintenance.blobs.counts();
         if self.is_complete { consensus.set_blob_counts(counts) } else { consensus.set_incomplete_blob_counts(counts) }
     }
 
@@ -296,7 +297,8 @@ impl Repair {
     async fn begin_scan(&mut self) -> Result<(), StorageError> {
         let started = Instant::now();
         (self.scan, self.missed) = (None, false);
-        let (consensus, default) = (self.maintenance.consensus.clone(), self.maintenance.config.replicas);
+        let consensus = self.maintenance.consensus.clone();
+        let default = self.maintenance.config.replicas;
         let replicas = blocking(move || consensus.registry().replicas(&consensus.rules(), default)).await??;
         *self.maintenance.blobs.replicas().write() = replicas;
         self.scan = Some(Scan { started, after: None, seen: ScannedBlobs::default() });
@@ -305,7 +307,8 @@ impl Repair {
 
     async fn scan_a_page(&mut self) -> Result<(), StorageError> {
         let Some(mut scan) = self.scan.take() else { return Ok(()) };
-        let (registry, after) = (self.maintenance.consensus.registry().clone(), scan.after);
+        let registry = self.maintenance.consensus.registry().clone();
+        let after = scan.after;
         let page = blocking(move || registry.file_blobs(after.as_ref(), SCAN_ROWS)).await??;
         self.compare(page.blobs).await?.iter().for_each(|(digest, _)| scan.seen.add(digest));
         if page.next.is_some() {
@@ -320,7 +323,8 @@ impl Repair {
         }
         self.maintenance.blobs.tally().compared(&scan.seen, self.compared);
         self.is_complete = self.has_caught_up;
-        let (counts, duration_ms) = (self.maintenance.blobs.counts(), scan.started.elapsed().as_millis());
+        let counts = self.maintenance.blobs.counts();
+        let duration_ms = scan.started.elapsed().as_millis();
         tracing::debug!(?counts, duration_ms, "compared the blobs on this node with those that it should have");
         Ok(())
     }
@@ -395,7 +399,8 @@ impl Repair {
 impl Maintenance {
     /// Whether this node has a blob of this size, and whether it should have it. Reads the disk.
     pub(super) fn look_for(&self, digest: &Digest, size: u64) -> Result<Presence, StorageError> {
-        let (own, members) = (self.blobs.node_id(), self.consensus.members());
+        let own = self.blobs.node_id();
+        let members = self.consensus.members();
         let placed = placement::placed(digest, &members, self.blobs.copies_of(digest));
         // Other nodes may have a copy, which can replace a file that cannot be accessed.
         let found = self.blobs.disk().size(digest).unwrap_or_else(|error| {

@@ -113,7 +113,8 @@ impl Maintenance {
         limit: usize,
         are_new: bool,
     ) -> Result<Expired, CollectError> {
-        let (maintenance, in_use) = (self.clone(), self.in_use().await?);
+        let maintenance = self.clone();
+        let in_use = self.in_use().await?;
         let expired = blocking(move || {
             let mut expired = Expired::default();
             let in_force = maintenance.consensus.rules();
@@ -199,7 +200,8 @@ impl Maintenance {
         if planned.is_empty() {
             return Ok(Vec::new());
         }
-        let (maintenance, in_use) = (self.clone(), self.in_use().await?);
+        let maintenance = self.clone();
+        let in_use = self.in_use().await?;
         let found = blocking(move || {
             let mut found = Vec::new();
             for (repository, planned) in &planned {
@@ -353,7 +355,8 @@ impl Maintenance {
         used_ms: u64,
     ) -> Result<bool, StorageError> {
         let Some(within) = kept.pulled else { return Ok(false) };
-        let (registry, now_ms) = (self.consensus.registry(), self.consensus.now_ms());
+        let registry = self.consensus.registry();
+        let now_ms = self.consensus.now_ms();
         let is_recent = |time_ms, within| Duration::from_millis(now_ms.saturating_sub(time_ms)) < within;
         // Until pulls have been recorded for this time, the last one may be unknown.
         if is_recent(used_ms, within)
@@ -411,7 +414,8 @@ impl Maintenance {
     /// # Errors
     /// There is no quorum, or a node that is reachable has not reported.
     pub(crate) async fn report_pulls(&self) -> Result<(), CollectError> {
-        let (own, members) = (self.blobs.node_id(), self.consensus.members());
+        let own = self.blobs.node_id();
+        let members = self.consensus.members();
         let others = members.iter().filter(|member| member.id != own && self.consensus.reachable(member.id));
         let asked = others.map(|member| async move {
             match self.blobs.peers().report_pulls(member).await {
@@ -432,9 +436,12 @@ impl Maintenance {
         planned: &BTreeMap<Tag, Option<TagRecord>>,
         mut each: impl FnMut(ExpiredTag) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        let (registry, mut after) = (self.consensus.registry(), None::<Tag>);
+        let registry = self.consensus.registry();
+        let mut after = None::<Tag>;
         let mut visit = |tag: &Tag, record: &TagRecord| {
-            let (repository, tag, revision) = (repository.clone(), tag.clone(), record.pushed_revision());
+            let repository = repository.clone();
+            let tag = tag.clone();
+            let revision = record.pushed_revision();
             each(ExpiredTag {
                 repository,
                 tag,
@@ -460,7 +467,8 @@ impl Maintenance {
     /// The size of the blobs that a repository no longer needs when these manifests lose so many tags.
     fn size_of(&self, repository: &RepositoryName, manifests: HashMap<Digest, usize>) -> Result<u64, StorageError> {
         let registry = self.consensus.registry();
-        let (mut uses, mut bytes) = (HashMap::<Digest, u64>::new(), 0);
+        let mut uses = HashMap::<Digest, u64>::new();
+        let mut bytes = 0;
         let mut unneeded = HashMap::new();
         for (digest, tags) in manifests {
             if registry.tags_of(repository, &digest, None, tags + 1)?.len() > tags {
@@ -495,7 +503,8 @@ mod tests {
     #[test]
     fn of_tags_that_moved_at_the_same_time_the_one_of_the_later_revision_is_newer() {
         let position = |tag: &str, moved_ms, revision| {
-            let (repository, tag) = ("app".parse().unwrap(), tag.parse().unwrap());
+            let repository = "app".parse().unwrap();
+            let tag = tag.parse().unwrap();
             let digest = Digest::of(flotilla_storage::Algorithm::Sha256, b"");
             position(&ExpiredTag { repository, tag, digest, moved_ms, revision, reason: Arc::default() })
         };

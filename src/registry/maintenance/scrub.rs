@@ -283,7 +283,8 @@ impl Maintenance {
         let mut written = Instant::now();
         let mut after = self.scrub().pass.lock().after.as_ref().and_then(|after| after.parse::<Digest>().ok());
         loop {
-            let (registry, from) = (self.consensus.registry().clone(), after);
+            let registry = self.consensus.registry().clone();
+            let from = after;
             let page = blocking(move || registry.file_blobs(from.as_ref(), PAGE)).await??;
             for (digest, size) in page.blobs {
                 // The size of all files is only known some time after the start, and changes. The rate is not adjusted

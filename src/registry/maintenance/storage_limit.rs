@@ -38,7 +38,8 @@ impl Maintenance {
         if self.config.storage_limit.is_none() && self.own.installation.is_none() {
             return;
         }
-        let (maintenance, (first_round, ended)) = (self.clone(), oneshot::channel::<()>());
+        let maintenance = self.clone();
+        let (first_round, ended) = oneshot::channel::<()>();
         tasks.spawn("storage limit", |task| async move {
             let mut measured = None;
             task.report(maintenance.update_limit(&mut measured).await);

@@ -35,7 +35,8 @@ impl Maintenance {
 
     /// Removes one copy if all nodes that should have the blob have it. Returns whether it was removed.
     async fn leave(&self, digest: Digest) -> (Digest, Result<bool, StorageError>) {
-        let (revision, members) = (self.consensus.layout_revision(), self.consensus.members());
+        let revision = self.consensus.layout_revision();
+        let members = self.consensus.members();
         let copies = self.blobs.copies_of(&digest);
         let placed = placement::placed(&digest, &members, copies);
         if placed.is_empty() || placed.contains(&self.blobs.node_id()) {

@@ -49,10 +49,12 @@ impl Maintenance {
     async fn due_images(&self, notice: Duration) -> Result<DueImages, CollectError> {
         self.report_pulls().await?;
         let (in_force, in_use) = futures::try_join!(self.current_rules(), self.in_use())?;
-        let (maintenance, is_noticed) = (self.clone(), self.is_in_force_for(&in_force, notice));
+        let maintenance = self.clone();
+        let is_noticed = self.is_in_force_for(&in_force, notice);
         let found = blocking(move || {
-            let (mut due, rules, now_ms) =
-                (DueImages::default(), maintenance.consensus.rules(), maintenance.consensus.now_ms());
+            let mut due = DueImages::default();
+            let rules = maintenance.consensus.rules();
+            let now_ms = maintenance.consensus.now_ms();
             maintenance.each_repository(&in_force.content, |repository, kept| {
                 if kept.is_none() {
                     maintenance.each_expired(repository, None, &in_use, &BTreeMap::new(), |tag| {

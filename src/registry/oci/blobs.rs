@@ -136,7 +136,9 @@ fn touch(
     if link.uses > 0 || unused_ms < kept_ms / 2 {
         return None;
     }
-    let (consensus, repository, digest) = (oci.consensus.clone(), repository.clone(), *digest);
+    let consensus = oci.consensus.clone();
+    let repository = repository.clone();
+    let digest = *digest;
     Some(async move {
         if let Err(error) = consensus.propose(Uuid::new_v4(), Command::TouchBlob { repository, digest }).await {
             tracing::debug!(%digest, %error, "cannot extend the grace time of a blob");

@@ -59,7 +59,9 @@ mod tests {
         assert_eq!(parsed(&[("if-match", "*")]), Ok(Some(Condition::Present)));
         assert_eq!(parsed(&[("if-match", &quoted)]), Ok(Some(Condition::At(digest))));
         assert_eq!(parsed(&[("if-none-match", "*")]), Ok(Some(Condition::Absent)));
-        let (weak, list, bare) = (format!("W/{quoted}"), format!("{quoted}, {quoted}"), digest.to_string());
+        let weak = format!("W/{quoted}");
+        let list = format!("{quoted}, {quoted}");
+        let bare = digest.to_string();
         for odd in [
             &[("if-match", weak.as_str())][..],
             &[("if-match", &list)],

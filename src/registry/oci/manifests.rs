@@ -134,7 +134,8 @@ pub(crate) async fn put(
         Some(Err(_)) => return Err(invalid("Content-Type is not ASCII")),
     };
     oci.blobs.require_room().await?;
-    let (limit, pause) = (oci.config.max_manifest_size.as_u64(), oci.config.body_timeout);
+    let limit = oci.config.max_manifest_size.as_u64();
+    let pause = oci.config.body_timeout;
     let mut memory = oci.bodies.share();
     let too_large =
         || format!("a manifest may have at most {limit} bytes; an administrator can raise `max_manifest_size`");

@@ -170,7 +170,8 @@ impl Oci {
                 if let Some((tag, rule)) =
                     tags.iter().find_map(|tag| Some((tag, rules.immutable(repository.name(), tag)?)))
                 {
-                    let (tag, rule) = (tag.clone(), rule.to_owned());
+                    let tag = tag.clone();
+                    let rule = rule.to_owned();
                     return Ok(Some(Refusal::TagImmutable { repository: repository.name().clone(), tag, rule }));
                 }
                 after = Some(last.clone());

@@ -22,7 +22,8 @@ pub(super) async fn check(request: &HttpRequest, put: &ManifestPut) -> Result<()
     if entries.is_empty() || Restore::of(request)?.is_some() {
         return Ok(());
     }
-    let (repository, digest) = (Repository::of(request)?, put.digest);
+    let repository = Repository::of(request)?;
+    let digest = put.digest;
     if blocking_http(move || is_too_deep(&repository, digest, entries)).await? {
         let message = format!("indexes may be nested at most {NESTING_MAX} deep; list the images in fewer levels");
         return Err(HttpError::bad_request(Code::ManifestInvalid, message));

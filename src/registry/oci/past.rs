@@ -70,7 +70,8 @@ pub(crate) async fn tag_at(
     tag: &Tag,
     revision: u64,
 ) -> Result<Option<(u64, Digest)>, HttpError> {
-    let (repository, tag) = (repository.clone(), tag.clone());
+    let repository = repository.clone();
+    let tag = tag.clone();
     let found = blocking_http(move || repository.tag_at(&tag, revision)).await?;
     still_kept(oci, revision)?;
     Ok(found.and_then(|(began, version)| Some((began, version.digest?))))

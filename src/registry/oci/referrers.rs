@@ -46,7 +46,8 @@ pub(crate) async fn list(
 
     let freshness = oci.catch_up().await?;
     let revision = oci.consensus.applied_index();
-    let (read, wanted) = (repository.clone(), types.clone());
+    let read = repository.clone();
+    let wanted = types.clone();
     // First, or the waiting requests of one client would hold all the memory.
     let turn = fairness::turn().await?;
     let memory = oci.documents.wait(PAGE_MEMORY).await?;
@@ -89,7 +90,8 @@ impl Page {
         types: &[String],
     ) -> Result<Self, StorageError> {
         let mut page = Self::default();
-        let (mut last, mut looked) = (after, 0);
+        let mut last = after;
+        let mut looked = 0;
         repository.referrers(subject, after.as_ref(), |digest, referrer| {
             let is_wanted = is_wanted(types, referrer.artifact_type.as_deref());
             if looked == LOOK_MAX || is_wanted && page.add(&descriptor(&digest, referrer)).is_break() {

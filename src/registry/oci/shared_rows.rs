@@ -21,7 +21,8 @@ impl Oci {
         if digests.is_empty() {
             return Ok(None);
         }
-        let (registry, digests) = (self.consensus.registry().clone(), digests.to_vec());
+        let registry = self.consensus.registry().clone();
+        let digests = digests.to_vec();
         blocking_http(move || {
             digests
                 .into_iter()

@@ -91,7 +91,8 @@ impl Reporter {
 
     /// What operators are told about it.
     pub(crate) fn status(&self) -> ReportingCluster {
-        let (name, reported_at) = (self.name.name().to_owned(), self.reported_ms().map(rfc3339));
+        let name = self.name.name().to_owned();
+        let reported_at = self.reported_ms().map(rfc3339);
         ReportingCluster { name, images: self.head.images, reported_at, silent: self.is_silent }
     }
 }
@@ -118,7 +119,8 @@ impl Reporters {
 
     /// All expected clusters, as far as this node knows. Does blocking I/O.
     pub(crate) fn known(&self) -> Result<Vec<Reporter>, StorageError> {
-        let (registry, heard) = (self.consensus.registry(), self.heard());
+        let registry = self.consensus.registry();
+        let heard = self.heard();
         let documents = self.documents.clusters(registry)?;
         let reporter = |(name, head): (DocumentName, ReportHead)| {
             let document = documents.iter().find(|document| document.content.name == name.name());
@@ -143,7 +145,8 @@ impl Reporters {
 
     /// As [`Reporters::all`], after asking the other nodes.
     pub(crate) async fn current(&self) -> Result<Vec<Reporter>, StorageError> {
-        let (revision, expected) = (self.consensus.applied_index(), self.all().await?);
+        let revision = self.consensus.applied_index();
+        let expected = self.all().await?;
         if !expected.is_empty() {
             let members = self.consensus.members();
             let others =
@@ -181,7 +184,8 @@ impl Reporters {
     /// A problem for each silent cluster. Does blocking I/O.
     pub(crate) fn problems(&self) -> Result<Vec<Problem>, StorageError> {
         let problem = |reporter: &Reporter| {
-            let (name, message) = (&reporter.name, format!("{}, so retention is paused", reporter.silence()?));
+            let name = &reporter.name;
+            let message = format!("{}, so retention is paused", reporter.silence()?);
             let remedy =
                 format!("Read the log of its reporter. If the cluster is gone for good, run `flotilla delete {name}`");
             Some(Problem::new(ProblemKind::ClusterSilent, name.name(), message, remedy))
@@ -192,7 +196,8 @@ impl Reporters {
 
 /// What was added and what was removed, sorted by row, so that each log entry rewrites few of them.
 fn differences(old: Vec<ReportedImage>, new: Vec<ReportedImage>) -> (Vec<ReportedImage>, Vec<ReportedImage>) {
-    let (old, new) = (BTreeSet::from_iter(old), BTreeSet::from_iter(new));
+    let old = BTreeSet::from_iter(old);
+    let new = BTreeSet::from_iter(new);
     let only_in = |one: &BTreeSet<ReportedImage>, other| {
         let mut entries = Vec::from_iter(one.difference(other).cloned());
         entries.sort_by_cached_key(ReportedImage::bucket);

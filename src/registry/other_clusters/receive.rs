@@ -41,11 +41,13 @@ impl Reporters {
         last: ReportTicket,
         stopping: CancellationToken,
     ) -> Result<ReportTurn, HttpError> {
-        let (registry, deadline) = (self.consensus.registry(), Instant::now() + WAIT_MAX);
+        let registry = self.consensus.registry();
+        let deadline = Instant::now() + WAIT_MAX;
         let reporter = self.expected(name).await?;
         let documents = registry.kind_revision(DocumentKind::Cluster)?;
         loop {
-            let (revision, time_ms) = (self.consensus.applied_index(), self.consensus.now_ms());
+            let revision = self.consensus.applied_index();
+            let time_ms = self.consensus.now_ms();
             // After a restore, the last revision may be in the future.
             let is_current = (registry.reports_requested()?..=revision).contains(&last.revision);
             let is_due = reporter.last.is_none() || !is_current || last.time_ms.abs_diff(time_ms) >= reporter.every_ms;
@@ -81,12 +83,14 @@ impl Reporters {
         {
             return Err(outdated());
         }
-        let (registry, cluster) = (self.consensus.registry().clone(), name.clone());
+        let registry = self.consensus.registry().clone();
+        let cluster = name.clone();
         let compared =
             blocking(move || Ok::<_, StorageError>(differences(registry.reported_images(&cluster)?, entries)));
         let (mut added, mut removed) = compared.await??;
         let receipt = ReportReceipt { added: added.len(), removed: removed.len() };
-        let (mut base, mut has_new_facts) = (head.revision, head.facts.as_ref() != Some(&facts));
+        let mut base = head.revision;
+        let mut has_new_facts = head.facts.as_ref() != Some(&facts);
         // Additions come first, so that an interruption leaves too much protected rather than too little.
         while has_new_facts || !added.is_empty() || !removed.is_empty() {
             let added = added.split_off(added.len().saturating_sub(ONE_ENTRY));

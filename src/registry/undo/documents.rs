@@ -16,8 +16,11 @@ fn changed(
     incident: &Incident,
     name: &DocumentName,
 ) -> Result<Option<TouchedDocument>, StorageError> {
-    let (mut first, mut before, mut count) = (None, None, 0);
-    let (mut other, mut changed_since_by) = (None, None);
+    let mut first = None;
+    let mut before = None;
+    let mut count = 0;
+    let mut other = None;
+    let mut changed_since_by = None;
     while let Some((revision, version)) = registry.document_version(name, before)?
         && version.time_ms >= *incident.times_ms.start()
     {

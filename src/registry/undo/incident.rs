@@ -201,7 +201,8 @@ impl Touched {
 
 /// A revision after which all changes of an incident follow. The clock of the state never goes back.
 fn revision_before(registry: &Registry, incident: &Incident) -> Result<u64, StorageError> {
-    let (mut low, mut high) = (incident.revisions.start().saturating_sub(1), *incident.revisions.end());
+    let mut low = incident.revisions.start().saturating_sub(1);
+    let mut high = *incident.revisions.end();
     while low < high {
         let middle = low + (high - low) / 2;
         match registry.changes(Place::after(middle), 1)?.pop() {

@@ -84,7 +84,9 @@ async fn has_continued(consensus: &Consensus, incident: &Incident) -> Result<boo
 }
 
 async fn make_plan(consensus: &Consensus, incident: &Incident) -> Result<UndoPlan, HttpError> {
-    let (registry, rules, incident) = (consensus.registry().clone(), consensus.rules(), incident.clone());
+    let registry = consensus.registry().clone();
+    let rules = consensus.rules();
+    let incident = incident.clone();
     blocking_http(move || UndoPlan::of(&registry, &rules, &incident)).await
 }
 

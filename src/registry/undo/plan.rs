@@ -120,7 +120,8 @@ impl UndoPlanner<'_> {
             }
         };
         let current = self.registry.tag(repository, tag)?;
-        let (now, then) = (current.as_ref().map(|record| record.digest), wanted.as_ref().map(|(digest, _)| *digest));
+        let now = current.as_ref().map(|record| record.digest);
+        let then = wanted.as_ref().map(|(digest, _)| *digest);
         if now == then
             && current.map(|record| record.pushed_revision()) == wanted.as_ref().map(|(_, push)| push.revision)
         {
@@ -312,7 +313,8 @@ impl UndoPlanner<'_> {
                 "images that this account has restored, as in {repository}, stay available by digest, because pods may run them"
             ));
         }
-        let (report, Touched { tags, manifests, others, known_since_ms, .. }) = (&mut self.plan.report, self.touched);
+        let report = &mut self.plan.report;
+        let Touched { tags, manifests, others, known_since_ms, .. } = self.touched;
         report.pushed = pushed;
         report.documents = documents::changed_by(self.registry, self.incident)?;
         // A quiet registry has no change for a long time, although it has forgotten none of that time.

@@ -14,7 +14,9 @@ const TAGS_READ: usize = 20;
 
 /// Lists them, without their tags and users. Those that were only brought back from the history are left out. Does blocking I/O.
 pub(super) fn list(registry: &Registry, touched: &Touched) -> Result<Vec<PushedManifest>, StorageError> {
-    let (mut pushed, mut parts, mut copies) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+    let mut pushed = Vec::new();
+    let mut parts = BTreeSet::new();
+    let mut copies = BTreeMap::new();
     for (digest, repositories) in &touched.spread {
         let mut holders = 0;
         for repository in repositories {

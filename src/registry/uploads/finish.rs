@@ -65,11 +65,13 @@ impl SessionGuard {
             }
             SessionContent::Sealed { size, .. } => Replication::new(&blobs, digest, *size, ReplicaSource::File, wanted),
             SessionContent::File(file) => {
-                let (consensus, repository) = (blobs.consensus(), self.session.repository());
+                let consensus = blobs.consensus();
+                let repository = self.session.repository();
                 let size = file.writer.len();
                 blobs.make_room(repository, &digest, size).await?;
                 // Apply decides this again. Here, it saves copying the bytes.
-                let (registry, rules) = (consensus.registry(), consensus.rules());
+                let registry = consensus.registry();
+                let rules = consensus.rules();
                 if let Some(refusal) = registry.over_quota(&rules, repository, &digest, size)?
                     && !registry.has_room_for_signature(&rules, repository, size)?
                 {
@@ -85,7 +87,8 @@ impl SessionGuard {
                 self.seal(&blobs, digest, sums, wanted).await?
             }
         };
-        let (this, size) = (&*self, replication.size());
+        let this = &*self;
+        let size = replication.size();
         finished(replication.commit(|body| this.link(digest, size, body)).await?)
     }
 

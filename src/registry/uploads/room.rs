@@ -17,7 +17,8 @@ impl SessionGuard {
     /// # Errors
     /// `TooLarge`, `NoRoom`, or `Refused` by a quota, which ends the session.
     pub(crate) async fn check_room(&self, length: u64, digest: Option<Digest>) -> Result<(), UploadError> {
-        let (size, uploads) = (self.offset().saturating_add(length), self.session.uploads());
+        let size = self.offset().saturating_add(length);
+        let uploads = self.session.uploads();
         let limit = uploads.blobs().config().max_blob_size.as_u64();
         if size > limit {
             return Err(UploadError::TooLarge { limit });
@@ -30,8 +31,10 @@ impl SessionGuard {
     }
 
     async fn check_quota(&self, size: u64, digest: Option<Digest>) -> Result<(), UploadError> {
-        let (blobs, repository) = (self.session.uploads().blobs(), self.session.repository());
-        let (registry, rules) = (blobs.consensus().registry(), blobs.consensus().rules());
+        let blobs = self.session.uploads().blobs();
+        let repository = self.session.repository();
+        let registry = blobs.consensus().registry();
+        let rules = blobs.consensus().rules();
         // No repository holds a blob with this digest.
         let named = digest.unwrap_or_else(|| Digest::of(Algorithm::Sha256, self.session.id().as_bytes()));
         blobs.make_room(repository, &named, size).await?;
@@ -40,7 +43,8 @@ impl SessionGuard {
             return Ok(());
         }
         // A blob that the repository already holds needs no room, and only the digest will show whether this is one.
-        let (registry, repository) = (registry.clone(), repository.clone());
+        let registry = registry.clone();
+        let repository = repository.clone();
         if digest.is_none() && blocking(move || registry.has_blob_of_at_least(&repository, size)).await?? {
             return Ok(());
         }

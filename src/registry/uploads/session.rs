@@ -321,7 +321,8 @@ impl SessionGuard {
         S: Stream<Item = Result<Bytes, E>> + Unpin,
     {
         let config = self.session.blobs().config();
-        let (limit, start) = (config.max_blob_size.as_u64(), self.offset());
+        let limit = config.max_blob_size.as_u64();
+        let start = self.offset();
         let mut pieces = Pieces::new(body, config.body_timeout);
         let mut came = 0;
         while let Some(piece) = pieces.next().await {
@@ -364,7 +365,8 @@ impl SessionGuard {
         let disk = blobs.disk().clone();
         let staging = blocking(move || disk.stage()).await??;
         // The digest is not known yet, so the copies go to any nodes. Once it is, they move to where they belong.
-        let (key, wanted) = (self.session.id.as_bytes(), blobs.redundancy(&self.session.repository));
+        let key = self.session.id.as_bytes();
+        let wanted = blobs.redundancy(&self.session.repository);
         let mut peers = blobs.replication_targets(key.last_chunk::<8>().map_or(&[], |key| key), wanted.replicas);
         peers.truncate(wanted.replicas.saturating_sub(1));
         let fanout = Fanout::begin(blobs, self.session.id, &peers, blobs.needed_others(wanted).max(1));

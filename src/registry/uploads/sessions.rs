@@ -213,7 +213,8 @@ impl Uploads {
         let mut table = self.sessions.table.lock();
         let before = table.len();
         table.retain(|_, session| session.is_busy() || session.idle() < limit);
-        let (ended, open) = (before - table.len(), table.len());
+        let ended = before - table.len();
+        let open = table.len();
         if ended > 0 {
             tracing::info!(ended, open, "ended expired upload sessions");
         }

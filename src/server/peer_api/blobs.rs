@@ -87,7 +87,8 @@ pub(super) async fn check_blob(node: web::Data<Node>, path: web::Path<String>) -
 
 /// The size of this node's copy; `None` if there is none, or if its size is wrong.
 async fn size(node: &Node, digest: Digest) -> Result<Option<u64>, StorageError> {
-    let (disk, registry) = (node.blobs.disk().clone(), node.consensus.registry().clone());
+    let disk = node.blobs.disk().clone();
+    let registry = node.consensus.registry().clone();
     let looked = blocking(move || Ok::<_, StorageError>((disk.size(&digest)?, registry.file_blob(&digest)?)));
     let (found, wanted) = looked.await??;
     if found.zip(wanted).is_some_and(|(found, wanted)| found != wanted) {

@@ -57,7 +57,8 @@ impl Examiner {
 }
 
 fn newest_tag(repository: &Repository) -> Result<Option<Tag>, StorageError> {
-    let (mut newest, mut after) = (None, None::<Tag>);
+    let mut newest = None;
+    let mut after = None::<Tag>;
     for _ in 0..READS_MAX {
         let tags = repository.tag_records(after.as_ref(), TAGS_READ)?;
         after = tags.last().map(|(tag, _)| tag.clone()).filter(|_| tags.len() == TAGS_READ);

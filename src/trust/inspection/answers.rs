@@ -227,7 +227,8 @@ impl ImageAnswer {
             };
             if !self.matches.iter().any(is_known) {
                 let [package, version, fixed] = [package, version, fixed].map(str::to_owned);
-                let (time, signers) = (rfc3339(file.time_ms()), file.signers.clone());
+                let time = rfc3339(file.time_ms());
+                let signers = file.signers.clone();
                 let is_undated = file.is_undated();
                 self.matches.push(ReportMatch { package, version, severity, fixed, time, is_undated, signers });
             }

@@ -54,7 +54,8 @@ impl Examiner {
         image: Digest,
         wanted: Wanted,
     ) -> Attachments {
-        let (mut result, mut placed) = (SearchResult::default(), Vec::new());
+        let mut result = SearchResult::default();
+        let mut placed = Vec::new();
         let repository = repository.filter(|repository| self.sees(repository));
         let of_signers = self.signers.iter().filter_map(|signer| signer.repository.as_ref());
         let repositories = BTreeSet::from_iter(repository.into_iter().chain(of_signers.filter(|it| self.sees(it))));

@@ -144,11 +144,13 @@ impl Examiner {
         wanted: Wanted,
         listing: &WantedRows,
     ) -> Result<Inspection, StorageError> {
-        let (name, registry) = (repository.name(), self.registry());
+        let name = repository.name();
+        let registry = self.registry();
         let mut found = self.attachments(Some(name), digest, wanted);
         let (findings, has_more_findings) = self.findings(&mut found, listing);
         let (packages, has_more_packages) = self.packages(&mut found, listing);
-        let (mut blocked, mut pulled_ms) = (None, None);
+        let mut blocked = None;
+        let mut pulled_ms = None;
         for part in repository.images().digests(digest)? {
             let refusal = self.shared.oci.block_refusal(&part)?;
             let of_part = |refusal| if part == digest { refusal } else { format!("{refusal} (one of its platforms)") };
@@ -156,9 +158,10 @@ impl Examiner {
             let noted_ms = self.shared.maintenance.pulls().has(name, &part).then(|| self.shared.consensus.now_ms());
             pulled_ms = pulled_ms.max(noted_ms).max(registry.pulled_ms(name, &part)?);
         }
-        let (tagged, stored) =
-            (tag.map(|tag| repository.tag(tag)).transpose()?.flatten(), repository.manifest(&digest)?);
-        let (about, summary) = (self.about(name, &digest), ImageSummary::of(repository, &digest)?);
+        let tagged = tag.map(|tag| repository.tag(tag)).transpose()?.flatten();
+        let stored = repository.manifest(&digest)?;
+        let about = self.about(name, &digest);
+        let summary = ImageSummary::of(repository, &digest)?;
         let has_scan = |part: &Digest| found.all.iter().any(|one| one.has_current_findings && one.covers(part));
         let has_gap = |part: &Digest| found.gap(ReportList::Findings, &[*part]).is_some();
         let unscanned = found.platforms.iter().filter(|(part, _)| !has_scan(part) || has_gap(part));

@@ -146,7 +146,8 @@ impl Inspection {
     pub(crate) fn signed(&self) -> Vec<Fact> {
         let mut signatures = Vec::from_iter(self.valid(AttachmentRole::Signature));
         signatures.sort_by_key(|one| (one.signers.is_empty(), !one.about.is_empty()));
-        let (mut facts, mut whole) = (Vec::<Fact>::new(), Vec::new());
+        let mut facts = Vec::<Fact>::new();
+        let mut whole = Vec::new();
         for one in signatures {
             let author = one.author();
             // `cosign sign --recursive` signs each platform as well.
@@ -190,7 +191,8 @@ impl Inspection {
             Some((one.build.as_ref()?, origin, one.assurance()))
         });
         let labelled = self.labelled_build.iter().map(|build| (build, "label".to_owned(), Assurance::Unverified));
-        let (mut facts, mut known) = (Vec::new(), Vec::<&Build>::new());
+        let mut facts = Vec::new();
+        let mut known = Vec::<&Build>::new();
         for (build, origin, assurance) in attested.chain(labelled) {
             let Build { source, commit, workflow } = build;
             // Only what adds something, or contradicts the others.
@@ -290,7 +292,8 @@ impl Inspection {
         };
         let lists = self.valid(AttachmentRole::Scan).filter(is_needed).chain(self.valid(AttachmentRole::Sbom));
         for one in lists.filter(|one| one.is_current && one.packages.is_some()) {
-            let (count, least) = (one.packages.unwrap_or_default(), if one.is_partial { "at least " } else { "" });
+            let count = one.packages.unwrap_or_default();
+            let least = if one.is_partial { "at least " } else { "" };
             let text = format!(
                 "{least}{count} package{}{} ({})",
                 if count == 1 { "" } else { "s" },

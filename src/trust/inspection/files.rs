@@ -111,7 +111,8 @@ impl Examiner {
             let Report { summary, tables, .. } = self.report(repository, key)?;
             let build = summary.build.as_ref().map_or(0, |build| build.source.len() + build.workflow.len());
             let named = build + size_of_val(summary.image.as_slice());
-            let (bytes, table_bytes) = (named + summary.statement_type.len() + summary.tool.len(), tables.bytes());
+            let bytes = named + summary.statement_type.len() + summary.tool.len();
+            let table_bytes = tables.bytes();
             self.shared.tables.put(key, tables, table_bytes);
             Ok((summary, bytes))
         })

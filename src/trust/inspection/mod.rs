@@ -148,7 +148,8 @@ impl Inspector {
         timeouts: ReadTimeouts,
         work: impl FnOnce(&Examiner) -> Result<T, HttpError> + Send + 'static,
     ) -> Result<T, HttpError> {
-        let (shared, runtime) = (self.0.clone(), Handle::current());
+        let shared = self.0.clone();
+        let runtime = Handle::current();
         let turn = fairness::turn().await?;
         let examined = blocking_in_turn(None, move || {
             let signers = shared.maintenance.documents().signers(shared.consensus.registry())?;

@@ -74,7 +74,8 @@ impl Inspector {
     /// # Errors
     /// There is no quorum.
     pub(crate) async fn delete_old_scans(&self) -> Result<u64, HttpError> {
-        let (consensus, rules) = (&self.0.consensus, self.0.maintenance.current_rules().await?);
+        let consensus = &self.0.consensus;
+        let rules = self.0.maintenance.current_rules().await?;
         let blocks_revision = consensus.registry().kind_revision(DocumentKind::Block)?;
         let mut deleted = 0;
         for (repository, digest) in self.old_scans(Some(rules.content)).await?.manifests {
@@ -102,7 +103,8 @@ impl Inspector {
 
 impl Examiner {
     fn old_scans(&self, rules: &RetentionRules) -> Result<OldScans, StorageError> {
-        let (mut old, mut after) = (OldScans::default(), None::<RepositoryName>);
+        let mut old = OldScans::default();
+        let mut after = None::<RepositoryName>;
         loop {
             let page = self.registry().repositories(after.as_ref().map(RepositoryName::as_str), PAGE)?;
             for repository in &page {
@@ -126,7 +128,8 @@ impl Examiner {
 
     /// The manifests that have more than this many referrers in a repository.
     fn subjects_with_more(&self, repository: &RepositoryName, count: usize) -> Result<Vec<Digest>, StorageError> {
-        let (mut counts, mut after) = (BTreeMap::<Digest, usize>::new(), None);
+        let mut counts = BTreeMap::<Digest, usize>::new();
+        let mut after = None;
         loop {
             let page = self.registry().manifests_at(repository, u64::MAX, after.as_ref(), PAGE)?;
             for subject in page.iter().filter_map(|(_, record)| record.as_ref()?.subject) {
@@ -155,13 +158,15 @@ impl Examiner {
         Search::new(self, (repository, subject), Wanted::AllReferrers, 1, &mut result).run();
         old.is_incomplete |= result.unread.is_some();
         result.files.sort_by_key(|file| Reverse((file.time_ms(), file.arrived_ms)));
-        let (mut counts, mut unneeded) = (HashMap::new(), HashMap::<Digest, usize>::new());
+        let mut counts = HashMap::new();
+        let mut unneeded = HashMap::<Digest, usize>::new();
         for file in result.files.iter().filter(|file| is_scan(file)) {
             let count = counts.entry(Series::of(file)).or_insert(0);
             *count += 1;
             *unneeded.entry(file.manifest).or_default() += usize::from(*count > kept);
         }
-        let (registry, images) = (self.registry(), ImageGraph::new(self.registry(), repository));
+        let registry = self.registry();
+        let images = ImageGraph::new(self.registry(), repository);
         for (digest, layers) in unneeded.into_iter().filter(|(_, layers)| *layers > 0) {
             let is_whole =
                 self.manifest(repository, &digest).is_ok_and(|it| it.is_some_and(|it| it.layers.len() == layers));

@@ -83,7 +83,8 @@ impl Examiner {
     }
 
     pub(super) fn layout(&self, repository: &RepositoryName, image: &Digest) -> Result<ImageManifests, Unread> {
-        let (mut layout, mut descent) = (ImageManifests::default(), Descent::new([*image]));
+        let mut layout = ImageManifests::default();
+        let mut descent = Descent::new([*image]);
         while let Some(digest) = descent.next() {
             let outline = self.outline(repository, &digest)?.unwrap_or_default();
             if outline.entries.is_empty() {

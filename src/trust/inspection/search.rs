@@ -143,7 +143,9 @@ impl<'a> Search<'a> {
 
     fn signatures(&self) -> SignatureSearch<'a> {
         let Self { examiner, repository, .. } = *self;
-        let (registry, signers, verified) = (examiner.registry(), &examiner.signers, &examiner.shared.verified);
+        let registry = examiner.registry();
+        let signers = &examiner.signers;
+        let verified = &examiner.shared.verified;
         SignatureSearch { registry, revision: u64::MAX, signers, verified, files: examiner, repository }
     }
 
@@ -320,7 +322,9 @@ impl<'a> Search<'a> {
         signers: &[String],
     ) -> Result<AttachedFile, Unread> {
         self.examiner.check_time()?;
-        let (mut signers, mut statement, mut objection) = (signers.to_vec(), None, None);
+        let mut signers = signers.to_vec();
+        let mut statement = None;
+        let mut objection = None;
         match layer.as_ref().and_then(Layer::of).map(|signed| self.signatures().statement(&signed)).transpose()? {
             None => {}
             Some(Ok(read)) => {
@@ -337,7 +341,8 @@ impl<'a> Search<'a> {
         if objection.is_some() {
             signers.clear();
         }
-        let (repository, subject) = (self.repository.clone(), self.subject);
+        let repository = self.repository.clone();
+        let subject = self.subject;
         Ok(AttachedFile {
             repository,
             manifest,

@@ -26,7 +26,8 @@ impl ImageSummary {
             return Ok(Self::default());
         }
         let manifest = Manifest::of(&document);
-        let (mut sizes, mut platforms) = (BTreeMap::new(), Vec::new());
+        let mut sizes = BTreeMap::new();
+        let mut platforms = Vec::new();
         for (part, record) in repository.images().manifests(*digest)? {
             let below = match record {
                 Some(_) if part == *digest => manifest.clone(),

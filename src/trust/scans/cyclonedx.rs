@@ -223,7 +223,9 @@ pub(super) fn read_xml(xml: &str, report: &mut Report) {
     let mut reader = quick_xml::Reader::from_str(xml);
     reader.config_mut().expand_empty_elements = true;
     let mut bom = Bom { report, components: HashMap::new() };
-    let (mut open, mut text, mut path) = (OpenElements::default(), String::new(), Vec::<String>::new());
+    let mut open = OpenElements::default();
+    let mut text = String::new();
+    let mut path = Vec::<String>::new();
     let is_whole = loop {
         match reader.read_event() {
             Ok(Event::Start(element)) => {

@@ -298,7 +298,8 @@ impl Envelope<'_> {
 fn simple_signing(payload: &[u8], layer: &Descriptor, signers: &[Arc<Signer>]) -> Result<Statement, Unusable> {
     let SimpleSigning { critical } =
         parsed(payload).map_err(|_| "its payload is not that of `cosign sign`".to_owned())?;
-    let (subjects, signature) = (Vec::from_iter(critical.image.digest.parse().ok()), layer.annotation(SIGNATURE));
+    let subjects = Vec::from_iter(critical.image.digest.parse().ok());
+    let signature = layer.annotation(SIGNATURE);
     let mut statement =
         Statement { subjects, kind: APPROVAL.to_owned(), ..signed(payload, &[decoded(signature)?], signers) };
     if has_certificate(layer) {

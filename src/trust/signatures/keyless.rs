@@ -76,7 +76,8 @@ pub(super) fn certify(
 ) -> Result<(), Unusable> {
     let keyless = Vec::from_iter(signers.iter().filter_map(|signer| Some((&signer.name, signer.identity()?))));
     let (SignedContent::File(bytes) | SignedContent::Statement(bytes, _)) = content;
-    let (public, mut tried) = (TrustedRoot::public(), BTreeSet::new());
+    let public = TrustedRoot::public();
+    let mut tried = BTreeSet::new();
     let roots = keyless.iter().map(|(_, identity)| &identity.root).chain((bytes.len() <= NAMED_MAX).then_some(&public));
     for root in roots.filter(|root| tried.insert(root.fingerprint())) {
         let own = keyless.iter().filter(|(_, identity)| identity.root.fingerprint() == root.fingerprint());

@@ -82,7 +82,8 @@ fn referrers(images: ImageGraph<'_>, subject: &Digest) -> Result<Vec<(Digest, Re
 
 /// The referrers that a search for any kind may need. Does blocking I/O.
 pub(crate) fn newest_of_each_kind(images: ImageGraph<'_>, subject: &Digest) -> Result<BTreeSet<Digest>, StorageError> {
-    let (mut found, mut counts) = (referrers(images, subject)?, HashMap::new());
+    let mut found = referrers(images, subject)?;
+    let mut counts = HashMap::new();
     // Images are checked for an approval more often than for anything else.
     found.sort_by_key(|(_, label)| label.turn(APPROVAL));
     let newest = found.into_iter().filter_map(|(digest, label)| {
@@ -112,7 +113,9 @@ impl SignatureSearch<'_> {
         kind: &str,
         mut is_enough: impl FnMut(Attached) -> bool,
     ) -> Result<bool, StorageError> {
-        let (mut turns, mut seen, mut left) = (<[Vec<Digest>; 4]>::default(), HashSet::new(), COUNT_MAX);
+        let mut turns = <[Vec<Digest>; 4]>::default();
+        let mut seen = HashSet::new();
+        let mut left = COUNT_MAX;
         let listed = referrers(self.images(), subject)?;
         for (digest, label) in &listed {
             let turn = &mut turns[label.turn(kind)];

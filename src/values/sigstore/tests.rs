@@ -132,7 +132,8 @@ fn the_public_cases_are_decided_rightly_and_for_the_right_reasons() {
 #[test]
 fn a_root_is_outdated_once_a_new_authority_is_overdue_or_all_have_ended() {
     let at = |day: &str| duration::since_epoch(&format!("{day}T00:00:00Z")).unwrap();
-    let (github, public) = (TrustedRoot::parse(SIGSTORE_GITHUB_TRUSTED_ROOT).unwrap(), TrustedRoot::public());
+    let github = TrustedRoot::parse(SIGSTORE_GITHUB_TRUSTED_ROOT).unwrap();
+    let public = TrustedRoot::public();
     assert!(!github.has_logs() && public.has_logs());
     assert_eq!(github.why_outdated(at("2026-12-01")), None);
     assert!(github.why_outdated(at("2027-03-01")).unwrap().ends_with("the newest is from 2026-06-12"));
@@ -160,7 +161,8 @@ fn what_is_not_one_usable_root_is_refused_with_advice() {
 
 #[test]
 fn a_statement_that_would_take_too_much_memory_is_not_parsed() {
-    let (statement, subject) = ("0,".repeat(VALUES_MAX + 1), Digest::of(Algorithm::Sha256, b""));
+    let statement = "0,".repeat(VALUES_MAX + 1);
+    let subject = Digest::of(Algorithm::Sha256, b"");
     let refused = TrustedRoot::public().verify(b"{}", SignedContent::Statement(statement.as_bytes(), &subject));
     assert!(refused.unwrap_err().reason.contains("at most 16 MiB"));
 }

@@ -70,7 +70,9 @@ impl BlobStore {
     pub fn open(dir: &Path, min_free: u64) -> Result<Self, StorageError> {
         let layout = BlobPaths::prepare(dir)?;
         let room = Room::new(dir.to_path_buf(), min_free);
-        let (unsynced, unreadable, naming) = (Mutex::default(), Mutex::default(), Mutex::default());
+        let unsynced = Mutex::default();
+        let unreadable = Mutex::default();
+        let naming = Mutex::default();
         Ok(BlobStore { inner: Arc::new(BlobStoreInner { layout, room, unsynced, unreadable, naming }) })
     }
 
@@ -237,7 +239,8 @@ impl BlobStore {
     /// examine it. If the disk is full, replaced files are deleted.
     pub fn set_aside(&self, blob: &BlobFile) -> Result<Option<PathBuf>, StorageError> {
         let digest = blob.digest();
-        let (path, folder) = (self.path(digest), self.inner.layout.damaged());
+        let path = self.path(digest);
+        let folder = self.inner.layout.damaged();
         durable_file::create_dir_durably(folder)?;
         self.inner.layout.make_room_in_damaged(if self.require_room().is_ok() { ASIDE_MAX } else { 1 })?;
         let _turn = self.inner.naming.lock();
@@ -271,7 +274,8 @@ impl BlobStore {
 
     /// Returns a file to the store that turned out to be intact.
     pub fn take_back(&self, digest: &Digest) -> Result<(), StorageError> {
-        let (aside, path) = (self.inner.layout.aside(digest), self.path(digest));
+        let aside = self.inner.layout.aside(digest);
+        let path = self.path(digest);
         let _turn = self.inner.naming.lock();
         if self.size_on_disk(digest)?.is_none() {
             fs::rename(&aside, &path).map_err(|error| StorageError::io(&path, error))?;

@@ -53,7 +53,8 @@ impl Room {
     }
 
     pub(super) fn require_free(&self) -> Result<(), StorageError> {
-        let (free, min_free) = (self.free()?, self.min_free);
+        let free = self.free()?;
+        let min_free = self.min_free;
         if free < min_free {
             return Err(self.full(format!("has {free} bytes free, but {min_free} must stay free for the log")));
         }

@@ -324,7 +324,8 @@ impl Staging {
     }
 
     fn read_again(&self, algorithm: Algorithm) -> Result<(Digest, Sums), StorageError> {
-        let (mut hasher, mut sums) = (Hasher::new(algorithm), Summing::default());
+        let mut hasher = Hasher::new(algorithm);
+        let mut sums = Summing::default();
         let mut buffer = vec![0; READ_BYTES];
         let mut offset = 0;
         while offset < self.length {

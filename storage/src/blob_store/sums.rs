@@ -194,7 +194,8 @@ mod tests {
     #[test]
     fn what_cannot_be_used_is_none() {
         let dir = tempfile::tempdir().unwrap();
-        let (staged, path) = (dir.path().join("staged"), dir.path().join("sums"));
+        let staged = dir.path().join("staged");
+        let path = dir.path().join("sums");
         assert_eq!(Sums::read(&path), None);
         let sums = summed(&[7; 3 * SUMMED_BYTES], 9000);
         sums.write(&staged, &path).unwrap();

@@ -252,7 +252,8 @@ fn a_large_file_is_read_cut_and_sealed_as_it_was_written() {
     staging.truncate(content.len() as u64).unwrap();
     staging.sync().unwrap();
     let read = |staging: &Staging| {
-        let (mut read, mut buffer) = (Vec::new(), vec![0; 10_000]);
+        let mut read = Vec::new();
+        let mut buffer = vec![0; 10_000];
         while let Ok(count @ 1..) = staging.read_at(read.len() as u64, &mut buffer) {
             read.extend_from_slice(&buffer[..count]);
         }
@@ -277,7 +278,8 @@ fn a_copy_is_compared_by_its_checksums_and_hashed_if_they_differ() {
     original.write(&content).unwrap();
     let (digest, sums) = original.digests(Algorithm::Sha256).unwrap();
     let copy = |changed: &dyn Fn(&mut Vec<u8>), sums: &Digest| {
-        let (mut staging, mut content) = (store.stage_copy().unwrap(), content.clone());
+        let mut staging = store.stage_copy().unwrap();
+        let mut content = content.clone();
         changed(&mut content);
         staging.write(&content).unwrap();
         staging.seal_copy(&digest, sums)
@@ -300,7 +302,8 @@ fn blobs_and_unfinished_ones_together_stay_within_the_limit() {
     put(&store, Algorithm::Sha256, &[1; 4000]);
     assert_eq!(store.used_bytes(), 4000, "the same blob counts once");
 
-    let (mut upload, mut copy) = (store.stage().unwrap(), store.stage_copy().unwrap());
+    let mut upload = store.stage().unwrap();
+    let mut copy = store.stage_copy().unwrap();
     upload.write(&[2; 5000]).unwrap();
     assert!(!store.is_at_limit());
     assert!(matches!(copy.write(&[3; 2000]), Err(StorageError::Full { .. })) && store.is_at_limit());

@@ -89,7 +89,8 @@ impl Pending {
                 for (index, payload) in entries {
                     let follows = last.is_none_or(|last| Some(*index) == last.checked_add(1));
                     if !follows || *index < self.floor {
-                        let (floor, index) = (self.floor, *index);
+                        let floor = self.floor;
+                        let index = *index;
                         let what = format!("entry {index} may not follow {last:?} in a log that begins at {floor}");
                         return Err(StorageError::Corrupt { what });
                     }

@@ -179,7 +179,8 @@ fn random_operations_match_a_model_across_reopens() {
     let mut random = StdRng::seed_from_u64(seed);
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
-    let (mut first, mut next) = (0u64, 0u64);
+    let mut first = 0u64;
+    let mut next = 0u64;
     for _ in 0..400 {
         match random.random_range(0..10) {
             0..=5 => {

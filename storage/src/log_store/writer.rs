@@ -154,13 +154,15 @@ impl Writer<'_> {
         let Some(floor) = self.backlog else {
             return Ok(());
         };
-        let (start, end) = (rows::entry_key(0, 0), rows::entry_key(floor, 0));
+        let start = rows::entry_key(0, 0);
+        let end = rows::entry_key(floor, 0);
         // Twice as many as were written, so that the backlog becomes smaller.
         let limit = PURGED_ROWS.max(2 * written);
         // One by one, like the writes. A power cut may leave a part of an entry, but everything below the floor is
         // removed later.
         let (count, bytes) = self.shared.database.run("purging the log", |db| {
-            let (mut count, mut bytes) = (0, 0);
+            let mut count = 0;
+            let mut bytes = 0;
             for row in db.range(start..end).take(limit) {
                 let (key, value) = row?;
                 let part = rows::parse_entry_key(&key).map_or(0, |(_, part)| part);
@@ -181,7 +183,8 @@ impl Writer<'_> {
     fn cut_piece(&self, start: &[u8]) -> Result<bool, StorageError> {
         let (count, bytes) = self.shared.database.run("truncating the log", |db| {
             let mut batch = sled::Batch::default();
-            let (mut count, mut bytes) = (0, 0);
+            let mut count = 0;
+            let mut bytes = 0;
             for row in db.range::<&[u8], _>(start..&rows::entries_end()[..]).rev() {
                 let (key, value) = row?;
                 let part = rows::parse_entry_key(&key).map_or(0, |(_, part)| part);

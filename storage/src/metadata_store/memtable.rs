@@ -110,7 +110,8 @@ impl Memtable {
     pub(super) fn scan<'a>(&self, prefix: &'a [u8], start: Bound<&[u8]>, limit: usize) -> Scan<'a> {
         let frozen = self.frozen.as_ref().map(|frozen| frozen.range(start)).into_iter().flatten();
         let rows = newest(self.active.range(start).peekable(), frozen.peekable());
-        let (mut above, mut present) = (Vec::new(), 0);
+        let mut above = Vec::new();
+        let mut present = 0;
         for (key, value) in rows.take_while(|(key, _)| key.starts_with(prefix)) {
             if present == limit {
                 break;
@@ -146,7 +147,8 @@ impl Scan<'_> {
         let mut above = self.above.iter().map(|(key, value)| (key.as_slice(), value.as_deref())).peekable();
         for row in below {
             let (key, value) = row?;
-            let (key, value) = (key.as_ref(), value.as_ref());
+            let key = key.as_ref();
+            let value = value.as_ref();
             if !key.starts_with(self.prefix) {
                 break;
             }

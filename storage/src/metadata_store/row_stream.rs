@@ -70,7 +70,8 @@ impl GenerationStream {
 
 impl RowStream for GenerationStream {
     fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Rows>, StorageError> {
-        let (mut chunk, mut bytes) = (Rows::new(), 0);
+        let mut chunk = Rows::new();
+        let mut bytes = 0;
         while chunk.is_empty() || bytes < max_bytes {
             match self.next.next() {
                 Some((key, value)) => {

@@ -160,7 +160,8 @@ fn a_stream_ends_although_more_changes_than_memory_holds_unless_nobody_reads_it(
         (0..ROWS).map(row).collect()
     };
     (0..18).for_each(|number| store.write(&batch(number, 1)).unwrap());
-    let (mut read, mut unread) = (store.stream().unwrap(), store.stream().unwrap());
+    let mut read = store.stream().unwrap();
+    let mut unread = store.stream().unwrap();
     let mut rows = Model::new();
     for number in (0..18).rev() {
         store.write(&batch(number, 2)).unwrap();

@@ -322,7 +322,8 @@ async fn compare([full, bare]: [&Client; 2], request: &Request, images: &Images)
     let headers: Vec<_> = header.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     let send = async |client: &Client| client.send(method.clone(), path, &headers, body.clone()).await;
     let (reply, other) = tokio::try_join!(send(full), send(bare))?;
-    let (text, other) = (steady(&reply), steady(&other));
+    let text = steady(&reply);
+    let other = steady(&other);
     // Metrics have totals of all repositories, as docs/security.md says.
     ensure!(text == other || path.starts_with("/metrics?"), "{request:?} got\n{text}\ninstead of\n{other}");
     // The comparison misses a name that both registries leak, such as one in the document of the block.
@@ -368,7 +369,8 @@ fn no_response_depends_on_repositories_that_the_client_may_not_see() -> Result<(
             let ((root, clients), (other_root, others)) =
                 tokio::try_join!(fill(&full, &images, true), fill(&bare, &images, false))?;
             for path in ["/", "/v2/_catalog", "/api/v1/images", "/api/v1/watch?since=0&wait=0"] {
-                let (one, other) = (root.get(path).await?, other_root.get(path).await?);
+                let one = root.get(path).await?;
+                let other = other_root.get(path).await?;
                 ensure!(steady(&one) != steady(&other), "an administrator sees no difference at {path}");
             }
             for (client, other) in clients.iter().zip(&others) {

@@ -14,7 +14,8 @@ use crate::fixture::{RUNTIME, SOON, flotilla};
 fn clients_use_https_and_a_replaced_certificate_without_a_restart() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let files = Files::make(folder.path())?;
-    let (cert, key) = (files.cert.display().to_string(), files.key.display().to_string());
+    let cert = files.cert.display().to_string();
+    let key = files.key.display().to_string();
     let with = |arguments: &[&str]| {
         let extra_args = [&["--tls-enabled", "true"], arguments].concat().into_iter().map(str::to_owned).collect();
         Options { nodes: 1, auth: true, extra_args, ..Options::default() }

@@ -372,7 +372,8 @@ async fn waits_for_its_cluster(cluster: &mut Cluster) -> Result<()> {
         let refused = client.get("/api/v1/cluster").await?.expect(&[503])?;
         ensure!(refused.text().contains("not in a cluster yet"), "{}", refused.text());
     }
-    let (secret, urls) = (cluster.secret_file(), format!("{waiting},{}", cluster.node(0).url));
+    let secret = cluster.secret_file();
+    let urls = format!("{waiting},{}", cluster.node(0).url);
     let logins = [["--user", &user], ["--secret-file", secret.to_str().context("a path")?]];
     for (login, new) in logins.iter().zip(["user1", "user2"]) {
         for command in [&["cluster", "status"][..], &["repository", "list"], &["user", "add", new]] {
@@ -536,7 +537,8 @@ fn who_guesses_passwords_has_to_wait() -> Result<()> {
 #[test]
 fn the_command_line_explains_the_rules() -> Result<()> {
     on_protected(async |cluster, _| {
-        let (url, secret) = (cluster.node(0).url.clone(), cluster.secret_file());
+        let url = cluster.node(0).url.clone();
+        let secret = cluster.secret_file();
         let secret = secret.to_str().context("a path")?;
         let can = async |arguments: &[&str]| {
             flotilla(&[&["access", "can"], arguments, &["--url", &url, "--secret-file", secret]].concat()).await

@@ -23,7 +23,8 @@ fn every_request_is_recorded_with_its_client_and_the_rule() -> Result<()> {
         robot.push("team/app", "v1", &image, Way::Put).await?;
         robot.push_blob("other/app", &Bytes::from_static(b"x"), Way::Put).await.expect_err("it may not");
         cluster.client().manifest("team/app", "v1").await?.expect(&[401])?;
-        let (urls, secret) = (cluster.urls().join(","), cluster.secret_file());
+        let urls = cluster.urls().join(",");
+        let secret = cluster.secret_file();
         let secret = secret.to_str().context("a path")?;
         let audit = async |arguments: &[&str]| {
             flotilla(&[&["audit"], arguments, &["--url", &urls, "--secret-file", secret, "--json"]].concat()).await
@@ -64,7 +65,8 @@ fn every_request_is_recorded_with_its_client_and_the_rule() -> Result<()> {
 #[test]
 fn secrets_are_never_logged_stored_or_returned() -> Result<()> {
     on_protected_with(&["--log-level", "debug"], async |cluster, root| {
-        let (name, password) = ("reader", add(cluster, &["user", "add", "reader"]).await?);
+        let name = "reader";
+        let password = add(cluster, &["user", "add", "reader"]).await?;
         let robot = add(cluster, &["robot", "add", "ci"]).await?;
         let reader = cluster.client().logged_in(name, &password);
         let bearer = token(&reader, &["repository:team/app:pull"]).await?;

@@ -42,7 +42,8 @@ fn users_change_their_password_and_nothing_else() -> Result<()> {
         for repository in ["shop/cart", "team/app"] {
             root.push(repository, "v1", &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
         }
-        let (dora, node) = (cluster.client().logged_in("Dora_M", "wonderland"), &cluster.node(0).url);
+        let dora = cluster.client().logged_in("Dora_M", "wonderland");
+        let node = &cluster.node(0).url;
         let listed = dora.get("/api/v1/repositories").await?.expect(&[200])?.text();
         ensure!(listed.contains("shop/cart") && !listed.contains("team"), "{listed}");
         let mut browser = Visitor::logged_in(node, "dora-m", "wonderland").await?;
@@ -82,7 +83,8 @@ fn what_older_nodes_would_not_understand_waits_for_the_upgrade() -> Result<()> {
                 cluster.wait_ready(GROWN).await
             };
             upgrade(0).await?;
-            let (root, node) = (cluster.client().only(0).logged_in("root", &password), &cluster.node(0).url);
+            let root = cluster.client().only(0).logged_in("root", &password);
+            let node = &cluster.node(0).url;
             let mut browser = Visitor::logged_in(node, "root", &password).await?;
             let issuer = "{kind: issuer, name: corp, url: 'https://sso.example', audience: flotilla, login: {}}";
             let mut attempts = async || {

@@ -93,7 +93,8 @@ async fn ends_on_another_node_after_a_restart(setup: &Setup<'_>) -> Result<()> {
 }
 
 async fn foreign_responses_are_refused(setup: &Setup<'_>) -> Result<()> {
-    let (node, issuer) = (setup.url(0), &setup.issuer);
+    let node = setup.url(0);
+    let issuer = &setup.issuer;
     for (name, person, reason) in [
         ("state", "alice", "did not begin in this window"),
         ("nonce", "alice", "belongs to another login"),
@@ -165,7 +166,8 @@ fn sessions_and_tokens_do_no_more_than_they_should() -> Result<()> {
 }
 
 async fn a_session_changes_nothing(setup: &Setup<'_>) -> Result<()> {
-    let (mut alice, node) = (setup.visitor("alice").await?, setup.url(1));
+    let mut alice = setup.visitor("alice").await?;
+    let node = setup.url(1);
     alice.get(node, "/").await?.expect(&[200])?;
     alice.get(node, "/api/v1/watch?wait=0").await?.expect(&[200])?;
     for (method, path) in [
@@ -194,7 +196,8 @@ async fn a_session_changes_nothing(setup: &Setup<'_>) -> Result<()> {
 }
 
 async fn a_token_makes_no_other(setup: &Setup<'_>) -> Result<()> {
-    let (mut alice, node) = (setup.visitor("alice").await?, setup.url(1));
+    let mut alice = setup.visitor("alice").await?;
+    let node = setup.url(1);
     let personal = alice.token(node).await?;
     let client = setup.client(&personal);
     client.push("payments/app", "v1", &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
@@ -209,7 +212,8 @@ async fn a_token_makes_no_other(setup: &Setup<'_>) -> Result<()> {
 }
 
 async fn a_revocation_ends_everything(setup: &Setup<'_>) -> Result<()> {
-    let (mut alice, mut bob) = (setup.visitor("alice").await?, setup.visitor("bob").await?);
+    let mut alice = setup.visitor("alice").await?;
+    let mut bob = setup.visitor("bob").await?;
     let personal = setup.client(&alice.token(setup.url(0)).await?);
     let access = token(&personal, &["repository:payments/app:pull"]).await?;
     let access = setup.cluster.client().authorized(&format!("Bearer {access}"));

@@ -69,7 +69,8 @@ async fn pushes_beside_kills(cluster: &Cluster) -> anyhow::Result<()> {
         let others: Vec<_> =
             cluster.nodes().iter().filter(|node| node.name != leader.name).map(|node| node.url.clone()).collect();
         let balancer = Balancer::start_slow(&others, SLOW_BYTES_PER_SECOND).await?;
-        let (pushing, host) = (stores.clone(), host_of(&balancer.url));
+        let pushing = stores.clone();
+        let host = host_of(&balancer.url);
         stores.store_login(&format!("alice:{password}"), [&host])?;
         let before = open_uploads(cluster).await?;
         let push = tokio::task::spawn_blocking(move || pushing.push("killed", client, &host));
@@ -107,7 +108,8 @@ async fn interrupted_pushes(cluster: &Cluster) -> anyhow::Result<()> {
         ensure!(!first.wait()?.success(), "{client} was killed");
         let tag = cluster.client().get(&format!("/v2/interrupted/{client}/manifests/v1")).await?;
         tag.expect(&[404]).with_context(|| format!("{client}'s push did not end"))?;
-        let (again, host) = (stores.clone(), host_of(&balancer.url));
+        let again = stores.clone();
+        let host = host_of(&balancer.url);
         tokio::task::spawn_blocking(move || {
             again.push("interrupted", client, &host)?;
             again.pulled_alike("interrupted", client)
@@ -133,7 +135,8 @@ async fn cached_pulls(upstream: &Cluster, cluster: &Cluster) -> anyhow::Result<(
     let url = upstream.node(0).url.clone();
     let settings = format!("upstreams: [{{images: hub.example/library/**, repositories: cached/**, url: '{url}'}}]");
     cluster.client().apply(&format!("kind: settings\n{settings}\n")).await?;
-    let (first, host) = (stores.clone(), host_of(&url));
+    let first = stores.clone();
+    let host = host_of(&url);
     tokio::task::spawn_blocking(move || {
         first.push("library", "skopeo", &host)?;
         first.pulled_alike("cached", "skopeo")

@@ -51,7 +51,8 @@ async fn a_client_logs_in_pushes_and_pulls_through_each_proxy_of_the_manual_also
 /// Pushes a new image, and pulls it again.
 async fn round_trip(proxy: &Proxy, login: &str) -> Result<()> {
     let home = tempfile::tempdir()?;
-    let (home, image) = (home.path(), Image::random(&mut rand::rng(), &[LAYER_BYTES]));
+    let home = home.path();
+    let image = Image::random(&mut rand::rng(), &[LAYER_BYTES]);
     let file = |folder: &str, blob: &[u8]| home.join(folder).join(sha256(blob).replace("sha256:", ""));
     for folder in ["certs", "pushed"] {
         fs::create_dir(home.join(folder))?;

@@ -92,7 +92,8 @@ impl Stores {
 
     /// Starts a client; what it prints goes to files of the home folder.
     pub(super) fn begin<S: AsRef<OsStr>>(&self, program: &str, arguments: &[S]) -> anyhow::Result<Child> {
-        let (out, err) = (File::create(self.path("stdout"))?, File::create(self.path("stderr"))?);
+        let out = File::create(self.path("stdout"))?;
+        let err = File::create(self.path("stderr"))?;
         let mut command = self.command(program);
         command.args(arguments).stdout(out).stderr(err);
         process::spawn(command).with_context(|| program.to_owned())
@@ -101,7 +102,8 @@ impl Stores {
     /// Runs a client to its end; what it printed.
     pub(super) fn call(&self, program: &str, arguments: &[&str]) -> anyhow::Result<String> {
         let line = format!("{program} {}", arguments.join(" "));
-        let (out, err) = (self.path("stdout"), self.path("stderr"));
+        let out = self.path("stdout");
+        let err = self.path("stderr");
         let mut child = self.begin(program, arguments)?;
         let status = end_of(&mut child, CALL_LIMIT)?;
         if status.is_none_or(|status| !status.success()) {
@@ -134,8 +136,8 @@ impl Stores {
     }
 
     pub(super) fn skopeo(&self) -> anyhow::Result<usize> {
-        let (from, to) =
-            (format!("containers-storage:{IMAGE}"), format!("docker://{}/clients/skopeo:v1", self.hosts[0]));
+        let from = format!("containers-storage:{IMAGE}");
+        let to = format!("docker://{}/clients/skopeo:v1", self.hosts[0]);
         self.call("skopeo", &["copy", "--dest-tls-verify=false", "--digestfile", "digest", &from, &to])?;
         let pushed = text_of(&self.path("digest"));
         for (number, host) in self.hosts.iter().enumerate() {
@@ -258,7 +260,8 @@ impl Stores {
         let to = format!("oci://{}/clients/charts", self.hosts[0]);
         self.call("helm", &["push", "--plain-http", "chart-0.1.0.tgz", &to])?;
         for (number, host) in self.hosts.iter().enumerate() {
-            let (name, folder) = (format!("oci://{host}/clients/charts/chart"), format!("helm-{number}"));
+            let name = format!("oci://{host}/clients/charts/chart");
+            let folder = format!("helm-{number}");
             fs::create_dir(self.path(&folder))?;
             self.call("helm", &["pull", "--plain-http", "--version", "0.1.0", "-d", &folder, &name])?;
             let pulled = fs::read(self.path(&folder).join("chart-0.1.0.tgz"))?;
@@ -273,7 +276,8 @@ impl Stores {
             self.call("regctl", &["registry", "set", "--tls", "disabled", host])?;
         }
         let image = |host: &str, tag: &str| format!("{host}/clients/regctl:{tag}");
-        let (from, first) = (format!("{}/clients/crane:v1", self.hosts[0]), image(&self.hosts[0], "v1"));
+        let from = format!("{}/clients/crane:v1", self.hosts[0]);
+        let first = image(&self.hosts[0], "v1");
         self.call("regctl", &["image", "copy", &from, &first])?;
         let pushed = self.call("regctl", &["image", "digest", &first])?;
         // An index of one platform, and a note about the image.

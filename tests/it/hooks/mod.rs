@@ -60,7 +60,8 @@ impl Receiver {
         let shared = web::Data::from(paths.clone());
         let app = move || App::new().app_data(shared.clone()).default_service(web::to(receive));
         let server = HttpServer::new(app).workers(1).disable_signals().bind("127.0.0.1:0")?;
-        let (url, server) = (format!("http://{}", server.addrs()[0]), server.run());
+        let url = format!("http://{}", server.addrs()[0]);
+        let server = server.run();
         let receiver = Self { url, paths, server: server.handle() };
         RUNTIME.spawn(server);
         Ok(receiver)
@@ -135,7 +136,8 @@ async fn status_shows(cluster: &Cluster, words: &str) -> Result<String> {
 fn a_follower_announces_copies_with_their_ids_and_not_what_it_first_finds() -> Result<()> {
     let receiver = Receiver::start()?;
     on_sites(async |source, follower| {
-        let (there, here) = (source.client(), follower.client());
+        let there = source.client();
+        let here = follower.client();
         push(&there, "app", "old").await?;
         there.apply(&receiver.hook("source", "")).await?;
         here.apply(&[receiver.hook("copies", ""), receiver.hook("own", "copies: false")].concat()).await?;
@@ -159,7 +161,8 @@ fn a_follower_announces_copies_with_their_ids_and_not_what_it_first_finds() -> R
 fn each_hook_gets_what_it_asks_for_from_its_creation_on() -> Result<()> {
     let receiver = Receiver::start()?;
     with_secrets(1, &[], async |cluster| {
-        let (client, upstream) = (cluster.client(), Cluster::start(Options { nodes: 1, ..Options::default() }).await?);
+        let client = cluster.client();
+        let upstream = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
         push(&upstream.client(), "base", "v1").await?;
         push(&client, "team/app", "before").await?;
         let silent = TcpListener::bind("127.0.0.1:0").await?;
@@ -219,7 +222,8 @@ fn each_hook_gets_what_it_asks_for_from_its_creation_on() -> Result<()> {
 fn later_documents_neither_drop_nor_add_events() -> Result<()> {
     let receiver = Receiver::start()?;
     with_secrets(1, &[], async |cluster| {
-        let (client, silent) = (cluster.client(), TcpListener::bind("127.0.0.1:0").await?);
+        let client = cluster.client();
+        let silent = TcpListener::bind("127.0.0.1:0").await?;
         receiver.answer("down", 503);
         let slow = format!("{{kind: hook, name: slow, url: 'http://{}'}}", silent.local_addr()?);
         client

@@ -28,7 +28,8 @@ struct Program {
 impl Program {
     /// The libraries of Standard Webhooks and CloudEvents.
     fn of_standards(program: &Path, folder: &Path) -> Result<Self> {
-        let (address, file) = (format!("127.0.0.1:{}", ports::free(1)?[0]), folder.join("standards"));
+        let address = format!("127.0.0.1:{}", ports::free(1)?[0]);
+        let file = folder.join("standards");
         let fields = format!("name: standards, url: 'http://{address}', signing_key_file: key");
         let command = vec![program.display().to_string(), address, KEY.to_owned(), file.display().to_string()];
         Ok(Self { command, fields, file, process: None })
@@ -36,7 +37,9 @@ impl Program {
 
     /// `webhook`, which reads the format of Harbor and compares the header, as Flux does.
     fn webhook(folder: &Path) -> Result<Self> {
-        let (port, file, hooks) = (ports::free(1)?[0].to_string(), folder.join("webhook"), folder.join("hooks.json"));
+        let port = ports::free(1)?[0].to_string();
+        let file = folder.join("webhook");
+        let hooks = folder.join("hooks.json");
         let text = |text: &str| json!({"source": "string", "name": text});
         let header = json!({"source": "header", "name": "Authorization"});
         let hook = json!([{
@@ -67,7 +70,8 @@ impl Program {
 
     /// The first arrivals, and the number of all.
     fn arrivals(&self) -> (Vec<String>, usize) {
-        let (text, mut seen) = (fs::read_to_string(&self.file).unwrap_or_default(), BTreeSet::new());
+        let text = fs::read_to_string(&self.file).unwrap_or_default();
+        let mut seen = BTreeSet::new();
         (text.lines().filter(|line| seen.insert(*line)).map(str::to_owned).collect(), text.lines().count())
     }
 }
@@ -134,7 +138,8 @@ fn ten_thousand_events_arrive_in_order() -> Result<()> {
 fn each_push_arrives_before_the_next() -> Result<()> {
     let receiver = Receiver::start()?;
     with_secrets(3, &[], async |cluster| {
-        let (client, mut times) = (cluster.client(), Vec::new());
+        let client = cluster.client();
+        let mut times = Vec::new();
         client.apply(&receiver.hook("a", "signing_key_file: key")).await?;
         for number in 0..200 {
             let began = Instant::now();

@@ -29,7 +29,8 @@ struct Scanned<'a> {
 
 fn scanned(test: impl AsyncFnOnce(&Scanned<'_>) -> Result<()>) -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
-        let (client, key) = (cluster.client(), Key::new()?);
+        let client = cluster.client();
+        let key = Key::new()?;
         client.apply(&key.signer("scanner")).await?;
         let digest = push_for(&client, "app", "v1", "amd64").await?.digest;
         test(&Scanned { cluster, client, key, digest }).await
@@ -45,7 +46,8 @@ async fn push_for(client: &Client, repository: &str, tag: &str, architecture: &s
 
 /// Pushes an index for amd64 and arm64. Returns its digest, and then theirs.
 async fn push_both(client: &Client, repository: &str, tag: &str) -> Result<[String; 3]> {
-    let (mut entries, mut digests) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut digests = Vec::new();
     for architecture in ["amd64", "arm64"] {
         let image = push_for(client, repository, &format!("{tag}-{architecture}"), architecture).await?;
         let mut entry = descriptor(OCI_MANIFEST, &image.manifest);
@@ -86,7 +88,8 @@ impl Scanned<'_> {
 
     /// Replaces what is under cosign's tag for attestations.
     async fn put_envelopes(&self, envelopes: &[Value]) -> Result<()> {
-        let (config, mut layers) = (Bytes::from("{}"), Vec::new());
+        let config = Bytes::from("{}");
+        let mut layers = Vec::new();
         self.client.push_blob("app", &config, Way::Post).await?;
         for envelope in envelopes.iter().map(|envelope| Bytes::from(envelope.to_string())) {
             self.client.push_blob("app", &envelope, Way::Post).await?;
@@ -102,7 +105,9 @@ impl Scanned<'_> {
 #[test]
 fn nothing_that_a_pusher_attaches_hides_a_verified_finding() -> Result<()> {
     scanned(async |it| {
-        let (subject, stranger, clean) = (it.subject(), Key::new()?, scan(&[], "", 0));
+        let subject = it.subject();
+        let stranger = Key::new()?;
+        let clean = scan(&[], "", 0);
         let old = it.key.bundle(&it.digest, SCAN, &scan(&[], "", 48))?;
         subject.attest(&it.key, SCAN, &scan(&[OPENSSL], "", 1)).await?;
         let of_other = it.key.bundle(&sha256(b"other"), SCAN, &clean)?;
@@ -275,7 +280,8 @@ fn a_scan_of_one_platform_says_nothing_about_another() -> Result<()> {
 #[test]
 fn reports_stay_text_and_are_only_sent_as_files() -> Result<()> {
     scanned(async |it| {
-        let (script, subject) = ("<script>alert(1)</script>", it.subject());
+        let script = "<script>alert(1)</script>";
+        let subject = it.subject();
         subject.attest(&it.key, SCAN, &scan(&[[script, "HIGH", AWKWARD, script, script]], "", 0)).await?;
         let packages = sbom([(script.to_owned(), "1".to_owned()), ("zlib".to_owned(), "2".to_owned())]);
         subject.attest(&it.key, SBOM, &packages).await?;
@@ -288,7 +294,8 @@ fn reports_stay_text_and_are_only_sent_as_files() -> Result<()> {
         for query in ["", "&findings=", "&packages=alert"] {
             contains(&page(query).await?, &["&lt;script&gt;alert", "!<script>alert", "!>zlib<"])?;
         }
-        let (page, mut files) = (page("").await?, Vec::new());
+        let page = page("").await?;
+        let mut files = Vec::new();
         for link in page.split('"').filter(|part| part.starts_with("/ui/attachments/")) {
             let file = it.client.get(&link.replace("&amp;", "&")).await?.expect(&[200])?;
             has(&file, "content-type", "application/octet-stream")?;
@@ -306,7 +313,8 @@ fn reports_stay_text_and_are_only_sent_as_files() -> Result<()> {
 #[test]
 fn a_rule_keeps_the_newest_scans_of_each_signer_and_deletes_nothing_else() -> Result<()> {
     scanned(async |it| {
-        let (subject, stranger) = (it.subject(), Key::new()?);
+        let subject = it.subject();
+        let stranger = Key::new()?;
         let mut kept = vec![subject.attest(&it.key, SBOM, &sbom([("zlib".to_owned(), "1".to_owned())])).await?];
         kept.push(sha256(&it.key.sign(&it.client, "app", &it.digest).await?));
         // The order of the pushes is not that of the scans.

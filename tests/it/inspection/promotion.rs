@@ -18,7 +18,8 @@ use crate::upstreams::settings;
 #[test]
 fn the_tags_of_several_images_move_at_one_revision_or_not_at_all() -> Result<()> {
     on_cluster_with(Options::default(), async |cluster| {
-        let (client, key) = (cluster.client(), Key::new()?);
+        let client = cluster.client();
+        let key = Key::new()?;
         let settings = "kind: settings\nregistry_names: [reg.example]\nreplicas: [{repositories: 'staging/**', replicas: 1}]\n\
                         immutable_tags: [{name: fixed, repositories: 'prod/**', tags: 'v*'}]\n\
                         missing_content: [{repositories: staging/api, mode: children}]";
@@ -47,7 +48,8 @@ fn the_tags_of_several_images_move_at_one_revision_or_not_at_all() -> Result<()>
             &["2 attachments", "no policy applies"],
         )
         .await?;
-        let (api, other) = (client.manifest("prod/api", "v1").await?, client.manifest("prod/web", "v1").await?);
+        let api = client.manifest("prod/api", "v1").await?;
+        let other = client.manifest("prod/web", "v1").await?;
         ensure!(api.header("flotilla-revision").is_some_and(|it| Some(it) == other.header("flotilla-revision")));
         says(cluster, "inspect prod/api:v1", &["[verified] by release", "no findings for linux/arm64"]).await?;
         let layer = sha256(&web.blobs[1]);
@@ -67,7 +69,8 @@ fn the_tags_of_several_images_move_at_one_revision_or_not_at_all() -> Result<()>
 #[test]
 fn missing_platforms_of_a_cached_image_are_fetched_or_refused() -> Result<()> {
     on_registries(async |origin, proxy, cluster| {
-        let (client, key) = (cluster.client(), Key::new()?);
+        let client = cluster.client();
+        let key = Key::new()?;
         client.apply(&settings(&proxy.url, "")).await?;
         let [index, amd, arm] = push_both(&origin.client(), "tool", "v1").await?;
         key.sign(&origin.client(), "tool", &index).await?;

@@ -74,7 +74,8 @@ impl<'a> Workshop<'a> {
 
     /// Adds what each program needs to work without any service.
     async fn step(&self, step: &str, image: &str) -> Result<()> {
-        let (image, key) = (format!("{}/{image}", self.host), "--key=cosign.key --tlog-upload=false --yes");
+        let image = format!("{}/{image}", self.host);
+        let key = "--key=cosign.key --tlog-upload=false --yes";
         let (program, rest) = step.split_once(' ').context("arguments")?;
         let config = if program == "cosign" { " --use-signing-config=false" } else { "" };
         let line = match (program, rest) {
@@ -98,7 +99,8 @@ fn reports_are_read_however_they_are_attached_and_searched_for_what_runs() -> Re
     let options =
         Options { nodes: 1, ..Options::with_args(["--kubeconfig", &kubernetes.kubeconfig().display().to_string()]) };
     on_cluster_with(options, async |cluster| {
-        let (shop, client) = (Workshop::new(cluster).await?, cluster.client());
+        let shop = Workshop::new(cluster).await?;
+        let client = cluster.client();
         let mut pods = vec![pod("elsewhere", "other.example/app:v1")];
         for (tag, steps, wanted) in WAYS {
             let image = push_for(&client, "app", tag, "amd64").await?;
@@ -149,7 +151,8 @@ fn cosign_finds_the_signatures_of_source_and_target_after_a_promotion() -> Resul
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let shop = Workshop::new(cluster).await?;
         let digest = push_for(&cluster.client(), "staging/api", "v1", "amd64").await?.digest;
-        let (staging, prod) = (format!("staging/api@{digest}"), format!("prod/api@{digest}"));
+        let staging = format!("staging/api@{digest}");
+        let prod = format!("prod/api@{digest}");
         says(cluster, "promote staging/api:v1 prod/api", &["0 attachments"]).await?;
         shop.step("cosign2 sign --annotations=by=operations", &prod).await?;
         shop.step("cosign2 sign --annotations=by=build", &staging).await?;

@@ -180,7 +180,8 @@ fn denials_tell_their_causes_apart_and_explain_prints_a_signer_that_works() -> R
         let printed =
             said.split_once("in the policy:\n").and_then(|(_, rest)| rest.split_once("root: …")).context("a signer")?.0;
         let name = printed.lines().find_map(|line| line.strip_prefix("name: ")).context("a name")?;
-        let (root, policy) = (&signer(ROOT)?["root"], policy("other", json!({"signed": [name]})));
+        let root = &signer(ROOT)?["root"];
+        let policy = policy("other", json!({"signed": [name]}));
         cluster.client().apply(&format!("{printed}root: {root}\n---\n{policy}")).await?;
         admits(cluster, "other", "other-owner").await?;
         denies(cluster, "other", "cosign3", "somebody else").await?;
@@ -191,8 +192,8 @@ fn denials_tell_their_causes_apart_and_explain_prints_a_signer_that_works() -> R
 #[test]
 fn a_copy_of_a_signature_with_other_evidence_is_verified_on_its_own() -> Result<()> {
     with_images(async |cluster| {
-        let ((tag, good), (_, other)) =
-            (classic_signature(cluster, "cosign2").await?, classic_signature(cluster, "cosign2-timestamp").await?);
+        let (tag, good) = classic_signature(cluster, "cosign2").await?;
+        let (_, other) = classic_signature(cluster, "cosign2-timestamp").await?;
         let put = async |manifest: &Value| {
             cluster.client().put_manifest("app", &tag, OCI_MANIFEST, manifest.to_string().into()).await?.expect(&[201])
         };
@@ -212,7 +213,8 @@ fn a_copy_of_a_signature_with_other_evidence_is_verified_on_its_own() -> Result<
 #[test]
 fn a_statement_beside_a_valid_signature_of_something_else_does_not_count() -> Result<()> {
     with_images(async |cluster| {
-        let (image, client) = (push_small(cluster, "app", "forged").await?.0.digest, cluster.client());
+        let image = push_small(cluster, "app", "forged").await?.0.digest;
+        let client = cluster.client();
         let signed = digest_of(cluster, "cosign3-rekor1").await?;
         let referrers: Value = client.get(&format!("/v2/app/referrers/{signed}")).await?.json();
         let manifest = referrers["manifests"][0]["digest"].as_str().context("a referrer")?;
@@ -299,7 +301,8 @@ fn a_signature_of_an_authority_or_a_log_that_the_root_lacks_is_a_problem_at_once
 #[ignore = "slow"]
 fn first_reviews_of_keyless_signatures() -> Result<()> {
     with_images(async |cluster| {
-        let (api_server, mut times) = (cluster.api_server()?, Vec::<Duration>::new());
+        let api_server = cluster.api_server()?;
+        let mut times = Vec::<Duration>::new();
         for round in 0..200 {
             // Another signer makes the node verify everything again.
             let mut other = signer(ROOT)?;

@@ -23,7 +23,9 @@ fn the_manual_describes_every_alert() -> Result<()> {
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let rules: Value = serde_saphyr::from_str(&String::from_utf8(output.stdout)?)?;
 
-    let (kinds, mut index, mut sections) = (read("src/process/problems/kinds.rs")?, Vec::new(), String::new());
+    let kinds = read("src/process/problems/kinds.rs")?;
+    let mut index = Vec::new();
+    let mut sections = String::new();
     for rule in elements(&rules["spec"]["groups"]).flat_map(|group| elements(&group["rules"])) {
         let [name, severity, delay] = [&rule["alert"], &rule["labels"]["severity"], &rule["for"]].map(text);
         let [summary, advice] = ["summary", "description"].map(|key| filled(text(&rule["annotations"][key])));

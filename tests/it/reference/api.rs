@@ -40,7 +40,8 @@ const GROUPS: [(&str, &[&str]); 8] = [
 #[test]
 fn the_manual_describes_every_route() -> Result<()> {
     let api: Value = serde_json::from_str(&read("docs/openapi.json")?)?;
-    let (mut standard, mut groups) = (Vec::new(), GROUPS.map(|(heading, _)| format!("## {heading}\n\n")));
+    let mut standard = Vec::new();
+    let mut groups = GROUPS.map(|(heading, _)| format!("## {heading}\n\n"));
     for &(method, path, permission) in ROUTES {
         let permission = match permission {
             "open" => "none".to_owned(),
@@ -68,7 +69,8 @@ fn the_manual_describes_every_route() -> Result<()> {
 fn described(operation: &Value, permission: &str) -> String {
     let about = prose(&format!("{} {}", text(&operation["summary"]), text(&operation["description"])));
     let mut section = format!("{}\n\nPermission: {permission}\n\n", about.trim());
-    let (parameters, body) = (elements(&operation["parameters"]), &operation["requestBody"]);
+    let parameters = elements(&operation["parameters"]);
+    let body = &operation["requestBody"];
     // The heading says enough about these.
     let parameters = parameters.filter(|it| it["in"] != "path" || it["description"].is_string()).map(|it| {
         let required = if it["required"] == true && it["in"] != "path" { ", required" } else { "" };

@@ -35,9 +35,11 @@ fn the_schema_accepts_the_examples_of_the_manual_and_refuses_mistakes() -> Resul
 
 /// A table with the fields of an object, and a section for each object in them. Their headings begin with `prefix`.
 fn tables(prefix: &str, object: &Value) -> Result<String> {
-    let (mut rows, mut sections) = (Vec::new(), String::new());
+    let mut rows = Vec::new();
+    let mut sections = String::new();
     for (name, field, is_required) in fields(object).into_iter().filter(|(name, ..)| *name != "kind") {
-        let (mut heading, mut inner) = (format!("{prefix}{name}"), field.get("items").unwrap_or(field));
+        let mut heading = format!("{prefix}{name}");
+        let mut inner = field.get("items").unwrap_or(field);
         let mut label = if field["items"].is_null() { "object" } else { "objects" }.to_owned();
         // A variant with fields of its own.
         if let Some((variant, object)) = elements(&field["oneOf"]).find_map(|it| members(&it["properties"]).next()) {

@@ -23,7 +23,8 @@ const GROUPS: [(&str, &[&str]); 7] = [
 /// Compares the manual with the metrics of a node that uses all features.
 pub(crate) fn compare(served: &str) -> Result<()> {
     let comments = |kind| served.lines().filter_map(move |line| line.strip_prefix(kind)?.split_once(' '));
-    let (manual, mut groups) = (read(PAGE)?, GROUPS.map(|_| Vec::new()));
+    let manual = read(PAGE)?;
+    let mut groups = GROUPS.map(|_| Vec::new());
     for ((name, help), (_, kind)) in comments("# HELP ").zip(comments("# TYPE ")) {
         let word = name.split('_').nth(1).unwrap_or_default();
         let group = GROUPS.iter().position(|(_, words)| words.contains(&word)).context(name.to_owned())?;
@@ -32,7 +33,8 @@ pub(crate) fn compare(served: &str) -> Result<()> {
         for label in &labels {
             ensure!(manual.contains(&format!("\n| {label} |")), "{PAGE} does not explain the label {label}");
         }
-        let (labels, help) = (Vec::from_iter(labels).join(", "), help.trim_end_matches('.').to_owned());
+        let labels = Vec::from_iter(labels).join(", ");
+        let help = help.trim_end_matches('.').to_owned();
         groups[group].push([format!("`{name}`"), kind.to_owned(), labels, help]);
     }
     let sections = GROUPS.iter().zip(groups).map(|((heading, _), mut rows)| {

@@ -143,7 +143,8 @@ fn a_run_from_git_only_prunes_the_copies_that_it_has_declared() -> Result<()> {
             std::fs::write(&file, documents)?;
             succeeds(site, &["apply", "-f", file.to_str().context("a path")?, "--prune", "--source", "git"]).await
         };
-        let (robot, other) = ("{kind: robot, name: ci, tokens: []}", "{kind: settings}");
+        let robot = "{kind: robot, name: ci, tokens: []}";
+        let other = "{kind: settings}";
         sync(a, robot).await?;
         pair(a, b, "accounts: true").await?;
         succeeds(b, &["follow", "take-over", "--yes"]).await?;
@@ -199,7 +200,8 @@ fn a_copied_administrator_cannot_erase_what_the_follower_has_kept() -> Result<()
     on_cluster_with(options.clone(), async |a| {
         let b = &Cluster::start(options).await?;
         let password = add(a, &["user", "add", "root", "--admin"]).await?;
-        let (there, copied) = (a.client().logged_in("root", &password), b.client().logged_in("root", &password));
+        let there = a.client().logged_in("root", &password);
+        let copied = b.client().logged_in("root", &password);
         let own = b.client().logged_in("own", &add(b, &["user", "add", "own", "--admin"]).await?);
         std::fs::create_dir(secrets.path().join("follow"))?;
         std::fs::write(secrets.path().join("follow/a"), format!("root:{password}"))?;
@@ -252,7 +254,8 @@ fn a_follower_gets_a_lost_blob_from_the_source() -> Result<()> {
         let pushed = source.client().push(APP, "v1", &image, Way::Put).await?;
         follow(follower, source, "").await?;
         catch_up(follower, &source.client()).await?;
-        let (node, layer) = (follower.node(0), sha256(&image.blobs[1]));
+        let node = follower.node(0);
+        let layer = sha256(&image.blobs[1]);
         node.kill();
         std::fs::remove_file(node.blob_file(&layer))?;
         node.restart()?;

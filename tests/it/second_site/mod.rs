@@ -58,7 +58,8 @@ async fn history(site: &Cluster, tag: &str) -> Result<Value> {
 #[test]
 fn transactions_stay_atomic_and_an_erased_repository_stays_in_the_history() -> Result<()> {
     on_sites(async |source, follower| {
-        let (there, here) = (source.client(), follower.client());
+        let there = source.client();
+        let here = follower.client();
         let (image, first) = push_small(source, APP, "v1").await?;
         push_small(source, "other", "v1").await?;
         // This mistake must leave no trace.
@@ -80,7 +81,8 @@ fn transactions_stay_atomic_and_an_erased_repository_stays_in_the_history() -> R
         want(&here, Method::POST, "/api/v1/transactions", &[], body.clone(), &[403]).await?;
         want(&there, Method::POST, "/api/v1/transactions", &[], body, &[200]).await?;
         catch_up(follower, &there).await?;
-        let (one, other) = (history(follower, "t0").await?, history(follower, "t699").await?);
+        let one = history(follower, "t0").await?;
+        let other = history(follower, "t699").await?;
         ensure!(one[0]["revision"].is_u64() && one[0]["revision"] == other[0]["revision"], "{one} {other}");
 
         succeeds(source, &["repository", "delete", APP, "--erase", "--yes"]).await?;
@@ -95,7 +97,8 @@ fn transactions_stay_atomic_and_an_erased_repository_stays_in_the_history() -> R
 #[test]
 fn a_block_overtakes_a_large_image_whose_tag_waits_for_it() -> Result<()> {
     on_sites(async |source, follower| {
-        let (there, here) = (source.client(), follower.client());
+        let there = source.client();
+        let here = follower.client();
         push_small(source, APP, "bad").await?;
         follow(follower, source, "rate: 64KiB").await?;
         catch_up(follower, &there).await?;
@@ -120,8 +123,10 @@ fn a_block_overtakes_a_large_image_whose_tag_waits_for_it() -> Result<()> {
 #[test]
 fn what_runs_at_the_follower_stays_available_by_digest() -> Result<()> {
     on_sites(async |source, follower| {
-        let (there, here) = (source.client(), follower.client());
-        let (runs, idle) = (push_small(source, APP, "runs").await?.0, push_small(source, APP, "idle").await?.0);
+        let there = source.client();
+        let here = follower.client();
+        let runs = push_small(source, APP, "runs").await?.0;
+        let idle = push_small(source, APP, "idle").await?.0;
         here.apply("{kind: cluster, name: v1}").await?;
         follow(follower, source, "").await?;
         catch_up(follower, &there).await?;
@@ -147,7 +152,8 @@ fn what_runs_at_the_follower_stays_available_by_digest() -> Result<()> {
 #[test]
 fn a_follower_keeps_the_index_that_it_has_signed_for_a_running_platform() -> Result<()> {
     on_sites(async |source, follower| {
-        let (there, here) = (source.client(), follower.client());
+        let there = source.client();
+        let here = follower.client();
         let (signed, platforms) = push_index(&there, APP, "signed", &["amd64", "arm64"]).await?;
         let (idle, _) = push_index(&there, APP, "idle", &["amd64"]).await?;
         let key = Key::new()?;
@@ -175,7 +181,8 @@ fn a_follower_keeps_the_index_that_it_has_signed_for_a_running_platform() -> Res
 #[test]
 fn after_more_than_history_it_compares_and_deletes_only_at_the_end() -> Result<()> {
     on_sites(async |source, follower| {
-        let (there, here) = (source.client(), follower.client());
+        let there = source.client();
+        let here = follower.client();
         push_small(source, APP, "old").await?;
         follow(follower, source, "rate: 64KiB").await?;
         catch_up(follower, &there).await?;
@@ -205,7 +212,8 @@ fn after_more_than_history_it_compares_and_deletes_only_at_the_end() -> Result<(
 fn a_lost_permission_stops_it_and_accounts_need_their_own() -> Result<()> {
     on_cluster_with(Options { auth: true, ..single() }, async |source| {
         let root = source.client().logged_in("root", &add(source, &["user", "add", "root", "--admin"]).await?);
-        let (secrets, token) = (source.folder().join("secrets"), add(source, &["robot", "add", "site"]).await?);
+        let secrets = source.folder().join("secrets");
+        let token = add(source, &["robot", "add", "site"]).await?;
         std::fs::create_dir_all(secrets.join("follow"))?;
         std::fs::write(secrets.join("follow/login"), format!("\u{feff}site:{token}\r\n"))?;
         let extra_args = vec!["--secrets-dir".to_owned(), secrets.display().to_string()];
@@ -240,7 +248,8 @@ fn a_lost_permission_stops_it_and_accounts_need_their_own() -> Result<()> {
 #[test]
 fn neither_an_erased_image_nor_a_quota_stalls_it_and_an_immutable_tag_is_a_question() -> Result<()> {
     on_sites(async |source, follower| {
-        let (there, here) = (source.client(), follower.client());
+        let there = source.client();
+        let here = follower.client();
         let (_, first) = push_small(source, APP, "v1").await?;
         follow(follower, source, "").await?;
         catch_up(follower, &there).await?;
@@ -265,7 +274,8 @@ fn neither_an_erased_image_nor_a_quota_stalls_it_and_an_immutable_tag_is_a_quest
 #[ignore = "needs test tools"]
 fn a_seeded_site_keeps_the_order_of_pushes_and_no_document_reverses_its_take_over() -> Result<()> {
     on_sites_with(Options { clocks: true, ..single() }, async |source, follower| {
-        let (there, here) = (source.client(), follower.client());
+        let there = source.client();
+        let here = follower.client();
         let large = Image::random(&mut rand::rng(), &[12 << 20]);
         for tag in ["b", "d", "c", "a"] {
             there.push(APP, tag, &large, Way::Put).await?;
@@ -298,8 +308,8 @@ fn a_seeded_site_keeps_the_order_of_pushes_and_no_document_reverses_its_take_ove
 #[test]
 fn it_deletes_nothing_because_the_source_was_restored() -> Result<()> {
     on_sites(async |source, follower| {
-        let (restored, archive) =
-            (&Cluster::start(single()).await?, source.folder().join("export").display().to_string());
+        let restored = &Cluster::start(single()).await?;
+        let archive = source.folder().join("export").display().to_string();
         push_small(source, APP, "old").await?;
         succeeds(source, &["export", &archive]).await?;
         let (image, newer) = push_small(source, APP, "new").await?;
@@ -322,7 +332,8 @@ fn it_deletes_nothing_because_the_source_was_restored() -> Result<()> {
 #[test]
 fn caches_are_left_out_and_two_sites_never_follow_each_other() -> Result<()> {
     on_sites(async |source, follower| {
-        let (hub, there) = (&Cluster::start(single()).await?, source.client());
+        let hub = &Cluster::start(single()).await?;
+        let there = source.client();
         push_small(hub, "app", "v1").await?;
         there.apply(&crate::upstreams::settings(&hub.urls()[0], "")).await?;
         there.manifest("hub/app", "v1").await?.expect(&[200])?;

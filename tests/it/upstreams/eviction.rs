@@ -147,7 +147,8 @@ fn only_images_below_the_quota_that_is_reached_make_room() -> Result<()> {
 #[test]
 fn a_signed_image_is_admitted_right_after_its_eviction() -> Result<()> {
     on_registries_with(Options { nodes: 1, webhooks: true, ..Options::default() }, async |origin, proxy, cluster| {
-        let (there, client) = (origin.client(), cluster.client());
+        let there = origin.client();
+        let client = cluster.client();
         let key = Key::new()?;
         let [signed, other] = [(); 2].map(|()| Image::random(&mut rand::rng(), &[600_000]));
         there.push("app", "signed", &signed, Way::Put).await?;
@@ -181,7 +182,8 @@ fn a_signed_image_is_admitted_right_after_its_eviction() -> Result<()> {
 #[test]
 fn a_signature_in_the_cached_repository_of_a_signer_comes_with_its_image_and_stays_with_it() -> Result<()> {
     on_registries_with(Options { nodes: 1, webhooks: true, ..Options::default() }, async |origin, proxy, cluster| {
-        let (there, client) = (origin.client(), cluster.client());
+        let there = origin.client();
+        let client = cluster.client();
         let key = Key::new()?;
         let signed = Image::random(&mut rand::rng(), &[20_000]);
         there.push("web", "v1", &signed, Way::Put).await?;

@@ -100,7 +100,8 @@ fn a_docker_registry_with_a_login_is_an_upstream_and_is_imported() -> Result<()>
         let pushed = origin.client().logged_in("ci", "secret").push("library/app", "v1", &image, Way::Put).await?;
 
         let credentials = json!({"auths": {&origin.url: {"username": "ci", "password": "secret"}}}).to_string();
-        let (wrapper, program) = (place("flotilla"), binary()?.canonicalize()?);
+        let wrapper = place("flotilla");
+        let program = binary()?.canonicalize()?;
         fs::write(&wrapper, format!("#!/bin/sh\nHUB='{credentials}' exec {} \"$@\"\n", program.display()))?;
         fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755))?;
         let cluster = Cluster::start(Options { binary: Some(wrapper), ..Options::default() }).await?;
@@ -127,7 +128,8 @@ fn a_docker_registry_with_a_login_is_an_upstream_and_is_imported() -> Result<()>
             ensure!(tags.json()["tags"] == json!(["v1"]) && tags.header("warning").is_none(), "{tags:?}");
             let referrers = clients[0].get(&format!("/v2/hub/library/app/referrers/{}", image.digest)).await?;
             ensure!(referrers.status == 200 && referrers.header("warning").is_none(), "{referrers:?}");
-            let (file, url) = (place("config.json"), cluster.urls().join(","));
+            let file = place("config.json");
+            let url = cluster.urls().join(",");
             fs::write(&file, credentials.replace("hub.example", origin.url.trim_start_matches("http://")))?;
             let file = file.to_str().context("a path")?;
             let (done, said) = flotilla(&["import", &origin.url, "--url", &url, "--credentials", file]).await?;

@@ -57,7 +57,8 @@ fn as_azure(image: &Image, request: &HttpRequest) -> HttpResponse {
 #[test]
 fn an_identity_token_is_exchanged_and_follows_no_redirect() -> Result<()> {
     with_server(Options::default(), async |azure, cluster| {
-        let (client, file) = (cluster.client(), cluster.folder().join("config.json"));
+        let client = cluster.client();
+        let file = cluster.folder().join("config.json");
         let write = |token: &str| {
             let entry = json!({"auth": BASE64_STANDARD.encode("00000000-0000:"), "identitytoken": token});
             fs::write(&file, json!({"auths": {&azure.url: entry}}).to_string())
@@ -75,7 +76,8 @@ fn an_identity_token_is_exchanged_and_follows_no_redirect() -> Result<()> {
 
         // An import may go to any address.
         let other = server()?;
-        let (served, moved) = (image.clone(), format!("{}/oauth2/token", other.url));
+        let served = image.clone();
+        let moved = format!("{}/oauth2/token", other.url);
         other.now(move |request| Some(as_azure(&served, request)));
         azure.now(move |request| match request.method().as_str() {
             "POST" => Some(HttpResponse::TemporaryRedirect().insert_header(("location", moved.as_str())).finish()),
@@ -93,7 +95,8 @@ fn a_helper_that_hangs_does_not_keep_public_images_from_being_pulled() -> Result
     let folder = tempfile::tempdir()?;
     let options = with_helper(folder.path(), "#!/bin/sh\nexec sleep 20\n")?;
     with_server(options, async |cloud, cluster| {
-        let (image, file) = (Image::random(&mut rand::rng(), &[2_000]), folder.path().join("config.json"));
+        let image = Image::random(&mut rand::rng(), &[2_000]);
+        let file = folder.path().join("config.json");
         let served = image.clone();
         cloud.now(move |request| match (request.path(), header(request, "authorization")) {
             ("/token", "") => Some(HttpResponse::Ok().json(json!({"token": "t"}))),
@@ -113,13 +116,15 @@ fn a_helper_renews_the_password_of_the_host_that_it_is_named_for() -> Result<()>
     let folder = tempfile::tempdir()?;
     let place = |name: &str| folder.path().join(name);
     with_server(with_helper(folder.path(), HELPER)?, async |cloud, cluster| {
-        let (client, image) = (cluster.client(), Image::random(&mut rand::rng(), &[2_000]));
+        let client = cluster.client();
+        let image = Image::random(&mut rand::rng(), &[2_000]);
         let host = cloud.url.trim_start_matches("http://");
         fs::write(place("config.json"), json!({"credHelpers": {host: "cloud"}}).to_string())?;
         client.apply(&upstream(&cloud.url, &place("config.json"))).await?;
         for (password, runs) in [("first", 1), ("second", 2)] {
             fs::write(place("answer"), json!({"Username": "AWS", "Secret": password}).to_string())?;
-            let (served, valid) = (image.clone(), BASE64_STANDARD.encode(format!("AWS:{password}")));
+            let served = image.clone();
+            let valid = BASE64_STANDARD.encode(format!("AWS:{password}"));
             // As ECR, which sends no challenge for an expired password.
             cloud.now(move |request| match header(request, "authorization").strip_prefix("Basic ") {
                 Some(sent) if sent == valid => Some(serve(&served, request)),
@@ -141,7 +146,8 @@ fn a_helper_renews_the_password_of_the_host_that_it_is_named_for() -> Result<()>
         is_refused(&client, "hub/broken", 503, "the credential helper has failed").await?;
         ensure!(cluster.node(0).log().contains("cat: answer"), "the log lacks its complaint");
 
-        let (other, asked) = (server()?, fs::read_to_string(place("asked"))?);
+        let other = server()?;
+        let asked = fs::read_to_string(place("asked"))?;
         other.now(|_| Some(challenge("Basic realm=\"r\"")));
         client.apply(&upstream(&other.url, &place("config.json"))).await?;
         is_refused(&client, "hub/app", 403, "no entry for this registry").await?;

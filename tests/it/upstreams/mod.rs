@@ -254,7 +254,8 @@ fn a_misbehaving_upstream_leaves_nothing_wrong() -> Result<()> {
     with_upstream(async |origin, proxy, cluster| {
         let image = Image::random(&mut rand::rng(), &[3_000_000]);
         origin.push("app", "v1", &image, Way::Put).await?;
-        let (client, blob) = (cluster.client(), format!("/v2/hub/app/blobs/{}", sha256(&image.blobs[1])));
+        let client = cluster.client();
+        let blob = format!("/v2/hub/app/blobs/{}", sha256(&image.blobs[1]));
         for (status, expected, code, said) in [
             (401, 403, "DENIED", "hub.example"),
             (403, 403, "DENIED", "refuses access"),
@@ -354,7 +355,8 @@ fn a_pull_continues_when_the_node_that_fetches_dies() -> Result<()> {
             let pulled = pull.await??.expect(&[200])?;
             ensure!(pulled.body == image.blobs[1], "another blob");
         }
-        let (sent, size) = (proxy.sent.load(Ordering::Relaxed), image.blobs[1].len() as u64);
+        let sent = proxy.sent.load(Ordering::Relaxed);
+        let size = image.blobs[1].len() as u64;
         println!("the upstream sent {sent} bytes for a blob of {size} bytes, although the first node was killed");
         // What only the first node had is lost. From the beginning, it would be over 140 MB.
         ensure!(sent < size * 3 / 2, "it sent {sent} bytes");
@@ -402,7 +404,8 @@ fn a_blob_is_kept_although_the_node_that_fetches_it_is_stopped() -> Result<()> {
 fn a_layer_that_several_images_share_is_fetched_once() -> Result<()> {
     with_upstream(async |origin, proxy, cluster| {
         let image = Image::random(&mut rand::rng(), &[20_000_000]);
-        let (names, digest) = (["one", "two", "three"], sha256(&image.blobs[1]));
+        let names = ["one", "two", "three"];
+        let digest = sha256(&image.blobs[1]);
         for name in names {
             origin.push(name, "v1", &image, Way::Put).await?;
             cluster.client().manifest(&format!("hub/{name}"), "v1").await?.expect(&[200])?;

@@ -33,10 +33,12 @@ fn ranges_far_into_a_layer_do_not_wait_for_its_download() -> Result<()> {
         client.apply(&settings(&server.url, "")).await?;
         for (repository, has_ranges) in [("hub/ranges", true), ("hub/whole", false)] {
             let image = Image::random(&mut rand::rng(), &[16 * MIB]);
-            let (layer, path) = (image.blobs[1].clone(), format!("/v2/{repository}/blobs/{}", sha256(&image.blobs[1])));
+            let layer = image.blobs[1].clone();
+            let path = format!("/v2/{repository}/blobs/{}", sha256(&image.blobs[1]));
             // The download stands still after its first MiB until this is set.
             let (go_on, waits) = watch::channel(false);
-            let (whole, release) = (layer.clone(), go_on.clone());
+            let whole = layer.clone();
+            let release = go_on.clone();
             server.now(move |request| {
                 let range = header(request, "range").strip_prefix("bytes=").and_then(|range| range.split_once('-'));
                 if !request.path().contains("/blobs/") {
@@ -48,7 +50,8 @@ fn ranges_far_into_a_layer_do_not_wait_for_its_download() -> Result<()> {
                 } else if range.is_some() {
                     release.send_replace(true);
                 }
-                let (mut waits, rest) = (waits.clone(), whole.slice(MIB..));
+                let mut waits = waits.clone();
+                let rest = whole.slice(MIB..);
                 let rest = async move { waits.wait_for(|go| *go).await.map(|_| rest).map_err(io::Error::other) };
                 let body = stream::iter([Ok(whole.slice(..MIB))]).chain(stream::once(rest));
                 Some(HttpResponse::Ok().body(SizedStream::new(whole.len() as u64, body)))
@@ -71,7 +74,8 @@ fn ranges_far_into_a_layer_do_not_wait_for_its_download() -> Result<()> {
 /// A model with one tensor of this many bytes.
 fn gguf(bytes: usize) -> Vec<u8> {
     let text = |text: &str| [&(text.len() as u64).to_le_bytes()[..], text.as_bytes()].concat();
-    let (word, long) = (|number: u32| number.to_le_bytes().to_vec(), |number: u64| number.to_le_bytes().to_vec());
+    let word = |number: u32| number.to_le_bytes().to_vec();
+    let long = |number: u64| number.to_le_bytes().to_vec();
     let head = [b"GGUF".to_vec(), word(3), long(1), long(1), text("general.architecture"), word(8), text("test")];
     let tensor = [text("output.weight"), word(1), long(bytes as u64 / 4), word(0), long(0)];
     let mut file = [head.concat(), tensor.concat()].concat();
@@ -92,7 +96,8 @@ async fn run(command: Command) -> Result<()> {
 fn ollama_and_oras_push_a_model_and_pull_it_through_the_cache() -> Result<()> {
     let [ollama, oras] = tools::find(["ollama", "oras"])?;
     on_registries(async |origin, proxy, cache| {
-        let (folder, ports) = (tempfile::tempdir()?, ports::free(2)?);
+        let folder = tempfile::tempdir()?;
+        let ports = ports::free(2)?;
         let place = |name: &str| folder.path().join(name);
         let command = |program: &Path, line: &str| {
             let mut command = Command::new(program);

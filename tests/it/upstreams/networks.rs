@@ -25,9 +25,13 @@ fn upstreams(entries: Value) -> String {
 
 /// The registry wants a token, and redirects blobs to storage at `host` that refuses one, as S3 does.
 async fn reaches_storage(registry: &Proxy, cluster: &Cluster, host: &str) -> Result<()> {
-    let (client, storage, image) = (cluster.client(), server()?, Image::random(&mut rand::rng(), &[2_000]));
+    let client = cluster.client();
+    let storage = server()?;
+    let image = Image::random(&mut rand::rng(), &[2_000]);
     let address = storage.url.replace("http://127.0.0.1", host);
-    let (served, stored, location) = (image.clone(), image.clone(), format!("http://{address}"));
+    let served = image.clone();
+    let stored = image.clone();
+    let location = format!("http://{address}");
     storage.now(move |request| header(request, "authorization").is_empty().then(|| serve(&stored, request)));
     registry.now(move |request| {
         Some(match request.path() {
@@ -68,7 +72,8 @@ fn private_storage_is_reached_once_its_upstream_names_it() -> Result<()> {
 #[ignore = "needs test tools"]
 fn nested_upstreams_and_their_storage_are_reached_through_a_proxy_with_a_login() -> Result<()> {
     let [tinyproxy, distribution] = tools::find(["tinyproxy", "docker-registry"])?;
-    let (folder, port) = (tempfile::tempdir()?, ports::free(1)?[0]);
+    let folder = tempfile::tempdir()?;
+    let port = ports::free(1)?[0];
     let place = |name: &str| folder.path().join(name);
     fs::write(place("proxy.conf"), format!("Port {port}\nListen 127.0.0.1\nBasicAuth me secret\nLogLevel Connect\n"))?;
     let mut proxy = Command::new(tinyproxy);
@@ -80,7 +85,8 @@ fn nested_upstreams_and_their_storage_are_reached_through_a_proxy_with_a_login()
         until_ok(SOON, "the proxy listens", async || Ok(std::net::TcpStream::connect(("127.0.0.1", port))?)).await?;
         let mut hub = Distribution::new(&distribution, &place("hub"))?;
         hub.start().await?;
-        let (client, image) = (cluster.client(), Image::random(&mut rand::rng(), &[2_000, 300_000]));
+        let client = cluster.client();
+        let image = Image::random(&mut rand::rng(), &[2_000, 300_000]);
         hub.client().push("mirror/library/app", "v1", &image, Way::Put).await?;
         let company = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
         let entry = |images: &str, repositories: &str, url: String| json!({"images": images, "repositories": repositories, "url": url});

@@ -103,14 +103,13 @@ async fn forward(shared: Data<Shared>, request: HttpRequest) -> HttpResponse {
     }
     let length: u64 =
         answer.headers().get("content-length").and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0);
-    let (sent, is_lie) = (shared.sent.clone(), behaviour == Behaviour::Lies);
-    let (pause, mut left) = (
-        behaviour == Behaviour::Slow,
-        match behaviour {
-            Behaviour::Cuts(bytes) => bytes,
-            _ => usize::MAX,
-        },
-    );
+    let sent = shared.sent.clone();
+    let is_lie = behaviour == Behaviour::Lies;
+    let pause = behaviour == Behaviour::Slow;
+    let mut left = match behaviour {
+        Behaviour::Cuts(bytes) => bytes,
+        _ => usize::MAX,
+    };
     let mut came = 0;
     let body = answer.bytes_stream().then(move |piece| async move {
         if pause {

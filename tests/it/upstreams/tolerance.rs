@@ -30,7 +30,8 @@ fn small() -> Image {
 #[test]
 fn a_refused_head_is_checked_with_get_until_head_has_worked() -> Result<()> {
     with_server(Options::default(), async |server, cluster| {
-        let (client, cases) = (cluster.client(), ["400", "401", "403", "404", "405", "501"]);
+        let client = cluster.client();
+        let cases = ["400", "401", "403", "404", "405", "501"];
         client.apply(&settings(&server.url, "")).await?;
         for image in [small(), small()] {
             let served = image.clone();
@@ -44,8 +45,10 @@ fn a_refused_head_is_checked_with_get_until_head_has_worked() -> Result<()> {
             }
         }
 
-        let (image, pulls) = (small(), Arc::new(AtomicUsize::new(0)));
-        let (served, counted) = (image.clone(), pulls.clone());
+        let image = small();
+        let pulls = Arc::new(AtomicUsize::new(0));
+        let served = image.clone();
+        let counted = pulls.clone();
         server.now(move |request| Some(serve(&served, request)));
         until_ok(SOON, "the tag has moved", async || pull_tag(&client, "hub/404", &image).await).await?;
         server.now(move |request| {
@@ -82,7 +85,8 @@ const LOGINS: [(&str, &str, &str); 6] = [
 const OTHERS: [&str; 5] = ["reformatted", "headless", "lengthless", "compressing", "picky"];
 
 fn oddly(image: &Image, request: &HttpRequest) -> HttpResponse {
-    let (case, mut response) = (case_of(request), serve(image, request));
+    let case = case_of(request);
+    let mut response = serve(image, request);
     if let Some((_, demand, token)) = LOGINS.iter().find(|(name, ..)| *name == case) {
         if request.path().ends_with("/token") {
             return HttpResponse::Ok().body(*token);
@@ -142,10 +146,12 @@ fn a_manifest_that_cannot_be_pushed_is_cached_imported_and_restored() -> Result<
     let manifest: Value =
         json!({"config": unset, "subject": unset, "layers": [{"digest": sha256(&layer), "urls": [null]}]});
     let manifest = Bytes::from(manifest.to_string());
-    let (image, folder) = (Image { blobs: vec![layer], digest: sha256(&manifest), manifest }, tempfile::tempdir()?);
+    let image = Image { blobs: vec![layer], digest: sha256(&manifest), manifest };
+    let folder = tempfile::tempdir()?;
     let backup = folder.path().to_str().context("a path")?;
     with_server(Options::default(), async |server, cluster| {
-        let (client, served) = (cluster.client(), image.clone());
+        let client = cluster.client();
+        let served = image.clone();
         client.apply(&settings(&server.url, "")).await?;
         server.now(move |request| Some(serve(&served, request)));
         pull_tag(&client, "hub/model", &image).await?;

@@ -9,7 +9,8 @@ use crate::life::observed::Life;
 
 /// Tries to pull and to run the blocked manifests, the indexes around them, and the tags that have named either.
 pub(in crate::life) async fn try_every_name(life: &mut Life) -> Result<()> {
-    let (model, blocked) = (life.model.clone(), life.model.held.blocked());
+    let model = life.model.clone();
+    let blocked = life.model.held.blocked();
     let repositories: BTreeSet<Repository> =
         model.held.manifests.union(&model.upstream.manifests).map(|(of, _)| *of).collect();
     let anywhere = repositories.iter().flat_map(|repository| blocked.iter().map(|manifest| (*repository, *manifest)));

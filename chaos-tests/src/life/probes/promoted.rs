@@ -12,7 +12,8 @@ pub(in crate::life) async fn promote(life: &mut Life, source: Reference, target:
     if source.repository.is_cached() {
         life.world.expire_answers().await;
     }
-    let (before, name) = (life.model.clone(), Reference::by_tag(target, tag));
+    let before = life.model.clone();
+    let name = Reference::by_tag(target, tag);
     let command = ["promote", &source.in_block(), &name.in_pod(), "--admitted-in", "prod"];
     let mut ended = life.world.registry.command(&command, "").await?;
     let is_admitted = !ended.err.contains("could not run in the namespace");
@@ -41,7 +42,8 @@ pub(in crate::life) async fn promote(life: &mut Life, source: Reference, target:
 
 /// The image that must be promoted, if the manual leaves no choice.
 fn must_succeed(model: &Model, source: Reference, target: Reference) -> Option<Manifest> {
-    let (repository, tag) = (source.repository, target.tag?);
+    let repository = source.repository;
+    let tag = target.tag?;
     let is_frozen = source.lone_tag().is_some_and(|tag| model.documents.is_immutable(tag));
     let stored = model.held.resolve(source);
     let image = stored.filter(|_| is_frozen).or(model.upstream.resolve(source)).or(stored)?;
@@ -63,7 +65,8 @@ fn check_unchanged(before: &Model, after: &Model, target: Repository) -> Result<
 
 /// Returns the image that was promoted.
 fn check_complete(before: &Model, after: &Model, source: Reference, name: Reference) -> Result<Manifest> {
-    let (from, target) = (source.repository, name.repository);
+    let from = source.repository;
+    let target = name.repository;
     let image = after.held.resolve(name).context("the tag is missing")?;
     ensure!(
         [before.held.resolve(source), before.upstream.resolve(source)].contains(&Some(image)),

@@ -7,7 +7,8 @@ use crate::life::names::{Manifest, Reference, Repository};
 use crate::life::world::Review;
 
 pub(in crate::life) fn check(model: &Model, name: Reference, review: &Review) -> Result<()> {
-    let (repository, required) = (name.repository, model.documents.required_of(name));
+    let repository = name.repository;
+    let required = model.documents.required_of(name);
     let is_attached = |image: Manifest, asks_upstream: bool| {
         let mut attachments = required.iter().map(|layout| image.attachment(*layout));
         model.documents.has_signer

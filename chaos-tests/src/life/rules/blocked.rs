@@ -12,7 +12,8 @@ use crate::life::world::Review;
 /// Checks how a step has changed the blocks.
 pub(super) fn check_blocks(before: &Model, operation: &Operation, after: &Model) -> Result<()> {
     let lifted = if let Operation::Unblock(name) = operation { Some(name.in_block()) } else { None };
-    let (old, new) = (before.held.blocked(), after.held.blocked());
+    let old = before.held.blocked();
+    let new = after.held.blocked();
     for (image, manifests) in before.held.blocks.iter().filter(|(image, _)| Some(*image) != lifted.as_ref()) {
         ensure!(manifests.is_subset(&new), "{:?} of {image} is no longer blocked", manifests - &new);
         ensure!(after.held.blocks.contains_key(image), "the block of {image} is gone");
@@ -74,7 +75,8 @@ pub(in crate::life) fn check_review(model: &Model, name: Reference, review: &Rev
     if review.refusal.is_some() {
         return Ok(());
     }
-    let (repository, blocked) = (name.repository, model.held.blocked());
+    let repository = name.repository;
+    let blocked = model.held.blocked();
     let runs = model.held.resolve(review.spec).or(model.upstream.resolve(review.spec));
     let found = runs.map(|runs| &model.known_tree((repository, runs)) & &blocked).unwrap_or_default();
     ensure!(found.is_empty(), "{name:?} is admitted as {:?}, which contains {found:?}", review.spec);

@@ -22,7 +22,8 @@ pub(super) fn check(before: &Model, operation: &Operation, after: &Model) -> Res
 
 fn check_tags(before: &Model, operation: &Operation, after: &Model) -> Result<()> {
     for (&(repository, tag), tagged) in &before.held.tags {
-        let (old, new) = (tagged.manifest, after.held.tag(repository, tag));
+        let old = tagged.manifest;
+        let new = after.held.tag(repository, tag);
         let is_allowed = match new {
             Some(new) if new == old => true,
             _ if before.documents.is_immutable(tag) && after.documents.is_immutable(tag) => false,
@@ -96,7 +97,8 @@ fn is_of_signer(model: &Model, (repository, _): Place) -> bool {
 
 /// The manifests that an operation must not delete.
 fn protected(before: &Model, operation: &Operation, after: &Model) -> BTreeSet<Place> {
-    let (held, blocked) = (&before.held, before.held.blocked());
+    let held = &before.held;
+    let blocked = before.held.blocked();
     let is_blocked = |place: &Place| !held.tree(*place).is_disjoint(&blocked);
     let is_root = |place: &Place| match *operation {
         Operation::Collect => {

@@ -19,14 +19,16 @@ pub(in crate::life) async fn compare(model: &Model, original: &Registry, copy: &
     same("blobs", &named_blobs(&model.held), &held.blobs)?;
     same("blocked manifests", &model.held.blocked(), &held.blocked())?;
     for repository in Repository::ALL {
-        let (before, after) = (model.held.releases(*repository), held.releases(*repository));
+        let before = model.held.releases(*repository);
+        let after = held.releases(*repository);
         ensure!(before == after, "from the newest on, {repository} had {before:?}, and now has {after:?}");
     }
     let releases = held.tags.keys().filter(|(_, tag)| matches!(tag, Tag::Release(_)));
     let names = releases.map(|(repository, tag)| Reference::by_tag(*repository, *tag));
     let of_pods = model.running().into_iter().map(|(repository, manifest)| Reference::by_digest(repository, manifest));
     for name in names.chain(of_pods) {
-        let (before, after) = (answers(&held, original, name).await?, answers(&held, copy, name).await?);
+        let before = answers(&held, original, name).await?;
+        let after = answers(&held, copy, name).await?;
         ensure!(before == after, "the answers for {name:?} were {before:?}, and are now {after:?}");
     }
     Ok(held)
@@ -55,7 +57,8 @@ pub(in crate::life) fn check_import(
 ) -> Result<()> {
     let mut has_conflict = false;
     for (&(repository, tag), saved) in &backup.tags {
-        let (old, new) = (before.tag(repository, tag), after.tag(repository, tag));
+        let old = before.tag(repository, tag);
+        let new = after.tag(repository, tag);
         has_conflict |= new != Some(saved.manifest);
         ensure!(
             new == Some(saved.manifest) || (old.is_some() && new == old),

@@ -69,7 +69,8 @@ fn collection_must_keep_the_signature_of_a_tagged_image_and_delete_an_untagged_o
 #[test]
 fn a_blocked_platform_must_not_be_served_admitted_or_forgotten() {
     let mut model = model(&["team/app:v1@nested1"]);
-    let (tag, platform) = (name("team/app:v1"), name("team/app@arm1"));
+    let tag = name("team/app:v1");
+    let platform = name("team/app@arm1");
     model.held.blocks.insert(platform.in_block(), platform.manifest.into_iter().collect());
     assert!(blocked::check_served(&model, platform, platform.manifest.as_slice()).is_err());
     assert!(blocked::check_review(&model, tag, &Review { spec: name("team/app:v1@nested1"), refusal: None }).is_err());

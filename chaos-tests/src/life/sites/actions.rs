@@ -126,7 +126,8 @@ impl Pair {
         let Some(leader) = self.steady_leader().await? else { return Ok(()) };
         // Otherwise it might be the newest tag, which stays anyway.
         self.push_to(leader, if tag == Release::V1 { Release::V2 } else { Release::V1 }).await?;
-        let (source, follower) = (&self[leader], &self[leader.other()]);
+        let source = &self[leader];
+        let follower = &self[leader.other()];
         let (before, _) = source.tags_at(None).await?;
         follower.client.apply("{kind: cluster, name: edge}").await?;
         report(follower, tag).await?;
@@ -192,7 +193,8 @@ impl Pair {
     }
 
     pub(super) async fn take_over(&self, name: SiteName) -> Result<()> {
-        let (site, other) = (&self[name], &self[name.other()]);
+        let site = &self[name];
+        let other = &self[name.other()];
         site.run("follow take-over --yes").await.context(SiteRule::TakenOver)?;
         let leads_alone = until_ok(ONE_LEADER_WITHIN, "it leads alone", async || {
             ensure!(!self.is_linked() || !other.takes_pushes().await?, "{:?}", other.role().await?);

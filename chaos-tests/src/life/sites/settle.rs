@@ -91,7 +91,8 @@ impl Pair {
         let role = follower.role().await?;
         let wanted = reply.json()["source_revision"].as_u64().with_context(|| format!("{role:?}: {}", reply.text()))?;
         ensure!(role.revision >= Some(wanted) && role.error.is_none(), "{role:?} is not at revision {wanted}");
-        let ((expected, _), (tags, _)) = (self[leader].tags_at(None).await?, follower.tags_at(None).await?);
+        let (expected, _) = self[leader].tags_at(None).await?;
+        let (tags, _) = follower.tags_at(None).await?;
         ensure!(tags == expected, "{role:?} has {tags:?} instead of {expected:?}");
         self.verify(follower, &tags, false).await
     }

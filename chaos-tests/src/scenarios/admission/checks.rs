@@ -10,7 +10,8 @@ use crate::webhooks::Hook;
 
 /// No two nodes say different things at one revision.
 pub(super) fn nodes_agree(answers: &[NodeDecision]) -> anyhow::Result<()> {
-    let (mut known, mut compared) = (HashMap::new(), 0);
+    let mut known = HashMap::new();
+    let mut compared = 0;
     for answer in answers {
         let key = (answer.revision, answer.hook == Hook::Mutate, &answer.images);
         let Some(other) = known.insert(key, answer) else { continue };

@@ -180,7 +180,8 @@ impl Run {
         let mut clock = interval(Duration::from_secs(1) / RATE as u32);
         // What is late is not made up for: the rate is a limit.
         clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut tasks, in_flight) = (JoinSet::new(), Arc::new(AtomicUsize::new(0)));
+        let mut tasks = JoinSet::new();
+        let in_flight = Arc::new(AtomicUsize::new(0));
         for number in 0..count {
             clock.tick().await;
             while in_flight.load(Ordering::Relaxed) >= IN_FLIGHT_MAX {
@@ -188,7 +189,8 @@ impl Run {
             }
             self.begun.store(number, Ordering::Relaxed);
             in_flight.fetch_add(1, Ordering::Relaxed);
-            let (run, in_flight) = (self.clone(), in_flight.clone());
+            let run = self.clone();
+            let in_flight = in_flight.clone();
             tasks.spawn(async move {
                 let done = run.review(number).await;
                 in_flight.fetch_sub(1, Ordering::Relaxed);
@@ -209,10 +211,12 @@ impl Run {
         let node = (number % self.clients.len() as u64) as usize;
         let hook = if number.is_multiple_of(2) { Hook::Mutate } else { Hook::Validate };
         let turn = (number / 6) as usize;
-        let (repository, tag) = (REPOSITORIES[turn % 2], |further: usize| TAGS[(turn / 2 + further) % TAGS.len()]);
+        let repository = REPOSITORIES[turn % 2];
+        let tag = |further: usize| TAGS[(turn / 2 + further) % TAGS.len()];
         let images = [image(repository, tag(0)), image("team/app", tag(1)), image(repository, tag(2))];
         let review = pod(NAMESPACE, &images.each_ref().map(String::as_str));
-        let (acknowledged, began) = (self.acknowledged.load(Ordering::SeqCst), Instant::now());
+        let acknowledged = self.acknowledged.load(Ordering::SeqCst);
+        let began = Instant::now();
         if number.is_multiple_of(HEAD_EACH) {
             let path = format!("/v2/{repository}/manifests/{}", tag(0));
             let head = self.clients[node].send(Method::HEAD, &path, &[], Bytes::new()).await;
@@ -264,7 +268,8 @@ impl Run {
         while !self.over.load(Ordering::Relaxed) {
             number += 1;
             moves += 1;
-            let (repository, tag) = (number as usize % REPOSITORIES.len(), number as usize / 2 % TAGS.len());
+            let repository = number as usize % REPOSITORIES.len();
+            let tag = number as usize / 2 % TAGS.len();
             put(&client, REPOSITORIES[repository], TAGS[tag], number).await?;
             tokio::time::sleep(MOVE_EACH).await;
         }
@@ -272,7 +277,8 @@ impl Run {
     }
 
     async fn changes(&self, client: Client, policies: &Mutex<BTreeMap<u64, bool>>) -> anyhow::Result<u64> {
-        let (mut changes, mut allows) = (0, true);
+        let mut changes = 0;
+        let mut allows = true;
         while !self.over.load(Ordering::Relaxed) {
             allows = !allows;
             let revision = change_policy(&client, allows, self).await?;
@@ -336,7 +342,8 @@ impl Run {
             ("while all is calm", calm(&seen.reviews), calm(&seen.heads)),
             ("over the whole run", all(&seen.reviews), all(&seen.heads)),
         ] {
-            let (review, head) = (quantiles(reviews), quantiles(heads));
+            let review = quantiles(reviews);
+            let head = quantiles(heads);
             println!(
                 "{when}: review p50 {:.2?} p99 {:.2?}, HEAD by tag p50 {:.2?} p99 {:.2?}: {:.2} x at p50, {:.2} x at p99",
                 review[0],

@@ -173,7 +173,8 @@ async fn clients_during(
     let times = |pace: Duration| (0..).map(move |count| pace * count).take_while(|at| *at < BEFORE + AFTER);
     let pushes = join_all(times(BETWEEN_PUSHES).map(async |at| {
         sleep(at).await;
-        let (sent, manifest) = (Instant::now(), image.variant(&format!("{at:?}")).manifest);
+        let sent = Instant::now();
+        let manifest = image.variant(&format!("{at:?}")).manifest;
         let reply = client.put_manifest("probe", "moving", OCI_MANIFEST, manifest).await;
         (sent, reply.and_then(|reply| reply.expect(&[201])).is_err())
     }));
@@ -192,6 +193,7 @@ async fn clients_during(
         anyhow::Ok(died)
     };
     let (pushes, pods, died) = tokio::join!(pushes, pods, death);
-    let (pods, died) = (pods.into_iter().collect::<anyhow::Result<Vec<_>>>()?, died?);
+    let pods = pods.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
+    let died = died?;
     Ok((Wrong::among(&pushes, died), Wrong::among(&pods, died)))
 }

@@ -256,7 +256,8 @@ impl Installation {
     pub(super) async fn rolled_out(&self) -> anyhow::Result<()> {
         with_retries(READY_WITHIN, "all pods are up to date and ready", async || {
             let set = self.get(&format!("{APPS}/statefulsets/flotilla")).await?;
-            let (wanted, status) = (&set["spec"]["replicas"], &set["status"]);
+            let wanted = &set["spec"]["replicas"];
+            let status = &set["status"];
             let is_new = status["observedGeneration"] == set["metadata"]["generation"];
             ensure!(is_new && status["updateRevision"] == status["currentRevision"], "{status}");
             // The status of the set is a moment behind that of a pod.
@@ -272,7 +273,8 @@ impl Installation {
     pub(super) async fn machines_are_set_up(&self) -> anyhow::Result<()> {
         with_retries(READY_WITHIN, "all machines are set up", async || {
             let set = self.get(&format!("{APPS}/daemonsets/flotilla-node-setup")).await?;
-            let (machines, status) = (self.cluster.all.len(), &set["status"]);
+            let machines = self.cluster.all.len();
+            let status = &set["status"];
             let is_new = status["observedGeneration"] == set["metadata"]["generation"];
             ensure!(is_new && status["updatedNumberScheduled"] == machines, "{status}");
             ensure!(status["numberReady"] == machines, "{status}");

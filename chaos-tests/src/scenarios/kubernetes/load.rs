@@ -41,7 +41,8 @@ impl Load {
 
     /// With repositories that no load of another name uses.
     pub(super) async fn start_named(on: &Installation, login: &Login, name: &str) -> anyhow::Result<Self> {
-        let (history, is_over) = (Arc::default(), Arc::default());
+        let history = Arc::default();
+        let is_over = Arc::default();
         let pushes = Pushes::by((0..WORKERS).map(|_| login.client.clone()), &history, on.seed, name, PACE);
         let puller = tokio::spawn(pull_all(login.client.clone(), Arc::clone(&history), Arc::clone(&is_over)));
         let load = Self { history, pushes, is_over, puller };
@@ -55,7 +56,8 @@ impl Load {
         what: &str,
         step: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<()> {
-        let (began, from) = (Instant::now(), self.history.now());
+        let began = Instant::now();
+        let from = self.history.now();
         step.await.context(what.to_owned())?;
         self.pushes_continue().await.context(what.to_owned())?;
         let gap = longest_gap(&self.history.snapshot(), from, self.history.now());
@@ -117,7 +119,8 @@ impl Acknowledged {
 
 /// Returns how many pulls succeeded, and how many of them not at once.
 async fn pull_all(client: Client, history: Arc<History>, is_over: Arc<AtomicBool>) -> anyhow::Result<(u64, u64)> {
-    let (mut pulled, mut repeated) = (0, 0);
+    let mut pulled = 0;
+    let mut repeated = 0;
     while !is_over.load(Ordering::Relaxed) {
         if let Some(put) = history.acknowledged(Duration::ZERO, Duration::MAX).pop() {
             let wanted = Pushed { repository: put.repository, tag: put.tag, digest: put.digest.unwrap_or_default() };

@@ -40,7 +40,8 @@ pub(super) async fn models(on: &Installation) -> anyhow::Result<()> {
     cloud.require_login(&on.cluster.path("htpasswd"))?;
     cloud.start().await?;
     fs::write(on.cluster.path("weights"), "1 2 3")?;
-    let (model, pusher) = (images::with_file(&on.cluster.path("weights"), "model.gguf")?, cloud.client());
+    let model = images::with_file(&on.cluster.path("weights"), "model.gguf")?;
+    let pusher = cloud.client();
     pusher.logged_in("ci", "secret").push("tiny", "v1", &model, Way::Put).await?;
     pusher.logged_in("ci", "secret").push("server", "v1", &images::sleeper("server")?, Way::Put).await?;
 

@@ -210,7 +210,8 @@ pub(super) async fn install_release(on: &Installation, release: &str) -> anyhow:
     let version = description.lines().find_map(|line| line.strip_prefix("appVersion: ")).context("no version")?;
     // Until the next release, today's image has the same version.
     let tag = format!("{}-released", version.trim_matches('"'));
-    let (name, archive) = (format!("localhost/flotilla:{tag}"), on.cluster.path("released.tar"));
+    let name = format!("localhost/flotilla:{tag}");
+    let archive = on.cluster.path("released.tar");
     images::write_archive(&images::flotilla(&folder.join("flotilla"))?, &name, &archive)?;
     on.cluster.load(&archive, &name).await?;
     on.apply(&chart, &format!("{ADMISSION},image.tag={tag}")).await?;

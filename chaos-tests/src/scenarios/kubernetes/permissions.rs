@@ -60,11 +60,13 @@ fn unused(audit_log: &str, account: &str, roles: &[Value]) -> anyhow::Result<BTr
 
 /// The permission that a request needed, as in `list deployments.apps`.
 fn requested(event: &Value) -> String {
-    let (verb, object) = (text(&event["verb"]), &event["objectRef"]);
+    let verb = text(&event["verb"]);
+    let object = &event["objectRef"];
     match object {
         Value::Null => format!("{verb} {}", text(&event["requestURI"])),
         _ => {
-            let (name, part) = (text(&object["resource"]), text(&object["subresource"]));
+            let name = text(&object["resource"]);
+            let part = text(&object["subresource"]);
             let name = if part.is_empty() { name.to_owned() } else { format!("{name}/{part}") };
             format!("{verb} {}", resource(text(&object["apiGroup"]), &name))
         }

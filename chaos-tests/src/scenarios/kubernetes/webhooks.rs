@@ -94,7 +94,8 @@ pub(super) async fn are_kept_but_not_recreated(on: &Installation) -> anyhow::Res
     on.kubectl(&["patch", "validatingwebhookconfiguration", "flotilla", "--type=json", "-p", &cleared]).await?;
     are_trusted(on).await?;
 
-    let (api, path) = (on.cluster.kubernetes.client(), format!("{CONFIGURATIONS}/flotilla"));
+    let api = on.cluster.kubernetes.client();
+    let path = format!("{CONFIGURATIONS}/flotilla");
     let mut configuration = on.get(&path).await?;
     configuration["metadata"] = json!({"name": "flotilla"});
     configuration["webhooks"][0]["clientConfig"]["caBundle"] = Value::Null;

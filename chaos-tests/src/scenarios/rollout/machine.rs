@@ -54,7 +54,8 @@ impl Machine {
     /// Pulls an image and verifies its content. Returns how long the login took.
     pub(super) async fn pull(self, target: Target) -> anyhow::Result<Duration> {
         let Target { repository, digest, originals } = target;
-        let (tag, accept) = (format!("/v2/{repository}/manifests/v1"), [("accept", ANY_MANIFEST)]);
+        let tag = format!("/v2/{repository}/manifests/v1");
+        let accept = [("accept", ANY_MANIFEST)];
         let refused = self.client.send(Method::HEAD, &tag, &accept, "".into()).await?.expect(&[401])?;
         let began = Instant::now();
         let client = self.log_in(refused.header("www-authenticate").context("401 without a challenge")?).await?;

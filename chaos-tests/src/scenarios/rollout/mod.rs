@@ -83,7 +83,8 @@ pub async fn rollout(options: RolloutOptions, seed: u64) -> anyhow::Result<()> {
     let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let kubernetes = Kubernetes::start(programs).await?;
     let deployed = Deployed::start(options.nodes.into(), &pods::prepare(&kubernetes).await?).await?;
-    let (machines, runs) = (options.machines.into(), |part| options.only.is_none_or(|only| only == part));
+    let machines = options.machines.into();
+    let runs = |part| options.only.is_none_or(|only| only == part);
     let rollouts = Rollouts { kubernetes, deployed, machines, seed };
     let result = async {
         let mut broken = Vec::new();
@@ -134,7 +135,8 @@ impl Rollouts {
     }
 
     async fn roles(&self) -> anyhow::Result<Vec<String>> {
-        let (image, mut broken) = (self.push(&self.deployed.admin, "prod/app", SMALL, 2).await?, Vec::new());
+        let image = self.push(&self.deployed.admin, "prod/app", SMALL, 2).await?;
+        let mut broken = Vec::new();
         for (name, accounts) in [("shared", 1), ("own", self.machines)] {
             let pods = self.pods(name, accounts).await?;
             self.deployed.restart().await?;
@@ -146,7 +148,8 @@ impl Rollouts {
 
     async fn secrets(&self) -> anyhow::Result<Vec<String>> {
         let Deployed { cluster, admin, .. } = &self.deployed;
-        let (image, mut broken) = (self.push(admin, "team/small", SMALL, 3).await?, Vec::new());
+        let image = self.push(admin, "team/small", SMALL, 3).await?;
+        let mut broken = Vec::new();
         for (kind, name, secret) in [("user", "alice", "password"), ("robot", "puller", "token")] {
             let mut current = add(cluster, &[kind, "add", name]).await?;
             for (addresses, from) in [(Addresses::Own, "own addresses"), (Addresses::Shared, "one address")] {

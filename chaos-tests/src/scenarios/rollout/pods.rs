@@ -56,7 +56,8 @@ pub(super) async fn tokens(
     };
     stream::iter(0..accounts).map(account).buffered(CALLS_AT_ONCE).try_collect::<Vec<_>>().await?;
     let pod = async |number: usize| {
-        let (pod, account) = (format!("{name}-{number}"), format!("{name}-{}", number % accounts));
+        let pod = format!("{name}-{number}");
+        let account = format!("{name}-{}", number % accounts);
         let spec = json!({"serviceAccountName": account, "containers": [{"name": "app", "image": "app.invalid/app"}]});
         create(kubernetes, "pods", json!({"metadata": {"name": pod}, "spec": spec})).await?;
         let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": pod});
@@ -76,7 +77,8 @@ async fn token(kubernetes: &Kubernetes, account: &str, spec: Value) -> anyhow::R
 }
 
 async fn create(kubernetes: &Kubernetes, resource: &str, object: Value) -> anyhow::Result<Value> {
-    let (path, headers) = (format!("/api/v1/namespaces/prod/{resource}"), [("content-type", "application/json")]);
+    let path = format!("/api/v1/namespaces/prod/{resource}");
+    let headers = [("content-type", "application/json")];
     let client = kubernetes.client().with_timeout(CALL_LIMIT);
     Ok(client.send(Method::POST, &path, &headers, object.to_string().into()).await?.expect(&[201])?.json())
 }

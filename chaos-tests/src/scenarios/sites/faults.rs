@@ -46,12 +46,14 @@ pub(super) async fn inject(
     watch: &PromiseWatch,
     duration: Duration,
 ) -> Result<()> {
-    let (a, b) = (sites.a.client(), sites.b.client());
+    let a = sites.a.client();
+    let b = sites.b.client();
     caught_up(&a, &b).await?;
     let end = Instant::now() + duration;
     for number in (0..).take_while(|number| *number < FAULTS.len() || Instant::now() < end) {
         let (fault, name) = FAULTS[number % FAULTS.len()];
-        let (sent_before, content_before) = (sites.link.sent_bytes()?, releases.content_bytes());
+        let sent_before = sites.link.sent_bytes()?;
+        let content_before = releases.content_bytes();
         let large = releases.push_large(number as u64, BLOB_BYTES).await?;
         let crossed = with_retries(TIMEOUT, "half of a blob crosses the link", async || {
             let crossed = sites.link.sent_bytes()? - sent_before;
@@ -66,7 +68,8 @@ pub(super) async fn inject(
 
         let healed = Instant::now();
         caught_up(&a, &b).await?;
-        let (sent, content) = (sites.link.sent_bytes()? - sent_before, releases.content_bytes() - content_before);
+        let sent = sites.link.sent_bytes()? - sent_before;
+        let content = releases.content_bytes() - content_before;
         println!("{name}: {}, caught up after {:.1?}", traffic(sent, content), healed.elapsed());
         // Only the follower's leader has the beginning of the blob.
         let repeated = if fault == TransferFault::BothLeaders { BLOB_BYTES } else { 0 };

@@ -42,7 +42,8 @@ impl OutsideJudges {
 
     /// Checks the tags of the source at the nodes of the follower.
     pub(super) async fn judge(&self, follower: &Cluster, tags: &SiteTags) -> Result<()> {
-        let (mut signed, mut blocked) = (0, 0);
+        let mut signed = 0;
+        let mut blocked = 0;
         for (((repository, tag), digest), node) in tags.iter().zip(follower.nodes().iter().cycle()) {
             if tag.starts_with(BLOCKED) {
                 follower.client_of(node).manifest(repository, tag).await?.expect(&[403])?;
@@ -50,7 +51,8 @@ impl OutsideJudges {
                 continue;
             }
             let host = host(&node.url);
-            let (image, copy) = (format!("{host}/{repository}:{tag}"), format!("ocidir://{repository}:{tag}"));
+            let image = format!("{host}/{repository}:{tag}");
+            let copy = format!("ocidir://{repository}:{tag}");
             let pull = format!("--host reg={host},tls=disabled image copy --referrers {image} {copy}");
             self.run(&self.regctl, &pull).await?;
             let found = self.run(&self.regctl, &format!("image digest {copy}")).await?;

@@ -57,7 +57,8 @@ pub async fn second_site(duration: Duration, seed: u64) -> Result<()> {
 }
 
 async fn run(sites: &SitePair, judges: &OutsideJudges, duration: Duration, seed: u64) -> Result<()> {
-    let (a, b) = (sites.a.client(), sites.b.client());
+    let a = sites.a.client();
+    let b = sites.b.client();
     let releases = ReleaseStream::new(&sites.a, judges, seed);
     // The first comparison must have something to copy.
     releases.round(0).await?;
@@ -90,7 +91,8 @@ async fn run(sites: &SitePair, judges: &OutsideJudges, duration: Duration, seed:
 
 /// Measures from the acknowledgement at the source until the follower serves the tag.
 async fn slowest_arrival(sites: &SitePair, seed: u64) -> Result<Duration> {
-    let (a, b) = (sites.a.client(), sites.b.client());
+    let a = sites.a.client();
+    let b = sites.b.client();
     let mut random = random(seed, 3, 0);
     let mut times = Vec::new();
     for number in 0..ARRIVALS {

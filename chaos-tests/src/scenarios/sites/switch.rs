@@ -26,7 +26,8 @@ const PUSHES: usize = 10;
 
 /// Returns the longer of the two pauses of pushes.
 pub(super) async fn there_and_back(sites: &SitePair, seed: u64) -> Result<Duration> {
-    let (a, b) = (sites.a.client(), sites.b.client());
+    let a = sites.a.client();
+    let b = sites.b.client();
     let (_, earlier) = push_small(&sites.a, REPOSITORY, "earlier").await?;
     caught_up(&a, &b).await?;
     let load = SwitchLoad { history: History::default(), is_over: Cell::new(false), seed };

@@ -65,7 +65,8 @@ async fn with_any_flipped_byte_a_state_is_refused_or_has_every_row() {
     let expected = Checksum::of(&store).expect("a checksum");
     assert!(Registry::new(store).verify().expect("intact") > 600);
 
-    let (mut refused, mut intact) = (0, 0);
+    let mut refused = 0;
+    let mut intact = 0;
     for file in files(dir.path()) {
         let size = fs::metadata(&file).expect("a file").len() as usize;
         for number in 0..FLIPS.min(size) {
@@ -118,7 +119,9 @@ fn a_long_row_that_is_replaced_while_it_is_read_is_not_damaged() {
     };
     let versions = [version(1), version(2)];
     store.write(&versions[0]).expect("written");
-    let (registry, ended, mut torn) = (Registry::new(store.clone()), AtomicBool::new(false), 0);
+    let registry = Registry::new(store.clone());
+    let ended = AtomicBool::new(false);
+    let mut torn = 0;
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !ended.load(Ordering::Relaxed) {

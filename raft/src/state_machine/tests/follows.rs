@@ -205,7 +205,8 @@ fn accounts_that_are_added_to_the_document_need_a_comparison() {
     site.act(deletion(0, "v1")).unwrap();
     assert!(site.record().is_exact && site.record().may_delete);
     let document = site.0.one(command("document follow/a - other")).revision;
-    let (scope, caches) = (scope("**"), scope("hub/**"));
+    let caches = scope("hub/**");
+    let scope = scope("**");
     site.act(FollowAction::Define { document, scope, caches, copies_accounts: true, first: FirstRole::Following })
         .unwrap();
     assert!(!site.record().is_exact && !site.record().may_delete);

@@ -61,7 +61,8 @@ impl Memory {
             state.set_index(index);
             answers.push(release(&mut state, proposal).expect("sound rows"));
         }
-        let (time_ms, rows) = (state.time_ms(), state.into_rows());
+        let time_ms = state.time_ms();
+        let rows = state.into_rows();
         if let ([proposal], [Answer { result: Err(_), .. }]) = (proposals, &answers[..]) {
             self.check_refusal(proposal, &mut requests);
         }

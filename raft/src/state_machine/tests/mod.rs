@@ -36,7 +36,8 @@ fn blocked_manifests_are_kept() {
 #[test]
 fn a_cursor_begins_and_ends_with_its_hook_and_never_moves_back() {
     use crate::{Cursor, RevisionGap};
-    let (mut memory, document) = (Memory::default(), "hook/a".parse::<crate::DocumentName>().expect("a name"));
+    let mut memory = Memory::default();
+    let document = "hook/a".parse::<crate::DocumentName>().expect("a name");
     let to = |cursor| Command::MoveCursor { document: document.clone(), cursor };
     let at = |revision| Cursor::at(Place::after(revision));
     let with_gap = |revision| Cursor { gap: Some(RevisionGap { first: 3, last: 4, time_ms: 5 }), ..at(revision) };
@@ -165,7 +166,8 @@ fn walked(memory: &Memory) -> (BTreeMap<String, (u64, u64)>, TotalSize) {
             holders.entry(digest).or_default().push(repository.into());
         }
     }
-    let (mut sizes, mut total) = (BTreeMap::<String, (u64, u64)>::new(), TotalSize::default());
+    let mut sizes = BTreeMap::<String, (u64, u64)>::new();
+    let mut total = TotalSize::default();
     for (digest, repositories) in holders {
         let size = memory.row::<BlobRecord>(&keys::blob(&digest)).expect("a record").size;
         total.bytes += size;
@@ -322,7 +324,8 @@ fn who_leaves_the_membership_has_no_seat() {
     let mut memory = Memory::default();
     memory.one(command("place 3 b 2"));
     let mut requests = Requests::default();
-    let (rules, layout) = (std::sync::Arc::default(), ClusterLayout::load(&memory).expect("a sound row"));
+    let rules = std::sync::Arc::default();
+    let layout = ClusterLayout::load(&memory).expect("a sound row");
     let mut state = State::new(&memory, BTreeSet::from([1, 2, 3]), 0, rules, layout, &mut requests);
     state.set_index(9);
     state.set_members(BTreeSet::from([1, 2, 3])).expect("applied");
@@ -468,7 +471,8 @@ fn history_does_not_outgrow_its_time_under_large_transactions() {
         }
         rows(&memory)
     };
-    let (before, after) = (play(60), play(200));
+    let before = play(60);
+    let after = play(200);
     assert!(after.0 <= before.0 * 11 / 10 && after.1 <= before.1 * 11 / 10, "{before:?} → {after:?}");
 }
 
@@ -546,7 +550,8 @@ fn from_level_5_on_a_late_copy_of_a_refused_request_has_no_effect() {
         let mut memory = Memory::default();
         memory.one(command(&format!("level {level}")));
         memory.one(command("put app one v1 -"));
-        let (request_id, actor) = (Uuid::from_u128(7), String::new());
+        let request_id = Uuid::from_u128(7);
+        let actor = String::new();
         let delete = [Proposal { request_id, base_index: 0, time_ms: 5, actor, command: command("delete-tag app v2") }];
         assert_eq!(memory.apply(&delete)[0].result, Err(Refusal::TagUnknown));
         memory.one(command("put app two v2 -"));
@@ -595,7 +600,8 @@ fn the_clock_of_state_never_goes_back() {
 
 #[test]
 fn pushing_a_tag_again_changes_its_time_from_level_3_on() {
-    let (mut memory, key) = (Memory::default(), keys::tag(&"r".parse().expect("a name"), &"t".parse().expect("a tag")));
+    let mut memory = Memory::default();
+    let key = keys::tag(&"r".parse().expect("a name"), &"t".parse().expect("a tag"));
     let mut after = |minutes: u64, line: &str| {
         memory.waited_ms = minutes * 60_000;
         memory.one(command(line));
@@ -767,7 +773,8 @@ fn the_rows_do_not_depend_on_where_chunks_begin() {
         assert_eq!(Requests::load(&memory).expect("sound rows"), memory.requests, "as after a restart");
         (answers, memory.rows)
     };
-    let (one, many) = (rows(1), rows(256));
+    let one = rows(1);
+    let many = rows(256);
     assert_eq!(one.0, many.0);
     assert!(one.1 == many.1, "{} and {} rows", one.1.len(), many.1.len());
 }

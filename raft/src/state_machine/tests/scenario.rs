@@ -113,7 +113,8 @@ pub(super) fn command(line: &str) -> Command {
             }
         }
         "document" => {
-            let (name, text) = (words[1].parse().expect("a name"), words.get(3).map(|_| words[3..].join(" ")));
+            let name = words[1].parse().expect("a name");
+            let text = words.get(3).map(|_| words[3..].join(" "));
             Command::ChangeDocuments {
                 changes: vec![DocumentChange { name, text }],
                 condition: at(words[2]),

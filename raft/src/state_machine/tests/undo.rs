@@ -147,7 +147,8 @@ proptest::proptest! {
         let mut memory = after(r#"level 7; rules - {"history_ms":30000,"garbage_grace_ms":10000}"#);
         let finish = |memory: &mut Memory, line: &str| (0..9).any(|_| memory.one(command(line)).result != Ok(Outcome::Unfinished));
         for (what, place, name) in choices {
-            let (place, blob) = (format!("t/r{place}"), name % 2);
+            let place = format!("t/r{place}");
+            let blob = name % 2;
             let line = match what {
                 0..=2 => format!("link {place} b{blob} x"),
                 3 => format!("unlink {place} b{blob}"),

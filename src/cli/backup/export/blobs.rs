@@ -39,9 +39,13 @@ pub(super) async fn copy(
     blobs: Vec<(&Digest, &(RepositoryName, u64))>,
     bytes: u64,
 ) -> anyhow::Result<Option<HashSet<Digest>>> {
-    let (copied, missing_since) = (ProgressBar::start("copied", Amount::Bytes(bytes)), OnceLock::new());
+    let copied = ProgressBar::start("copied", Amount::Bytes(bytes));
+    let missing_since = OnceLock::new();
     let copy = |(digest, blob): (&Digest, &(RepositoryName, u64))| {
-        let (digest, blob, copied, missing_since) = (*digest, blob.clone(), &copied, &missing_since);
+        let digest = *digest;
+        let blob = blob.clone();
+        let copied = &copied;
+        let missing_since = &missing_since;
         async move { Ok((digest, copy_blob(node, archive, &blob, &digest, copied, missing_since).await?)) }
     };
     let all = stream::iter(blobs).map(copy).buffer_unordered(COPIES).try_fold(

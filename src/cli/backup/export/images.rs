@@ -65,7 +65,8 @@ impl Listing {
         revision: Option<u64>,
         target: Option<&ManifestTarget<'_>>,
     ) -> anyhow::Result<Self> {
-        let (mut listing, mut tags) = (Self::default(), Vec::new());
+        let mut listing = Self::default();
+        let mut tags = Vec::new();
         // People examine a blocked image by exporting its repository. A full backup must not bring deleted images back.
         let listed = if repositories == ALL { ListedContent::Images } else { ListedContent::ImagesAndEvidence };
         list_images(node, revision, repositories, listed, async |page| {
@@ -84,7 +85,8 @@ impl Listing {
             }
             let Some(ManifestTarget { archive, .. }) = target else { return Ok(()) };
             let put = |(digest, content): (Digest, Bytes)| async move {
-                let (size, content) = (content.len() as u64, stream::once(future::ready(Ok(content))));
+                let size = content.len() as u64;
+                let content = stream::once(future::ready(Ok(content)));
                 archive.put_blob(&digest, size, content).await.map_err(Failure::into_error)
             };
             stream::iter(contents).map(put).buffer_unordered(MANIFESTS).try_collect().await

@@ -146,7 +146,8 @@ impl Import {
 
     /// Returns whether the block with its name now stops what `block` does. `text` is used if there is none.
     async fn merge_block(&self, block: &Block, text: &str) -> anyhow::Result<bool> {
-        let (name, fits) = (&block.name, Cell::new(true));
+        let name = &block.name;
+        let fits = Cell::new(true);
         let merged = |current: Option<Block>| {
             fits.set(current.as_ref().is_none_or(|current| can_merge(current, block)));
             match current {

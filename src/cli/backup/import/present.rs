@@ -49,7 +49,8 @@ impl Import {
     pub(super) async fn present(&self, provider: &Provider) -> anyhow::Result<(Present, HashMap<Digest, Bytes>)> {
         // Later requests are repeated for a minute, which would be in vain with a mistyped URL.
         self.node.open(Method::GET, "/startupz", |request| request.timeout(api::RETRY_TIMEOUT)).await?;
-        let (mut registry, mut indexes) = (Present::default(), HashMap::new());
+        let mut registry = Present::default();
+        let mut indexes = HashMap::new();
         let pattern = self.into.as_ref().map_or("**", RepositoryName::as_str);
         list_images(&self.node, None, pattern, ListedContent::Images, async |page| {
             registry.tags.extend(page.tags.into_iter().map(|tag| (tag.repository, tag.tag)));

@@ -98,7 +98,9 @@ impl Import {
         fetched: Option<HashSet<ImageKey>>,
     ) -> anyhow::Result<Changed> {
         let mut present = self.present_tags().await?;
-        let (mut puts, mut changed, mut earlier) = (BTreeMap::<_, Vec<TagPut>>::new(), Changed::default(), None);
+        let mut puts = BTreeMap::<_, Vec<TagPut>>::new();
+        let mut changed = Changed::default();
+        let mut earlier = None;
         for (Destination { repository, tag }, image) in images {
             let Some(tag) = tag else { continue };
             let here = present.get_mut(&repository).and_then(|tags| tags.remove(&tag));

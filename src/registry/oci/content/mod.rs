@@ -256,7 +256,8 @@ async fn multipart(
 ) -> Result<HttpResponse, HttpError> {
     let boundary = Uuid::new_v4().simple().to_string();
     let head = |part: &Range<u64>| {
-        let (media_type, range) = (content.media_type, content_range(part, content.size));
+        let media_type = content.media_type;
+        let range = content_range(part, content.size);
         Bytes::from(format!("\r\n--{boundary}\r\nContent-Type: {media_type}\r\nContent-Range: {range}\r\n\r\n"))
     };
     let sections: Vec<_> = parts.into_iter().map(|part| (head(&part), part)).collect();
@@ -270,7 +271,8 @@ async fn multipart(
         opened = Some(source.open(part.clone()).await?);
     }
     let sections = stream::iter(sections).then(move |(head, part)| {
-        let (source, opened) = (source.clone(), opened.take());
+        let source = source.clone();
+        let opened = opened.take();
         async move {
             let pieces = match opened {
                 Some(pieces) => pieces,

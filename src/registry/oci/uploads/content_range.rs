@@ -19,7 +19,8 @@ impl ChunkRange {
             None => text,
         };
         let (first, last) = range.split_once('-')?;
-        let (first, last) = (number(first)?, number(last)?);
+        let first = number(first)?;
+        let last = number(last)?;
         let length = last.checked_sub(first)?.checked_add(1)?;
         Some(Self { first, length })
     }

@@ -15,7 +15,8 @@ fn page(model: &Model, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Pre
 
 fn random_page(random: &mut StdRng) -> (Vec<u8>, Option<Vec<u8>>, usize) {
     let mut key = || format!("k{:03}", random.random_range(0..320)).into_bytes();
-    let (mut prefix, after) = (key(), key());
+    let mut prefix = key();
+    let after = key();
     prefix.truncate(random.random_range(0..4));
     (prefix, random.random_bool(0.5).then_some(after), random.random_range(0..40))
 }
@@ -26,7 +27,8 @@ fn merged_tables_read_like_one() {
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     for _ in 0..300 {
-        let (mut below, mut tables) = (Model::new(), Memtable::default());
+        let mut below = Model::new();
+        let mut tables = Memtable::default();
         (0..random.random_range(0..20)).for_each(|_| apply(&mut below, random_rows(&mut random)));
         let mut model = below.clone();
         for table in 0..2 {

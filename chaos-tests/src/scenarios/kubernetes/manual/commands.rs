@@ -33,7 +33,8 @@ impl Fenced {
     }
 
     fn read(&mut self, page: &str, text: &str) {
-        let (mut lines, mut heading) = (text.lines(), "");
+        let mut lines = text.lines();
+        let mut heading = "";
         while let Some(line) = lines.next() {
             if line.starts_with('#') {
                 heading = line.trim_start_matches(['#', ' ']);
