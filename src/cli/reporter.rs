@@ -13,6 +13,7 @@ use super::image_names::if_earlier_release;
 use super::output::{complain, progress, table};
 use crate::documents::account::is_name;
 use crate::kubernetes::{ClusterListing, Kubernetes};
+use crate::process::backoff::Backoff;
 use crate::process::signals;
 use crate::registry::other_clusters::ReportingClusters;
 use crate::registry::other_clusters::protocol::{ClusterReport, ReportReceipt, ReportTicket, ReportTurn, UsedImage};
@@ -85,14 +86,18 @@ impl RunReporter {
 
     async fn keep_reporting(&self, kubernetes: &Kubernetes) {
         let mut last = None;
-        let mut pause = api::PAUSE;
+        let mut backoff = Backoff::new(api::PAUSE, PAUSE_MAX);
         loop {
             match self.report_if_due(kubernetes, last).await {
-                Ok(ticket) => (last, pause) = (ticket, api::PAUSE),
+                Ok(ticket) => {
+                    last = ticket;
+                    backoff.reset();
+                }
                 Err(error) => {
+                    let pause = backoff.advance();
                     complain(format_args!("{:#}; trying again in {pause:?}", if_earlier_release(error)));
                     tokio::time::sleep(pause).await;
-                    (last, pause) = (None, PAUSE_MAX.min(2 * pause));
+                    last = None;
                 }
             }
         }

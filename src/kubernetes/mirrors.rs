@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::ANSWER_LIMIT;
 use super::installation::AUTHORITY_KEY;
+use crate::process::backoff::Backoff;
 
 /// After this time, the API server ends a watch, and the object is read again.
 const WATCH_SECONDS: u32 = 120;
@@ -150,15 +151,14 @@ async fn follow<K: Clone + Debug + DeserializeOwned>(
     let found = |object: Option<K>| {
         report(object.map_or(Seen::Absent, |object| Seen::Present(field(object).unwrap_or_default())));
     };
-    let mut pause = PAUSE_MIN;
+    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     while !sender.is_closed() {
         let began = Instant::now();
         match read_and_watch(&api, &name, &found).await {
-            Ok(()) => pause = PAUSE_MIN,
+            Ok(()) => backoff.reset(),
             Err(error) => report(Seen::Unknown(format!("{error:#}"))),
         }
-        sleep_until(began + pause).await;
-        pause = PAUSE_MAX.min(pause * 2);
+        sleep_until(began + backoff.advance()).await;
     }
 }
 

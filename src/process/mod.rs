@@ -3,6 +3,7 @@
 //!
 //! It **never** knows about an image, a repository or a document.
 
+pub(crate) mod backoff;
 pub(crate) mod blocking;
 pub(crate) mod config;
 pub(crate) mod log;

@@ -19,6 +19,7 @@ use super::link::SiteLink;
 use super::offer::Offer;
 use super::protocol::{NOBODY_LEADS, SiteTerms, SourceChanges};
 use crate::blobs::StagingWriter;
+use crate::process::backoff::Backoff;
 use crate::registry::maintenance::Rate;
 
 /// How many transfers run at a time. On a lossy link, one connection alone is slow.
@@ -134,7 +135,7 @@ impl Follower {
         task: FollowerTask,
         work: impl Fn() -> F,
     ) -> Result<T, FollowError> {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             match work().await {
                 Err(error) if error.is_temporary() => self.show(task, Some(&error)),
@@ -143,8 +144,7 @@ impl Follower {
                     return result;
                 }
             }
-            tokio::time::sleep(pause).await;
-            pause = PAUSE_MAX.min(2 * pause);
+            tokio::time::sleep(backoff.advance()).await;
         }
     }
 

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::SecondSites;
 use super::backlog::WAITING_MAX;
 use super::error::FollowError;
+use crate::process::backoff::Backoff;
 use crate::process::blocking::blocking;
 use crate::registry::image::ImageGraph;
 
@@ -59,7 +60,7 @@ impl SecondSites {
             return std::future::pending().await;
         }
         let mut known = Vec::new();
-        let mut pause = LOOK_EVERY;
+        let mut backoff = Backoff::new(LOOK_EVERY, ASK_EVERY);
         let mut asked = Instant::now();
         loop {
             sleep(LOOK_EVERY).await;
@@ -69,10 +70,14 @@ impl SecondSites {
                 Ok(postponed) => postponed,
                 Err(error) => return error.into(),
             };
-            if postponed.is_empty() || (postponed == known && asked.elapsed() < pause) {
+            if postponed.is_empty() || (postponed == known && asked.elapsed() < backoff.peek()) {
                 continue;
             }
-            pause = if postponed == known { ASK_EVERY.min(2 * pause) } else { LOOK_EVERY };
+            if postponed == known {
+                backoff.advance();
+            } else {
+                backoff.reset();
+            }
             known = postponed;
             asked = Instant::now();
             if let Err(error) = self.sweep(record, known.clone()).await {

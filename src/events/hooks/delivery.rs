@@ -18,6 +18,7 @@ use super::sender::{Sender, Undelivered};
 use crate::documents::hook::Hook;
 use crate::documents::in_force::Versioned;
 use crate::peers::supervisor::Worker;
+use crate::process::backoff::Backoff;
 use crate::process::blocking::blocking;
 use crate::values::timestamp::duration;
 
@@ -50,8 +51,8 @@ pub(super) struct Delivery {
     /// Ahead of the stored one.
     cursor: Cursor,
     save_at: Option<Instant>,
-    /// The pause after the next failure.
-    pause: Duration,
+    /// The pauses after failures.
+    backoff: Backoff,
     retry_at: Instant,
 }
 
@@ -83,7 +84,7 @@ impl Delivery {
             revision: hook.revision,
             cursor: Cursor::at(Place::default()),
             save_at: None,
-            pause: PAUSE_MIN,
+            backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
             retry_at: Instant::now(),
         }
     }
@@ -96,7 +97,9 @@ impl Delivery {
             let Some(stored) = &pending.stored else { return Ok(()) };
             // At the start, after a skip, or if another node has been the leader.
             if stored.place > self.cursor.place {
-                (self.cursor, self.pause, self.retry_at) = (stored.clone(), PAUSE_MIN, Instant::now());
+                self.cursor = stored.clone();
+                self.backoff.reset();
+                self.retry_at = Instant::now();
             }
             self.note_gap(pending.floor);
             self.note_forgotten_blocks(pending.blocks_floor);
@@ -172,7 +175,8 @@ impl Delivery {
             if self.cursor.stall.take().is_some() {
                 tracing::info!(hook = self.hook.name, "the receiver of a hook accepts events again");
             }
-            (self.cursor.place, self.pause) = (event.place, PAUSE_MIN);
+            self.cursor.place = event.place;
+            self.backoff.reset();
             let next = events.peek().copied().or(pending.has_more.then_some(event));
             self.cursor.waiting_since_ms = next.map(|next| next.time.as_millis() as u64);
             self.save_within(SAVED_WITHIN);
@@ -226,8 +230,7 @@ impl Delivery {
         let since_ms = before.map_or(self.hooks.consensus.now_ms(), |before| before.since_ms);
         self.cursor.stall = Some(Stall { place: event.place, since_ms, reason });
         self.cursor.waiting_since_ms = Some(event.time.as_millis() as u64);
-        self.retry_at = Instant::now() + self.pause.max(asked);
-        self.pause = PAUSE_MAX.min(2 * self.pause);
+        self.retry_at = Instant::now() + self.backoff.advance().max(asked);
     }
 
     fn save_within(&mut self, time: Duration) {

@@ -18,6 +18,7 @@ use super::Maintenance;
 use super::confirmation::Outstanding;
 use crate::blobs::{BlobError, Compared, Presence, ScannedBlobs, StagingWriter, placement};
 use crate::peers::client::STALL_TIMEOUT;
+use crate::process::backoff::Backoff;
 use crate::process::blocking::blocking;
 
 /// How long after the commit of its name to look for a blob. Until then, it is usually still being sent.
@@ -94,6 +95,8 @@ struct Fresh {
 struct Pause {
     until: Instant,
     length: Duration,
+    /// The pauses after further failures.
+    backoff: Backoff,
 }
 
 impl Repair {
@@ -371,9 +374,11 @@ impl Repair {
                 tracing::debug!(%digest, "fetched a missing blob");
             }
             Ok(false) | Err(_) => {
-                let before = self.failed.get(&digest).map(|pause| pause.length);
-                let length = before.map_or(FIRST_PAUSE, |length| (length * 2).min(LAST_PAUSE));
-                self.failed.insert(digest, Pause { until: Instant::now() + length, length });
+                let last = self.failed.get(&digest);
+                let before = last.map(|pause| pause.length);
+                let mut backoff = last.map_or(Backoff::new(FIRST_PAUSE, LAST_PAUSE), |pause| pause.backoff);
+                let length = backoff.advance();
+                self.failed.insert(digest, Pause { until: Instant::now() + length, length, backoff });
                 let is_nowhere = matches!(result, Err(BlobError::Unreachable));
                 // Not after the first failure, because a push may still be sending it.
                 if is_nowhere && before.is_some() {
