@@ -25,6 +25,7 @@ mod member;
 pub mod names;
 pub mod network;
 mod other_clusters;
+pub mod paging;
 mod promises;
 mod provenance;
 mod raft_log;

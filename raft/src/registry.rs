@@ -13,6 +13,7 @@ mod pulls;
 mod replicas;
 mod sizes;
 mod verify;
+mod walks;
 
 use std::ops::ControlFlow;
 

@@ -9,6 +9,7 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, delete, get, web};
 use bytesize::ByteSize;
 use clap::ValueEnum;
+use flotilla_raft::paging;
 use flotilla_raft::rules::Quota;
 use flotilla_raft::{Registry, RepositoryName, RepositorySize, TotalSize, level};
 use flotilla_storage::StorageError;
@@ -151,28 +152,28 @@ fn sized(repository: RepositoryName, size: &RepositorySize, today: u64) -> Sized
 pub(crate) fn first_by(
     sizes: impl Fn(Option<&RepositoryName>, usize) -> Result<Vec<(RepositoryName, RepositorySize)>, StorageError>,
     now_ms: u64,
-    mut after: Option<RepositoryName>,
+    after: Option<RepositoryName>,
     limit: usize,
     is_wanted: impl Fn(&RepositoryName) -> bool,
     sort: Sort,
 ) -> Result<(Vec<SizedRepository>, u64), StorageError> {
     let mut found = BinaryHeap::new();
     let mut total = 0;
-    loop {
-        let page = sizes(after.as_ref(), PAGE)?;
-        after = page.last().map(|(repository, _)| repository.clone());
-        for (repository, size) in page.into_iter().filter(|(repository, _)| is_wanted(repository)) {
-            let one = sized(repository, &size, now_ms / DAY_MS);
-            total += 1;
-            found.push(Reverse((sort.rank(&one), one)));
-            if found.len() > limit {
-                found.pop();
-            }
+    let read =
+        |last: Option<&(RepositoryName, RepositorySize)>| sizes(last.map(|(name, _)| name).or(after.as_ref()), PAGE);
+    for row in paging::rows(read) {
+        let (repository, size) = row?;
+        if !is_wanted(&repository) {
+            continue;
         }
-        if after.is_none() {
-            return Ok((found.into_sorted_vec().into_iter().map(|Reverse((_, one))| one).collect(), total));
+        let one = sized(repository, &size, now_ms / DAY_MS);
+        total += 1;
+        found.push(Reverse((sort.rank(&one), one)));
+        if found.len() > limit {
+            found.pop();
         }
     }
+    Ok((found.into_sorted_vec().into_iter().map(|Reverse((_, one))| one).collect(), total))
 }
 
 /// Lists repositories with their sizes.

@@ -15,9 +15,6 @@ use crate::process::blocking::blocking;
 use crate::registry::image::ImageGraph;
 use crate::registry::maintenance::{EVICTION_ACTOR, InUse};
 
-/// How many repositories, tags and manifests are read at a time.
-const PAGE: usize = 500;
-
 /// The most images that are found at a time. If their space is not enough, the repositories are read again.
 const FOUND_MAX: usize = 1000;
 
@@ -159,27 +156,20 @@ impl Fetcher {
         blocking(move || {
             let registry = fetcher.0.consensus.registry();
             let mut oldest = BinaryHeap::new();
-            let mut last = None::<RepositoryName>;
             let mut kept = in_use.manifests(registry)?;
             let mut indexes = HashMap::new();
-            loop {
-                let page = registry.repositories(last.as_ref().map(RepositoryName::as_str), PAGE)?;
-                for repository in page.iter().filter(|repository| quota.covers(repository)) {
-                    if fetcher.cached(repository)?.is_some() {
-                        fetcher.keep_tagged(repository, &mut kept)?;
-                        let evidence = ImageGraph::new(registry, repository).whole(fetcher.blocked_in(repository)?)?;
-                        kept.extend(evidence.into_iter().map(|digest| (repository.clone(), digest)));
-                        fetcher.each_unneeded(repository, &needed, &kept, &mut indexes, |image| {
-                            oldest.push(image);
-                            if oldest.len() > FOUND_MAX {
-                                oldest.pop();
-                            }
-                        })?;
-                    }
-                }
-                last = page.into_iter().next_back();
-                if last.is_none() {
-                    break;
+            for repository in registry.walk_repositories() {
+                let repository = &repository?;
+                if quota.covers(repository) && fetcher.cached(repository)?.is_some() {
+                    fetcher.keep_tagged(repository, &mut kept)?;
+                    let evidence = ImageGraph::new(registry, repository).whole(fetcher.blocked_in(repository)?)?;
+                    kept.extend(evidence.into_iter().map(|digest| (repository.clone(), digest)));
+                    fetcher.each_unneeded(repository, &needed, &kept, &mut indexes, |image| {
+                        oldest.push(image);
+                        if oldest.len() > FOUND_MAX {
+                            oldest.pop();
+                        }
+                    })?;
                 }
             }
             let mut oldest = oldest.into_vec();
@@ -213,42 +203,32 @@ impl Fetcher {
     fn keep_tagged(&self, repository: &RepositoryName, kept: &mut Images) -> Result<(), StorageError> {
         let registry = self.0.consensus.registry();
         let rules = self.0.consensus.rules();
-        let mut last = None;
-        loop {
-            let page = registry.tag_records(repository, last.as_ref(), PAGE)?;
-            for (tag, record) in &page {
-                let is_set = !record.actor.starts_with(UPSTREAM_ACTOR) || rules.immutable(repository, tag).is_some();
-                if !is_set && !self.has_subject(repository, tag.companion_of())? {
-                    continue;
-                }
-                let whole = ImageGraph::new(registry, repository).whole([record.digest])?;
-                kept.extend(whole.into_iter().map(|digest| (repository.clone(), digest)));
+        for row in registry.walk_tags(repository) {
+            let (tag, record) = &row?;
+            let is_set = !record.actor.starts_with(UPSTREAM_ACTOR) || rules.immutable(repository, tag).is_some();
+            if !is_set && !self.has_subject(repository, tag.companion_of())? {
+                continue;
             }
-            last = page.into_iter().next_back().map(|(tag, _)| tag);
-            if last.is_none() {
-                return Ok(());
-            }
+            let whole = ImageGraph::new(registry, repository).whole([record.digest])?;
+            kept.extend(whole.into_iter().map(|digest| (repository.clone(), digest)));
         }
+        Ok(())
     }
 
     /// The manifests of a repository that are blocked, or contain one that is.
     fn blocked_in(&self, repository: &RepositoryName) -> Result<Vec<Digest>, StorageError> {
         let registry = self.0.consensus.registry();
         let mut blocked = Vec::new();
-        let mut last = None;
         if registry.kind_revision(DocumentKind::Block)? == 0 {
             return Ok(blocked);
         }
-        loop {
-            let page = registry.manifests_at(repository, u64::MAX, last.as_ref(), PAGE)?;
-            last = page.last().map(|(digest, _)| *digest);
-            for (digest, _) in page {
-                blocked.extend(ImageGraph::new(registry, repository).has_blocked(digest)?.then_some(digest));
-            }
-            if last.is_none() {
-                return Ok(blocked);
+        for manifest in registry.walk_manifests(repository) {
+            let (digest, _) = manifest?;
+            if ImageGraph::new(registry, repository).has_blocked(digest)? {
+                blocked.push(digest);
             }
         }
+        Ok(blocked)
     }
 
     /// Calls `each` for every fetched image that can be deleted. A client that uses an index also uses its images, so
@@ -262,34 +242,27 @@ impl Fetcher {
         mut each: impl FnMut(Unneeded),
     ) -> Result<(), StorageError> {
         let registry = self.0.consensus.registry();
-        let mut last = None;
         let images = ImageGraph::new(registry, repository);
-        loop {
-            let page = registry.manifests_at(repository, u64::MAX, last.as_ref(), PAGE)?;
-            for (digest, record) in &page {
-                let Some(record) = record else { continue };
-                let recorded_ms = registry.pulled_ms(repository, digest)?.unwrap_or_default();
-                let used_ms = self.used_ms(repository, digest).max(recorded_ms).max(record.time_ms);
-                let below = if record.manifests.is_empty() { Vec::new() } else { images.digests(*digest)? };
-                for child in below {
-                    let latest = indexes.entry((repository.clone(), child)).or_default();
-                    *latest = used_ms.max(*latest);
-                }
-                let is_kept = kept.contains(&(repository.clone(), *digest)) || record.blobs.contains(needed);
-                // An attachment is evicted after its image.
-                if is_kept || self.has_subject(repository, images.subject_of(digest)?)? {
-                    continue;
-                }
-                // Somebody may have pushed it before the repository belonged to an upstream.
-                if registry.is_fetched(repository, digest)? {
-                    each(Unneeded { used_ms, repository: repository.clone(), digest: *digest });
-                }
+        for manifest in registry.walk_manifests(repository) {
+            let (digest, Some(record)) = &manifest? else { continue };
+            let recorded_ms = registry.pulled_ms(repository, digest)?.unwrap_or_default();
+            let used_ms = self.used_ms(repository, digest).max(recorded_ms).max(record.time_ms);
+            let below = if record.manifests.is_empty() { Vec::new() } else { images.digests(*digest)? };
+            for child in below {
+                let latest = indexes.entry((repository.clone(), child)).or_default();
+                *latest = used_ms.max(*latest);
             }
-            last = page.last().map(|(digest, _)| *digest);
-            if last.is_none() {
-                return Ok(());
+            let is_kept = kept.contains(&(repository.clone(), *digest)) || record.blobs.contains(needed);
+            // An attachment is evicted after its image.
+            if is_kept || self.has_subject(repository, images.subject_of(digest)?)? {
+                continue;
+            }
+            // Somebody may have pushed it before the repository belonged to an upstream.
+            if registry.is_fetched(repository, digest)? {
+                each(Unneeded { used_ms, repository: repository.clone(), digest: *digest });
             }
         }
+        Ok(())
     }
 
     /// Returns whether the image was deleted.

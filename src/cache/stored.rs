@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use flotilla_raft::{ManifestRecord, paging};
 use flotilla_raft::{Registry, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 
@@ -28,16 +29,13 @@ impl Fetcher {
         let repository = cached.repository.clone();
         blocking(move || {
             let mut found = Vec::new();
-            let mut last = None;
-            for _ in 0..PAGES_MAX {
-                let page = registry.manifests_at(&repository, u64::MAX, last.as_ref(), PAGE)?;
-                last = page.last().map(|(digest, _)| *digest);
-                for (manifest, record) in page {
+            let read = |last: Option<&(Digest, Option<ManifestRecord>)>| {
+                registry.manifests_at(&repository, u64::MAX, last.map(|(digest, _)| digest), PAGE)
+            };
+            for page in paging::pages(read).take(PAGES_MAX) {
+                for (manifest, record) in page? {
                     let record = record.filter(|record| record.blobs.contains(&digest));
                     found.extend(record.map(|record| (Reverse(record.revision), manifest)));
-                }
-                if last.is_none() {
-                    break;
                 }
             }
             found.sort();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use actix_web::{HttpRequest, HttpResponse};
 use bytesize::ByteSize;
+use flotilla_raft::paging;
 use flotilla_raft::{Tag, TagRecord, TagVersion};
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
@@ -66,11 +67,9 @@ impl TagQuery {
     fn read(&self, repository: &Repository) -> Result<TagPage, StorageError> {
         let mut first = BinaryHeap::new();
         let mut page = TagPage::default();
-        let mut after = None::<Tag>;
-        for _ in 0..READS_MAX {
-            let tags = repository.tag_records(after.as_ref(), TAGS_READ)?;
-            after = tags.last().map(|(tag, _)| tag.clone());
-            for (tag, record) in tags.into_iter().filter(|(tag, _)| tag.as_str().contains(&self.search)) {
+        let read = |last: Option<&(Tag, TagRecord)>| repository.tag_records(last.map(|(tag, _)| tag), TAGS_READ);
+        for tags in paging::pages(read).take(READS_MAX) {
+            for (tag, record) in tags?.into_iter().filter(|(tag, _)| tag.as_str().contains(&self.search)) {
                 if repository.images().is_attachment_tag(&tag, &record.digest)? != self.of_attachments {
                     page.attachments += usize::from(!self.of_attachments);
                     continue;
@@ -80,9 +79,6 @@ impl TagQuery {
                 if first.len() > self.skipped + ROWS {
                     first.pop();
                 }
-            }
-            if after.is_none() {
-                break;
             }
         }
         for (_, tag) in first.into_sorted_vec().into_iter().skip(self.skipped) {

@@ -2,7 +2,7 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Registry, WALK_PAGE};
+use super::Registry;
 use crate::level;
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Candidate, FormerManifest, LinkRecord, ManifestRecord};
@@ -75,24 +75,20 @@ impl Registry {
         limit: usize,
     ) -> Result<Vec<(RepositoryName, Digest)>, StorageError> {
         let mut found = Vec::new();
-        let mut after = None::<Vec<u8>>;
-        loop {
-            for (key, _) in self.store.scan(&keys::garbage(keys::Queue::Link), after.take().as_deref(), WALK_PAGE)? {
-                match keys::parse_candidate(&key)? {
-                    (since_ms, _) if since_ms.saturating_add(PUSH_MS) > now_ms || found.len() == limit => {
-                        return Ok(found);
-                    }
-                    (_, Candidate::Link(repository, digest)) if quota.covers(&repository) => {
-                        found.push((repository, digest))
-                    }
-                    _ => {}
+        let prefix = keys::garbage(keys::Queue::Link);
+        for row in self.walk_rows(&prefix) {
+            let (key, _) = row?;
+            match keys::parse_candidate(&key)? {
+                (since_ms, _) if since_ms.saturating_add(PUSH_MS) > now_ms || found.len() == limit => {
+                    return Ok(found);
                 }
-                after = Some(key);
-            }
-            if after.is_none() {
-                return Ok(found);
+                (_, Candidate::Link(repository, digest)) if quota.covers(&repository) => {
+                    found.push((repository, digest))
+                }
+                _ => {}
             }
         }
+        Ok(found)
     }
 
     /// The manifests of a repository without a tag that a rule deletes, now or later. Walks the repository.
@@ -146,17 +142,11 @@ impl Registry {
         prefix: &[u8],
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        let mut after: Option<Vec<u8>> = None;
-        loop {
-            let rows = self.store.scan(prefix, after.as_deref(), WALK_PAGE)?;
-            for (key, value) in &rows {
-                visit(key, value)?;
-            }
-            after = rows.last().map(|(key, _)| key.clone());
-            if after.is_none() {
-                return Ok(());
-            }
+        for row in self.walk_rows(prefix) {
+            let (key, value) = row?;
+            visit(&key, &value)?;
         }
+        Ok(())
     }
 
     /// Whether a collection at the time `now_ms` would delete anything.
@@ -186,46 +176,40 @@ impl Registry {
             places: Vec::new(),
             more: false,
         };
-        let mut after: Option<RepositoryName> = None;
-        loop {
-            let page = self.repositories_with_deleted(after.as_ref(), WALK_PAGE)?;
-            after = page.last().cloned();
-            for repository in page {
-                let manifest = self.manifest(&repository, digest)?;
-                let untagged_since_ms = match &manifest {
-                    Some(record) if self.is_untagged(&repository, digest, record)? => {
-                        Some(self.untagged_at(&repository, digest, record)?)
-                    }
-                    _ => None,
-                };
-                let place = Holding {
-                    link: self.link(&repository, digest)?,
-                    manifest: manifest.is_some(),
-                    untagged_since_ms,
-                    former: self.former_manifest(&repository, digest)?,
-                    is_shelved: self.store.get(&keys::shelved(&repository, digest))?.is_some(),
-                    named_by: Vec::new(),
-                    repository,
-                };
-                if place.link.is_none() && !place.manifest && place.former.is_none() && !place.is_shelved {
-                    continue;
+        for repository in self.walk_repositories_with_deleted() {
+            let repository = repository?;
+            let manifest = self.manifest(&repository, digest)?;
+            let untagged_since_ms = match &manifest {
+                Some(record) if self.is_untagged(&repository, digest, record)? => {
+                    Some(self.untagged_at(&repository, digest, record)?)
                 }
-                if found.places.len() == limit {
-                    found.more = true;
-                    return Ok(found);
-                }
-                let named_by = match &place.link {
-                    Some(link) if link.uses > 0 => {
-                        self.manifests_where(&place.repository, limit, |record| record.named().contains(digest))?
-                    }
-                    _ => Vec::new(),
-                };
-                found.places.push(Holding { named_by, ..place });
+                _ => None,
+            };
+            let place = Holding {
+                link: self.link(&repository, digest)?,
+                manifest: manifest.is_some(),
+                untagged_since_ms,
+                former: self.former_manifest(&repository, digest)?,
+                is_shelved: self.store.get(&keys::shelved(&repository, digest))?.is_some(),
+                named_by: Vec::new(),
+                repository,
+            };
+            if place.link.is_none() && !place.manifest && place.former.is_none() && !place.is_shelved {
+                continue;
             }
-            if after.is_none() {
+            if found.places.len() == limit {
+                found.more = true;
                 return Ok(found);
             }
+            let named_by = match &place.link {
+                Some(link) if link.uses > 0 => {
+                    self.manifests_where(&place.repository, limit, |record| record.named().contains(digest))?
+                }
+                _ => Vec::new(),
+            };
+            found.places.push(Holding { named_by, ..place });
         }
+        Ok(found)
     }
 
     /// Up to `limit` manifests of the repository that meet a condition.

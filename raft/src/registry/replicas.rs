@@ -4,8 +4,7 @@ use std::collections::HashMap;
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Registry, WALK_PAGE};
-use crate::names::RepositoryName;
+use super::{Registry, digest_after};
 use crate::records::BlobRecord;
 use crate::rules::Rules;
 use crate::state_machine::keys;
@@ -45,24 +44,17 @@ impl Registry {
         // For each digest: the largest number of copies that a rule sets, and how many repositories with a rule hold
         // it.
         let mut ruled: HashMap<Digest, (usize, u64)> = HashMap::new();
-        let mut after: Option<RepositoryName> = None;
-        loop {
-            let page = self.repositories_with_deleted(after.as_ref(), WALK_PAGE)?;
-            after = page.last().cloned();
-            for repository in page {
-                let Some(replicas) = rules.replicas(&repository) else { continue };
-                for prefix in [keys::links, keys::manifests, keys::formers, keys::shelf].map(|rows| rows(&repository)) {
-                    self.each_row(&prefix, |key, _| {
-                        let digest = Digest::from_key(&key[prefix.len()..]);
-                        let digest = digest.ok_or_else(|| StorageError::Corrupt { what: "key of a digest".into() })?;
-                        let (most, count) = ruled.entry(digest).or_default();
-                        (*most, *count) = ((*most).max(replicas), *count + 1);
-                        Ok(())
-                    })?;
-                }
-            }
-            if after.is_none() {
-                break;
+        for repository in self.walk_repositories_with_deleted() {
+            let repository = repository?;
+            let Some(replicas) = rules.replicas(&repository) else { continue };
+            for prefix in [keys::links, keys::manifests, keys::formers, keys::shelf].map(|rows| rows(&repository)) {
+                self.each_row(&prefix, |key, _| {
+                    let digest = Digest::from_key(&key[prefix.len()..]);
+                    let digest = digest.ok_or_else(|| StorageError::Corrupt { what: "key of a digest".into() })?;
+                    let (most, count) = ruled.entry(digest).or_default();
+                    (*most, *count) = ((*most).max(replicas), *count + 1);
+                    Ok(())
+                })?;
             }
         }
         let mut by_digest = HashMap::new();

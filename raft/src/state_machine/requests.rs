@@ -12,6 +12,7 @@ use super::{Reader, Requests, State, garbage, keys};
 use crate::answer::{Answer, Refusal};
 use crate::command::{Command, Proposal};
 use crate::level;
+use crate::paging;
 use crate::wire::{self, Kind};
 
 /// For how many log entries a request is remembered. This is far more than are written in the ten seconds during which
@@ -35,20 +36,16 @@ impl Requests {
     pub(crate) fn load(reader: &dyn Reader) -> Result<Self, StorageError> {
         let floor = reader.get(&keys::request_floor())?.map_or(Ok(0), |row| wire::decode(Kind::Row, &row))?;
         let mut applied = BTreeMap::new();
-        let mut after = None;
-        loop {
-            let rows = reader.scan(&REQUESTS.rows(), after.as_deref(), ROWS)?;
-            for (_, row) in &rows {
-                for envelope in envelopes(row) {
-                    let (id, answer): (Uuid, Answer) = wire::decode(Kind::Row, envelope?)?;
-                    applied.insert(id, answer.revision);
-                }
-            }
-            after = rows.last().map(|(key, _)| key.clone());
-            if after.is_none() {
-                return Ok(Self { applied, floor });
+        let prefix = REQUESTS.rows();
+        let read = |last: Option<&(Vec<u8>, Vec<u8>)>| reader.scan(&prefix, last.map(|(key, _)| key.as_slice()), ROWS);
+        for row in paging::rows(read) {
+            let (_, value) = row?;
+            for envelope in envelopes(&value) {
+                let (id, answer): (Uuid, Answer) = wire::decode(Kind::Row, envelope?)?;
+                applied.insert(id, answer.revision);
             }
         }
+        Ok(Self { applied, floor })
     }
 
     /// The lowest base index for which requests are remembered.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use flotilla_raft::network::Dialer;
-use flotilla_raft::{Consensus, NodeRecord, Registry, RepositoryName, Tag, Tasks, recovery};
+use flotilla_raft::{Consensus, NodeRecord, Registry, RepositoryName, Tasks, recovery};
 use flotilla_storage::{BlobStore, Digest, StorageError, data_dir, durable_file};
 
 use crate::peers::node_id;
@@ -213,41 +213,25 @@ pub(crate) fn incomplete_images(
     report: &mut dyn FnMut(&str, Digest),
 ) -> Result<u64, StorageError> {
     let mut incomplete = 0;
-    let mut repository = None::<RepositoryName>;
-    while let Some(name) = registry.repositories(repository.as_ref().map(RepositoryName::as_str), 1)?.pop() {
-        let mut after = None::<Tag>;
-        loop {
-            let tags = registry.tags(&name, after.as_ref().map(Tag::as_str), PAGE)?;
-            for tag in &tags {
-                let Some(found) = registry.tag(&name, tag)? else { continue };
-                if let Some(digest) = lacks(registry, &name, found.digest, missing)? {
-                    incomplete += 1;
-                    report(&format!("{name}:{tag}"), digest);
-                }
-            }
-            after = tags.last().cloned();
-            if after.is_none() {
-                break;
+    for name in registry.walk_repositories() {
+        let name = name?;
+        for tag in registry.walk_tags(&name) {
+            let (tag, record) = tag?;
+            if let Some(digest) = lacks(registry, &name, record.digest, missing)? {
+                incomplete += 1;
+                report(&format!("{name}:{tag}"), digest);
             }
         }
-        let mut after = None::<Digest>;
-        loop {
-            let manifests = registry.manifests_at(&name, u64::MAX, after.as_ref(), PAGE)?;
-            for (digest, record) in &manifests {
-                if record.is_none() || !registry.tags_of(&name, digest, None, 1)?.is_empty() {
-                    continue;
-                }
-                if let Some(needed) = lacks(registry, &name, *digest, missing)? {
-                    incomplete += 1;
-                    report(&format!("{name}@{digest}"), needed);
-                }
+        for manifest in registry.walk_manifests(&name) {
+            let (digest, record) = manifest?;
+            if record.is_none() || !registry.tags_of(&name, &digest, None, 1)?.is_empty() {
+                continue;
             }
-            after = manifests.last().map(|(digest, _)| *digest);
-            if after.is_none() {
-                break;
+            if let Some(needed) = lacks(registry, &name, digest, missing)? {
+                incomplete += 1;
+                report(&format!("{name}@{digest}"), needed);
             }
         }
-        repository = Some(name);
     }
     Ok(incomplete)
 }

@@ -34,9 +34,6 @@ pub(crate) const RETENTION_ACTOR: &str = "retention";
 /// Why a tag such as `sha256-….sig` is deleted.
 const ORPHANED: &str = "its image no longer exists";
 
-/// How many tags and repositories are read at a time.
-const PAGE: usize = 1000;
-
 /// The most expired tags in memory. To find more, all tags are read again.
 pub(super) const FOUND_MAX: usize = 50_000;
 
@@ -271,22 +268,16 @@ impl Maintenance {
         rules: &RetentionRules,
         mut each: impl FnMut(&RepositoryName, Option<&Kept<'_>>) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        let mut after = None::<RepositoryName>;
-        loop {
-            let registry = self.consensus.registry();
-            let page = registry.repositories(after.as_ref().map(RepositoryName::as_str), PAGE)?;
-            for repository in &page {
-                let kept = rules.kept(repository);
-                let is_covered = kept.is_some() || self.consensus.rules().untagged_after_ms(repository).is_some();
-                if is_covered && registry.follow_of(repository)?.is_none() {
-                    each(repository, kept.as_ref())?;
-                }
-            }
-            after = page.into_iter().next_back();
-            if after.is_none() {
-                return Ok(());
+        let registry = self.consensus.registry();
+        for repository in registry.walk_repositories() {
+            let repository = repository?;
+            let kept = rules.kept(&repository);
+            let is_covered = kept.is_some() || self.consensus.rules().untagged_after_ms(&repository).is_some();
+            if is_covered && registry.follow_of(&repository)?.is_none() {
+                each(&repository, kept.as_ref())?;
             }
         }
+        Ok(())
     }
 
     /// Calls `each` for every tag of a repository that no rule keeps. Without a retention rule, these are only the
@@ -437,7 +428,6 @@ impl Maintenance {
         mut each: impl FnMut(ExpiredTag) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let registry = self.consensus.registry();
-        let mut after = None::<Tag>;
         let mut visit = |tag: &Tag, record: &TagRecord| {
             let repository = repository.clone();
             let tag = tag.clone();
@@ -452,16 +442,13 @@ impl Maintenance {
             })
         };
         planned.iter().try_for_each(|(tag, record)| record.as_ref().map_or(Ok(()), |record| visit(tag, record)))?;
-        loop {
-            let page = registry.tag_records(repository, after.as_ref(), PAGE)?;
-            after = page.last().map(|(tag, _)| tag.clone());
-            page.iter()
-                .filter(|(tag, _)| !planned.contains_key(tag))
-                .try_for_each(|(tag, record)| visit(tag, record))?;
-            if after.is_none() {
-                return Ok(());
+        for row in registry.walk_tags(repository) {
+            let (tag, record) = row?;
+            if !planned.contains_key(&tag) {
+                visit(&tag, &record)?;
             }
         }
+        Ok(())
     }
 
     /// The size of the blobs that a repository no longer needs when these manifests lose so many tags.

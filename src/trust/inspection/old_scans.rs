@@ -28,9 +28,6 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long to wait until this node has applied a deletion.
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 
-/// How many repositories or manifests are read at a time.
-const PAGE: usize = 500;
-
 /// The most scans that one search returns.
 const FOUND_MAX: usize = 50_000;
 
@@ -104,46 +101,33 @@ impl Inspector {
 impl Examiner {
     fn old_scans(&self, rules: &RetentionRules) -> Result<OldScans, StorageError> {
         let mut old = OldScans::default();
-        let mut after = None::<RepositoryName>;
-        loop {
-            let page = self.registry().repositories(after.as_ref().map(RepositoryName::as_str), PAGE)?;
-            for repository in &page {
-                let Some(kept) = rules.kept_scans(repository) else { continue };
-                if self.registry().follow_of(repository)?.is_some() {
-                    continue;
-                }
-                for subject in self.subjects_with_more(repository, kept)? {
-                    self.add_old_scans(repository, subject, kept, &mut old)?;
-                    if old.manifests.len() >= FOUND_MAX {
-                        return Ok(OldScans { is_incomplete: true, ..old });
-                    }
-                }
+        for repository in self.registry().walk_repositories() {
+            let repository = &repository?;
+            let Some(kept) = rules.kept_scans(repository) else { continue };
+            if self.registry().follow_of(repository)?.is_some() {
+                continue;
             }
-            after = page.into_iter().next_back();
-            if after.is_none() {
-                return Ok(old);
+            for subject in self.subjects_with_more(repository, kept)? {
+                self.add_old_scans(repository, subject, kept, &mut old)?;
+                if old.manifests.len() >= FOUND_MAX {
+                    return Ok(OldScans { is_incomplete: true, ..old });
+                }
             }
         }
+        Ok(old)
     }
 
     /// The manifests that have more than this many referrers in a repository.
     fn subjects_with_more(&self, repository: &RepositoryName, count: usize) -> Result<Vec<Digest>, StorageError> {
         let mut counts = BTreeMap::<Digest, usize>::new();
-        let mut after = None;
-        loop {
-            let page = self.registry().manifests_at(repository, u64::MAX, after.as_ref(), PAGE)?;
-            for subject in page.iter().filter_map(|(_, record)| record.as_ref()?.subject) {
+        for manifest in self.registry().walk_manifests(repository) {
+            let (_, record) = manifest?;
+            if let Some(subject) = record.and_then(|record| record.subject) {
                 *counts.entry(subject).or_default() += 1;
             }
-            after = page.last().map(|(digest, _)| *digest);
-            if after.is_none() {
-                return Ok(counts
-                    .into_iter()
-                    .filter(|(_, found)| *found > count)
-                    .map(|(subject, _)| subject)
-                    .collect());
-            }
         }
+        counts.retain(|_, found| *found > count);
+        Ok(counts.into_keys().collect())
     }
 
     /// A scan only competes with those of its [`Series`].
