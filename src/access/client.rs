@@ -135,8 +135,9 @@ impl Client {
 
     /// What the access rules allow it, as in `push payments/**`.
     pub(crate) fn permissions(&self) -> Vec<String> {
-        let Some(accounts) = self.accounts.as_ref().filter(|_| !self.is_permitted(Permission::Admin, None)) else {
-            return vec!["do everything".to_owned()];
+        let accounts = match self.accounts.as_ref() {
+            Some(accounts) if !self.is_permitted(Permission::Admin, None) => accounts,
+            _ => return vec!["do everything".to_owned()],
         };
         let phrase = |(may, pattern): (Permission, Option<&str>)| match pattern {
             Some(pattern) => format!("{may} {pattern}"),
@@ -149,7 +150,10 @@ impl Client {
     pub(crate) fn near_miss(&self, needed: Permission, repository: Option<&RepositoryName>) -> String {
         let mut granted = self.accounts.iter().flat_map(|accounts| accounts.granted(&self.identity));
         let found = granted.find_map(|(may, pattern)| {
-            let pattern = pattern.filter(|_| may.includes(needed))?;
+            if !may.includes(needed) {
+                return None;
+            }
+            let pattern = pattern?;
             let folder = pattern.trim_end_matches("/*");
             let is_inside = repository?.as_str().strip_prefix(folder)?.starts_with('/');
             is_inside.then(|| format!(" (the pattern {pattern} does not include it, but {folder}/** would)"))

@@ -449,7 +449,10 @@ impl Access {
 /// What follows the scheme in an `Authorization` header; `None` for another scheme.
 pub(crate) fn credentials<'a>(authorization: &'a [u8], scheme: &str) -> Option<&'a str> {
     let (found, value) = authorization.split_at_checked(scheme.len())?;
-    let value = value.strip_prefix(b" ").filter(|_| found.eq_ignore_ascii_case(scheme.as_bytes()))?;
+    if !found.eq_ignore_ascii_case(scheme.as_bytes()) {
+        return None;
+    }
+    let value = value.strip_prefix(b" ")?;
     std::str::from_utf8(value).ok().map(str::trim)
 }
 

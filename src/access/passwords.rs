@@ -133,7 +133,9 @@ impl Queue {
                 if verdict.is_closed() {
                     continue;
                 }
-                if let Some(suspicious) = suspicious.as_ref().filter(|_| known.is_suspicious(guess.address)) {
+                if let Some(suspicious) = &suspicious
+                    && known.is_suspicious(guess.address)
+                {
                     suspicious.add(guess, verdict);
                     continue;
                 }

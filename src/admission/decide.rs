@@ -323,7 +323,8 @@ pub(crate) fn decide_pod(
 /// Whether a policy pins the images in pods or in templates, as given by `wanted`.
 fn is_pinned<'a>(policies: impl IntoIterator<Item = &'a Policy>, subject: &Subject, wanted: Pin) -> bool {
     // The pods of a workload are created by its controller, not by whoever writes the workload.
-    let account = subject.account.as_deref().filter(|_| subject.is_template == (wanted == Pin::Templates));
+    let is_written_by_account = subject.is_template == (wanted == Pin::Templates);
+    let account = if is_written_by_account { subject.account.as_deref() } else { None };
     let pins = |policy: &Policy| {
         policy.mode == Mode::Enforce && policy.pin >= wanted && !account.is_some_and(|it| policy.leaves_unpinned(it))
     };
@@ -416,12 +417,15 @@ fn judge_image(
     if let Ok(known) = &mut known {
         block = facts.block(known)?;
         needs_digest = matches!(block, Some((_, Blocked::MovedTag)));
-        block = block.filter(|_| !needs_digest || !(to_be_pinned || subject.is_template));
+        if needs_digest && (to_be_pinned || subject.is_template) {
+            block = None;
+        }
         for demand in known.demands(selected.iter().copied()) {
             let proof = facts.proof(known, demand, subject.now_ms)?;
             known.proofs.insert(demand.clone(), proof);
         }
     }
+
     let digest = known.as_ref().ok().and_then(|known| known.digest);
     let mut found = findings(facts, selected, subject, image, &known);
     let lacks_signature = |finding: &Finding| {
@@ -440,13 +444,16 @@ fn judge_image(
         let reason = Reason::BlocksUnchecked(reason);
         found.insert(Finding { effect: Effect::Warn, image: image.clone(), policy: String::new(), rule: None, reason });
     }
-    found.extend(block.map(|(block, how)| Finding {
-        effect: Effect::Deny,
-        image: image.clone(),
-        policy: block.name.clone(),
-        rule: None,
-        reason: Reason::Blocked(how, block.reason.clone()),
-    }));
+    if let Some((block, how)) = block {
+        found.insert(Finding {
+            effect: Effect::Deny,
+            image: image.clone(),
+            policy: block.name.clone(),
+            rule: None,
+            reason: Reason::Blocked(how, block.reason.clone()),
+        });
+    }
+
     let exceptions = known.map(|known| exceptions(selected, subject, &known)).unwrap_or_default();
     Ok((Judged { image: image.clone(), digest, needs_digest, exceptions }, found))
 }
@@ -488,8 +495,11 @@ pub(super) fn known(
             Some(repository) => facts.tag_was(repository, asked, digest)?,
             None => false,
         };
-        proven_tag = proven_tag.filter(|_| is_proven);
+        if !is_proven {
+            proven_tag = None;
+        }
     }
+
     let mut is_pinned = digest.is_some();
     let mut time_ms = None;
     if let Some(repository) = &repository {
@@ -501,6 +511,7 @@ pub(super) fn known(
             time_ms = facts.manifest(repository, digest)?;
         }
     }
+
     let name = reference.name();
     let other_names = match &repository {
         Some(repository) => facts.rules().names_of(repository).filter(|other| *other != name).collect(),

@@ -231,21 +231,20 @@ fn demands(
         let mut signatures = Vec::new();
         state.any_signature(image, demand, &state.documents.signers, |repository, subject, attached| {
             let Attached { manifest, statement } = attached;
-            let (summary, objection, signer) = match statement {
-                Ok(statement) => (
-                    summary(&statement, image.digest == Some(*subject)),
-                    statement.check(subject, demand, now_ms).err().map(|cause| cause.reason),
-                    missing_signer(&statement).filter(|_| statement.subjects.contains(subject)),
-                ),
-                Err(Unusable::Invalid(reason) | Unusable::Unread(reason)) => {
-                    ("not verified".to_owned(), Some(reason), None)
-                }
-            };
-            signatures.push(SignatureExplanation {
-                manifest: format!("{repository}@{manifest}"),
-                summary,
-                objection,
-                signer,
+            let manifest = format!("{repository}@{manifest}");
+            signatures.push(match statement {
+                Ok(statement) => SignatureExplanation {
+                    manifest,
+                    summary: summary(&statement, image.digest == Some(*subject)),
+                    objection: statement.check(subject, demand, now_ms).err().map(|cause| cause.reason),
+                    signer: if statement.subjects.contains(subject) { missing_signer(&statement) } else { None },
+                },
+                Err(Unusable::Invalid(reason) | Unusable::Unread(reason)) => SignatureExplanation {
+                    manifest,
+                    summary: "not verified".to_owned(),
+                    objection: Some(reason),
+                    signer: None,
+                },
             });
             false
         })?;
@@ -276,9 +275,15 @@ fn summary(statement: &Statement, is_own: bool) -> String {
 
 /// The document that would accept a keyless statement that no signer has made.
 fn missing_signer(statement: &Statement) -> Option<Vec<String>> {
-    let certificate =
-        statement.certificate.as_ref().filter(|_| statement.is_certified() && statement.signers.is_empty())?;
-    let root = statement.mismatches.first().filter(|_| statement.has_own_root);
-    let root = root.map(|(name, _)| format!("root: …  # as in the signer {name}"));
-    Some(signer_for(certificate).lines().map(str::to_owned).chain(root).collect())
+    if !statement.is_certified() || !statement.signers.is_empty() {
+        return None;
+    }
+    let certificate = statement.certificate.as_ref()?;
+    let mut lines: Vec<String> = signer_for(certificate).lines().map(str::to_owned).collect();
+    if statement.has_own_root
+        && let Some((name, _)) = statement.mismatches.first()
+    {
+        lines.push(format!("root: …  # as in the signer {name}"));
+    }
+    Some(lines)
 }

@@ -146,7 +146,9 @@ impl Admission {
             let mut names = Vec::from_iter(documents.rules.names_of(&planned.target));
             let mut refusal = None;
             let advice = if names.is_empty() { "; the settings have no registry_names" } else { "" };
-            names.extend(names.is_empty().then_some(guessed));
+            if names.is_empty() {
+                names.push(guessed);
+            }
             let mut facts = AsOf::new(admission.consensus.registry().clone(), documents, revision, &lookups);
             facts.planned = Some(planned.clone());
             for name in names {
@@ -154,10 +156,8 @@ impl Admission {
                 let by_digest = format!("{name}:{}@{}", planned.tag, planned.digest);
                 let Some(reason) = PodVerdict::of(&facts, pod, false)?.refusal else { return Ok(None) };
                 // A policy may only want pods to name the digest.
-                if PodVerdict::of(&facts, Subject::pod(&namespace, &by_digest, planned.time_ms), false)?
-                    .refusal
-                    .is_none()
-                {
+                let pinned_pod = Subject::pod(&namespace, &by_digest, planned.time_ms);
+                if PodVerdict::of(&facts, pinned_pod, false)?.refusal.is_none() {
                     return Ok(None);
                 }
                 refusal.get_or_insert(format!("{reason}{advice}"));

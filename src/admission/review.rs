@@ -128,6 +128,7 @@ impl Review {
         if field("/apiVersion").as_deref() != Some(API_VERSION) {
             return Err(no_review("only admission.k8s.io/v1 is supported"));
         }
+
         let uid = field("/request/uid").filter(|uid| !uid.is_empty());
         let uid = uid.ok_or_else(|| no_review("the request has no uid"))?;
         let denied = |reason: String| Unreadable::Denied { uid: uid.clone(), reason };
@@ -139,6 +140,7 @@ impl Review {
             let reason = error.to_string();
             denied(format!("the request is invalid: {}", reason.split(" at line ").next().unwrap_or_default()))
         })?;
+
         let nothing = |request| Self {
             request,
             images: Vec::new(),
@@ -148,9 +150,12 @@ impl Review {
         };
         let Some(place) = pod_spec(&request, rules) else { return Ok(nothing(request)) };
         let object = object.ok_or_else(|| denied("the request has no object".into()))?;
-        let old = old.filter(|_| request.operation == Operation::Update);
-        let before =
-            old.map(|old| images(old, &place.spec)).transpose().map_err(&denied)?.flatten().unwrap_or_default();
+        let old = if request.operation == Operation::Update { old } else { None };
+        let before = match old {
+            Some(old) => images(old, &place.spec).map_err(&denied)?.unwrap_or_default(),
+            None => Vec::new(),
+        };
+
         // Images that the object already has must not prevent other changes to it.
         let key = |list: &'static str, image: &Image| {
             // Each new ephemeral container starts its image once more.
@@ -172,6 +177,7 @@ impl Review {
                 images.len()
             )));
         }
+
         // A controller compares the template with the one that it wrote. If they differ, it writes another object, without end.
         let is_fixed = if place.is_template { has_controller(object) } else { at(object, MIRROR_ANNOTATION).is_some() };
         let pinning = Pinning { is_fixed, kept: kept(&request.resource, &before, &images) };

@@ -186,8 +186,9 @@ fn respond(admission: &Admission, answer: &WebhookAnswer, unavailable: Option<St
     // The API server keeps using a connection after its node has left the Service. If the machine dies, each idle connection
     // would let one review time out, however much later.
     response.force_close();
-    let Some(reason) = unavailable.filter(|_| is_undecided && !answer.response.allowed) else {
-        return response.json(answer.review());
+    let reason = match unavailable {
+        Some(reason) if is_undecided && !answer.response.allowed => reason,
+        _ => return response.json(answer.review()),
     };
     // Then the API server asks again, perhaps another node. If none can decide, that would only hide the reason.
     if admission.consensus.quorum_reachable() {
@@ -263,8 +264,11 @@ impl Admission {
     /// The address of a caller that was refused lately, if no other was accepted. It may be the API server.
     pub(crate) fn refused_caller(&self) -> Option<String> {
         let is_called = self.called.lock().is_some_and(|called| called.elapsed() < REPORTED_FOR);
-        let refused = self.refused_caller.lock().clone().filter(|_| !is_called);
-        refused.filter(|(_, at)| at.elapsed() < REPORTED_FOR).map(|(address, _)| address)
+        if is_called {
+            return None;
+        }
+        let (address, refused_at) = self.refused_caller.lock().clone()?;
+        (refused_at.elapsed() < REPORTED_FOR).then_some(address)
     }
 
     /// Waits until the API server no longer sends reviews to this stopping node.

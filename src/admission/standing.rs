@@ -69,7 +69,8 @@ impl Admission {
             let decided = decide(&grounds, &facts)?;
             // A signature that is missed never admits an image, so the last attempt is safe in any case.
             if attempt == ATTEMPTS || !facts.is_outdated()? {
-                return Ok((decided, grounds.refusal.filter(|_| is_unavailable)));
+                let unavailable = if is_unavailable { grounds.refusal } else { None };
+                return Ok((decided, unavailable));
             }
             attempt += 1;
         }
@@ -78,7 +79,7 @@ impl Admission {
     /// Why this node answers reviews with 503, if it does. Does blocking I/O.
     pub(crate) fn unavailable(&self) -> Option<String> {
         let Standing { refusal, is_unavailable, .. } = self.standing(!self.consensus.quorum_reachable());
-        refusal.filter(|_| is_unavailable)
+        if is_unavailable { refusal } else { None }
     }
 
     /// Why the options forbid decisions with this node's data, if they do.

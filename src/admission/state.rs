@@ -100,9 +100,10 @@ impl<'a> AsOf<'a> {
     /// The block of an image that the tag in a reference has named before, or that was blocked under this tag.
     fn earlier_block(&self, image: &Known) -> Result<Option<Arc<Block>>, StorageError> {
         let Compiled { blocks, former_tags, .. } = &self.documents;
-        let Some(tag) = image.reference.tag.as_ref().filter(|_| image.reference.digest.is_none()) else {
+        if image.reference.digest.is_some() {
             return Ok(None);
-        };
+        }
+        let Some(tag) = &image.reference.tag else { return Ok(None) };
         if let Some(block) = image.names().find_map(|name| blocks.of_name(name, tag, false)) {
             return Ok(Some(block.clone()));
         }
@@ -240,17 +241,18 @@ impl Facts for AsOf<'_> {
         if is_found {
             return Ok(Proof::Found);
         }
+
         self.has_missed.set(true);
         // Only now, so that no pod waits for an upstream if its signature is here.
-        let mut failed = image
-            .repository
-            .as_ref()
-            .and_then(|repository| self.lookups.failure_in(repository))
-            .filter(|_| image.digest.is_none());
+        let mut failed = match &image.repository {
+            Some(repository) if image.digest.is_none() => self.lookups.failure_in(repository),
+            _ => None,
+        };
         self.any_place(image, demand, |repository, subject| {
             failed = self.lookups.fetch_signatures(repository, *subject).err().or(failed.take());
             Ok(false)
         })?;
+
         let unknown = |reason: String| Some(Shortfall::UnknownImage.because(reason));
         let cause = match (&image.repository, image.digest, objection) {
             _ if signers.is_empty() => Some(Shortfall::Unsigned.because("no such signer exists")),

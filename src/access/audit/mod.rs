@@ -361,7 +361,9 @@ impl AuditWriter {
                 "cannot write the audit log; this node refuses pushes until it can"
             );
         }
-        (self.unsynced, self.reported, self.file) = (0, 0, None);
+        self.unsynced = 0;
+        self.reported = 0;
+        self.file = None;
     }
 
     fn reopen(&mut self) -> std::io::Result<()> {
@@ -383,7 +385,8 @@ impl AuditWriter {
             return Err(std::io::Error::new(ErrorKind::NotFound, "somebody deleted the file"));
         }
         self.shared().lost.fetch_sub(self.reported, Ordering::Relaxed);
-        (self.unsynced, self.reported) = (0, 0);
+        self.unsynced = 0;
+        self.reported = 0;
         Ok(metadata.len())
     }
 

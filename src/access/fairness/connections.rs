@@ -78,7 +78,10 @@ pub(crate) struct Seat {
 }
 
 /// A request on a connection, until this is dropped.
-pub(crate) struct InUse(Arc<ConnectionPool>, Arc<SeatState>);
+pub(crate) struct InUse {
+    pool: Arc<ConnectionPool>,
+    state: Arc<SeatState>,
+}
 
 impl Connections {
     /// As many as the limit of open files allows. A download needs two more files. The rest is for storage and the other
@@ -191,7 +194,8 @@ impl Seat {
     /// Takes note that a request has arrived, whose client is not known yet, or that it has its response.
     pub(crate) fn set_asking(&self, is_asking: bool) {
         let mut usage = self.state.usage.lock();
-        (usage.is_asking, usage.used) = (is_asking, Instant::now());
+        usage.is_asking = is_asking;
+        usage.used = Instant::now();
     }
 
     /// Begins a request of this client. `None` if requests use all connections, and it has at least its share of them.
@@ -206,7 +210,7 @@ impl Seat {
         }
         self.pool.busy.fetch_add(1, Ordering::Relaxed);
         self.state.usage.lock().requests += 1;
-        Some(InUse(self.pool.clone(), self.state.clone()))
+        Some(InUse { pool: self.pool.clone(), state: self.state.clone() })
     }
 
     /// Whether the connection must end after its response, because it keeps others out.
@@ -234,9 +238,10 @@ impl Drop for Seat {
 
 impl Drop for InUse {
     fn drop(&mut self) {
-        self.0.busy.fetch_sub(1, Ordering::Relaxed);
-        let mut usage = self.1.usage.lock();
-        (usage.requests, usage.used) = (usage.requests - 1, Instant::now());
+        self.pool.busy.fetch_sub(1, Ordering::Relaxed);
+        let mut usage = self.state.usage.lock();
+        usage.requests -= 1;
+        usage.used = Instant::now();
     }
 }
 

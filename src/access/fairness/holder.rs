@@ -51,7 +51,8 @@ impl PoolUsage {
     pub(crate) fn remove(&mut self, holder: &Holder, amount: usize) {
         let Some(held) = self.held.get_mut(holder) else { return };
         let amount = amount.min(*held);
-        (*held, self.total) = (*held - amount, self.total - amount);
+        *held -= amount;
+        self.total -= amount;
         if *held == 0 {
             self.held.remove(holder);
         }

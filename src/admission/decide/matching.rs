@@ -56,18 +56,17 @@ pub(crate) fn applies(approvals: Approvals, rule: &CompiledRule, known: &Known) 
 
 /// The tag that requirements consider. It needs no proof, which images of other registries often lack.
 pub(super) fn required_tag(known: &Known) -> Option<&Tag> {
-    known
-        .reference
-        .tag
-        .as_ref()
-        .filter(|_| known.reference.digest.is_none() || !Bug::IgnoreTagBeforeDigest.is_planted())
+    if known.reference.digest.is_some() && Bug::IgnoreTagBeforeDigest.is_planted() {
+        return None;
+    }
+    known.reference.tag.as_ref()
 }
 
 /// The tag that denials consider. Before a digest it is only a label, unless the image owes its approval to it: what a
 /// tag approves, that tag must also be able to deny.
 pub(super) fn deniable_tag(approvals: Approvals, known: &Known) -> Option<&Tag> {
     let needs_tag = approvals.is_needed && !approvals.is_given_without_tag;
-    known.proven_tag.as_ref().filter(|_| known.reference.digest.is_none() || needs_tag)
+    if known.reference.digest.is_none() || needs_tag { known.proven_tag.as_ref() } else { None }
 }
 
 /// Whether a denial or a requirement applies to an image with this tag.
@@ -109,7 +108,7 @@ fn may_be(patterns: &[Pattern], known: &Known, tag: Option<&Tag>) -> bool {
 /// come from another registry.
 fn is_surely(patterns: &[Pattern], known: &Known, tag: Option<&Tag>) -> bool {
     // The tag may move before the image is pulled, so the digest only counts if it is part of the reference.
-    let digest = known.digest.as_ref().filter(|_| known.is_pinned);
+    let digest = if known.is_pinned { known.digest.as_ref() } else { None };
     let is_about = |pattern: &Pattern| matches(pattern, tag, digest);
     patterns.iter().any(|pattern| is_about(pattern) && pattern.matches_name(&known.name))
 }

@@ -31,7 +31,7 @@ const PAGE_WITHIN: Duration = Duration::from_secs(2);
 const SEARCH_WITHIN: Duration = Duration::from_secs(45);
 
 /// How many images are examined before other clients get a turn.
-const ONE_TURN: usize = 50;
+const BATCH_MAX: usize = 50;
 
 /// The most matches of one image, and the most users of one.
 const MATCHES_MAX: usize = 20;
@@ -89,7 +89,9 @@ impl ImageUsers {
     pub(crate) fn of(&self, manifests: &[Digest]) -> Vec<String> {
         let mut all = Vec::new();
         for user in manifests.iter().filter_map(|digest| self.users.as_ref()?.get(digest)).flatten() {
-            all.extend((all.len() < USERS_MAX && !all.contains(user)).then(|| user.clone()));
+            if all.len() < USERS_MAX && !all.contains(user) {
+                all.push(user.clone());
+            }
         }
         all
     }
@@ -199,7 +201,7 @@ impl RunningWorkloads {
         let mut images = blocking_http(move || in_use(&survey, &registry, &rules)).await?.into_iter();
         exposure.total += images.len() as u64;
         while images.len() > 0 {
-            let some = Vec::from_iter(images.by_ref().take(ONE_TURN));
+            let batch = Vec::from_iter(images.by_ref().take(BATCH_MAX));
             let question = question.clone();
             let machines = machines.clone();
             let left = deadline.saturating_duration_since(Instant::now());
@@ -208,7 +210,7 @@ impl RunningWorkloads {
                 let answer = |(repository, image): (Option<RepositoryName>, ExposedImage)| {
                     (image.digest.map(|it| examiner.answer(repository.as_ref(), it, &question, &machines)), image)
                 };
-                Ok(Vec::from_iter(some.into_iter().map(answer)))
+                Ok(Vec::from_iter(batch.into_iter().map(answer)))
             });
             for (answer, image) in answers.await? {
                 let Some(mut answer) = answer else {
@@ -226,7 +228,9 @@ impl RunningWorkloads {
                     exposure.oldest_report =
                         exposure.oldest_report.take().into_iter().chain(answer.reported_ms.map(rfc3339)).min();
                     exposure.undated += u64::from(answer.is_undated);
-                    exposure.unverified.extend(answer.is_unverified.then_some(image));
+                    if answer.is_unverified {
+                        exposure.unverified.push(image);
+                    }
                 }
             }
         }
@@ -246,21 +250,20 @@ fn in_use(
         let repository = image.as_ref().and_then(|image| rules.repository_of(&image.registry, &image.repository));
         let mut named = image.as_ref().and_then(|image| image.digest);
         // Without `registry_names`, any host may be this registry.
-        let likely = repository.clone().or_else(|| {
-            image
-                .as_ref()
-                .filter(|_| usage.digests.is_empty() && !rules.has_names())
-                .map(|image| image.repository.clone())
-        });
+        let likely = match (&repository, &image) {
+            (None, Some(image)) if usage.digests.is_empty() && !rules.has_names() => Some(image.repository.clone()),
+            _ => repository.clone(),
+        };
         if let (None, Some(repository), Some(tag)) = (named, &likely, image.and_then(|image| image.tag)) {
             named = registry.tag(repository, &tag)?.map(|record| record.digest);
         }
-        let waiting =
-            usage.pods.values().sum::<u64>().saturating_sub(usage.digests.iter().map(|it| usage.pods_with(*it)).sum());
+
+        let all_pods: u64 = usage.pods.values().sum();
+        let running: u64 = usage.digests.iter().map(|digest| usage.pods_with(*digest)).sum();
+        let waiting = all_pods.saturating_sub(running);
+        let may_start_pods = waiting > 0 || !usage.workloads.is_empty() || usage.cluster.is_some();
         let mut digests = BTreeSet::from_iter(usage.digests.iter().copied().map(Some));
-        if digests.is_empty()
-            || (named.is_some() && (waiting > 0 || !usage.workloads.is_empty() || usage.cluster.is_some()))
-        {
+        if digests.is_empty() || (named.is_some() && may_start_pods) {
             digests.insert(named);
         }
         for digest in &digests {
@@ -312,14 +315,16 @@ impl Exposure {
             0 => format!("All others have a{} {report}.", if report == "SBOM" { "n" } else { "" }),
             _ => format!("{unknown} of {total} {images} {} {gap}, and may be affected.", has(unknown)),
         });
-        lines.extend(
-            (unverified > 0).then(|| format!("For {unverified} of the unaffected, no signer vouches for the report.")),
-        );
-        let oldest = self.oldest_report.as_ref().filter(|_| matches!(question, Question::Vulnerability(_)));
-        lines.extend(oldest.map(|time| {
-            format!("The oldest scan that does not list it is from {time:.10}, and misses what was published later.")
-        }));
-        if self.undated > 0 && matches!(question, Question::Vulnerability(_)) {
+        if unverified > 0 {
+            lines.push(format!("For {unverified} of the unaffected, no signer vouches for the report."));
+        }
+        let is_about_scans = matches!(question, Question::Vulnerability(_));
+        if is_about_scans && let Some(time) = &self.oldest_report {
+            lines.push(format!(
+                "The oldest scan that does not list it is from {time:.10}, and misses what was published later."
+            ));
+        }
+        if is_about_scans && self.undated > 0 {
             lines.push(format!("For {} of the unaffected, the scan does not say how old it is.", self.undated));
         }
         lines.extend(self.warnings.iter().map(|warning| format!("Note that {warning}.")));

@@ -49,8 +49,16 @@ const PREVIEW_WITHIN: Duration = Duration::from_secs(10);
 /// Once a list has this many images, no further cluster is added to it.
 const LISTED_MAX: usize = 20_000;
 
-/// How many images would start and how many would not, and how many pods run blocked ones.
-type Counts = ([usize; 2], u64);
+/// The values of the metrics about running images.
+#[derive(Clone, Copy)]
+struct RunningCounts {
+    /// How many images would start if every other registry were down.
+    would_start: usize,
+    /// How many images would not start if every other registry were down.
+    would_not_start: usize,
+    /// How many pods run a blocked image.
+    blocked_pods: u64,
+}
 
 /// Answers questions about what runs. Cheap to clone.
 #[derive(Clone)]
@@ -65,7 +73,7 @@ pub(crate) struct RunningWorkloads {
     kubernetes: Option<Kubernetes>,
     reporters: Reporters,
     /// The last count.
-    counted: Arc<Mutex<Option<Counts>>>,
+    counted: Arc<Mutex<Option<RunningCounts>>>,
     /// What was wrong at that time.
     problems: Arc<Mutex<Vec<Problem>>>,
 }
@@ -125,14 +133,15 @@ impl RunningWorkloads {
     /// Adds the metric. Only the leader has values, so that a sum over all nodes is right.
     pub(crate) fn register(&self, registry: &mut Registry) {
         let images = Family::<[(&str, &str); 1], Gauge>::default();
-        let counted = self.counted.lock().filter(|_| self.leads());
-        for (count, label) in counted.into_iter().flat_map(|(images, _)| images).zip(["true", "false"]) {
-            images.get_or_create(&[("would_start", label)]).set(count as i64);
+        let counted = if self.leads() { *self.counted.lock() } else { None };
+        if let Some(counts) = counted {
+            images.get_or_create(&[("would_start", "true")]).set(counts.would_start as i64);
+            images.get_or_create(&[("would_start", "false")]).set(counts.would_not_start as i64);
         }
         let help = "Images of pods and workloads, by whether they would start if every other registry were down";
         registry.register("running_images", help, images);
         let pods: Gauge = Gauge::default();
-        pods.set(counted.map_or(0, |(_, pods)| pods as i64));
+        pods.set(counted.map_or(0, |counts| counts.blocked_pods as i64));
         registry.register("running_blocked_pods", "Pods that run a blocked image; 0 on all nodes but the leader", pods);
     }
 
@@ -203,16 +212,25 @@ impl RunningWorkloads {
         if only.is_some() {
             return Ok(report);
         }
-        let used = BTreeSet::from_iter(report.images.iter().flat_map(|image| &image.exceptions));
-        for policy in self.admission.policies().await?.iter().filter(|_| has_webhooks && left_out.is_empty()) {
-            let lasting = policy.exceptions().filter(|(_, exception)| !exception.has_ended(self.consensus.now_ms()));
-            let names = lasting.map(|(rule, exception)| policy.name_of(rule, exception));
-            report.unused_exceptions.extend(names.filter(|name| !used.contains(name)));
+
+        let policies = self.admission.policies().await?;
+        if has_webhooks && left_out.is_empty() {
+            let used = BTreeSet::from_iter(report.images.iter().flat_map(|image| &image.exceptions));
+            for policy in policies.iter() {
+                let lasting =
+                    policy.exceptions().filter(|(_, exception)| !exception.has_ended(self.consensus.now_ms()));
+                let names = lasting.map(|(rule, exception)| policy.name_of(rule, exception));
+                report.unused_exceptions.extend(names.filter(|name| !used.contains(name)));
+            }
         }
+
         *self.problems.lock() = report.problems();
         if mirrored.is_empty() {
-            *self.counted.lock() =
-                Some(([report.would_start, report.images.len() - report.would_start], report.blocked_pods));
+            *self.counted.lock() = Some(RunningCounts {
+                would_start: report.would_start,
+                would_not_start: report.images.len() - report.would_start,
+                blocked_pods: report.blocked_pods,
+            });
         }
         Ok(report)
     }
@@ -250,13 +268,16 @@ impl RunningWorkloads {
             });
         }
         report.add(platforms, images, survey);
+
         for (text, usage) in &survey.debuggers {
             let image = ImageReference::parse(text).ok();
             let repository = image.and_then(|image| rules.repository_of(&image.registry, &image.repository));
             let (count, names) = self.blocked_pods(usage, repository).await?;
             report.blocked_pods += count;
-            let warning = format!("the blocked image {text} runs in an ephemeral container of {}", names.join(", "));
-            report.warnings.extend((count > 0).then_some(warning));
+            if count > 0 {
+                let pods = names.join(", ");
+                report.warnings.push(format!("the blocked image {text} runs in an ephemeral container of {pods}"));
+            }
         }
         Ok(())
     }
@@ -288,16 +309,17 @@ impl RunningWorkloads {
         let after = self.admission.verdicts(placed.clone(), Assumption::Changed { applied, deleted }).await?;
         let unchanged = Assumption::Changed { applied: Vec::new(), deleted: Vec::new() };
         let before = self.admission.verdicts(placed.clone(), unchanged).await?;
-        let stopped =
-            placed.iter().zip(before.into_iter().zip(after)).filter_map(|((namespace, image), (before, after))| {
-                let used_by = used_by(survey.images.get(image)?, Some(namespace));
-                Some(StoppedImage {
-                    image: image.clone(),
-                    used_by,
-                    refusal: after.refusal.filter(|_| before.refusal.is_none())?,
-                })
-            });
-        Ok(stopped.collect())
+
+        let mut stopped = Vec::new();
+        for ((namespace, image), (before, after)) in placed.iter().zip(before.into_iter().zip(after)) {
+            if before.refusal.is_none()
+                && let Some(refusal) = after.refusal
+                && let Some(usage) = survey.images.get(image)
+            {
+                stopped.push(StoppedImage { image: image.clone(), used_by: used_by(usage, Some(namespace)), refusal });
+            }
+        }
+        Ok(stopped)
     }
 
     /// Stores an image for the platforms of all machines, and the manifests that its pods run: the tag may have moved or be gone.

@@ -192,11 +192,15 @@ impl RunningImage {
 
     /// Why it would not start; empty if it would.
     pub(crate) fn obstacles(&self) -> String {
-        let unasked =
-            (self.repository.is_some() && !self.pulled_here).then_some("machines are not set up to pull it from here");
+        let mut all: Vec<&str> = Vec::new();
         // The refusal names the block.
-        let missing = self.missing.as_deref().filter(|_| !self.blocked || self.refusal.is_none());
-        let all: Vec<_> = missing.into_iter().chain(unasked).chain(self.refusal.as_deref()).collect();
+        if !self.blocked || self.refusal.is_none() {
+            all.extend(self.missing.as_deref());
+        }
+        if self.repository.is_some() && !self.pulled_here {
+            all.push("machines are not set up to pull it from here");
+        }
+        all.extend(self.refusal.as_deref());
         all.join("; ")
     }
 }
