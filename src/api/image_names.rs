@@ -101,7 +101,7 @@ impl NamedImage {
                 Err(HttpError::not_found(Code::ManifestUnknown, message))
             }
             None => {
-                let advice = name::without_registry(repository.name().as_str()).filter(|_| has_unknown_host);
+                let advice = if has_unknown_host { name::without_registry(repository.name().as_str()) } else { None };
                 let advice = advice.unwrap_or_else(|| "`flotilla repository list` lists all".to_owned());
                 Err(HttpError::not_found(Code::NameUnknown, format!("there is no repository {repository}; {advice}")))
             }

@@ -294,7 +294,8 @@ fn read(
         position = match within {
             Within::Tags(after) => {
                 let tags = repository.tags_at(revision, after.as_ref(), room)?;
-                let last = tags.last().map(|(tag, _)| tag.clone()).filter(|_| tags.len() == room);
+                let may_have_more = tags.len() == room;
+                let last = if may_have_more { tags.last().map(|(tag, _)| tag.clone()) } else { None };
                 room -= tags.len();
                 for (tag, digest) in tags {
                     let Some(digest) = digest else { continue };
@@ -310,15 +311,21 @@ fn read(
                         pushed: Some(rfc3339(pushed_ms)),
                     });
                 }
-                let rest = if only_tags { Within::End } else { Within::Manifests(None) };
-                Some((repository, last.map_or(rest, |last| Within::Tags(Some(last)))))
+                let within = match last {
+                    Some(last) => Within::Tags(Some(last)),
+                    None if only_tags => Within::End,
+                    None => Within::Manifests(None),
+                };
+                Some((repository, within))
             }
             Within::Manifests(after) => {
                 let limit = room.min(MANIFESTS_MAX);
                 let manifests = repository.manifests_at(revision, after.as_ref(), limit)?;
-                let last = manifests.last().map(|(digest, _)| *digest).filter(|_| manifests.len() == limit);
                 room -= manifests.len();
-                let mut within = last.map_or(Within::End, |last| Within::Manifests(Some(last)));
+                let mut within = match manifests.last() {
+                    Some((last, _)) if manifests.len() == limit => Within::Manifests(Some(*last)),
+                    _ => Within::End,
+                };
                 for (digest, mut record) in manifests {
                     if record.is_none() && listed == ListedContent::ImagesAndEvidence {
                         record = repository.deleted_evidence(&digest, revision)?;

@@ -105,7 +105,8 @@ pub(super) async fn describe_tags(node: web::Data<Node>, request: HttpRequest) -
             return Err(freshness.missing(HttpError::not_found(Code::NameUnknown, "no such repository")));
         }
         let records = repository.tag_records(after.as_ref(), TAGS_MAX)?;
-        let mut last = records.last().map(|(tag, _)| tag.clone()).filter(|_| records.len() == TAGS_MAX);
+        let may_have_more = records.len() == TAGS_MAX;
+        let mut last = if may_have_more { records.last().map(|(tag, _)| tag.clone()) } else { None };
         let mut tags = Vec::new();
         for (tag, TagRecord { digest, .. }) in records {
             if !repository.images().is_attachment_tag(&tag, &digest)? {

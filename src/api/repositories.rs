@@ -126,7 +126,7 @@ impl Sort {
             Self::Size => i128::from(one.bytes),
             Self::Growth => i128::from(one.growth_bytes),
         };
-        let pushed = one.pushed.clone().filter(|_| self == Self::Pushed);
+        let pushed = if self == Self::Pushed { one.pushed.clone() } else { None };
         (number, pushed, Reverse(one.repository.clone()))
     }
 }

@@ -313,7 +313,10 @@ mod tests {
 
     #[test]
     fn a_node_with_an_older_copy_of_its_disk_must_be_rebuilt() {
-        let status = three(|nodes| (nodes[2].reachable, nodes[2].outdated_disk) = (false, true));
+        let status = three(|nodes| {
+            nodes[2].reachable = false;
+            nodes[2].outdated_disk = true;
+        });
         assert_eq!(verdict(&status), (Verdict::Degraded, 0));
         assert_eq!(
             status.summary(),

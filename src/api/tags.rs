@@ -79,9 +79,11 @@ pub(super) async fn tag_history(
         let message = format!("tag {repository}:{tag} does not exist");
         return Err(freshness.missing(HttpError::not_found(Code::ManifestUnknown, message)));
     }
-    let more = versions.len() > PAGE_MAX;
+
+    let has_more = versions.len() > PAGE_MAX;
     versions.truncate(PAGE_MAX);
-    let next = versions.last().filter(|_| more).map(|(last, _)| {
+    let last = if has_more { versions.last() } else { None };
+    let next = last.map(|(last, _)| {
         checked(format_args!("</api/v1/repositories/{repository}/tags/{tag}/history?before={last}>; rel=\"next\""))
     });
     let version = |(revision, version): (u64, flotilla_raft::TagVersion)| TagVersion {

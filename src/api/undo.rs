@@ -103,7 +103,9 @@ async fn undo_changes(
     let is_in_future = *incident.times_ms.start() > node.consensus.now_ms();
     require_upgrade(&node).await?;
     let mut report = undo::undo(&node.consensus, &node.maintenance, incident, asked.dry_run).await?;
-    report.warnings.extend(is_in_future.then(|| "since is in the future: a time without an offset is UTC".to_owned()));
+    if is_in_future {
+        report.warnings.push("since is in the future: a time without an offset is UTC".to_owned());
+    }
     if !report.pushed.is_empty() {
         let digests = report.pushed.iter().map(|one| one.digest).collect();
         let users = node.workloads.users_of(&View::of(&request)?, digests).await;
@@ -125,8 +127,11 @@ async fn require_upgrade(node: &Node) -> Result<(), HttpError> {
 }
 
 fn respond(node: &Node, request: &HttpRequest, report: &UndoReport) -> HttpResponse {
-    let also = report.tags.iter().filter(|_| report.applied).take(LIST_MAX).map(|tag| tag.name()).collect();
-    request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
+    let mut notes = HandlerNotes::default();
+    if report.applied {
+        notes.also = report.tags.iter().take(LIST_MAX).map(|tag| tag.name()).collect();
+    }
+    request.extensions_mut().insert(notes);
     at_revision(node.consensus.applied_index(), Freshness::Current, report)
 }
 

@@ -129,7 +129,9 @@ impl Fetcher {
         let mut list = self.list_at_any_node(cached, subject).await;
         if subject.is_some() {
             list.error = self.fetch_referrers(cached, &list.names).await.err().or(list.error);
-        } else if let Some(before) = before.filter(|_| list.error.as_ref().is_some_and(|error| !error.is_missing())) {
+        } else if let Some(before) = before
+            && list.error.as_ref().is_some_and(|error| !error.is_missing())
+        {
             // Otherwise, whoever chooses the newest version would return to an older one.
             list.names.extend_from_slice(&before.names);
         }

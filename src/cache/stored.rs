@@ -91,9 +91,10 @@ fn complete_version(
     let images = ImageGraph::new(registry, repository);
     let versions = registry.tag_history(repository, tag, None, VERSIONS_MAX)?;
     for (number, digest) in versions.into_iter().filter_map(|(_, version)| version.digest).enumerate() {
+        let is_current = number == 0;
         // The tag may have moved to the fix for a blocked version.
-        if images.has_complete_platform(digest)? && (number == 0 || !images.has_blocked(digest)?) {
-            return Ok(Some(digest).filter(|_| number > 0));
+        if images.has_complete_platform(digest)? && (is_current || !images.has_blocked(digest)?) {
+            return Ok(if is_current { None } else { Some(digest) });
         }
     }
     Ok(None)

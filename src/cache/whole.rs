@@ -106,28 +106,32 @@ impl Fetcher {
         let mut subjects = Descent::new(self.store_tree(&cached, &Reference::Digest(image)).await?);
         let mut stored = 0;
         let mut failure = None;
-        while let Some(subject) = subjects.next().filter(|_| failure.is_none()) {
+        while failure.is_none()
+            && let Some(subject) = subjects.next()
+        {
             // It may have been signed since it was last pulled.
             self.forget_referrers(&cached, subject);
             let referrers = self.list(&cached, Some(subject)).await;
-            let digests = referrers.names.iter().filter_map(|name| name.parse().ok()).map(Reference::Digest);
+            let digests = referrers.names.iter().filter_map(|name| name.parse().ok());
+            let mut attachments: Vec<Reference> = digests.map(Reference::Digest).collect();
             // cosign's tags are for images, and each costs a request.
             let is_attachment =
                 self.0.consensus.registry().manifest(repository, &subject)?.is_some_and(|it| it.subject.is_some());
-            let kinds = [Companion::Signatures, Companion::Attestations, Companion::Sbom]
-                .into_iter()
-                .filter(|_| !is_attachment);
+            if !is_attachment {
+                let kinds = [Companion::Signatures, Companion::Attestations, Companion::Sbom];
+                attachments.extend(kinds.into_iter().filter_map(|kind| kind.tag(&subject)).map(Reference::Tag));
+            }
+
             failure.clone_from(&referrers.error);
-            for attachment in digests.chain(kinds.filter_map(|kind| kind.tag(&subject)).map(Reference::Tag)) {
+            for attachment in attachments {
                 stored += 1;
                 if let Reference::Tag(tag) = &attachment {
                     self.forget_tag(&cached, tag.clone());
                 }
                 match self.store_tree(&cached, &attachment).await {
                     Ok(_) if stored > MANIFESTS_MAX => failure = Some(RemoteError::invalid("there are too many")),
-                    Ok(manifests) => {
-                        subjects.add(manifests.into_iter().filter(|_| matches!(attachment, Reference::Digest(_))))
-                    }
+                    Ok(manifests) if matches!(attachment, Reference::Digest(_)) => subjects.add(manifests),
+                    Ok(_) => {}
                     Err(error) if error.is_missing() => {}
                     Err(error) => failure = Some(error),
                 }

@@ -112,8 +112,10 @@ fn page(title: &str, client: &Client, content: &Markup) -> HttpResponse {
 
 /// Whether clients get a certificate from the cluster's authority. Under other names, a proxy has its own.
 fn uses_own_authority(node: &Node, request: &HttpRequest, host: &str) -> bool {
-    let issued = node.certificates.clients.as_ref().filter(|_| node.config.tls.files().is_none());
-    !is_plain(request) && issued.is_some_and(|issued| issued.is_valid_for(host_of(host)))
+    if node.config.tls.files().is_some() || is_plain(request) {
+        return false;
+    }
+    node.certificates.clients.as_ref().is_some_and(|issued| issued.is_valid_for(host_of(host)))
 }
 
 /// The way from a new token to the first push.

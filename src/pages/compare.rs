@@ -102,7 +102,8 @@ fn layers(names: [&str; 2], images: &[Image; 2]) -> Markup {
     let mut count = 0;
     let mut bytes = 0;
     for (layer, _) in images[0].layers().filter(|(layer, _)| other.contains(&layer.digest)) {
-        (count, bytes) = (count + 1, layer.size.saturating_add(bytes));
+        count += 1;
+        bytes = layer.size.saturating_add(bytes);
     }
     let own = [(names[0], &images[0], &other), (names[1], &images[1], &one)];
     html! {

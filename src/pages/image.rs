@@ -392,6 +392,9 @@ fn versions(
     url: &str,
 ) -> Markup {
     let may_restore = client.may(Permission::Manage, Some(repository.name()));
+    let current = history.first().and_then(|(_, version)| version.digest);
+    let comparable_digest =
+        |number: usize, version: &TagVersion| if number > 0 && current.is_some() { version.digest } else { None };
     html! {
         h2 { "History of " (tag) }
         div.scroll.lines { table {
@@ -402,10 +405,10 @@ fn versions(
                     Some(digest) => a href=(address(repository, digest)) { (short(&digest.to_string())) },
                     None => "deleted",
                 } }
-                td.minor { @if let Some(digest) = version.digest.filter(|_| number > 0 && history[0].1.digest.is_some()) {
+                td.minor { @if let Some(digest) = comparable_digest(number, version) {
                     a href={ (address(repository, digest)) "&with=" (tag) } { "with the current image" }
                 } }
-                @if may_restore { td.command { @if version.digest.is_some_and(|digest| history[0].1.digest != Some(digest)) {
+                @if may_restore { td.command { @if version.digest.is_some_and(|digest| current != Some(digest)) {
                     code.run { "flotilla tag rollback " (repository) ":" (tag) " --to " (revision) " --url " (escape::argument(url)) }
                 } } }
             } } }

@@ -241,7 +241,7 @@ pub(crate) async fn finish(
 ) -> Result<ServiceResponse<EitherBody<impl MessageBody>>, Error> {
     let is_page = is_page(request.path());
     let is_head = request.method() == Method::HEAD;
-    let guard = request.app_data::<web::Data<Guard>>().filter(|_| is_page);
+    let guard = if is_page { request.app_data::<web::Data<Guard>>() } else { None };
     if let Some(url) = guard.and_then(|guard| guard.url(&request)) {
         request.extensions_mut().insert(PublicUrl(url));
     }
@@ -253,6 +253,7 @@ pub(crate) async fn finish(
     if !is_page {
         return Ok(answer.map_into_left_body());
     }
+
     // The address of a page may contain the code of a login.
     answer.headers_mut().insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
     answer.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(SECURITY_POLICY));
@@ -264,6 +265,7 @@ pub(crate) async fn finish(
     if !(answer.status().is_client_error() || answer.status().is_server_error()) || is_head || is_readable {
         return Ok(answer.map_into_left_body());
     }
+
     let (request, answer) = answer.into_parts();
     // The errors of handlers have already been compressed.
     let message = answer.error().and_then(|error| Some(error.as_error::<HttpError>()?.message()));
@@ -413,5 +415,8 @@ async fn host(request: &HttpRequest) -> Result<String, HttpError> {
     let view = View::of(request)?;
     let names = blocking(move || view.registry_names()).await.unwrap_or_default();
     let used = public_url(request).split_once("://").map_or_else(String::new, |(_, host)| host.to_owned());
-    Ok(names.first().filter(|_| !names.contains(&used)).cloned().unwrap_or(used))
+    match names.first() {
+        Some(first) if !names.contains(&used) => Ok(first.clone()),
+        _ => Ok(used),
+    }
 }

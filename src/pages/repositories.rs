@@ -75,8 +75,12 @@ impl ListQuery {
         let folders = RefCell::new(BTreeMap::new());
         let is_partial = Cell::new(false);
         let about = |name: &RepositoryName| {
-            is_partial.set(is_partial.get() || !examiner.has_time());
-            examiner.about_repository(&view.repository(name.clone()).filter(|_| !is_partial.get())?).ok().flatten()
+            if is_partial.get() || !examiner.has_time() {
+                is_partial.set(true);
+                return None;
+            }
+            let repository = view.repository(name.clone())?;
+            examiner.about_repository(&repository).ok().flatten()
         };
         let is_wanted = |name: &RepositoryName| {
             let first = name.as_str().split_once('/').map(|(first, _)| first);

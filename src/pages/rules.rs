@@ -127,8 +127,10 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
 }
 
 fn account(name: &DocumentName, version: &DocumentVersion, now_ms: u64) -> Markup {
-    let robot =
-        version.text.as_ref().filter(|_| name.kind() == DocumentKind::Robot).and_then(|text| Robot::parse(text).ok());
+    let robot = match &version.text {
+        Some(text) if name.kind() == DocumentKind::Robot => Robot::parse(text).ok(),
+        _ => None,
+    };
     html! {
         (name) ", changed " (ago(now_ms, version.time_ms))
         @if let Some(token) = robot.as_ref().and_then(|robot| robot.tokens.last()) {
@@ -239,6 +241,7 @@ fn reasons(explanation: &Explanation, host: &str) -> Markup {
     });
     let matching: Vec<_> = matching.collect();
     let is_unenforced = explanation.allowed && explanation.policies.iter().any(|policy| !policy.findings.is_empty());
+    let runs_as = if explanation.allowed { explanation.runs_as.as_ref() } else { None };
     html! {
         @if let Some(reason) = &explanation.invalid { p.verdict.bad { "This is not the name of an image: " (reason) "." } }
         @else { div.verdict.(if is_unenforced { "warning" } else if explanation.allowed { "good" } else { "bad" }) {
@@ -260,7 +263,7 @@ fn reasons(explanation: &Explanation, host: &str) -> Markup {
                     (capitalized(&signature.summary)) ": "
                     @match &signature.objection { Some(reason) => { "no " (demand.demand) ", because " (reason) }, None => "it counts" }
                 } } }
-                @if let Some(image) = explanation.runs_as.as_ref().filter(|_| explanation.allowed) {
+                @if let Some(image) = runs_as {
                     li { "It runs as " code { (image) } }
                 }
             }

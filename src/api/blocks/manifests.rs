@@ -45,11 +45,21 @@ impl<'a> ManifestSearch<'a> {
 
     /// The digest that the upstream has for a reference; `None` if it has none, or is not asked, or fails.
     pub(super) async fn at_upstream(&mut self, reference: &Reference) -> Option<Digest> {
-        let (repository, until) = self.upstream.as_ref().filter(|_| self.failure.is_none())?;
-        let found = timeout_at(*until, self.node.fetcher.manifest_at_upstream(repository, reference)).await;
-        let found =
-            found.map_or(Err("it does not answer".to_owned()), |found| found.map_err(|error| error.to_string()));
-        let (digest, manifest) = found.map_err(|reason| self.failure = Some(reason)).ok()??;
+        if self.failure.is_some() {
+            return None;
+        }
+        let (repository, until) = self.upstream.as_ref()?;
+        let found = match timeout_at(*until, self.node.fetcher.manifest_at_upstream(repository, reference)).await {
+            Ok(found) => found.map_err(|error| error.to_string()),
+            Err(_) => Err("it does not answer".to_owned()),
+        };
+        let (digest, manifest) = match found {
+            Ok(found) => found?,
+            Err(reason) => {
+                self.failure = Some(reason);
+                return None;
+            }
+        };
         self.fetched.insert(digest, manifest);
         Some(digest)
     }
@@ -77,7 +87,9 @@ impl<'a> ManifestSearch<'a> {
             } else {
                 descent.add(index.entries_for(platforms).map(|entry| entry.digest));
             }
-            found.extend((platforms.is_empty() || index.manifests.is_empty()).then_some(digest));
+            if platforms.is_empty() || index.manifests.is_empty() {
+                found.insert(digest);
+            }
         }
         // More than a block can have, so that nothing is left out unnoticed.
         found.extend(descent);

@@ -152,10 +152,11 @@ impl<'a> Planner<'a> {
     async fn plan(&self, cluster: &KubernetesState) -> Result<BlockPlan, HttpError> {
         let BlockRequest { text, target, choice, platforms, is_quick } = self.asked;
         let holders = PlaceSearch::new(self.registry.clone(), self.repository.clone());
-        let upstream = self.repository.clone().filter(|_| self.is_cached && !is_quick);
+        let upstream = if self.is_cached && !is_quick { self.repository.clone() } else { None };
         let mut search = ManifestSearch::new(self.node, holders, upstream);
         let narrowed = *choice != VersionChoice::All || !platforms.is_empty();
         let mut plan = BlockPlan { narrowed, ..BlockPlan::default() };
+
         let mut versions = Versions::default();
         let mut users = Vec::new();
         let mut is_resolved = true;
@@ -170,6 +171,7 @@ impl<'a> Planner<'a> {
             }
         }
         versions.choose(choice);
+
         plan.image = match target {
             BlockTarget::Image(_) if self.is_short() => text.clone(),
             BlockTarget::Image(image) => image.to_string(),
@@ -191,6 +193,7 @@ impl<'a> Planner<'a> {
         if matches!(target, BlockTarget::Image(image) if image.digest.is_none()) {
             plan.versions = versions.0.into_iter().take(DIGESTS_MAX).collect();
         }
+
         let documents = self.node.documents.clone();
         let registry = self.registry.clone();
         let holders = search.holders;
@@ -213,6 +216,7 @@ impl<'a> Planner<'a> {
             Ok(plan)
         })
         .await?;
+
         // Without a digest, a block stops its tag at any level.
         plan.unresolved =
             !is_resolved && !plan.digests.is_empty() && self.node.consensus.level() >= level::UNRESOLVED_BLOCKS;

@@ -53,7 +53,9 @@ impl PlaceSearch {
                 if found.len() < total
                     && let Some(record) = ImageGraph::new(&self.registry, &repository).with_deleted().record(digest)?
                 {
-                    self.likely.extend((!searched.contains(&repository)).then(|| repository.clone()));
+                    if !searched.contains(&repository) {
+                        self.likely.push(repository.clone());
+                    }
                     found.push((repository, record));
                 }
             }

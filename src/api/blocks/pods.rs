@@ -182,13 +182,12 @@ impl BlockPlan {
             KubernetesState::Listed(Survey { webhook: WebhookReach::None, .. }) => {}
             KubernetesState::Listed(Survey { webhook: WebhookReach::All { except, fails_open }, .. }) => {
                 let except = Vec::from_iter(except.iter().map(String::as_str)).join(", ");
-                gaps.extend(
-                    (!except.is_empty()).then(|| format!("new pods in namespaces without the webhooks: {except}")),
-                );
-                gaps.extend(
-                    fails_open
-                        .then(|| "new pods while no node answers the webhooks (failurePolicy: Ignore)".to_owned()),
-                );
+                if !except.is_empty() {
+                    gaps.push(format!("new pods in namespaces without the webhooks: {except}"));
+                }
+                if *fails_open {
+                    gaps.push("new pods while no node answers the webhooks (failurePolicy: Ignore)".to_owned());
+                }
                 gaps.push("new pods in other clusters, unless they call these webhooks".to_owned());
             }
             _ => gaps.push("new pods in clusters and namespaces without the webhooks".to_owned()),

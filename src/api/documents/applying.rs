@@ -247,7 +247,9 @@ async fn put_once(
                 change.text = Some(document.text.clone());
             }
             changes.push(change);
-            differing.extend((result != DocumentResult::Unchanged).then_some(document));
+            if result != DocumentResult::Unchanged {
+                differing.push(document);
+            }
         }
         for name in skipped {
             let warnings = Vec::from_iter(about_secrets(&name));
@@ -260,6 +262,7 @@ async fn put_once(
     if terms.is_dry_run || (differing.is_empty() && deleted.is_empty()) {
         return Ok(changes);
     }
+
     require_level(node, differing.iter().map(|document| document.level).max().unwrap_or_default()).await?;
     let is_made = |result| !matches!(result, DocumentResult::Unchanged | DocumentResult::Skipped);
     let made: Vec<_> = changes.iter_mut().filter(|change| is_made(change.result)).collect();
@@ -267,12 +270,15 @@ async fn put_once(
         (Some(expected), ..) => Some(DocumentCondition::At(expected)),
         (_, Some(_), [only]) if deleted.is_empty() => Some(DocumentCondition::At(only.revision)),
         // Below that level, a change since `compare` goes unnoticed.
-        (_, since, _) => {
-            since.filter(|_| node.consensus.level() >= level::UNCHANGED_SINCE).map(DocumentCondition::UnchangedSince)
+        (_, Some(since), _) if node.consensus.level() >= level::UNCHANGED_SINCE => {
+            Some(DocumentCondition::UnchangedSince(since))
         }
+        _ => None,
     };
     let revision = commit(node, differing, deleted, condition, terms.secrets()).await?;
-    made.into_iter().for_each(|change| change.revision = revision);
+    for change in made {
+        change.revision = revision;
+    }
     Ok(changes)
 }
 

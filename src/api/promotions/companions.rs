@@ -36,7 +36,9 @@ impl CompanionTags {
                 let Some((tag, digest)) = kind.tag(subject).zip(source.images().companion(subject, kind)?) else {
                     continue;
                 };
-                tags.extend(source.images().is_attachment_tag(&tag, &digest)?.then_some((kind, tag, digest)));
+                if source.images().is_attachment_tag(&tag, &digest)? {
+                    tags.push((kind, tag, digest));
+                }
             }
             Ok::<_, HttpError>(tags)
         });

@@ -44,7 +44,9 @@ impl PromotionRoute {
         if !view.client().may(Permission::Push, Some(target.repository.name())) {
             return Err(denied(&view, "push", path));
         }
-        if let Some(advice) = name::without_registry(path).filter(|_| target.has_unknown_host) {
+        if target.has_unknown_host
+            && let Some(advice) = name::without_registry(path)
+        {
             return Err(refused(format_args!("{path}: an image can only be promoted within this registry; {advice}")));
         }
         node.fetcher.check_push(target.repository.name())?;
@@ -93,15 +95,15 @@ impl PromotionPlan {
         if let Some((_, Some(error))) = fetched {
             warnings.push(format!("{name} may have further attachments at its upstream: {error}"));
         }
-        let current = route.target.tag(&route.tag)?.filter(|current| current.digest != digest);
-        if let Some(rule) =
-            node.consensus.rules().immovable(route.target.name(), &route.tag).filter(|_| current.is_some())
-        {
+
+        let moves_tag = route.target.tag(&route.tag)?.is_some_and(|current| current.digest != digest);
+        if moves_tag && let Some(rule) = node.consensus.rules().immovable(route.target.name(), &route.tag) {
             let repository = route.target.name().clone();
             let tag = route.tag.clone();
             let rule = rule.to_owned();
             return Err(Refusal::TagImmutable { repository, tag, rule }.into());
         }
+
         let view = route.view.clone();
         let found = blocking_http(move || SourceManifests::of(&source, digest, &view)).await?;
         let mut plan = Self { route, digest, parts: found.parts, manifests: Vec::new(), omissions: Vec::new() };
@@ -129,6 +131,7 @@ impl PromotionPlan {
                 _ => left_out += 1,
             }
         }
+
         if left_out > 0 {
             plan.omissions.push(format!("{left_out} of the attachments of {name} are incomplete or blocked"));
         }

@@ -145,9 +145,14 @@ impl BlobDownload {
                 Some(is_kept) => is_kept,
                 None => self.can_keep(size).await?,
             };
-            progress.send_modify(|progress| (progress.size, progress.is_kept) = (Some(size), is_kept));
+            progress.send_modify(|progress| {
+                progress.size = Some(size);
+                progress.is_kept = is_kept;
+            });
         }
-        let most = size.saturating_sub(1);
+
+        // The last byte is held back until the digest has been verified.
+        let readable_max = size.saturating_sub(1);
         let mut pieces = fetcher.0.blobs.pieces(bytes).at_once();
         while let Some(piece) = fetcher.while_reachable(peer, pieces.next()).await? {
             let mut piece = piece.map_err(|error| RemoteError::unavailable(error.to_string()))?;
@@ -158,19 +163,23 @@ impl BlobDownload {
                 return Err(wrong("is longer than announced").into());
             }
             if writer.len() == 0 {
-                let first = Bytes::copy_from_slice(&piece[..piece.len().min(FIRST_PIECE).min(most as usize)]);
-                progress.send_modify(|progress| (progress.readable, progress.first) = (first.len() as u64, first));
+                let first_len = piece.len().min(FIRST_PIECE).min(readable_max as usize);
+                let first = Bytes::copy_from_slice(&piece[..first_len]);
+                progress.send_modify(|progress| {
+                    progress.readable = first.len() as u64;
+                    progress.first = first;
+                });
             }
             // Clients may have read more than the file has now, so another attempt cannot continue it.
             let failed = |error: StorageError| Interrupted { is_final: true, problem: error.into() };
             writer.write(piece).await.map_err(failed)?;
             writer.flush().await.map_err(failed)?;
-            progress.send_modify(|progress| progress.readable = writer.len().min(most));
+            progress.send_modify(|progress| progress.readable = writer.len().min(readable_max));
         }
-        match writer.len() == size {
-            true => Ok(()),
-            false => Err(RemoteError::unavailable("the connection ended early").into()),
+        if writer.len() != size {
+            return Err(RemoteError::unavailable("the connection ended early").into());
         }
+        Ok(())
     }
 
     /// Begins the file of a blob.

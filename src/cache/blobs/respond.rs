@@ -84,8 +84,10 @@ impl Fetcher {
 
 /// The head of the response, and the bytes that it announces.
 fn response(request: &HttpRequest, digest: Digest, size: u64) -> Result<(HttpResponseBuilder, Range<u64>), HttpError> {
-    let asked = request::header(request, response_header::RANGE).filter(|_| request.method() == "GET");
-    let wanted = asked.map_or(RequestedRanges::Whole, |asked| ranges::parse(asked, size));
+    let wanted = match request::header(request, response_header::RANGE) {
+        Some(asked) if request.method() == "GET" => ranges::parse(asked, size),
+        _ => RequestedRanges::Whole,
+    };
     let mut response = HttpResponse::Ok();
     response
         .insert_header((DOCKER_CONTENT_DIGEST, checked(digest)))

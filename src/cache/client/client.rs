@@ -155,8 +155,8 @@ impl RemoteClient {
         if wants_login(&answer) && !is_elsewhere(&answer) {
             let failed = |error| self.cannot_log_in(upstream, &error);
             let challenge = Challenge::of(&answer, Some(&request.scope)).map_err(failed)?;
-            (secret, is_basic) =
-                (self.keychain.find(upstream, image, since).await.map_err(failed)?, challenge.is_none());
+            secret = self.keychain.find(upstream, image, since).await.map_err(failed)?;
+            is_basic = challenge.is_none();
             let login = self.log_in(request, challenge, secret.as_ref()).await;
             if let Some(login) = login.map_err(|error| explained(error, secret.as_ref()))? {
                 self.logins.insert(key.to_owned(), login.clone());

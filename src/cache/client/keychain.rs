@@ -114,7 +114,8 @@ impl Keychain {
             }
             is_due
         });
-        let until = changes.borrow().awaited_until.filter(|_| is_node);
+
+        let until = if is_node { changes.borrow().awaited_until } else { None };
         let ended = async { changes.wait_for(|state| state.awaited_until.is_none()).await.map(drop) };
         let _ = match until {
             Some(until) => tokio::time::timeout_at(until, ended).await.unwrap_or(Ok(())),

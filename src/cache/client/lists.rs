@@ -66,13 +66,17 @@ impl<T: DeserializeOwned> Paged<T> {
         let invalid =
             |reason: &str| RemoteError::invalid(format!("the list {path} of {} {reason}", upstream.registry()));
         loop {
-            if let Some(next) = &self.next {
-                (query, request.scope) = next.clone();
+            if let Some((next, scope)) = &self.next {
+                query.clone_from(next);
+                request.scope.clone_from(scope);
             }
             let page = client.send(&request, &format!("{path}{query}")).await?;
             let next = following(&page);
             self.add(&read(page, upstream, PAGE_BYTES).await?).map_err(invalid)?;
-            let Some(next) = next.map_err(invalid)?.filter(|_| !is_enough(&self.items)) else { return Ok(()) };
+            let Some(next) = next.map_err(invalid)? else { return Ok(()) };
+            if is_enough(&self.items) {
+                return Ok(());
+            }
             if next == query || self.pages >= PAGES_MAX {
                 return Err(invalid("does not end"));
             }
@@ -84,16 +88,19 @@ impl<T: DeserializeOwned> Paged<T> {
         if !page.trim_ascii_start().starts_with(b"{") {
             return Err("is a web page or another document");
         }
-        (self.pages, self.bytes) = (self.pages + 1, self.bytes + page.len());
+        self.pages += 1;
+        self.bytes += page.len();
+
         let page = lenient::json(page);
         let names = ["repositories", "tags", "manifests"];
         let fields = page.as_object().ok_or("is damaged")?;
         let items = fields.iter().find(|(name, _)| names.iter().any(|known| name.eq_ignore_ascii_case(known)));
         // Go writes an empty list as null, or leaves it out.
         let is_empty = fields.is_empty() || page.get("name").or(page.get("schemaVersion")).is_some();
-        let items = match items.map(|(_, items)| items).or(is_empty.then_some(&Value::Null)) {
+        let items = match items.map(|(_, items)| items) {
             Some(Value::Array(items)) => items.as_slice(),
             Some(Value::Null) => &[],
+            None if is_empty => &[],
             _ => return Err("is damaged"),
         };
         let item = |item: &Value| match item {

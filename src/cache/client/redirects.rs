@@ -81,7 +81,10 @@ fn private_storage(upstream: &Upstream, url: &Url) -> RemoteError {
 }
 
 fn location(answer: &Response) -> Option<Url> {
-    let location = answer.headers().get(LOCATION).filter(|_| answer.status().is_redirection())?;
+    if !answer.status().is_redirection() {
+        return None;
+    }
+    let location = answer.headers().get(LOCATION)?;
     let target = answer.url().join(&String::from_utf8_lossy(location.as_bytes())).ok()?;
     matches!(target.scheme(), "http" | "https").then_some(target)
 }
