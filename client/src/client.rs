@@ -211,7 +211,9 @@ impl Client {
         for (name, value) in headers {
             built = built.header(*name, *value);
         }
-        if let Some(value) = self.authorization.as_deref().filter(|_| lacks("authorization")) {
+        if let Some(value) = self.authorization.as_deref()
+            && lacks("authorization")
+        {
             built = built.header("authorization", value);
         }
         if matches!(method, Method::POST | Method::PUT | Method::PATCH) {
@@ -221,6 +223,7 @@ impl Client {
             }
             built = built.body(body);
         }
+
         let mut answer = built.send().await.map_err(|error| RequestError::lost(&request, error))?;
         let status = answer.status().as_u16();
         let headers = std::mem::take(answer.headers_mut());

@@ -199,7 +199,9 @@ impl UserCommand {
         api::run(async {
             match self {
                 Self::Add(AddUser { name, admin, mut groups, new, query }) => {
-                    groups.extend(admin.then(|| ADMINS.to_owned()));
+                    if admin {
+                        groups.push(ADMINS.to_owned());
+                    }
                     let password = new.read()?;
                     create(&query.node, &User::new(name.clone(), groups, hashed(&password)?)).await?;
                     new.show(&query, &name, &password, format!("created user {name}"))
@@ -234,8 +236,10 @@ impl Password {
         let has_sent_it = is_own && profile.is_ok_and(|profile| profile.login.as_deref() == Login::Password.name());
         ensure!(is_name(&name), "{name} logs in through single sign-on: change the password there");
         let password = if is_own {
-            let sent = node.own_login().filter(|_| has_sent_it).map(|(_, password)| password);
-            let current = sent.map_or_else(|| ask("Current password"), Ok)?;
+            let current = match node.own_login() {
+                Some((_, password)) if has_sent_it => password,
+                _ => ask("Current password")?,
+            };
             let change = PasswordChange { current, new: new.read()? };
             node.send(Method::PUT, "/api/v1/account/password", |request| request.json(&change)).await?;
             change.new

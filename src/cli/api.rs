@@ -273,7 +273,10 @@ impl Node {
     }
 
     fn proof_for(&self, cluster: Uuid, url: &Url) -> anyhow::Result<Option<HeaderValue>> {
-        let Some(file) = self.secret_file().filter(|_| is_private(url)) else { return Ok(None) };
+        if !is_private(url) {
+            return Ok(None);
+        }
+        let Some(file) = self.secret_file() else { return Ok(None) };
         let proof = operator_proof(&secret::read(file)?, cluster, now().as_millis() as u64);
         Ok(Some(HeaderValue::try_from(format!("Bearer {proof}"))?))
     }
@@ -375,14 +378,17 @@ impl Node {
     }
 
     fn cause(&self, error: &reqwest::Error) -> String {
-        match self.secret_file().filter(|_| self.node_ca.is_none()) {
-            Some(file) if ConnectionFailure::of(error) == ConnectionFailure::UnknownAuthority => format!(
+        if self.node_ca.is_none()
+            && let Some(file) = self.secret_file()
+            && ConnectionFailure::of(error) == ConnectionFailure::UnknownAuthority
+        {
+            return format!(
                 "its certificate is not from the authority in {}: use the secret of this cluster, or name the authority with \
                  --node-ca or FLOTILLA_CA",
                 file.display()
-            ),
-            _ => cause(error),
+            );
         }
+        cause(error)
     }
 
     /// Prints the warning of a node without a quorum, once.

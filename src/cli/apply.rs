@@ -172,6 +172,7 @@ impl Apply {
                 ensure!(self.was_in_force(document).await?, "{flaw}");
             }
         }
+
         let mut is_asked = false;
         let mut deciding = Vec::new();
         let mut new_rules = Vec::new();
@@ -186,7 +187,9 @@ impl Apply {
             complain(format_args!("{name}: this deletes it, because the source no longer has it"));
             show_stopped_without(&self.node, name, &[]).await;
             is_asked = true;
-            deleted_rules.extend((name.kind() == DocumentKind::Retention).then_some(name));
+            if name.kind() == DocumentKind::Retention {
+                deleted_rules.push(name);
+            }
         }
         for Document { name, text: declared, .. } in documents {
             let plan = planned.iter().find(|change| change.document == *name);
@@ -210,12 +213,15 @@ impl Apply {
                 is_asked = true;
             }
             is_asked |= self.show(name, old.as_deref(), text);
-            new_rules
-                .extend((old.as_ref() != Some(text) && name.kind() == DocumentKind::Retention).then(|| text.clone()));
-            if old.as_ref() != Some(text) && decides_on_pods(name) {
+            let is_changed = old.as_ref() != Some(text);
+            if is_changed && name.kind() == DocumentKind::Retention {
+                new_rules.push(text.clone());
+            }
+            if is_changed && decides_on_pods(name) {
                 deciding.push((name.clone(), text.clone()));
             }
         }
+
         is_asked |= show_stopped(&self.node, deciding).await;
         let changes_retention = !new_rules.is_empty() || !deleted_rules.is_empty();
         is_asked |= retention::show_deletions(&self.node, new_rules, &deleted_rules).await;
@@ -230,6 +236,7 @@ impl Apply {
                 None => {}
             }
         }
+
         let fill = |request: RequestBuilder| match self.if_match {
             Some(revision) => request.body(body.clone()).header("if-match", format!("\"{revision}\"")),
             None => request.body(body.clone()).query(&[("unchanged_since", revision)]),

@@ -196,8 +196,12 @@ impl BlockCommand {
 
     async fn plan(&self, is_quick: bool) -> anyhow::Result<BlockPlan> {
         let mut query = Vec::from_iter(self.platform.iter().map(|platform| ("platform", platform.to_string())));
-        query.extend(self.current.then(|| ("current", "true".to_owned())));
-        query.extend(self.since.clone().map(|since| ("since", since)));
+        if self.current {
+            query.push(("current", "true".to_owned()));
+        }
+        if let Some(since) = &self.since {
+            query.push(("since", since.clone()));
+        }
         let is_narrowed = !query.is_empty();
         query.extend([("image", self.image.clone()), ("quick", is_quick.to_string())]);
         let fill = |request: RequestBuilder| request.query(&query).timeout(api::RETRY_TIMEOUT);
@@ -256,8 +260,10 @@ impl BlockCommand {
             Err(error) => complain(format_args!("warning: cannot read the audit log: {error:#}")),
         }
         // With --yes, the error says it a moment later.
-        let incomplete = plan.incomplete.iter().filter(|_| !self.yes);
-        incomplete.chain(&plan.warnings).for_each(|reason| complain(format_args!("warning: {reason}")));
+        if !self.yes {
+            plan.incomplete.iter().for_each(|reason| complain(format_args!("warning: {reason}")));
+        }
+        plan.warnings.iter().for_each(|reason| complain(format_args!("warning: {reason}")));
         say("A block cannot stop");
         plan.pods_not_stopped.iter().for_each(|reason| say(format_args!("  - new pods, because {reason}")));
         plan.gaps.iter().for_each(|gap| say(format_args!("  - {gap}")));

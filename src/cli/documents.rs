@@ -201,10 +201,19 @@ impl Rollback {
                 Some(text) => show_removed_rules(&self.node, &self.document, text).await?,
                 None => false,
             };
-            let rules = Vec::from_iter(text.clone().filter(|_| self.document.kind() == DocumentKind::Retention));
-            let removes = show_deletions(&self.node, rules, &[]).await || removes;
-            let deciding = text.filter(|_| decides_on_pods(&self.document)).map(|text| (self.document.clone(), text));
-            if (show_stopped(&self.node, Vec::from_iter(deciding)).await || removes) && !self.yes {
+            let mut rules = Vec::new();
+            let mut deciding = Vec::new();
+            if let Some(text) = text {
+                if self.document.kind() == DocumentKind::Retention {
+                    rules.push(text.clone());
+                }
+                if decides_on_pods(&self.document) {
+                    deciding.push((self.document.clone(), text));
+                }
+            }
+            let deletes = show_deletions(&self.node, rules, &[]).await;
+            let stops = show_stopped(&self.node, deciding).await;
+            if (removes || deletes || stops) && !self.yes {
                 ensure!(confirm::ask("Restore it?", false).await? != Some(false), "Nothing was changed");
             }
             show_changes(self.node.send(Method::POST, &path, fill).await?, self.format).await
@@ -219,7 +228,10 @@ impl Delete {
             let policies = if is_signer { texts(&self.node, Some("policy"), None).await? } else { Vec::new() };
             let empty = format!("kind: {}", self.document.kind_text());
             let removes = show_removed_rules(&self.node, &self.document, &empty).await?;
-            let rules = Vec::from_iter((self.document.kind() == DocumentKind::Retention).then_some(&self.document));
+            let mut rules = Vec::new();
+            if self.document.kind() == DocumentKind::Retention {
+                rules.push(&self.document);
+            }
             let is_cluster = self.document.kind() == DocumentKind::Cluster;
             if is_cluster {
                 complain(format_args!(
@@ -227,8 +239,9 @@ impl Delete {
                     self.document
                 ));
             }
-            let removes = show_deletions(&self.node, Vec::new(), &rules).await || removes || is_cluster;
-            if (show_stopped_without(&self.node, &self.document, &policies).await || removes) && !self.yes {
+            let deletes = show_deletions(&self.node, Vec::new(), &rules).await;
+            let stops = show_stopped_without(&self.node, &self.document, &policies).await;
+            if (removes || is_cluster || deletes || stops) && !self.yes {
                 ensure!(confirm::ask("Delete it?", false).await? != Some(false), "Nothing was changed");
             }
             let path = format!("/api/v1/documents/{}", self.document);

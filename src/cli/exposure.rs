@@ -27,9 +27,9 @@ pub(super) async fn search(query: &Query, question: &Question, cluster: Option<&
 }
 
 fn name(one: &ExposedImage) -> String {
-    match one.digest.filter(|_| !one.image.contains('@')) {
-        Some(digest) => format!("{}@{}", one.image, ShortDigest::text_of(&digest)),
-        None => one.image.clone(),
+    match one.digest {
+        Some(digest) if !one.image.contains('@') => format!("{}@{}", one.image, ShortDigest::text_of(&digest)),
+        _ => one.image.clone(),
     }
 }
 

@@ -55,7 +55,10 @@ pub(super) fn is_short(text: &str) -> bool {
 
 /// The name of an image with its whole digest, if it has a short one. Any other text stays as it is.
 pub(super) async fn completed(node: &Node, text: &str) -> anyhow::Result<String> {
-    let Some(name) = image(text).ok().filter(|_| is_short(text)) else { return Ok(text.to_owned()) };
+    let name = match image(text) {
+        Ok(name) if is_short(text) => name,
+        _ => return Ok(text.to_owned()),
+    };
     let digest = resolve(node, &name).await?.digest;
     Ok(ImageName { digest: Some(Pointer::Digest(digest)), ..name }.to_string())
 }

@@ -110,7 +110,10 @@ impl LoginCommand {
                 let address: Address = text.parse().map_err(anyhow::Error::msg)?;
                 // A name from `registry list` stands for all remembered URLs.
                 let is_name = !text.contains("://") && address.urls().len() == 1;
-                registries.named(&address).filter(|_| is_name).map_or(address, |known| known.address.clone())
+                match registries.named(&address) {
+                    Some(known) if is_name => known.address.clone(),
+                    _ => address,
+                }
             }
             None => registries.current().context("name the registry: `flotilla login URL`")?.address.clone(),
         };
@@ -180,7 +183,7 @@ fn stored_for_all(store: &DockerStore, urls: &[Url]) -> anyhow::Result<Option<Cr
     let stored = |url| if api::is_private(url) { store.get(url) } else { Ok(None) };
     let mut logins = urls.iter().map(stored).collect::<anyhow::Result<Vec<_>>>()?;
     logins.dedup();
-    Ok(logins.pop().flatten().filter(|_| logins.is_empty()))
+    if logins.len() == 1 { Ok(logins.remove(0)) } else { Ok(None) }
 }
 
 /// Asks `/v2/`, as docker does. Nodes of all releases verify a login there.
@@ -286,9 +289,13 @@ fn described(ProfileAt { url, profile }: &ProfileAt) -> String {
     let mut lines = vec![format!("{name} at {url}")];
     lines.extend(login.iter().map(|login| format!("  login    {login}")));
     lines.extend(expires.iter().map(|expires| format!("  expires  {expires}")));
-    lines.extend((!groups.is_empty()).then(|| format!("  groups   {}", groups.join(", "))));
+    if !groups.is_empty() {
+        lines.push(format!("  groups   {}", groups.join(", ")));
+    }
     lines.extend(permissions.iter().map(|permission| format!("  may      {permission}")));
-    lines.extend(permissions.is_empty().then(|| "  may      nothing yet: ask an administrator".to_owned()));
+    if permissions.is_empty() {
+        lines.push("  may      nothing yet: ask an administrator".to_owned());
+    }
     lines.join("\n")
 }
 

@@ -70,10 +70,14 @@ pub(super) fn complete_login(arguments: &ArgMatches) -> anyhow::Result<()> {
 
 /// Reads a line from the terminal without showing it. Standard input stays free for documents.
 pub(super) fn ask(prompt: &str) -> anyhow::Result<String> {
-    let terminal = File::options().read(true).write(true).open("/dev/tty").ok();
     // A script that collects the messages must fail instead of waiting.
-    let mut terminal =
-        terminal.filter(|_| std::io::stderr().is_terminal()).context("there is no terminal to ask for the password")?;
+    let terminal = if std::io::stderr().is_terminal() {
+        File::options().read(true).write(true).open("/dev/tty").ok()
+    } else {
+        None
+    };
+    let mut terminal = terminal.context("there is no terminal to ask for the password")?;
+
     let before = tcgetattr(&terminal)?;
     let mut hidden = before.clone();
     hidden.local_modes = (before.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;

@@ -87,9 +87,11 @@ impl Amount {
 
 fn bar(words: &str, share: f64, elapsed: Duration, width: usize) -> String {
     let filled = "#".repeat((share * BAR_WIDTH as f64) as usize);
-    let left = Duration::try_from_secs_f64((elapsed.as_secs_f64() * (1.0 - share) / share).ceil()).ok();
-    let left = left.filter(|_| elapsed >= ESTIMATE_AFTER).map(humantime::format_duration);
-    let left = left.map_or_else(String::new, |left| format!(", {left} left"));
+    let seconds_left = (elapsed.as_secs_f64() * (1.0 - share) / share).ceil();
+    let left = match Duration::try_from_secs_f64(seconds_left) {
+        Ok(left) if elapsed >= ESTIMATE_AFTER => format!(", {} left", humantime::format_duration(left)),
+        _ => String::new(),
+    };
     let line = format!("[{filled:-<BAR_WIDTH$}] {:3}% {words}{left}", (share * 100.0) as u8);
     line.chars().take(width).collect()
 }

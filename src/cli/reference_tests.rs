@@ -99,7 +99,9 @@ fn meaning(option: &Arg) -> String {
             parts.push(format!("One of `{}`.", Vec::from_iter(values.iter().map(|it| it.get_name())).join("`, `")));
         }
         let default = Vec::from_iter(option.get_default_values().iter().map(|it| it.to_string_lossy())).join(",");
-        parts.extend((!default.is_empty()).then(|| format!("Default: `{default}`.")));
+        if !default.is_empty() {
+            parts.push(format!("Default: `{default}`."));
+        }
     }
     parts.extend(option.get_env().map(|variable| format!("Variable: `{}`.", variable.to_string_lossy())));
     parts.join(" ").trim_start_matches("<br>").to_owned()

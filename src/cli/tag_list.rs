@@ -80,7 +80,9 @@ impl List {
     }
 
     fn print_names(&self, tags: &[String]) -> anyhow::Result<()> {
-        tags.iter().filter(|_| !self.format.is_json()).for_each(say);
+        if !self.format.is_json() {
+            tags.iter().for_each(say);
+        }
         self.format.report(&json!({ "repository": self.repository, "tags": tags }))
     }
 
@@ -116,8 +118,8 @@ impl List {
 
 /// A name that begins with a registry is valid, so the mistake only shows when the repository does not exist.
 fn with_advice(error: anyhow::Error, repository: &RepositoryName) -> anyhow::Error {
-    match name::without_registry(repository.as_str()).filter(|_| error.to_string().contains("NAME_UNKNOWN")) {
-        Some(advice) => anyhow::anyhow!("{error}; {advice}"),
-        None => error,
+    match name::without_registry(repository.as_str()) {
+        Some(advice) if error.to_string().contains("NAME_UNKNOWN") => anyhow::anyhow!("{error}; {advice}"),
+        _ => error,
     }
 }

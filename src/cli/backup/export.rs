@@ -264,9 +264,10 @@ impl Export {
     ) -> anyhow::Result<Option<Descriptor>> {
         let names: HashSet<String> = texts.iter().filter_map(|text| Some(Block::parse(text).ok()?.name)).collect();
         let mut entry = put_documents(archive, media_type, texts).await?;
-        let Some(Descriptor { annotations, .. }) = entry.as_mut().filter(|_| !names.is_empty()) else {
+        if names.is_empty() {
             return Ok(entry);
-        };
+        }
+        let Some(Descriptor { annotations, .. }) = entry.as_mut() else { return Ok(entry) };
         // A backup without them is better than none.
         let BlockedTags { mut blocks } = self.blocked_tags().await.unwrap_or_else(|error| {
             complain(format_args!("warning: the tags that have named blocked images are left out: {error:#}"));

@@ -76,7 +76,9 @@ impl<'a> Holdings<'a> {
             let key = (repository, entry.digest);
             let absent = inventory.absent(&key, parts, has);
             found.missing.extend(parts.required().filter(|digest| !has(digest) && !absent.contains(digest)));
-            found.doubtful.extend(inventory.is_doubtful(parts, &absent).then_some(key));
+            if inventory.is_doubtful(parts, &absent) {
+                found.doubtful.insert(key);
+            }
         }
         Ok(found)
     }

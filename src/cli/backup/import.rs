@@ -397,6 +397,7 @@ impl Import {
             let parts = Parts::parse(&digest, source.media_type(&digest).as_deref(), &manifest)?;
             let document = &parts.document;
             let absent = source.absent(&key, &parts);
+
             // Some registries allow images with missing parts. The one here decides for itself.
             let mut lacking = None;
             for child in document.manifests.iter().filter(|child| !absent.contains(*child)) {
@@ -416,6 +417,7 @@ impl Import {
                     lacking = Some(*blob);
                 }
             }
+
             let was_fetched = |export: &RestoredExport| export.inventory.was_fetched(&key, !absent.is_empty());
             // A push would keep an image that the cache has here from ever being evicted.
             let is_fetched = if registry.lists(&key) {
@@ -426,11 +428,17 @@ impl Import {
             let is_partial = !absent.is_empty() && lacking.is_none() && !Bug::ImportPartialAsWhole.is_planted();
             let restore = Restore { is_fetched, is_partial };
             self.put_manifest(source, &key, &document.media_type, manifest, restore).await?;
-            if let Some(lacking) = lacking.filter(|_| source.export.is_some()) {
+            if let Some(lacking) = lacking
+                && source.export.is_some()
+            {
                 source.missing.note_incomplete(name_of(&key, &[]), &source.provider, &lacking);
             }
-            registry.fetched.lock().extend(is_fetched.then(|| key.clone()));
-            registry.imported.lock().extend(was_needed.then(|| key.clone()));
+            if is_fetched {
+                registry.fetched.lock().insert(key.clone());
+            }
+            if was_needed {
+                registry.imported.lock().insert(key.clone());
+            }
             registry.manifests.lock().insert(key);
             Ok(())
         }

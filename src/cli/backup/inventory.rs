@@ -126,7 +126,10 @@ impl Inventory {
             // The import reports what cannot be read.
             let Ok(manifest) = archive.manifest(&entry.digest).await else { continue };
             let Ok(parts) = Parts::parse(&entry.digest, Some(&entry.media_type), &manifest) else { continue };
-            below.extend((!self.absent(&key, &parts, |_| true).is_empty()).then(|| key.clone()));
+            let is_partial = !self.absent(&key, &parts, |_| true).is_empty();
+            if is_partial {
+                below.push(key.clone());
+            }
             children.insert(key, parts.document.manifests);
         }
         while let Some(key) = below.pop() {

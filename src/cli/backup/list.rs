@@ -53,10 +53,13 @@ impl ListExports {
 impl ListedExport {
     /// `None` if the index only lists what `--since` has left out.
     fn of(index: &Index) -> Option<Self> {
+        if index.is_elsewhere() {
+            return None;
+        }
         let names = index.manifests.iter().filter_map(|entry| Destination::parse(entry.reference()?));
         Some(Self {
             time: index.annotations.get(CREATED).cloned().unwrap_or_default(),
-            revision: index.revision().filter(|_| !index.is_elsewhere())?,
+            revision: index.revision()?,
             repositories: index.annotations.get(PART).map_or("**", String::as_str).to_owned(),
             tags: names.filter(|name| name.tag.is_some()).count(),
             everything: index.manifests.iter().any(|entry| entry.media_type == DOCUMENTS),

@@ -87,6 +87,7 @@ pub(super) async fn prune(archive: &Archive, keep: u32) -> anyhow::Result<Pruned
             old.push(export);
         }
     }
+
     for export in &old {
         archive.delete(&export.location).await?;
     }
@@ -96,10 +97,12 @@ pub(super) async fn prune(archive: &Archive, keep: u32) -> anyhow::Result<Pruned
         let age_ms = now().as_millis() as i64 - object.last_modified.timestamp_millis();
         if !used.contains(&digest) && age_ms > BLOB_AGE_MS {
             archive.delete(&object.location).await?;
-            (blobs, bytes) = (blobs + 1, bytes + object.size);
+            blobs += 1;
+            bytes += object.size;
         }
     }
     archive.remove_unfinished(Duration::from_millis(BLOB_AGE_MS as u64))?;
+
     let pruned = Pruned { exports: old.len(), blobs, freed_bytes: bytes };
     let exports = counted(old.len(), "export");
     let blobs = counted(blobs, "blob");

@@ -155,8 +155,10 @@ impl Archive {
     }
 
     fn writer(&self) -> &Arc<dyn ObjectStore> {
-        let demanded = self.checksum_writer.as_ref().filter(|_| self.demands_checksums.load(Ordering::Relaxed));
-        demanded.unwrap_or(&self.writer)
+        match &self.checksum_writer {
+            Some(writer) if self.demands_checksums.load(Ordering::Relaxed) => writer,
+            _ => &self.writer,
+        }
     }
 
     /// Stores a blob if its bytes have the expected digest. Write a document first: this finds out whether the bucket

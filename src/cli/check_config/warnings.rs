@@ -27,7 +27,10 @@ pub(super) type Warning = (&'static str, String);
 /// The warnings about settings. Looks up names, and reads files.
 pub(super) fn of_settings(loaded: &Loaded) -> Vec<Warning> {
     let config = &loaded.config;
-    let mut found = Vec::from_iter(config.is_left_out().then(|| ("peers", LEFT_OUT.to_owned())));
+    let mut found = Vec::new();
+    if config.is_left_out() {
+        found.push(("peers", LEFT_OUT.to_owned()));
+    }
     found.extend(addresses(config));
     found.extend(without_effect(loaded));
     found.extend(free_space(config));
@@ -100,14 +103,16 @@ fn misses_port(config: &Config, advertised: &[SocketAddr]) -> Option<Warning> {
 
 /// Warns if the URL for clients has this node's host, but another port than the node.
 fn url_misses_port(config: &Config) -> Option<Warning> {
-    let url = reqwest::Url::parse(&config.advertise_url).ok().filter(|_| config.trusted_proxies.is_empty())?;
+    if !config.trusted_proxies.is_empty() {
+        return None;
+    }
+    let url = reqwest::Url::parse(&config.advertise_url).ok()?;
     let (host, _) = config.peer_advertise.rsplit_once(':')?;
-    (url.host_str() == Some(host) && url.port_or_known_default() != Some(config.listen.port())).then(|| {
-        (
-            "advertise_url",
-            format!("clients only reach this node there if something forwards it to `listen`, {}", config.listen),
-        )
-    })
+    if url.host_str() != Some(host) || url.port_or_known_default() == Some(config.listen.port()) {
+        return None;
+    }
+    let reason = format!("clients only reach this node there if something forwards it to `listen`, {}", config.listen);
+    Some(("advertise_url", reason))
 }
 
 fn is_of_this_machine(ip: IpAddr) -> bool {

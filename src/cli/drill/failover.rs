@@ -250,7 +250,8 @@ impl FailoverClient {
             let sent = match node.client().await {
                 Ok(client) => request(client).await,
                 Err(error) => {
-                    (trouble.status, trouble.reason) = (None, format!("cannot log in to {}: {error:#}", node.name));
+                    trouble.status = None;
+                    trouble.reason = format!("cannot log in to {}: {error:#}", node.name);
                     continue;
                 }
             };
@@ -258,7 +259,8 @@ impl FailoverClient {
                 Ok(answer) => return Ok((answer, trouble.outcome == Outcome::Unknown)),
                 Err(error) => error,
             };
-            (trouble.status, trouble.reason) = (error.status(), error.to_string());
+            trouble.status = error.status();
+            trouble.reason = error.to_string();
             match error {
                 RequestError::Wrong(_) => break,
                 RequestError::Refused { status, .. } if !is_for_the_next(status) => break,

@@ -121,7 +121,8 @@ impl FromStr for Objective {
             Limit::Time(time.map_err(|error| format!("{value:?} is not a duration: {error}; {}", known()))?)
         } else {
             // `parse` would also accept a sign.
-            let count = value.parse().ok().filter(|_| value.bytes().all(|digit| digit.is_ascii_digit()));
+            let has_only_digits = value.bytes().all(|digit| digit.is_ascii_digit());
+            let count = if has_only_digits { value.parse().ok() } else { None };
             Limit::Count(count.ok_or_else(|| format!("{value:?} is not a whole number; {}", known()))?)
         };
         Ok(Self { name, limit })

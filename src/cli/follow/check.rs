@@ -126,7 +126,9 @@ fn own_obstacles(status: &FollowStatus, answer: &FollowList) -> Vec<String> {
     if status.upgrade_pending {
         found.push("the upgrade to 0.15 is not complete at both sites, so nothing was compared".to_owned());
     }
-    if let Some(reason) = why_unanswered(answer).filter(|_| status.error.is_none()) {
+    if status.error.is_none()
+        && let Some(reason) = why_unanswered(answer)
+    {
         found.push(format!("this site cannot ask the other one: {reason}"));
     }
     found

@@ -127,10 +127,15 @@ impl OtherSite {
         let names = Vec::from_iter(follows.iter().map(|status| status.name.clone())).join(", ");
         follows
             .retain(|status| self.name.as_ref().is_none_or(|name| name.trim_start_matches("follow/") == status.name));
-        let error = || {
-            if names.is_empty() { anyhow!(NO_DOCUMENT) } else { anyhow!("Name one of the `follow` documents: {names}") }
+        if follows.len() == 1 {
+            return Ok(follows.remove(0));
+        }
+        let error = if names.is_empty() {
+            anyhow!(NO_DOCUMENT)
+        } else {
+            anyhow!("Name one of the `follow` documents: {names}")
         };
-        follows.pop().filter(|_| follows.is_empty()).ok_or_else(|| Failure::Final(error()))
+        Err(Failure::Final(error))
     }
 }
 

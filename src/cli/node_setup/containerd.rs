@@ -76,6 +76,7 @@ impl Containerd {
                 file.display()
             );
         }
+
         let mut files = vec![file.clone()];
         let mut read = 0;
         let mut version = None;
@@ -105,6 +106,7 @@ impl Containerd {
                 }
             }
         }
+
         // All releases in use understand version 2. Those that understand version 4 have a default, unless there are mirrors.
         let version = version.unwrap_or_default().max(2);
         let advice = match config_path {
@@ -112,7 +114,7 @@ impl Containerd {
                 text: advice(&file, version, has_mirrors),
                 needless_from: (!has_mirrors).then_some(HAS_DEFAULT),
             }),
-            Some(_) => replaced_by.filter(|_| version == 2).map(|import| {
+            Some(_) if version == 2 => replaced_by.map(|import| {
                 let text = format!(
                     "config_path is not set in {}, which replaces the whole table [plugins.\"{}\"] in containerd 1.x. For these \
                      releases, repeat config_path there, and restart containerd.",
@@ -121,7 +123,9 @@ impl Containerd {
                 );
                 Advice { text, needless_from: Some(MERGES_IMPORTS) }
             }),
+            Some(_) => None,
         };
+
         let config_path = config_path.unwrap_or_else(|| DEFAULT.to_owned());
         let mut directories = vec![PathBuf::from(config_path.split(':').next().unwrap_or_default())];
         if config_path.contains(':') {

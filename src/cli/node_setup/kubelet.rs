@@ -77,7 +77,8 @@ impl Kubelet {
         let is_config_optional = config == Path::new(RANCHER_DIRECTORY).join("config.yaml") && !always_gets_flag;
         let is_noexec = mounts::is_noexec(root, process.and_then(|process| process.directory.as_deref()), &programs);
         let reader = match process {
-            Some(process) => process.directory.clone().filter(|_| process.path(CONFIG_FLAG).as_ref() == Some(&config)),
+            Some(process) if process.path(CONFIG_FLAG).as_ref() == Some(&config) => process.directory.clone(),
+            Some(_) => None,
             None => process::named(root, &K3S_PROGRAMS).next(),
         };
         let started = reader.as_deref().and_then(process::started);

@@ -110,7 +110,9 @@ pub(super) struct NodeSetup {
 
 impl NodeSetup {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        if let Some(file) = self.status_file.as_ref().filter(|_| self.check) {
+        if self.check
+            && let Some(file) = &self.status_file
+        {
             return status::check(file).map(|()| ExitCode::SUCCESS);
         }
         if let Some(other) = self.credentials_for.iter().find(|name| !self.registries.contains(name)) {

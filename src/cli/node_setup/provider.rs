@@ -144,7 +144,9 @@ impl Provider {
             return Ok(Removal::Placeholder);
         }
         durable_file::create_dir_durably(self.program.parent().unwrap_or(&self.program))?;
-        if let Some(target) = self.link_target.filter(|_| self.is_noexec) {
+        if self.is_noexec
+            && let Some(target) = self.link_target
+        {
             self.replace_program(|new| Ok(symlink(target, new)?))?;
             return Ok(Removal::Placeholder);
         }

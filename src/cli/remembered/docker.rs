@@ -67,7 +67,7 @@ impl DockerStore {
             entry.insert("auth".into(), credentials.encoded().into());
         }
         self.save()?;
-        Ok(self.file.clone().filter(|_| helper.is_none()))
+        if helper.is_none() { Ok(self.file.clone()) } else { Ok(None) }
     }
 
     /// Deletes the credentials for a host. Returns whether there were any.
@@ -76,7 +76,9 @@ impl DockerStore {
     /// The helper failed, or the file cannot be written.
     pub(in crate::cli) fn erase(&mut self, url: &Url) -> anyhow::Result<bool> {
         let had_any = self.get(url)?.is_some();
-        if let Some(helper) = self.helper(url)?.filter(|_| had_any) {
+        if let Some(helper) = self.helper(url)?
+            && had_any
+        {
             helper.erase(url.authority())?;
         }
         if let Some(Value::Object(auths)) = self.config.get_mut("auths")

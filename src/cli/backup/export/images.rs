@@ -73,15 +73,19 @@ impl Listing {
             listing.revision = page.revision;
             tags.extend(page.tags);
             listing.blocks.extend(page.blocks);
-            for name in page.withheld.iter().filter(|_| target.is_some()) {
-                complain(format_args!(
-                    "warning: {name} is left out: it is blocked, so exporting it needs the permission audit"
-                ));
+            if target.is_some() {
+                for name in &page.withheld {
+                    complain(format_args!(
+                        "warning: {name} is left out: it is blocked, so exporting it needs the permission audit"
+                    ));
+                }
             }
             let mut contents = Vec::new();
             for manifest in page.manifests {
                 let digest = manifest.digest;
-                contents.extend(listing.add_manifest(manifest, target).await?.map(|content| (digest, content)));
+                if let Some(content) = listing.add_manifest(manifest, target).await? {
+                    contents.push((digest, content));
+                }
             }
             let Some(ManifestTarget { archive, .. }) = target else { return Ok(()) };
             let put = |(digest, content): (Digest, Bytes)| async move {
@@ -129,17 +133,24 @@ impl Listing {
             self.lost.insert(key);
             return Ok(None);
         }
+
         let parts = content.as_ref().and_then(|content| Parts::parse(&digest, Some(&media_type), content).ok());
         let others = parts.iter().flat_map(Parts::required).filter(|named| !held.contains(named)).collect();
         for blob in blobs {
             self.blobs.entry(blob.digest).or_insert_with(|| (key.0.clone(), blob.bytes));
         }
         let mut annotations = BTreeMap::from([(REFERENCE.into(), name)]);
-        let origin = fetched.map_or(Some(UNKNOWN), |is_fetched| is_fetched.then_some("true"));
-        annotations.extend(origin.map(|origin| (FETCHED.into(), origin.into())));
+        let fetched_annotation = match fetched {
+            Some(true) => Some("true"),
+            Some(false) => None,
+            None => Some(UNKNOWN),
+        };
+        if let Some(value) = fetched_annotation {
+            annotations.insert(FETCHED.into(), value.into());
+        }
         self.found.insert(key, (self.manifests.len(), others));
         self.manifests.push(Descriptor { media_type, digest, size: bytes, annotations });
-        Ok(content.filter(|_| archived.is_none() && !is_elsewhere))
+        if archived.is_some() || is_elsewhere { Ok(None) } else { Ok(content) }
     }
 
     /// Notes for each manifest what its repository does not hold, so that this is not taken for a loss.

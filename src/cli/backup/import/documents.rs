@@ -131,7 +131,10 @@ impl Import {
         let tags = &tags - &blocks.remove(name).unwrap_or_default();
         let left = RefCell::new(Vec::new());
         let widened = |current: Option<Block>| {
-            let mut block = current.filter(|_| !tags.is_empty())?;
+            if tags.is_empty() {
+                return None;
+            }
+            let mut block = current?;
             left.replace(block.add_former_tags(tags.iter().cloned()));
             Some(block.text())
         };

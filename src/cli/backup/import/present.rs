@@ -56,7 +56,9 @@ impl Import {
             registry.tags.extend(page.tags.into_iter().map(|tag| (tag.repository, tag.tag)));
             for ImageManifest { repository, digest, media_type, content, blobs, fetched, .. } in page.manifests {
                 let key = (repository, digest);
-                registry.fetched.get_mut().extend((fetched == Some(true)).then(|| key.clone()));
+                if fetched == Some(true) {
+                    registry.fetched.get_mut().insert(key.clone());
+                }
                 let Some(content) = content else {
                     registry.unreadable.insert(key);
                     continue;

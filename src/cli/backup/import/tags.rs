@@ -73,8 +73,11 @@ impl TagPut {
 
     /// Its place among tags that are put by the same log entry, and so have the same time.
     fn place(&self) -> (u64, &Tag) {
-        let revision = self.present.as_ref().filter(|_| self.is_again()).map(|present| present.revision);
-        (revision.unwrap_or(u64::MAX), &self.tag)
+        let revision = match &self.present {
+            Some(present) if self.is_again() => present.revision,
+            _ => u64::MAX,
+        };
+        (revision, &self.tag)
     }
 
     fn change(&self, repository: &RepositoryName) -> Change {
@@ -112,7 +115,8 @@ impl Import {
                     false => self.conflict(provider, &mut earlier, &repository, &put, &current.digest).await?,
                 };
                 if self.keep_tags || reason.is_some() {
-                    (put.digest, put.pushed) = (current.digest, current.pushed);
+                    put.digest = current.digest;
+                    put.pushed = current.pushed;
                 }
                 let key = (repository.clone(), current.digest);
                 let is_fetched = fetched.as_ref().is_some_and(|fetched| fetched.contains(&key));
@@ -122,6 +126,7 @@ impl Import {
             }
             puts.entry(repository).or_default().push(put);
         }
+
         let in_order = puts.into_iter().map(|(repository, mut puts)| {
             let others = present.remove(&repository).unwrap_or_default().into_iter();
             let mut others: Vec<_> = others
