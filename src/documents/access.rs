@@ -158,7 +158,9 @@ impl AccessRules {
         let Written { name, delegations, rules, .. } = yaml(text)?;
         let part = Part::new(name, delegations)?;
         let is_global = |rule: &WrittenRule| rule.may > Permission::Manage;
-        if let Some(number) = rules.iter().position(is_global).filter(|_| part.name.is_some()) {
+        if part.name.is_some()
+            && let Some(number) = rules.iter().position(is_global)
+        {
             let reason = "only the document without a name can grant more than pull, push and manage";
             return Err(InvalidDocument(format!("rules[{number}].may: {reason}")));
         }
@@ -202,12 +204,12 @@ impl AccessRules {
         let mut references = References::default();
         for (number, rule) in self.0.iter().enumerate() {
             references.clients.extend(rule.who.iter().map(|who| (format!("rules[{number}].who"), who.clone())));
-            let patterns = rule
-                .repositories
-                .iter()
-                .filter(|_| rule.may != Permission::Report)
-                .map(|glob| glob.as_str().to_owned());
-            references.repositories.extend(patterns.map(|pattern| (format!("rules[{number}].repositories"), pattern)));
+            if rule.may != Permission::Report {
+                let patterns = rule.repositories.iter().map(|glob| glob.as_str().to_owned());
+                references
+                    .repositories
+                    .extend(patterns.map(|pattern| (format!("rules[{number}].repositories"), pattern)));
+            }
         }
         references
     }
@@ -234,7 +236,9 @@ impl AccessRules {
         let mut granted = BTreeSet::new();
         for rule in self.0.iter().filter(|rule| subjects.iter().any(|subject| rule.who.contains(subject))) {
             granted.extend(rule.repositories.iter().map(|glob| (rule.may, Some(glob.as_str()))));
-            granted.extend(rule.repositories.is_empty().then_some((rule.may, None)));
+            if rule.repositories.is_empty() {
+                granted.insert((rule.may, None));
+            }
         }
         granted
     }

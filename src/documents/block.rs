@@ -183,9 +183,13 @@ impl Block {
         let mut text =
             format!("kind: block\nname: {name}\nimage: {}\nreason: {}\ndigests:{list}\n", json!(image), json!(reason));
         text.extend(digests.iter().map(|digest| format!("- {digest}\n")));
-        text.extend(self.former_tags().next().map(|_| "former_tags:\n"));
+        if self.former_tags().next().is_some() {
+            text.push_str("former_tags:\n");
+        }
         text.extend(self.former_tags().map(|name| format!("- {}\n", json!(name))));
-        text.extend((self.unresolved == Some(true)).then_some("unresolved: true\n"));
+        if self.unresolved == Some(true) {
+            text.push_str("unresolved: true\n");
+        }
         text
     }
 

@@ -177,7 +177,8 @@ impl Document {
             DocumentKind::Block => {
                 let block = Block::parse(padded).map_err(|invalid| at(&invalid))?;
                 flaw = block.flaw();
-                (level, blocked) = (block.level(), block.digests);
+                level = block.level();
+                blocked = block.digests;
                 (format!("{kind}/{}", block.name), None)
             }
             DocumentKind::Signer => {
@@ -194,17 +195,15 @@ impl Document {
             DocumentKind::Access => {
                 let rules = AccessRules::read(padded, is_new).map_err(|invalid| at(&invalid))?;
                 references = rules.references();
-                let name;
-                (name, level) = rules.1.describe(kind, &mut references);
-                level = level.max(rules.level());
+                let (name, part_level) = rules.1.describe(kind, &mut references);
+                level = part_level.max(rules.level());
                 (name, None)
             }
             DocumentKind::Retention => {
                 let retention = RetentionRules::read(padded, is_new).map_err(|invalid| at(&invalid))?;
                 references.repositories = retention.patterns();
-                let name;
-                (name, level) = retention.part.describe(kind, &mut references);
-                level = level.max(retention.level());
+                let (name, part_level) = retention.part.describe(kind, &mut references);
+                level = part_level.max(retention.level());
                 space = Some(Box::new(retention.space));
                 (name, None)
             }
@@ -232,7 +231,8 @@ impl Document {
             }
             DocumentKind::Hook => {
                 let hook = Hook::parse(padded).map_err(|invalid| at(&invalid))?;
-                (level, references.repositories) = (hook.level(), hook.patterns());
+                level = hook.level();
+                references.repositories = hook.patterns();
                 (format!("{kind}/{}", hook.name), None)
             }
             DocumentKind::Cluster => {

@@ -115,12 +115,17 @@ impl Defined {
             ("serviceaccount", _) => return None,
             (kind, name) => name.split_once('/').map_or((kind, name), |(issuer, _)| ("issuer", issuer)),
         };
-        let wanted = Some(format!("{kind}:{name}")).filter(|wanted| !self.0.contains(wanted))?;
+        let wanted = format!("{kind}:{name}");
+        if self.0.contains(&wanted) {
+            return None;
+        }
+
         let is_other_kind =
             |known: &&String| ["user", "robot", "group"].iter().any(|it| **known == format!("{it}:{name}"));
-        let similar = self.0.iter().find(|known| strsim::osa_distance(known, &wanted) == 1);
-        let similar =
-            similar.or_else(|| self.0.iter().filter(|_| kind != "signer" && kind != "issuer").find(is_other_kind));
+        let mut similar = self.0.iter().find(|known| strsim::osa_distance(known, &wanted) == 1);
+        if similar.is_none() && kind != "signer" && kind != "issuer" {
+            similar = self.0.iter().find(is_other_kind);
+        }
         let advice = similar
             .map_or_else(String::new, |similar| format!("; did you mean {}?", similar.trim_start_matches("signer:")));
         Some(match kind {

@@ -18,8 +18,11 @@ pub(crate) struct Removal {
 
 pub(crate) fn between(old: &str, new: &str) -> Vec<Removal> {
     let (Ok(old), Ok(new)) = (tree::fields(old), tree::fields(new)) else {
+        if old == new {
+            return Vec::new();
+        }
         let what = "the whole text, which cannot be compared".to_owned();
-        return Vec::from_iter((old != new).then_some(Removal { what, is_protective: true }));
+        return vec![Removal { what, is_protective: true }];
     };
     let old = with_defaults(old);
     let new = with_defaults(new);

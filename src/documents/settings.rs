@@ -208,7 +208,10 @@ impl Settings {
         for (place, pattern) in self.patterns() {
             patterns::compile(Names::Repositories, &pattern, is_new).map_err(|reason| invalid(place, reason))?;
         }
-        for (number, rule) in self.immutable_tags.iter().enumerate().filter(|_| is_new) {
+        if !is_new {
+            return Ok(());
+        }
+        for (number, rule) in self.immutable_tags.iter().enumerate() {
             let place = format_args!("immutable_tags[{number}].tags");
             patterns::check(Names::Tags, &rule.tags).map_err(|reason| invalid(place, reason))?;
         }

@@ -76,7 +76,7 @@ impl Upstream {
         if !self.min_age.is_zero() {
             check_time("min_age", self.min_age).map_err(|invalid| invalid.to_string())?;
         }
-        if let Some(source) = self.credentials.as_ref().filter(|_| is_new) {
+        if is_new && let Some(source) = &self.credentials {
             credentials::check_source(source).map_err(|reason| format!("credentials: {reason}"))?;
         }
         authorities::check(self.ca.as_deref(), is_new).map_err(|reason| format!("ca: {reason}"))?;
@@ -88,8 +88,10 @@ impl Upstream {
         }
         let Some(url) = &self.url else { return Ok(()) };
         let (_, folder) = url::registry(url).map_err(|reason| format!("url: {reason}"))?;
-        let is_name = format!("{folder}a").parse::<RepositoryName>().is_ok();
-        is_name.then_some(()).ok_or_else(|| "url: its path must be the beginning of a repository's name".to_owned())
+        if format!("{folder}a").parse::<RepositoryName>().is_err() {
+            return Err("url: its path must be the beginning of a repository's name".to_owned());
+        }
+        Ok(())
     }
 
     /// All images of the registry whose `/v2/` is below a URL.

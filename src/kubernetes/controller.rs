@@ -49,7 +49,9 @@ impl<Authority: Fn() -> String> Controller<Authority> {
                     pending.push_back((self.consensus.now_ms(), notice));
                 }
             }
-            while let Some((time_ms, notice)) = pending.front().filter(|_| problem.is_none()) {
+            while problem.is_none()
+                && let Some((time_ms, notice)) = pending.front()
+            {
                 match self.installation.report(notice, *time_ms).await {
                     Ok(()) => drop(pending.pop_front()),
                     Err(error) => problem = Some(error),

@@ -218,7 +218,8 @@ impl Kubernetes {
     pub(crate) async fn connect(file: Option<&Path>, release: Option<&str>) -> anyhow::Result<Option<Self>> {
         let Some(config) = configuration(file).await? else { return Ok(None) };
         let mut for_lists = config.clone();
-        (for_lists.read_timeout, for_lists.default_retry) = (None, false);
+        for_lists.read_timeout = None;
+        for_lists.default_retry = false;
         Ok(Some(Self {
             client: client_for(config)?,
             lists: Arc::new(client_for(for_lists)?),

@@ -172,7 +172,7 @@ async fn get_once(client: &Client, path: &str, query: &str) -> anyhow::Result<Va
     let code = head.status.as_u16();
     let message = status["message"].as_str().or(head.status.canonical_reason()).unwrap_or_default().to_owned();
     let seconds = head.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-    let next = token(&status).filter(|_| code == 410);
+    let next = if head.status == http::StatusCode::GONE { token(&status) } else { None };
     Err(ApiRefusal { code, message, retry_after: seconds.map(Duration::from_secs), next }.into())
 }
 

@@ -53,15 +53,23 @@ pub(crate) struct Usage {
     pub(crate) resolved: BTreeSet<Digest>,
     /// The owners of its pods that are not part of Kubernetes, such as `Cluster shop/db`.
     pub(crate) operators: BTreeSet<String>,
-    /// How many pods run each manifest, and the first of them as `NAMESPACE/NAME`. `None` for those without one yet.
-    by_digest: BTreeMap<Option<Digest>, (u64, Vec<String>)>,
+    /// The pods that run each manifest. The key `None` is for pods that have no manifest yet.
+    by_digest: BTreeMap<Option<Digest>, ManifestPods>,
+}
+
+/// The pods that run one manifest.
+#[derive(Debug, Clone, Default)]
+struct ManifestPods {
+    count: u64,
+    /// The first pods, as `NAMESPACE/NAME`.
+    names: Vec<String>,
 }
 
 impl Usage {
     /// Some pods that run the wanted manifests, as `NAMESPACE/NAME`.
     pub(crate) fn pod_names(&self, is_wanted: impl Fn(Option<Digest>) -> bool) -> Vec<String> {
         let wanted = self.by_digest.iter().filter(|(digest, _)| is_wanted(**digest));
-        wanted.flat_map(|(_, (_, names))| names.clone()).collect()
+        wanted.flat_map(|(_, pods)| pods.names.clone()).collect()
     }
 
     /// Where another cluster runs the wanted manifests, as `namespace shop in cluster prod-eu`. `None` stands for a workload without pods.
@@ -87,13 +95,15 @@ impl Usage {
 
     /// How many pods run a manifest.
     pub(crate) fn pods_with(&self, digest: Digest) -> u64 {
-        self.by_digest.get(&Some(digest)).map_or(0, |(count, _)| *count)
+        self.by_digest.get(&Some(digest)).map_or(0, |pods| pods.count)
     }
 
     fn add_pod(&mut self, pod: &Value, digest: Option<Digest>) {
-        let (count, names) = self.by_digest.entry(digest).or_default();
-        *count += 1;
-        names.extend((names.len() < NAMES_MAX).then(|| name_of(pod)));
+        let pods = self.by_digest.entry(digest).or_default();
+        pods.count += 1;
+        if pods.names.len() < NAMES_MAX {
+            pods.names.push(name_of(pod));
+        }
         let namespace = pod["metadata"]["namespace"].as_str().unwrap_or_default();
         *self.pods.entry(namespace.to_owned()).or_default() += 1;
         for owner in items(&pod["metadata"]["ownerReferences"]).filter(|owner| owner["controller"] == true) {
@@ -237,7 +247,9 @@ impl Survey {
             };
             let usage = self.images.entry(name.to_owned()).or_default();
             usage.add_digests(namespace, running.into_iter().chain(pinned));
-            usage.resolved.extend(running.filter(|_| !text.contains('@')));
+            if !text.contains('@') {
+                usage.resolved.extend(running);
+            }
             usage.pods.entry(namespace.to_owned()).or_default();
             if kind != "Pod" {
                 usage.workloads.insert(format!("{kind} {}", name_of(object)));
@@ -245,17 +257,23 @@ impl Survey {
                 usage.add_pod(object, running.or(pinned));
             }
         }
-        for container in items(&spec["ephemeralContainers"]).filter(|_| kind == "Pod") {
+
+        if kind != "Pod" {
+            return;
+        }
+        for container in items(&spec["ephemeralContainers"]) {
             let status = status_of(object, &container["name"]);
             let has_ended = status.is_some_and(|status| status["state"]["terminated"].is_object());
-            let Some(text) = container["image"].as_str().filter(|_| !has_ended && self.debuggers.len() < IMAGES_MAX)
-            else {
+            if has_ended || self.debuggers.len() >= IMAGES_MAX {
                 continue;
-            };
+            }
+            let Some(text) = container["image"].as_str() else { continue };
             let usage = self.debuggers.entry(text.to_owned()).or_default();
             let running = digest_of(object, &container["name"]);
             usage.add_digests(namespace, running);
-            usage.resolved.extend(running.filter(|_| !text.contains('@')));
+            if !text.contains('@') {
+                usage.resolved.extend(running);
+            }
             usage.add_pod(object, running);
         }
     }

@@ -120,7 +120,7 @@ impl Node {
         let oci = Arc::new(Oci::new(uploads.clone(), maintenance.pulls().clone(), documents.clone()));
         let fetcher = Fetcher::new(blobs.clone(), oci.clone(), maintenance.clone());
         let needs_login = config.auth != Auth::Off;
-        let issuer = kubernetes.clone().filter(|_| needs_login);
+        let issuer = if needs_login { kubernetes.clone() } else { None };
         let access = Access::new(consensus.clone(), documents.clone(), secret.clone(), &config, issuer);
         let admission = Arc::new(Admission::new(
             config.clone(),

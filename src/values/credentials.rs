@@ -140,7 +140,10 @@ impl RemoteLogin {
         let has_password =
             login.as_ref().is_some_and(|login| login.iter().skip_while(|byte| **byte != b':').count() > 1);
         let token = token("identitytoken").map(Self::RefreshToken).or(token("registrytoken").map(Self::AccessToken));
-        token.filter(|_| !has_password).or(login.map(|login| Self::Password(BASE64.encode(login))))
+        if token.is_some() && !has_password {
+            return token;
+        }
+        login.map(|login| Self::Password(BASE64.encode(login)))
     }
 }
 

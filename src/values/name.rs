@@ -61,7 +61,10 @@ pub(crate) fn repository(text: &str) -> Result<RepositoryName, String> {
 /// What to write if the name of a repository seems to begin with that of a registry.
 pub(crate) fn without_registry(text: &str) -> Option<String> {
     let (host, path) = text.split_once("://").map_or(text, |(_, rest)| rest).split_once('/')?;
-    let path: RepositoryName = path.parse().ok().filter(|_| looks_like_host(host))?;
+    if !looks_like_host(host) {
+        return None;
+    }
+    let path: RepositoryName = path.parse().ok()?;
     Some(format!("leave out the name of the registry: write {path}"))
 }
 

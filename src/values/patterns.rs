@@ -127,7 +127,10 @@ pub(crate) fn listed(pattern: &str) -> Vec<&str> {
 /// Why a pattern can match nothing; `None` if it can, or is no glob at all.
 fn obstacle(names: Names, pattern: &str) -> Option<String> {
     wrong_part(names, pattern).or_else(|| {
-        let glob = glob(pattern).ok().filter(|_| pattern.len() <= SEARCHED_MAX)?;
+        if pattern.len() > SEARCHED_MAX {
+            return None;
+        }
+        let glob = glob(pattern).ok()?;
         names.example(&glob).is_none().then(|| format!("no {} can have this form", names.one()))
     })
 }

@@ -135,16 +135,21 @@ impl Pem {
             add_lines(&mut others, line, before);
             blocks.push(block);
             line += rest[..rest.len() - after.len()].matches('\n').count();
-            (rest, searched) = (after, 0);
+            rest = after;
+            searched = 0;
         }
         add_lines(&mut others, line, rest);
-        // The first byte of DER.
-        match blocks.is_empty() && bytes.starts_with(b"\x30") && (bytes.contains(&0) || str::from_utf8(bytes).is_err())
-        {
-            true => Err(InvalidPem::Binary),
-            false if blocks.is_empty() && decodings(&text).any(|bytes| is_marked(&bytes)) => Err(InvalidPem::Base64),
-            false => Ok(Self { blocks, others }),
+
+        if blocks.is_empty() {
+            let begins_like_der = bytes.starts_with(b"\x30");
+            if begins_like_der && (bytes.contains(&0) || str::from_utf8(bytes).is_err()) {
+                return Err(InvalidPem::Binary);
+            }
+            if decodings(&text).any(|bytes| is_marked(&bytes)) {
+                return Err(InvalidPem::Base64);
+            }
         }
+        Ok(Self { blocks, others })
     }
 
     /// All certificates, in their order.

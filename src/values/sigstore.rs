@@ -234,8 +234,10 @@ impl SigningCertificate {
         let issuer = certificate.issuer.clone().unwrap_or_default();
         // Certificates from before 2023 only have these.
         let old = &ci.deprecated_github;
-        let old_repository = old.workflow_repository.as_ref().filter(|_| issuer == GITHUB);
-        let old_repository = old_repository.map(|name| format!("https://github.com/{name}"));
+        let old_repository = match &old.workflow_repository {
+            Some(name) if issuer == GITHUB => Some(format!("https://github.com/{name}")),
+            _ => None,
+        };
         let values: [Option<&String>; CLAIMS.len()] = [
             ci.source_repository_uri.as_ref().or(old_repository.as_ref()),
             ci.source_repository_identifier.as_ref(),

@@ -83,7 +83,9 @@ fn read_yaml<T: DeserializeOwned>(text: &str, options: Options) -> Result<T, Str
     if let Some(line) = text.lines().position(|line| line.starts_with("-----BEGIN ")) {
         return Err(format!("indent every line of the key or certificate at line {}", line + 1));
     }
-    if let Some(line) = text.lines().position(has_api_version).filter(|_| message.starts_with("unknown ")) {
+    if message.starts_with("unknown ")
+        && let Some(line) = text.lines().position(has_api_version)
+    {
         return Err(format!("{KUBERNETES} at line {}", line + 1));
     }
     if let Some(line) = text.lines().position(|line| line.starts_with("%YAML") || line.starts_with("%TAG")) {

@@ -19,10 +19,12 @@ pub(crate) fn rfc3339(time_ms: u64) -> String {
         let second = time_ms / 1000;
         if *last != second {
             let formatted = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(second)).to_string();
-            (*last, *text) = (second, formatted.replace('Z', "."));
+            *last = second;
+            *text = formatted.replace('Z', ".");
         }
         let mut formatted = String::with_capacity(text.len() + 4);
         formatted.push_str(text);
+        // Adding 1000 and dropping the first digit pads the milliseconds with zeros.
         formatted.push_str(&itoa::Buffer::new().format(1000 + time_ms % 1000)[1..]);
         formatted.push('Z');
         formatted

@@ -45,9 +45,14 @@ pub(crate) async fn join_or_found(
                 false => tracing::info!("{waiting}"),
             }
             readiness.waits(waiting.clone());
-            (said, since, reported) = (waiting, Instant::now(), false);
+            said = waiting;
+            since = Instant::now();
+            reported = false;
         }
-        if let Some(installation) = installation.filter(|_| !reported && since.elapsed() > REPORTED_AFTER) {
+        if let Some(installation) = installation
+            && !reported
+            && since.elapsed() > REPORTED_AFTER
+        {
             let notice = Notice::warning("NoCluster", format!("{}: {said}", consensus.record().name));
             // The log and the readiness probe say the same.
             reported = installation.report(&notice, consensus.now_ms()).await.is_ok();

@@ -153,12 +153,13 @@ pub(crate) fn voters_to_spare(nodes: &[NodeStatus]) -> Option<usize> {
     let voters = nodes.iter().filter(|node| node.role != Role::Learner);
     let majority = voters.clone().count() / 2 + 1;
     let has_leader = nodes.iter().any(|node| node.role == Role::Leader);
-    voters.filter(|node| node.reachable).count().checked_sub(majority).filter(|_| has_leader)
+    let reachable = voters.filter(|node| node.reachable).count();
+    if has_leader { reachable.checked_sub(majority) } else { None }
 }
 
 fn node_status(consensus: &Consensus, member: &Member, leader: Option<NodeId>, commit_index: u64) -> NodeStatus {
     let pong = consensus.pong_of(member.id);
-    let absence = consensus.absence_of(member).filter(|_| pong.is_none());
+    let absence = if pong.is_none() { consensus.absence_of(member) } else { None };
     let role = match member.voter {
         true if leader == Some(member.id) => Role::Leader,
         true => Role::Follower,

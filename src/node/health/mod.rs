@@ -70,25 +70,28 @@ pub(crate) async fn own(node: Data<Node>, counts: bool) -> Result<Health, Storag
 ///
 /// If there is a quorum, this replaces the counts of blobs in `nodes` with those that cover everything committed so far.
 pub(crate) async fn of_cluster(node: &Data<Node>, nodes: &mut [NodeStatus]) -> Result<Health, StorageError> {
-    let counts = members::voters_to_spare(nodes).is_some();
+    let has_quorum = members::voters_to_spare(nodes).is_some();
     let members = node.consensus.members();
     let this = node.consensus.node_id();
     let is_reachable = |member: &&Member| nodes.iter().any(|one| one.reachable && one.id == node_id_text(member.id));
     let others: Vec<_> = members.iter().filter(|member| member.id != this).filter(is_reachable).collect();
-    let own = async { if counts { own_blobs(node).await } else { None } };
-    let (own, reports) = join(own, join_all(others.iter().map(|member| ask(node, member, counts)))).await;
-    for status in nodes.iter_mut().filter(|_| counts) {
-        if status.id == node_id_text(this) {
-            status.blobs = own.or(status.blobs);
-        } else if let Some((_, report)) =
-            others.iter().zip(&reports).find(|(other, _)| status.id == node_id_text(other.id))
-        {
-            status.blobs = report.blobs.or(status.blobs);
-            if report.blobs.is_none() && tasks::has_just_started(&report.tasks, &status.name) {
-                status.distrust_counts();
+    let own = async { if has_quorum { own_blobs(node).await } else { None } };
+    let (own, reports) = join(own, join_all(others.iter().map(|member| ask(node, member, has_quorum)))).await;
+    if has_quorum {
+        for status in nodes.iter_mut() {
+            if status.id == node_id_text(this) {
+                status.blobs = own.or(status.blobs);
+            } else if let Some((_, report)) =
+                others.iter().zip(&reports).find(|(other, _)| status.id == node_id_text(other.id))
+            {
+                status.blobs = report.blobs.or(status.blobs);
+                if report.blobs.is_none() && tasks::has_just_started(&report.tasks, &status.name) {
+                    status.distrust_counts();
+                }
             }
         }
     }
+
     let mut problems = node.problems.dated(look(node, nodes).await?);
     let mut tasks = tasks::statuses(node);
     for other in reports {

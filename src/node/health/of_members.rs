@@ -113,8 +113,10 @@ fn absence(node: &NodeStatus, nodes: &[NodeStatus]) -> Option<Problem> {
     } else {
         return None;
     };
-    let reason = node.unreachable_because.as_ref().filter(|_| kind == ProblemKind::NodeAway);
-    let reason = reason.map_or(String::new(), |reason| format!(" at {}: {reason}", node.peer_address));
+    let reason = match &node.unreachable_because {
+        Some(reason) if kind == ProblemKind::NodeAway => format!(" at {}: {reason}", node.peer_address),
+        _ => String::new(),
+    };
     Some(Problem::new(kind, name, format!("{name} {what}{reason}"), remedy))
 }
 

@@ -53,7 +53,10 @@ pub(crate) fn has_just_started(tasks: &[TaskStatus], node: &str) -> bool {
 
 /// The tasks that keep failing or hang. Without a quorum many do, which tells nothing new.
 pub(super) fn failing(node: &Node) -> impl Iterator<Item = Problem> {
-    records(node).filter(|_| node.consensus.quorum_reachable()).filter_map(|(name, record)| {
+    records(node).filter_map(|(name, record)| {
+        if !node.consensus.quorum_reachable() {
+            return None;
+        }
         if let Some(taken) = record.hangs_for() {
             let message = format!("the task \"{name}\" hangs: it has been busy for {}", duration(taken));
             let remedy = "Check the disk and the mounts of this node, and its log. If they are fine, restart it, and report a bug";

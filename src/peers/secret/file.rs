@@ -147,7 +147,8 @@ impl Secret {
         certificate.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         // Strict clients require it, and it tells apart the authorities of two clusters, which have the same name.
         certificate.use_authority_key_identifier_extension = true;
-        (certificate.not_before, certificate.not_after) = ((now - BACKDATED).into(), (now + LIFETIME).into());
+        certificate.not_before = (now - BACKDATED).into();
+        certificate.not_after = (now + LIFETIME).into();
         let issuer = Issuer::from_ca_cert_pem(&self.authority, &self.authority_key)?;
         let certificate = certificate.signed_by(&key, &issuer)?;
         let key = PrivatePkcs8KeyDer::from(key.serialize_der());
@@ -200,7 +201,8 @@ fn authority(names: &[String]) -> anyhow::Result<CertificateParams> {
         excluded_subtrees: Vec::new(),
     });
     let now = SystemTime::now();
-    (authority.not_before, authority.not_after) = ((now - BACKDATED).into(), (now + AUTHORITY_LIFETIME).into());
+    authority.not_before = (now - BACKDATED).into();
+    authority.not_after = (now + AUTHORITY_LIFETIME).into();
     Ok(authority)
 }
 

@@ -133,7 +133,7 @@ impl Report {
     pub(super) fn set_platform(&mut self, os: &str, architecture: &str, variant: &str) {
         let os = if os.is_empty() { "linux" } else { os };
         let name = String::from_iter(cleaned(&format!("{os}/{architecture}/{variant}")));
-        self.summary.platform = name.trim_end_matches('/').parse().ok().filter(|_| !architecture.is_empty());
+        self.summary.platform = if architecture.is_empty() { None } else { name.trim_end_matches('/').parse().ok() };
     }
 
     /// Notes the image by its names, each `NAME@DIGEST` and with commas between them, and by its id. One that was never in a registry may have got another config

@@ -186,7 +186,9 @@ fn note_image(image: Json<'_>, report: &mut Report) {
 }
 
 fn push(list: &mut Vec<String>, text: &str) {
-    list.extend((list.len() < AFFECTED_MAX).then(|| text.to_owned()));
+    if list.len() < AFFECTED_MAX {
+        list.push(text.to_owned());
+    }
 }
 
 pub(super) fn read(document: Json<'_>, report: &mut Report) {

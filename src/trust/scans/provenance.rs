@@ -31,7 +31,8 @@ pub(super) fn read(predicate: Json<'_>, report: &mut Report) {
         // Base images are among them, too.
         let is_source = other_url.starts_with("git+") || (!other_url.is_empty() && other_url == source);
         if commit.is_empty() && (is_source || dependency.get("digest").get("gitCommit").is_text()) {
-            (url, commit) = (other_url, other_commit);
+            url = other_url;
+            commit = other_commit;
         }
     });
     let url = url.trim_start_matches("git+");

@@ -315,8 +315,10 @@ fn signed(message: &[u8], signatures: &[Vec<u8>], signers: &[Arc<Signer>]) -> St
     let signed = signers.iter().filter(|signer| signer.key().is_some_and(verifies));
     let has_keys = signers.iter().any(|signer| signer.key().is_some());
     let signers: Vec<String> = signed.map(|signer| signer.name.clone()).collect();
-    let perhaps_made_with =
-        signatures.first().filter(|_| has_keys && signers.is_empty()).map(|first| unsupported_method(first));
+    let perhaps_made_with = match signatures.first() {
+        Some(first) if has_keys && signers.is_empty() => Some(unsupported_method(first)),
+        _ => None,
+    };
     Statement { signers, perhaps_made_with, ..Statement::default() }
 }
 

@@ -95,7 +95,8 @@ pub(super) fn certify(
                     }
                 }
                 if !statement.is_certified() {
-                    (statement.certificate, statement.has_own_root) = (Some(certificate), !is_public);
+                    statement.certificate = Some(certificate);
+                    statement.has_own_root = !is_public;
                 }
             }
             Err(Unverified { reason, is_early: true, .. }) if !own.is_empty() => {

@@ -53,19 +53,32 @@ struct ReferrerLabel {
     kind: Option<String>,
 }
 
+/// When a search reads a referrer. The variants are in that order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum ReadPriority {
+    /// The referrer seems to be of the wanted kind.
+    First,
+    /// The referrer does not say what it is.
+    Vague,
+    /// The referrer names another kind of statement.
+    Unlikely,
+    /// The type of the referrer is not that of a signature.
+    Last,
+}
+
 impl ReferrerLabel {
     fn of(referrer: &Referrer) -> Self {
         let kind = hint(referrer.annotations.iter().map(|(name, hint)| (name, hint))).cloned();
         Self { is_signature: is_signed_type(referrer.artifact_type.as_deref()), kind }
     }
 
-    /// When to read it in a search for a kind of statement, from 0 to 3.
-    fn turn(&self, wanted: &str) -> usize {
+    /// When to read the referrer in a search for a kind of statement.
+    fn priority(&self, wanted: &str) -> ReadPriority {
         match (self.is_signature, &self.kind) {
-            (Some(false), _) => 3,
-            (_, Some(kind)) if !is_of_type(kind, wanted) => 2,
-            (None, None) => 1,
-            _ => 0,
+            (Some(false), _) => ReadPriority::Last,
+            (_, Some(kind)) if !is_of_type(kind, wanted) => ReadPriority::Unlikely,
+            (None, None) => ReadPriority::Vague,
+            _ => ReadPriority::First,
         }
     }
 }
@@ -85,7 +98,7 @@ pub(crate) fn newest_of_each_kind(images: ImageGraph<'_>, subject: &Digest) -> R
     let mut found = referrers(images, subject)?;
     let mut counts = HashMap::new();
     // Images are checked for an approval more often than for anything else.
-    found.sort_by_key(|(_, label)| label.turn(APPROVAL));
+    found.sort_by_key(|(_, label)| label.priority(APPROVAL));
     let newest = found.into_iter().filter_map(|(digest, label)| {
         let count = counts.entry(label).and_modify(|count| *count += 1).or_insert(1);
         (*count <= COUNT_MAX).then_some(digest)
@@ -113,15 +126,23 @@ impl SignatureSearch<'_> {
         kind: &str,
         mut is_enough: impl FnMut(Attached) -> bool,
     ) -> Result<bool, StorageError> {
-        let mut turns = <[Vec<Digest>; 4]>::default();
-        let mut seen = HashSet::new();
-        let mut left = COUNT_MAX;
         let listed = referrers(self.images(), subject)?;
+        let mut first = Vec::new();
+        let mut vague = Vec::new();
+        let mut unlikely = Vec::new();
+        let mut last = Vec::new();
         for (digest, label) in &listed {
-            let turn = &mut turns[label.turn(kind)];
-            turn.extend((turn.len() < COUNT_MAX).then_some(*digest));
+            let group = match label.priority(kind) {
+                ReadPriority::First => &mut first,
+                ReadPriority::Vague => &mut vague,
+                ReadPriority::Unlikely => &mut unlikely,
+                ReadPriority::Last => &mut last,
+            };
+            if group.len() < COUNT_MAX {
+                group.push(*digest);
+            }
         }
-        let [mut first, vague, unlikely, others] = turns;
+
         let mut tags = [Companion::Signatures, Companion::Referrers, Companion::Attestations];
         if kind != APPROVAL {
             tags.reverse();
@@ -129,7 +150,10 @@ impl SignatureSearch<'_> {
         // The tags are only looked up if the referrers are not enough, but a flood of referrers must not hide them.
         let rest = first.split_off(first.len().min(COUNT_MAX / 2));
         let tagged = tags.into_iter().map(|tag| self.tagged(subject, tag, &listed));
-        for group in std::iter::once(Ok(first)).chain(tagged).chain([rest, vague, unlikely, others].map(Ok)) {
+
+        let mut seen = HashSet::new();
+        let mut left = COUNT_MAX;
+        for group in std::iter::once(Ok(first)).chain(tagged).chain([rest, vague, unlikely, last].map(Ok)) {
             for manifest in group?.into_iter().filter(|manifest| seen.insert(*manifest)) {
                 let mut layers = match self.layers(&manifest)? {
                     Ok(layers) => layers,
