@@ -99,7 +99,7 @@ impl Client {
         &self.urls
     }
 
-    /// The same nodes, with this `Authorization` header in every request.
+    /// A copy of this client that sends this `Authorization` header in every request.
     pub fn authorized(&self, authorization: &str) -> Self {
         Self { authorization: Some(authorization.into()), ..self.clone() }
     }

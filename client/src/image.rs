@@ -34,7 +34,7 @@ pub fn sha512(bytes: &[u8]) -> String {
     format!("sha512:{}", hex::encode(Sha512::digest(bytes)))
 }
 
-/// That many random bytes.
+/// Generates `count` random bytes.
 pub fn random_bytes(random: &mut impl Rng, count: usize) -> Bytes {
     let mut bytes = vec![0; count];
     random.fill_bytes(&mut bytes);
@@ -94,7 +94,7 @@ impl<B: Payload + From<Bytes>> Image<B> {
         Self::assemble(Bytes::from(config.to_string()).into(), layers, OCI_PLAIN_LAYER)
     }
 
-    /// The same blobs under another manifest, which differs by an annotation.
+    /// An image with the blobs of this one, whose manifest differs by an annotation.
     pub fn variant(&self, note: &str) -> Self {
         let mut manifest: Value = serde_json::from_slice(&self.manifest).expect("the manifest of an image is JSON");
         manifest["annotations"] = json!({"variant": note});

@@ -7,13 +7,13 @@ use serde_json::Value;
 use crate::client::Client;
 
 impl Client {
-    /// The same nodes, with a name and password in every request.
+    /// A copy of this client that sends a name and password in every request.
     pub fn logged_in(&self, name: &str, password: &str) -> Self {
         self.authorized(&format!("Basic {}", BASE64_STANDARD.encode(format!("{name}:{password}"))))
     }
 
-    /// The same nodes, logged in to pull from and push to a repository in the way that the registry asks for. `user` is a
-    /// name and a password. A token is not renewed.
+    /// A copy of this client that is logged in to pull from and push to a repository, in the way that the registry asks
+    /// for. `user` is a name and a password. A token is not renewed.
     pub async fn log_in(&self, user: Option<(&str, &str)>, repository: &str) -> anyhow::Result<Self> {
         let reply = self.get("/v2/").await?;
         if reply.status != 401 {

@@ -51,7 +51,7 @@ pub(super) struct Account {
 pub(super) struct Accounts {
     /// The cluster's id.
     pub(super) cluster: Uuid,
-    /// The revision of the last change to any of them.
+    /// The revision of the last change to any account or access rule.
     pub(super) changed: u64,
     /// By the full name, such as `user:alice`.
     known: HashMap<String, Account>,
@@ -59,7 +59,7 @@ pub(super) struct Accounts {
     pub(super) passwords: HashMap<String, String>,
     /// The robot of each token, by the token's hash, and when the token expires.
     pub(super) tokens: HashMap<[u8; 32], (Arc<Identity>, Option<Duration>)>,
-    /// With the revisions of their documents.
+    /// The issuers, each with the revision of its document.
     issuers: Vec<(u64, Arc<Issuer>)>,
     rules: Arc<AccessRules>,
     /// `None` if their document is unreadable.

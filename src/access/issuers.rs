@@ -74,7 +74,7 @@ struct OpenIdServer {
 
 /// The public keys of an issuer.
 struct PublicKeys {
-    /// With the time when they were fetched.
+    /// The published keys, with the time when they were fetched.
     known: Mutex<Option<(Published, Instant)>>,
     /// The last attempt. Locked during an attempt.
     tried: tokio::sync::Mutex<Option<Attempt>>,

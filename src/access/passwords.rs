@@ -91,7 +91,8 @@ pub(super) struct Passwords {
 struct Known {
     /// Passwords that were right, as HMACs, with the time of their verification.
     right: Cache<[u8; 32], Instant>,
-    /// The same for wrong ones. Others cannot push out those that were right.
+    /// Passwords that were wrong, as HMACs, with the time of their verification. They have a cache of their own, so
+    /// that they cannot evict the right ones.
     wrong: Cache<[u8; 32], Instant>,
     failures: Cache<LoginSource, Failures>,
     /// A random key, so that the memory of this process contains no hash that could be attacked offline.

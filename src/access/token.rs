@@ -177,7 +177,7 @@ pub(super) fn source(credential: &[u8], secret: &Secret) -> String {
     URL_SAFE_NO_PAD.encode(source_tag(credential, secret))
 }
 
-/// The same as bytes.
+/// The signature that names a credential in an access token, as bytes.
 pub(super) fn source_tag(credential: &[u8], secret: &Secret) -> Vec<u8> {
     secret.sign(Purpose::Tokens, &source_message(credential))
 }

@@ -27,10 +27,10 @@ pub(crate) struct Documents {
     verified: Arc<VerifiedStatements>,
 }
 
-/// These documents at one revision.
+/// The settings, policies, blocks and signers at one revision.
 #[derive(Clone, Default)]
 pub(crate) struct Compiled {
-    /// The revision of the last change to any of them.
+    /// The revision of the last change to any of the compiled documents.
     changed: u64,
     pub(crate) policies: Arc<Vec<Policy>>,
     pub(crate) rules: Arc<ImageRules>,

@@ -21,7 +21,8 @@ use crate::values::timestamp::rfc3339;
 /// How long clients should use a token, in seconds. Nodes accept it for longer, because some clients are late.
 const EXPIRES_IN: u64 = 300;
 
-/// The same for clients that logged in with the token of an issuer. It may have expired when they need another one.
+/// How long clients that logged in with the token of an issuer should use a token, in seconds. The issuer's token may
+/// have expired by the time they need another one.
 const EXPIRES_IN_ONCE: u64 = 3600;
 
 /// The maximum size of a login form, in bytes.

@@ -79,7 +79,7 @@ pub(super) async fn watch(node: web::Data<Node>, request: HttpRequest) -> Result
     let wanted = RepositoryFilter::parse(pattern)
         .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("repository: {error}")))?;
     let wait = query(&request, "wait").map(|text| seconds(&text)).transpose()?;
-    // Join the feed before reading the state. Then every change is in the state or in the feed.
+    // Subscribe before reading the state. Then every change is in the state or arrives through the subscription.
     let subscription = node.watches.subscribe(wanted);
     let since = header(&request, LAST_EVENT_ID).map(Into::into).or_else(|| query(&request, "since"));
     let place = match since {
@@ -144,7 +144,7 @@ struct Watcher {
     subscription: Subscription,
     /// All events up to this place have been sent.
     place: Place,
-    /// Whether there are more changes in the state. If not, new changes arrive through the feed.
+    /// Whether there are more changes in the state. If not, new changes arrive through the subscription.
     is_behind: bool,
 }
 
@@ -193,7 +193,7 @@ impl Watcher {
             .json(Events { next: self.place.to_string(), events }))
     }
 
-    /// Passes the next events to `tell`, and waits for them if there are none yet.
+    /// Passes the next events to `publish`, and waits for them if there are none yet.
     async fn next(&mut self, deadline: Instant, mut publish: impl FnMut(&MessageContent)) -> Next {
         loop {
             // The client may no longer see the same repositories. It has to identify itself again.
@@ -215,7 +215,7 @@ impl Watcher {
         }
     }
 
-    /// Passes events from the state to `tell`. Returns how many.
+    /// Passes events from the state to `publish`. Returns how many.
     async fn read_state(&mut self, publish: &mut impl FnMut(&MessageContent)) -> Result<usize, Next> {
         if self.node.watches.stop().is_cancelled() {
             return Err(Next::End);
@@ -244,7 +244,7 @@ impl Watcher {
         Ok(told)
     }
 
-    /// Passes events from the feed to `tell`. Returns how many.
+    /// Passes events from the subscription to `publish`. Returns how many.
     async fn hear(&mut self, deadline: Instant, publish: &mut impl FnMut(&MessageContent)) -> Result<usize, Next> {
         let passed = self.node.watches.place();
         let mut events = Vec::new();

@@ -27,7 +27,8 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 /// How long a quota counts as full after nothing could be deleted.
 const FULL_FOR: Duration = Duration::from_secs(10);
 
-/// The same if each attempt lists all pods and workloads in Kubernetes.
+/// How long a quota counts as full after nothing could be deleted, if each attempt lists all pods and workloads in
+/// Kubernetes.
 const FULL_FOR_IN_KUBERNETES: Duration = Duration::from_secs(60);
 
 /// How long a pull waits for that list. After that, it is served without being stored, and room is made for the next one.

@@ -29,7 +29,7 @@ const EVICTED_MAX: usize = 3;
 /// Handles a request of the Distribution API that the guard has let through.
 ///
 /// # Errors
-/// Those of [`oci::serve`], and those of the upstream.
+/// [`oci::serve`] fails, or the upstream does.
 pub(crate) async fn serve(
     fetcher: &Fetcher,
     request: &HttpRequest,

@@ -67,7 +67,7 @@ impl Fetcher {
     /// Stores an image with all layers of these platforms, and its signatures. Does nothing if its repository has no upstream.
     ///
     /// # Errors
-    /// Those of the upstream. What was stored until then stays.
+    /// Fetching from the upstream fails. What was stored until then stays.
     pub(crate) async fn store_image(
         &self,
         repository: &RepositoryName,

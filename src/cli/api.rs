@@ -126,7 +126,7 @@ impl Query {
     /// Sends a request and prints the response.
     ///
     /// # Errors
-    /// Those of [`Node::send`], or the response is not a `T`.
+    /// The request fails or is refused, or the response is not a `T`.
     pub(super) async fn print<T: Serialize + DeserializeOwned>(
         &self,
         method: Method,
@@ -414,7 +414,7 @@ impl Node {
     /// Gets a JSON document, and the path of the next page if there is one.
     ///
     /// # Errors
-    /// Those of [`Node::send`], or the response has another format.
+    /// The request fails or is refused, or the response has another format.
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<(T, Option<String>)> {
         self.page(path).await.map_err(Failure::into_error)
     }

@@ -45,7 +45,7 @@ pub(super) fn time(text: &str) -> Result<String, &'static str> {
     Ok(rfc3339(time.as_millis() as u64))
 }
 
-/// The same for the end of a period, which includes all of a date.
+/// Parses the end of a period like [`time()`], except that a date includes the whole day.
 pub(super) fn end(text: &str) -> Result<String, &'static str> {
     time(&values::duration::end_of_date(text))
 }

@@ -81,7 +81,7 @@ impl RunningCommand {
         Ok(api::accepted(answer.await?).await?.json().await?)
     }
 
-    /// Returns whether all of them could be fetched, and the names of those that were.
+    /// Returns whether all images could be fetched, and the names of those that were.
     async fn fetch(&self, images: &[RunningImage]) -> anyhow::Result<(bool, BTreeSet<String>)> {
         let mut is_complete = true;
         let mut limiting = BTreeSet::new();

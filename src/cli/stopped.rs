@@ -22,7 +22,8 @@ pub(super) async fn show_stopped(node: &Node, changed: Vec<(DocumentName, String
     !changed.is_empty() && show_preview(node, is_rule, |request| request.body(join(texts))).await
 }
 
-/// The same if a document were deleted. Also names the policies that need a signer.
+/// Prints the images in use that could not start again if a document were deleted. For a signer, also names the
+/// policies that need it. Returns whether there are any such images or policies, or may be.
 pub(super) async fn show_stopped_without(node: &Node, name: &DocumentName, policies: &[String]) -> bool {
     let mut is_needed = false;
     for policy in policies.iter().filter_map(|text| parse_stored(text).ok()).flatten() {

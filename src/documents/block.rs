@@ -115,7 +115,7 @@ impl Block {
             && other.digests.iter().all(|digest| self.digests.contains(digest))
     }
 
-    /// The same block without its former tags.
+    /// Returns this block without its former tags.
     pub(crate) fn without_former_tags(self) -> Self {
         Self { former_tags: None, ..self }
     }
@@ -266,9 +266,9 @@ pub(crate) fn reason(text: &str) -> Result<String, String> {
 pub(crate) struct Blocks {
     pub(crate) all: Vec<Arc<Block>>,
     by_digest: HashMap<Digest, Arc<Block>>,
-    /// Those that name a tag with its registry, by the repository in that name.
+    /// The blocks that name a tag with its registry, by the repository in that name.
     by_repository: HashMap<String, Vec<(ImageReference, Arc<Block>)>>,
-    /// Those that name a tag without a registry, also among their former tags, by `REPOSITORY:TAG`.
+    /// The blocks that name a tag without a registry, also among their former tags, by `REPOSITORY:TAG`.
     by_short_name: HashMap<String, Arc<Block>>,
 }
 

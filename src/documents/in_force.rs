@@ -303,7 +303,7 @@ impl Upstreams {
         }
     }
 
-    /// All of them. The pointer stays the same until the settings change.
+    /// All upstreams. The pointer stays the same until the settings change.
     pub(crate) fn all(&self, registry: &Registry) -> Result<Arc<[Upstream]>, StorageError> {
         Ok(self.settings(registry)?.map(|settings| settings.upstreams.clone()).unwrap_or_default())
     }
@@ -412,7 +412,7 @@ type Versions<T> = Arc<[Arc<StoredDocument<T>>]>;
 
 /// The documents of one kind.
 struct OfKind<T> {
-    /// With the revision of the last change to any of them.
+    /// The documents, with the revision of the last change to any of them.
     known: Mutex<(u64, Versions<T>)>,
     /// Held while one caller parses changed documents for all others.
     parsing: Mutex<()>,

@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// that lost its disk could not return after an upgrade, because an earlier release accepted its file.
 ///
 /// # Errors
-/// Those of [`super::files::read`], or a document is not a policy.
+/// [`super::files::read`] fails, or a document is not a policy.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
     let documents = super::files::read(path)?;
     let other = documents.iter().find(|document| document.name.kind() != DocumentKind::Policy);

@@ -12,7 +12,7 @@ impl SyncPlan {
     /// replace. `defined_with` says what is defined once some documents are applied. Returns why each of them waits.
     ///
     /// # Errors
-    /// Those of `defined_with`.
+    /// `defined_with` fails.
     pub(crate) fn postpone(
         &mut self,
         level: u32,

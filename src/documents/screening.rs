@@ -22,7 +22,7 @@ const ROUNDS_MAX: usize = 10;
 pub(crate) struct Screened {
     /// The documents to apply.
     pub(crate) documents: Vec<Document>,
-    /// Those among them whose text is not the declared one.
+    /// The names of the documents to apply whose text is not the declared one.
     pub(crate) rewritten: BTreeSet<DocumentName>,
     /// The accounts that are not created, because they would have no secret.
     pub(crate) skipped: Vec<DocumentName>,

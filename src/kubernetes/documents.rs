@@ -44,7 +44,7 @@ pub(crate) struct Declared {
 }
 
 impl Declared {
-    /// The mistake in them, or those that are not in force.
+    /// The problems of the declared documents: they have a mistake, or some are not in force.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         self.problems.lock().clone()
     }

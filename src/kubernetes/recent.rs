@@ -18,11 +18,12 @@ const EXPENSIVE: Duration = Duration::from_secs(1);
 /// Which results a caller accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Age {
-    /// One that is on its way, or that arrived within [`RECENT_FOR`].
+    /// A result that is on its way, or that arrived within [`RECENT_FOR`].
     Recent,
-    /// Only one for which the API server is asked after the call.
+    /// Only a result for which the API server is asked after the call.
     New,
-    /// A new one where that is cheap, so that a command sees the pod that was created just before it. Otherwise a recent one.
+    /// A new result where that is cheap, so that a command sees the pod that was created just before it. Otherwise a
+    /// recent result.
     NewIfCheap,
 }
 

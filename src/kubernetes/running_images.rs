@@ -21,7 +21,7 @@ pub(crate) struct MentionedImages {
 }
 
 impl MentionedImages {
-    /// Adds those of a pod or workload.
+    /// Adds the images of a pod or workload.
     pub(super) fn add(&mut self, object: &Value) -> anyhow::Result<()> {
         add_images(object, &mut self.references);
         for list in ["containers", "initContainers", "ephemeralContainers"] {

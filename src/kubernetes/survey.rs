@@ -21,15 +21,15 @@ const BUILT_IN: [&str; 6] = ["ReplicaSet", "ReplicationController", "StatefulSet
 /// The state of a cluster.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Survey {
-    /// By their names, as workloads write them.
+    /// The images of pods and workloads, by their names as workloads write them.
     pub(crate) images: BTreeMap<String, Usage>,
-    /// The same for ephemeral containers, which never start again.
+    /// The images of ephemeral containers, which never start again, by their names.
     pub(crate) debuggers: BTreeMap<String, Usage>,
     /// The registries whose images the chart's `node-setup` has machines pull from this one.
     pub(crate) mirrored: BTreeSet<String>,
-    /// Whether it keeps them from asking those registries instead.
+    /// Whether `node-setup` keeps machines from asking the mirrored registries themselves.
     pub(crate) has_no_fallback: bool,
-    /// On how many machines it does not run yet.
+    /// On how many machines `node-setup` does not run yet.
     pub(crate) not_set_up: u64,
     pub(crate) webhook: WebhookReach,
     /// `NAMESPACE/NAME` of the DaemonSet of `node-setup`.
@@ -47,9 +47,9 @@ pub(crate) struct Usage {
     pub(crate) workloads: BTreeSet<String>,
     /// The manifests that its pods run.
     pub(crate) digests: BTreeSet<Digest>,
-    /// The same for each namespace.
+    /// The manifests that the pods of the image run, by namespace.
     pub(super) places: BTreeMap<String, BTreeSet<Digest>>,
-    /// Those among them that a machine got for the tag, because the pod names no digest.
+    /// The manifests that a machine got for the tag, because the pod names no digest.
     pub(crate) resolved: BTreeSet<Digest>,
     /// The owners of its pods that are not part of Kubernetes, such as `Cluster shop/db`.
     pub(crate) operators: BTreeSet<String>,

@@ -127,7 +127,7 @@ struct Instructions<'a> {
     expires: Duration,
     needs_authority: bool,
     is_plain: bool,
-    /// One that the person may push to.
+    /// A repository that the person may push to.
     repository: Option<String>,
     /// The name of this registry in the images of pods.
     image_host: &'a str,

@@ -339,7 +339,7 @@ fn ago(now_ms: u64, time_ms: u64) -> Markup {
     html! { time datetime=(rfc3339(time_ms)) title=(rfc3339(time_ms)) { (passed) } }
 }
 
-/// The same for a time in RFC 3339 format.
+/// How long ago a time in RFC 3339 format was, with the exact time as a tooltip.
 fn ago_at(now_ms: u64, time: &str) -> Markup {
     html! { @if let Some(time) = timestamp::parse(time) { (ago(now_ms, time.as_millis() as u64)) } @else { "–" } }
 }

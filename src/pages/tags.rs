@@ -56,9 +56,9 @@ struct TagQuery {
 #[derive(Default)]
 struct TagPage {
     tags: Vec<(Tag, TagRecord)>,
-    /// The number of those on all pages.
+    /// The number of tags on all pages.
     total: usize,
-    /// How many were left out because they are those of attachments.
+    /// How many tags were left out because they belong to attachments.
     attachments: usize,
 }
 

@@ -53,7 +53,7 @@ pub(super) fn facts(inspection: &Inspection, now_ms: u64) -> Markup {
     } }
 }
 
-/// The same in one line, for a list.
+/// The facts about an image in one line, for a list.
 pub(super) fn briefs(inspection: &Inspection, now_ms: u64) -> Markup {
     let mut facts = inspection.facts();
     facts.retain(|fact| !fact.brief.is_empty());

@@ -1,4 +1,4 @@
-//! The client for calls to other nodes. `peer_api/routes.rs` lists them. Raft has a client of its own.
+//! The client for calls to other nodes. `server/peer_api/routes.rs` lists them. Raft has a client of its own.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -42,7 +42,7 @@ impl CredentialHelper {
         Ok(Self { program: format!("docker-credential-{name}"), limit: LIMIT, is_attended: true })
     }
 
-    /// The same helper for a server: it has another time limit, and what it complains about becomes part of the error.
+    /// Adapts this helper for a server: it gets another time limit, and its complaints become part of the error.
     pub(crate) fn unattended(self, limit: Duration) -> Self {
         Self { limit, is_attended: false, ..self }
     }

@@ -4,7 +4,7 @@ use unicode_normalization::UnicodeNormalization as _;
 
 use super::text::{BOM, is_blank};
 
-/// The same text for all ways in which keyboards and files deliver a password (Unicode NFC).
+/// Normalizes a password (Unicode NFC), so that it is the same text however a keyboard or a file delivers it.
 pub(crate) fn normalized(text: &str) -> String {
     text.trim_start_matches(BOM).trim_end_matches(['\r', '\n']).nfc().collect()
 }

@@ -17,7 +17,7 @@ pub(crate) enum Names {
     Repositories,
     /// `REGISTRY/REPOSITORY`
     Images,
-    /// Those of Kubernetes.
+    /// The namespaces of Kubernetes.
     Namespaces,
 }
 

@@ -55,7 +55,7 @@ pub(crate) struct TrustedRoot {
     fingerprint: Digest,
     /// When each certificate authority began to issue certificates, in ascending order, since the Unix epoch.
     starts: Vec<Duration>,
-    /// When the last of them stops.
+    /// When the last certificate authority stops issuing certificates.
     end: Duration,
 }
 
@@ -72,7 +72,7 @@ pub(crate) enum SignedContent<'a> {
 pub(crate) struct SigningCertificate {
     pub(crate) issuer: String,
     pub(crate) identity: String,
-    /// Those of [`CLAIMS`] that it has.
+    /// The values of the [`CLAIMS`] that the certificate has.
     pub(crate) claims: BTreeMap<&'static str, String>,
     /// When a log or a timestamp authority saw the signature, in milliseconds since the Unix epoch; `None` if it is not verified.
     pub(crate) signed_ms: Option<u64>,

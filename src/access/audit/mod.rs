@@ -38,8 +38,10 @@ const WAITING_MAX: usize = 8 << 20;
 /// With more bytes waiting, the disk is not keeping up, and the clients that add the most are slowed down.
 const BEHIND_FROM: usize = WAITING_MAX / 4;
 
-/// How many bytes a client may add to these before its requests wait, and how long each of them waits at most.
+/// How many bytes a client may add to the backlog before its requests wait, while the disk is not keeping up.
 const BEHIND_SHARE: usize = 256 << 10;
+
+/// How long a request waits at most when its client is slowed down.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// How often the thread writes what is waiting.

@@ -102,7 +102,7 @@ pub(crate) struct AuditFilter {
     pub(crate) who: Option<String>,
     pub(crate) repository: Option<GlobMatcher>,
     pub(crate) action: Option<Action>,
-    /// Any of these; empty includes all.
+    /// A record must have one of these digests. An empty list includes all records.
     pub(crate) digests: Vec<String>,
 }
 

@@ -12,7 +12,8 @@ use tokio::time::{Instant, timeout};
 /// use.
 const RATE_MIN: u64 = 1024;
 
-/// The same for a body that is held in memory until it is complete. It must not stay there for long.
+/// The minimum rate, in bytes per second, of a body that is held in memory until it is complete. Such a body must not
+/// stay there for long.
 const MEMORY_RATE_MIN: u64 = 64 * 1024;
 
 /// The time spent waiting for one body, compared with the bytes that arrived.

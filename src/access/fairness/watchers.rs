@@ -37,7 +37,7 @@ pub(crate) struct WatcherPlace {
 }
 
 impl Watchers {
-    /// Watchers keep their connections, so they leave some of those to pulls and pushes.
+    /// Watchers keep their connections open, so their limit leaves some of the `connections` to pulls and pushes.
     pub(super) fn within(connections: usize) -> Self {
         let limit = WATCHERS_MAX.min(connections - connections / 8);
         Self { limit, places: Arc::default(), shortage: Shortage::of(Pool::Watchers) }

@@ -22,13 +22,14 @@ pub(crate) struct Approvals {
 }
 
 impl Approvals {
-    /// Those of the enforced policies, which are evaluated together.
+    /// The approvals of the enforced policies, which are evaluated together.
     pub(crate) fn enforced<'a>(policies: impl Iterator<Item = &'a Policy>, known: &Known) -> Self {
         let enforced = policies.filter(|policy| policy.mode == Mode::Enforce);
         enforced.fold(Self::default(), |approvals, policy| approvals.with(policy, known))
     }
 
-    /// Those that count for a policy. One that is not enforced is evaluated as if it were, in addition to those that are.
+    /// The approvals that count for a policy. A policy that is not enforced is evaluated as if it were, in addition to
+    /// the enforced ones.
     pub(crate) fn beside(self, policy: &Policy, known: &Known) -> Self {
         if policy.mode == Mode::Enforce { self } else { self.with(policy, known) }
     }

@@ -43,7 +43,8 @@ const COUNT_EVERY: Duration = Duration::from_secs(10 * 60);
 /// How long a request waits for the lists of Kubernetes. Commands give up after a minute.
 const REPORT_WITHIN: Duration = Duration::from_secs(50);
 
-/// The same for a block or a new policy, which may be urgent, and can do without the lists.
+/// How long the preview of a block or a new policy waits for the lists of Kubernetes. The change may be urgent, and can
+/// do without the lists.
 const PREVIEW_WITHIN: Duration = Duration::from_secs(10);
 
 /// Once a list has this many images, no further cluster is added to it.
@@ -72,9 +73,9 @@ pub(crate) struct RunningWorkloads {
     admission: Arc<Admission>,
     kubernetes: Option<Kubernetes>,
     reporters: Reporters,
-    /// The last count.
+    /// The result of the last count of the images.
     counted: Arc<Mutex<Option<RunningCounts>>>,
-    /// What was wrong at that time.
+    /// The problems that the last list of the images showed.
     problems: Arc<Mutex<Vec<Problem>>>,
 }
 
@@ -184,7 +185,7 @@ impl RunningWorkloads {
     /// besides those that the chart has set up.
     ///
     /// # Errors
-    /// Those of [`RunningWorkloads::survey`], or no decision is possible.
+    /// [`RunningWorkloads::survey`] fails, or no decision is possible.
     pub(crate) async fn images(&self, mirrored: &[String], only: Option<&str>) -> Result<RunningImages, HttpError> {
         let mut report = RunningImages { revision: self.consensus.applied_index(), ..RunningImages::default() };
         let mut left_out = Vec::new();

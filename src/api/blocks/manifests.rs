@@ -64,7 +64,7 @@ impl<'a> ManifestSearch<'a> {
         Some(digest)
     }
 
-    /// These images with all manifests below them. With `platforms`, only the images for these, and no index.
+    /// Returns `images` and all manifests below them. With `platforms`, returns only their images, and no index.
     pub(super) async fn below(
         &mut self,
         images: &[Digest],

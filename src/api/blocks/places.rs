@@ -30,9 +30,10 @@ pub(crate) struct BlockedPlace {
 /// Finds the repositories of manifests. Its methods block.
 pub(super) struct PlaceSearch {
     registry: Registry,
-    /// The one that the operator has named.
+    /// The repository that the operator has named.
     named: Option<RepositoryName>,
-    /// Those that had one before. The parts and versions of an image are usually in the same few.
+    /// The repositories to search first, because they had an earlier manifest. The parts and versions of an image are
+    /// usually in the same few.
     likely: Vec<RepositoryName>,
 }
 

@@ -29,7 +29,7 @@ pub(crate) struct PlannedVersion {
 pub(super) enum VersionChoice {
     All,
     Current,
-    /// Those that the tag first named at this time or later, in RFC 3339 format.
+    /// The versions that the tag first named at this time or later, in RFC 3339 format.
     Since(String),
 }
 
@@ -38,7 +38,7 @@ pub(super) enum VersionChoice {
 pub(super) struct Versions(pub(super) Vec<PlannedVersion>);
 
 impl Versions {
-    /// Those in the history of a tag, and the manifests that its pods `run`. Does blocking I/O.
+    /// The versions in the history of a tag, and the manifests that its pods `run`. Does blocking I/O.
     pub(super) fn stored(
         registry: &Registry,
         repository: &RepositoryName,
@@ -80,7 +80,7 @@ impl Versions {
         }
     }
 
-    /// Marks those to block. A version without a date is not known to be older than any time.
+    /// Marks the versions to block. A version without a date is not known to be older than any time.
     pub(super) fn choose(&mut self, choice: &VersionChoice) {
         for version in &mut self.0 {
             version.blocked = match choice {
@@ -91,7 +91,7 @@ impl Versions {
         }
     }
 
-    /// The digests of those that are to be blocked, or of the others.
+    /// The digests of the versions that are to be blocked, or of the others.
     pub(super) fn digests(&self, blocked: bool) -> impl Iterator<Item = Digest> {
         self.0.iter().filter(move |version| version.blocked == blocked).map(|version| version.digest)
     }

@@ -48,7 +48,7 @@ pub(super) async fn sync_documents(
 /// How the documents of a source are applied.
 pub(super) struct SyncTerms {
     pub(super) source: DocumentSource,
-    /// The revision after which none of them may have changed.
+    /// The revision after which none of the documents may have changed.
     pub(super) since: Option<u64>,
     pub(super) is_dry_run: bool,
     /// Whether the rest is applied if some need an upgrade to be complete. Otherwise, nothing is.

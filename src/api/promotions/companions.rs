@@ -25,7 +25,7 @@ pub(super) struct CompanionTags {
 }
 
 impl CompanionTags {
-    /// Adds those of an image that has been copied.
+    /// Adds the changes to the companion tags of an image that has been copied.
     pub(super) async fn add(&mut self, node: &Node, plan: &PromotionPlan) -> Result<(), HttpError> {
         let source = plan.route.source.repository.clone();
         let target = &plan.route.target;

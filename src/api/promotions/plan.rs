@@ -70,11 +70,12 @@ impl fmt::Display for PromotionRoute {
 pub(super) struct PromotionPlan {
     pub(super) route: PromotionRoute,
     pub(super) digest: Digest,
-    /// Its own manifests.
+    /// The manifests of the image itself.
     pub(super) parts: HashSet<Digest>,
-    /// Those and the attachments, each before the indexes that list it, and otherwise in the order of their pushes.
+    /// The manifests of the image and of its attachments. Each comes before the indexes that list it, and otherwise
+    /// they are in the order of their pushes.
     pub(super) manifests: Vec<(Digest, ManifestRecord)>,
-    /// Which attachments are not among them, and why.
+    /// Which attachments are left out, and why.
     omissions: Vec<String>,
 }
 

@@ -42,7 +42,7 @@ use arrival::Progress;
 /// The most blobs that are fetched at a time.
 const ARRIVALS_MAX: usize = 200;
 
-/// How many of these may come from one upstream. A slow one must not block the others.
+/// The most blobs that are fetched from one upstream at a time. A slow upstream must not block the others.
 const ARRIVALS_EACH: usize = 60;
 
 /// The pause before the next attempt.

@@ -12,7 +12,7 @@ use crate::values::url::check_not_link_local;
 
 /// The hosts that may have private addresses.
 pub(super) struct Addresses {
-    /// With their ports.
+    /// The hosts of the upstreams, with their ports.
     upstreams: HashSet<(String, u16)>,
     /// HTTP proxies and login servers. No redirect may lead there.
     helpers: HashSet<String>,

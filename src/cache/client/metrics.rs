@@ -39,7 +39,7 @@ impl Metrics {
         }
     }
 
-    /// Adds them to the metrics of the node.
+    /// Adds the metrics about upstreams to those of the node.
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register("upstream_requests", "Requests to other registries by status", self.requests.clone());
         let help = "Pulls that another registry still allows, if it says so";

@@ -121,7 +121,7 @@ impl Archive {
     /// Like [`Self::open`], but creates the directory if it does not exist.
     ///
     /// # Errors
-    /// Those of [`Self::open`], or the directory cannot be created.
+    /// [`Self::open`] fails, or the directory cannot be created.
     pub(super) fn create(name: &str) -> anyhow::Result<Self> {
         if !name.contains("://") {
             ensure!(

@@ -118,7 +118,7 @@ impl FailoverClient {
         })
     }
 
-    /// The same client, which adds its requests to the tally.
+    /// Makes this client add its requests to the tally.
     pub(super) fn counted_in(self, tally: Option<Arc<Mutex<RequestTally>>>) -> Self {
         Self { tally, ..self }
     }

@@ -68,7 +68,7 @@ pub(super) enum Gate<'a> {
 }
 
 impl KubeletSettings {
-    /// Reads them below the root directory of the machine. `rancher` is `k3s` or `rke2`, if one is installed.
+    /// Reads the settings below the root directory of the machine. `rancher` is `k3s` or `rke2`, if one is installed.
     pub(super) fn read(root: &Path, rancher: Option<&str>, process: Option<&KubeletProcess>) -> Self {
         let mut settings = Self::default();
         let has_own_service = rancher.is_none() || process.is_some();

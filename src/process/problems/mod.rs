@@ -1,7 +1,7 @@
 //! Whatever keeps a cluster from doing what its operator expects is a [`Problem`].
 //!
-//! `health` looks for them and hands them to [`Problems`]. `flotilla status`, the pages, the API, the log, the metric
-//! and Kubernetes Events are views of that list.
+//! `node::health` looks for them and hands them to [`Problems`]. `flotilla status`, the pages, the API, the log, the
+//! metric and Kubernetes Events are views of that list.
 
 pub(crate) mod disk_errors;
 mod kinds;

@@ -78,7 +78,8 @@ impl<'a> Package<'a> {
         Self { name, version, kind, source }
     }
 
-    /// The same with a source that a report names beside the URL. An empty one, or the package itself, changes nothing.
+    /// Returns this package with a source that a report names beside the URL. An empty source, or the package's own
+    /// name, changes nothing.
     pub(super) fn built_from(self, source: &'a str) -> Self {
         if source.is_empty() || source == self.name { self } else { Self { source, ..self } }
     }

@@ -44,7 +44,7 @@ pub(crate) struct Statement {
     pub(crate) has_own_root: bool,
     /// The keyless signers whose root verifies it, but who have not made it, each with the difference.
     pub(crate) mismatches: Vec<(String, String)>,
-    /// Those whose root does not verify it, each with the reason.
+    /// The keyless signers whose root does not verify the statement, each with the reason.
     pub(crate) failures: Vec<(String, String)>,
     /// The keyless signers whose identity it claims, but whose root lacks its authority or log.
     pub(crate) outdated_roots: Vec<String>,
