@@ -21,11 +21,12 @@ pub fn check(dir: &Path) -> Result<(), StorageError> {
     durable_file::write_atomically(&dir.join(FORMAT_FILE), own_format().as_bytes())
 }
 
-/// Checks that this release can use a data directory, without changing it. Returns whether this release is recorded in it.
+/// Checks that this release can use a data directory, without changing it. Returns whether this release is already
+/// recorded in it.
 ///
 /// # Errors
-/// `Incompatible` if another release wrote it in another format, `Foreign` if it contains other files, `Corrupt` if the
-/// file `format` is damaged, or missing although there is data.
+/// Returns `Incompatible` if another release wrote the directory in another format, and `Foreign` if it contains
+/// unrelated files. Returns `Corrupt` if the file `format` is damaged, or is missing although there is data.
 pub fn inspect(dir: &Path) -> Result<bool, StorageError> {
     let path = dir.join(FORMAT_FILE);
     let Some(bytes) = durable_file::read(&path)? else {
@@ -39,16 +40,15 @@ pub fn inspect(dir: &Path) -> Result<bool, StorageError> {
     let (found, release) = parse_format(&bytes)
         .ok_or_else(|| StorageError::corrupt(format!("{} is not a format file", path.display())))?;
     if found != DATA_FORMAT {
-        let copy = match found < DATA_FORMAT {
-            true => {
-                ". To keep the images, run both releases on different ports, and copy them: \
-                 `flotilla import http://OLD-NODE:5000 --url https://NEW-NODE:5000`"
-            }
-            false => "",
+        let copy_advice = if found < DATA_FORMAT {
+            ". To keep the images, run both releases on different ports, and copy them: \
+             `flotilla import http://OLD-NODE:5000 --url https://NEW-NODE:5000`"
+        } else {
+            ""
         };
         let what = format!(
             "Flotilla {release} wrote the data directory {} in format {found}, but Flotilla {RELEASE} uses format \
-             {DATA_FORMAT}: run Flotilla {release} on this node{copy}",
+             {DATA_FORMAT}: run Flotilla {release} on this node{copy_advice}",
             dir.display()
         );
         return Err(StorageError::Incompatible { what });
@@ -65,26 +65,30 @@ pub fn repair(dir: &Path) -> Result<(), StorageError> {
     }
 }
 
+/// The content of the file `format` as this release writes it.
 fn own_format() -> String {
     format!("flotilla {DATA_FORMAT}\nrelease {RELEASE}\n")
 }
 
-/// The format and the last release that used the directory. Ignores anything that later releases add after the second
-/// line.
+/// Parses the file `format`. Returns the format and the last release that used the directory. Ignores anything that
+/// later releases add after the second line.
 fn parse_format(bytes: &[u8]) -> Option<(u32, &str)> {
     let mut lines = std::str::from_utf8(bytes).ok()?.lines();
     let format = lines.next()?.strip_prefix("flotilla ")?.parse().ok()?;
+    let release = lines.next().and_then(|line| line.strip_prefix("release "));
     // The first release did not write its version.
-    Some((format, lines.next().and_then(|line| line.strip_prefix("release ")).unwrap_or("0.1.0")))
+    Some((format, release.unwrap_or("0.1.0")))
 }
 
-/// An empty data directory may contain what an earlier start has left, and `lost+found` of a new file system.
+/// Fails with `Foreign` unless the directory is empty. Files left by an earlier start do not count, nor does the
+/// `lost+found` of a new file system.
 fn check_empty(dir: &Path) -> Result<(), StorageError> {
     let entries = std::fs::read_dir(dir).map_err(|error| StorageError::io(dir, error))?;
     for entry in entries {
         let name = entry.map_err(|error| StorageError::io(dir, error))?.file_name();
         let name = name.to_string_lossy();
-        if !["lock", "lost+found"].contains(&name.as_ref()) && !name.starts_with('.') {
+        let is_expected = name == "lock" || name == "lost+found" || name.starts_with('.');
+        if !is_expected {
             return Err(StorageError::Foreign { folder: dir.to_path_buf(), name: name.into_owned() });
         }
     }

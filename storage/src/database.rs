@@ -1,5 +1,5 @@
-//! A wrapper around sled: keeps its settings in one place, converts its panics into errors, and closes the database
-//! after the first one.
+//! A wrapper around sled. It keeps sled's settings in one place, converts its panics into errors, and closes the
+//! database after the first error.
 
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,24 +11,31 @@ use crate::durable_file;
 use crate::error::StorageError;
 use crate::sync;
 
-/// A database that this process has just dropped may hold sled's own lock a little longer, in one of sled's threads.
-/// The lock of the data directory keeps other processes out, so it is safe to wait.
+/// How long to wait for sled's own lock. After this process has dropped a database, one of sled's threads may hold that
+/// lock a little longer. Waiting is safe, because the lock of the data directory keeps other processes out.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The largest value that is ever passed to sled, in bytes. Pages over about 128 KiB are stored in files that sled
 /// never syncs, and a leaf only splits when it has more than 16 entries.
 pub(crate) const MAX_VALUE_BYTES: usize = 4096;
 
-/// One round frees the replaced pages of at least this many rows: it takes eight bags of 64 pages.
-const ROWS_FREED: usize = 64;
+/// One flush of crossbeam's epoch collector frees the replaced pages of at least this many rows: it collects eight bags
+/// of 64 pages.
+const ROWS_PER_EPOCH_FLUSH: usize = 64;
+
+/// How many times the deletion of a directory is retried.
+const REMOVE_RETRIES: usize = 50;
+
+/// The pause before another attempt to open a database or to delete its directory.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 pub(crate) struct Options {
     /// The size of sled's page cache.
     pub(crate) cache_bytes: u64,
 }
 
-/// An open sled database. After the first error or panic, every call returns `Closed`, and [`Database::failure`] has the
-/// reason.
+/// An open sled database. After the first error or panic, every call returns `Closed`, and [`Database::failure`]
+/// returns the reason.
 pub(crate) struct Database {
     // `None` only while dropping.
     db: Option<sled::Db>,
@@ -50,10 +57,10 @@ impl Database {
             .use_compression(false);
         let started = Instant::now();
         let db = loop {
-            match caught(path, "opening", || config.open()) {
+            match catch_failure(path, "opening", || config.open()) {
                 Ok(db) => break db,
                 Err(error) if is_locked(&error) && started.elapsed() < LOCK_TIMEOUT => {
-                    std::thread::sleep(Duration::from_millis(10));
+                    std::thread::sleep(RETRY_PAUSE);
                 }
                 Err(error) => return Err(error),
             }
@@ -73,7 +80,7 @@ impl Database {
             Some(db) if self.failure.get().is_none() => db,
             _ => return Err(StorageError::Closed),
         };
-        caught(&self.path, doing, || work(db)).inspect_err(|error| {
+        catch_failure(&self.path, doing, || work(db)).inspect_err(|error| {
             tracing::error!(%error, "the database is closed");
             self.close(error.clone());
         })
@@ -85,23 +92,29 @@ impl Database {
     /// no matter how many rows it has, so a node that writes more than it reads would use more and more memory.
     pub(crate) fn apply(&self, doing: &'static str, batch: sled::Batch, rows: usize) -> Result<(), StorageError> {
         self.run(doing, |db| db.apply_batch(batch))?;
-        (0..=rows / ROWS_FREED).for_each(|_| crossbeam_epoch::pin().flush());
+        for _ in 0..=rows / ROWS_PER_EPOCH_FLUSH {
+            crossbeam_epoch::pin().flush();
+        }
         Ok(())
     }
 
-    /// For calls that do not use sled: they must also fail after the first error.
+    /// Fails with `Closed` if the database is closed. Calls that do not use sled need this check, because they must
+    /// also fail after the first error.
     pub(crate) fn check_open(&self) -> Result<(), StorageError> {
-        self.failure.get().map_or(Ok(()), |_| Err(StorageError::Closed))
+        if self.failure.get().is_some() { Err(StorageError::Closed) } else { Ok(()) }
     }
 
-    /// Closes it permanently. If it is already closed, the first reason remains.
+    /// Closes the database permanently. If it is already closed, the first reason is kept.
     pub(crate) fn close(&self, reason: StorageError) {
         let _ = self.failure.set(reason);
     }
 
-    /// Fails with the reason if it is closed.
+    /// Fails with the original reason if the database is closed.
     pub(crate) fn failure(&self) -> Result<(), StorageError> {
-        self.failure.get().map_or(Ok(()), |reason| Err(reason.clone()))
+        match self.failure.get() {
+            Some(reason) => Err(reason.clone()),
+            None => Ok(()),
+        }
     }
 }
 
@@ -115,8 +128,8 @@ impl Drop for Database {
     }
 }
 
-/// Removes an index of pages that sled did not finish, because the process was killed while it opened the database. sled
-/// 0.34 would read this file instead of the previous one, which is still there, and report damage.
+/// Removes a page index that sled did not finish because the process was killed while it opened the database. sled 0.34
+/// would read this file instead of the previous index, which still exists, and report damage.
 fn remove_unfinished(path: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
@@ -129,11 +142,16 @@ fn remove_unfinished(path: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-fn caught<T>(path: &Path, doing: &'static str, work: impl FnOnce() -> sled::Result<T>) -> Result<T, StorageError> {
+/// Runs sled code, and converts its error or panic into a [`StorageError`].
+fn catch_failure<T>(
+    path: &Path,
+    doing: &'static str,
+    work: impl FnOnce() -> sled::Result<T>,
+) -> Result<T, StorageError> {
     let failed = |message| StorageError::Sled { path: path.to_path_buf(), doing, message };
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(value)) => Ok(value),
-        // Says nothing about the data.
+        // These errors do not mean that the data is damaged.
         Ok(Err(sled::Error::Io(error)))
             if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::PermissionDenied) =>
         {
@@ -154,15 +172,15 @@ fn is_locked(error: &StorageError) -> bool {
 
 /// Deletes a directory with its contents. Retries if sled's threads are still writing a last file into it.
 pub(crate) fn remove_folder(path: &Path) -> Result<(), StorageError> {
-    let mut attempts = 0;
+    let mut retries = 0;
     loop {
         match std::fs::remove_dir_all(path) {
             Ok(()) => return Ok(()),
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            Err(_) if attempts < 50 => attempts += 1,
+            Err(_) if retries < REMOVE_RETRIES => retries += 1,
             Err(error) => return Err(StorageError::io(path, error)),
         }
-        std::thread::sleep(Duration::from_millis(10));
+        std::thread::sleep(RETRY_PAUSE);
     }
 }
 

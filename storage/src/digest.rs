@@ -9,6 +9,12 @@ use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::Digest as _;
 
+/// The length of the longest raw digest, SHA-512, in bytes.
+const RAW_MAX: usize = 64;
+
+/// The length of the longest digest in hexadecimal digits.
+const HEX_MAX: usize = 2 * RAW_MAX;
+
 /// The two registered digest algorithms of the OCI Image Specification. Their order and key bytes are permanent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -56,7 +62,7 @@ impl Algorithm {
 pub struct Digest {
     algorithm: Algorithm,
     // Bytes beyond the algorithm's length are always zero, so that the derived comparisons are correct.
-    raw: [u8; 64],
+    raw: [u8; RAW_MAX],
 }
 
 /// Why a text is not a digest that this registry supports.
@@ -90,11 +96,11 @@ impl Digest {
 
     /// The raw digest as lower-case hex, without the algorithm.
     pub fn hex(&self) -> String {
-        self.write_hex(&mut [0; 128]).to_owned()
+        self.write_hex(&mut [0; HEX_MAX]).to_owned()
     }
 
-    // `hex::encode` collects single characters, and every request needs this several times.
-    fn write_hex<'a>(&self, buffer: &'a mut [u8; 128]) -> &'a str {
+    // Avoids `hex::encode`, which collects single characters: every request needs the hex form several times.
+    fn write_hex<'a>(&self, buffer: &'a mut [u8; HEX_MAX]) -> &'a str {
         let digits = &mut buffer[..2 * self.algorithm.size_bytes()];
         hex::encode_to_slice(self.as_bytes(), digits).expect("two digits for each byte");
         std::str::from_utf8(digits).expect("digits are ASCII")
@@ -107,7 +113,8 @@ impl Digest {
         KEY.hash_one(self)
     }
 
-    /// One byte for the algorithm, then the raw digest. This form can be sorted and never changes.
+    /// The digest as part of a key: one byte for the algorithm, then the raw digest. This form is sortable and
+    /// permanent.
     pub fn to_key(&self) -> Vec<u8> {
         let mut key = Vec::with_capacity(1 + self.algorithm.size_bytes());
         key.push(self.algorithm.key_byte());
@@ -126,7 +133,7 @@ impl Digest {
         if bytes.len() != algorithm.size_bytes() {
             return None;
         }
-        let mut raw = [0; 64];
+        let mut raw = [0; RAW_MAX];
         raw[..bytes.len()].copy_from_slice(bytes);
         Some(Digest { algorithm, raw })
     }
@@ -134,7 +141,7 @@ impl Digest {
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.algorithm.name(), self.write_hex(&mut [0; 128]))
+        write!(f, "{}:{}", self.algorithm.name(), self.write_hex(&mut [0; HEX_MAX]))
     }
 }
 
@@ -150,30 +157,29 @@ impl FromStr for Digest {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (name, encoded) = text.split_once(':').ok_or(ParseDigestError::Malformed)?;
         let Some(algorithm) = Algorithm::from_name(name) else {
-            let well_formed = is_algorithm(name) && is_encoded(encoded);
-            return Err(if well_formed {
-                ParseDigestError::UnsupportedAlgorithm(name.to_owned())
-            } else {
-                ParseDigestError::Malformed
-            });
+            if is_algorithm(name) && is_encoded(encoded) {
+                return Err(ParseDigestError::UnsupportedAlgorithm(name.to_owned()));
+            }
+            return Err(ParseDigestError::Malformed);
         };
         // With upper-case hex, the same content would have two names.
         if encoded.bytes().any(|byte| byte.is_ascii_uppercase()) {
             return Err(ParseDigestError::Malformed);
         }
-        let mut raw = [0; 64];
+        let mut raw = [0; RAW_MAX];
         hex::decode_to_slice(encoded, &mut raw[..algorithm.size_bytes()]).map_err(|_| ParseDigestError::Malformed)?;
         Ok(Digest { algorithm, raw })
     }
 }
 
-/// `algorithm-component [algorithm-separator algorithm-component]*` in the specification's grammar.
+/// Whether `name` matches `algorithm-component [algorithm-separator algorithm-component]*` in the specification's
+/// grammar.
 fn is_algorithm(name: &str) -> bool {
     name.split(['+', '.', '_', '-'])
         .all(|part| !part.is_empty() && part.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit()))
 }
 
-/// `encoded` in the specification's grammar.
+/// Whether `text` matches `encoded` in the specification's grammar.
 fn is_encoded(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'=' | b'_' | b'-'))
 }
@@ -218,12 +224,13 @@ impl Visitor<'_> for DigestVisitor {
 
 /// Hashes content in pieces. Cloning it forks the computation.
 #[derive(Clone)]
-pub struct Hasher(State);
+pub struct Hasher(HasherState);
 
 #[derive(Clone)]
-enum State {
+enum HasherState {
     Sha256(sha2::Sha256),
-    /// Without SHA instructions, sha2 falls back to portable code. ring uses vector instructions, and is about twice as fast.
+    /// SHA-256 for processors without SHA instructions. There, sha2 falls back to portable code, while ring uses vector
+    /// instructions and is about twice as fast.
     Sha256WithVectors(ring::digest::Context),
     Sha512(sha2::Sha512),
 }
@@ -238,37 +245,37 @@ fn has_sha_instructions() -> bool {
 }
 
 impl Hasher {
-    /// Starts without content.
+    /// Creates a hasher that has seen no content.
     pub fn new(algorithm: Algorithm) -> Self {
         Hasher(match algorithm {
-            Algorithm::Sha256 if has_sha_instructions() => State::Sha256(sha2::Sha256::new()),
-            Algorithm::Sha256 => State::Sha256WithVectors(ring::digest::Context::new(&ring::digest::SHA256)),
-            Algorithm::Sha512 => State::Sha512(sha2::Sha512::new()),
+            Algorithm::Sha256 if has_sha_instructions() => HasherState::Sha256(sha2::Sha256::new()),
+            Algorithm::Sha256 => HasherState::Sha256WithVectors(ring::digest::Context::new(&ring::digest::SHA256)),
+            Algorithm::Sha512 => HasherState::Sha512(sha2::Sha512::new()),
         })
     }
 
     /// Appends a piece.
     pub fn update(&mut self, bytes: &[u8]) {
         match &mut self.0 {
-            State::Sha256(hasher) => hasher.update(bytes),
-            State::Sha256WithVectors(hasher) => hasher.update(bytes),
-            State::Sha512(hasher) => hasher.update(bytes),
+            HasherState::Sha256(hasher) => hasher.update(bytes),
+            HasherState::Sha256WithVectors(hasher) => hasher.update(bytes),
+            HasherState::Sha512(hasher) => hasher.update(bytes),
         }
     }
 
     /// The digest of everything appended.
     pub fn finish(self) -> Digest {
-        let mut raw = [0; 64];
+        let mut raw = [0; RAW_MAX];
         let algorithm = match self.0 {
-            State::Sha256(hasher) => {
+            HasherState::Sha256(hasher) => {
                 raw[..32].copy_from_slice(&hasher.finalize());
                 Algorithm::Sha256
             }
-            State::Sha256WithVectors(hasher) => {
+            HasherState::Sha256WithVectors(hasher) => {
                 raw[..32].copy_from_slice(hasher.finish().as_ref());
                 Algorithm::Sha256
             }
-            State::Sha512(hasher) => {
+            HasherState::Sha512(hasher) => {
                 raw.copy_from_slice(&hasher.finalize());
                 Algorithm::Sha512
             }

@@ -15,12 +15,12 @@ use crate::error::StorageError;
 /// On return the new content is durable.
 ///
 /// # Errors
-/// `Io`. The old file still exists then, unless only the last step failed, which syncs the directory.
+/// After an error, the old file still exists, unless only the last step failed, which syncs the directory.
 pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     write_with_mode(path, bytes, 0o666)
 }
 
-/// Like [`write_atomically`], but only this user may read the file (mode 0600).
+/// Replaces a file like [`write_atomically`], but only this user may read the new file (mode 0600).
 pub fn write_secret_atomically(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     write_with_mode(path, bytes, 0o600)
 }
@@ -32,6 +32,7 @@ fn write_with_mode(path: &Path, bytes: &[u8], mode: u32) -> Result<(), StorageEr
     name.push(path.file_name().unwrap_or_default());
     name.push(format!(".tmp-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed)));
     let temporary = path.with_file_name(name);
+
     let result = write_and_sync(&temporary, bytes, mode)
         .and_then(|()| fs::rename(&temporary, path))
         .map_err(|source| StorageError::io(path, source));
@@ -39,6 +40,7 @@ fn write_with_mode(path: &Path, bytes: &[u8], mode: u32) -> Result<(), StorageEr
         let _ = fs::remove_file(&temporary);
     }
     result?;
+
     // After a power cut the rename itself may be lost, although the caller has relied on it.
     sync_folder(parent_of(path))
 }
@@ -61,7 +63,7 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
 /// Creates a directory and its missing parents, and makes them durable. Does nothing if the directory exists.
 ///
 /// # Errors
-/// `Io`, also if the path exists but is not a directory.
+/// Also fails if the path exists but is not a directory.
 pub fn create_dir_durably(path: &Path) -> Result<(), StorageError> {
     if path.is_dir() {
         return Ok(());
@@ -118,7 +120,7 @@ impl Lock {
 /// Locks a data directory for this process. Does not wait.
 ///
 /// # Errors
-/// `Io` of kind `WouldBlock` if another process (or this one) holds the lock, or any other kind.
+/// Returns `Io` of the kind `WouldBlock` if a process, including this one, already holds the lock.
 pub fn lock_folder(dir: &Path) -> Result<Lock, StorageError> {
     let path = dir.join("lock");
     let file = OpenOptions::new()

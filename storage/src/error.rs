@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 /// Why bytes could not be stored or read back.
 ///
-/// It can be cloned, because every caller that waited for a failed sync gets the same error.
+/// The error can be cloned, because every caller that waited for a failed sync gets the same one.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StorageError {
     /// An operating system error at a path.
@@ -31,10 +31,10 @@ pub enum StorageError {
     /// The data that was read is not what was written. Never treat it as missing.
     #[error("damaged data: {what}")]
     Corrupt {
-        /// What is damaged and how. Must be understandable on its own.
+        /// What is damaged and how. The text must be understandable on its own.
         what: String,
     },
-    /// The data is intact, but another release of Flotilla must run with it.
+    /// The data is intact, but only another release of Flotilla can use it.
     #[error("{what}")]
     Incompatible {
         /// The releases or formats that do not match, and what to do.
@@ -48,7 +48,7 @@ pub enum StorageError {
     Foreign {
         /// The directory.
         folder: PathBuf,
-        /// A file or directory in it.
+        /// The name of a file or directory that the data directory contains.
         name: String,
     },
     /// A flush would not reach the disk, because the program was linked so that sled calls the C library's function.
@@ -57,7 +57,7 @@ pub enum StorageError {
     /// The store was closed, either by its owner or after an earlier error.
     #[error("the store is closed")]
     Closed,
-    /// The work has panicked, which is a bug.
+    /// A task has panicked, which is a bug.
     #[error("the work has panicked; the log has the reason")]
     Panicked,
     /// Entries or a vote that were durable are missing from the log. This node must not vote under its id.
@@ -77,12 +77,13 @@ pub enum StorageError {
         /// The generation, which will never be used.
         generation: u64,
     },
-    /// There is no room for blobs: the rest of the disk is reserved for the log and the state, or they have reached their limit.
+    /// There is no room for blobs: either the rest of the disk is reserved for the log and the state, or the blobs have
+    /// reached their size limit.
     #[error("{} {reason}", folder.display())]
     Full {
         /// A directory on the disk.
         folder: PathBuf,
-        /// Which of the two it is, with the sizes.
+        /// Which limit was reached, with the sizes.
         reason: String,
     },
     /// The caller should have split or refused this data.
@@ -90,7 +91,7 @@ pub enum StorageError {
     TooLarge {
         /// What is too large.
         what: &'static str,
-        /// Its size in bytes.
+        /// The actual size in bytes.
         bytes: u64,
         /// The limit in bytes.
         limit: u64,
@@ -103,7 +104,7 @@ impl StorageError {
         StorageError::Io { path: path.to_path_buf(), error: Arc::new(error) }
     }
 
-    /// Whether too many files are open. This is temporary, and says nothing about the file itself.
+    /// Whether the error means that too many files are open. That is temporary, and says nothing about the file itself.
     pub fn is_out_of_files(&self) -> bool {
         let codes = [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE].map(|code| Some(code.raw_os_error()));
         matches!(self, StorageError::Io { error, .. } if codes.contains(&error.raw_os_error()))

@@ -4,6 +4,8 @@
 //! little-endian, over kind, version, length and payload), and the payload. This is permanent, and `testdata/` pins the
 //! bytes.
 
+use std::ops::Range;
+
 use crate::error::StorageError;
 
 /// The first bytes of every envelope.
@@ -12,7 +14,13 @@ pub const MAGIC: [u8; 4] = *b"FLOT";
 /// The size of an envelope without its payload, in bytes.
 pub const HEADER_BYTES: usize = 14;
 
-/// The kinds that this crate uses. Permanent. Other crates use kinds from 16 on.
+/// The position of the payload length in the header.
+const LENGTH_FIELD: Range<usize> = 6..10;
+
+/// The part of the header that the checksum covers: kind, version and payload length.
+const CHECKSUMMED_FIELDS: Range<usize> = 4..10;
+
+/// The envelope kinds that this crate uses. Their numbers are permanent. Other crates use kinds from 16 on.
 pub mod kind {
     /// One entry of the log.
     pub const LOG_ENTRY: u8 = 1;
@@ -39,7 +47,7 @@ pub fn seal(kind: u8, version: u8, payload: &[u8]) -> Vec<u8> {
     bytes.extend_from_slice(&MAGIC);
     bytes.extend_from_slice(&[kind, version]);
     bytes.extend_from_slice(&length);
-    bytes.extend_from_slice(&checksum(&bytes[4..10], payload).to_le_bytes());
+    bytes.extend_from_slice(&checksum(&bytes[CHECKSUMMED_FIELDS], payload).to_le_bytes());
     bytes.extend_from_slice(payload);
     bytes
 }
@@ -52,24 +60,32 @@ pub fn kind_of(bytes: &[u8]) -> Option<u8> {
 /// Splits off the first of several consecutive envelopes. Does not verify its content.
 ///
 /// # Errors
-/// `Corrupt` if the bytes do not begin with a complete envelope.
+/// Returns `Corrupt` if the bytes do not begin with a complete envelope.
 pub fn split_first(bytes: &[u8]) -> Result<(&[u8], &[u8]), StorageError> {
-    let length = bytes.get(6..10).and_then(|length| length.first_chunk()).map(|length| u32::from_le_bytes(*length));
-    let end = length.and_then(|length| HEADER_BYTES.checked_add(length as usize));
-    let split = end.and_then(|end| bytes.split_at_checked(end)).filter(|_| bytes.starts_with(&MAGIC));
+    let split = envelope_bytes(bytes).and_then(|end| bytes.split_at_checked(end));
     split.ok_or_else(|| StorageError::corrupt("an envelope is missing or incomplete"))
+}
+
+/// The size that the first envelope claims to have, with its header; `None` if the bytes do not begin like an envelope.
+fn envelope_bytes(bytes: &[u8]) -> Option<usize> {
+    if !bytes.starts_with(&MAGIC) {
+        return None;
+    }
+    let length = bytes.get(LENGTH_FIELD)?.first_chunk::<4>()?;
+    HEADER_BYTES.checked_add(u32::from_le_bytes(*length) as usize)
 }
 
 /// Verifies an envelope of the expected kind and returns its payload.
 ///
 /// # Errors
-/// `Incompatible` if a newer release wrote it, `Corrupt` for anything else that differs from what [`seal`] writes.
+/// Returns `Incompatible` if a newer release wrote the envelope, and `Corrupt` if it differs in any other way from what
+/// [`seal`] writes.
 pub fn open(kind: u8, known_version: u8, bytes: &[u8]) -> Result<&[u8], StorageError> {
     let (_, payload) = open_versioned(kind, known_version, bytes)?;
     Ok(payload)
 }
 
-/// Like [`open`], but also returns the version of the payload, which is between 1 and the known version.
+/// Verifies an envelope like [`open`]. Returns its version, which is between 1 and `known_version`, and its payload.
 pub fn open_versioned(kind: u8, known_version: u8, bytes: &[u8]) -> Result<(u8, &[u8]), StorageError> {
     let Some((header, payload)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
         return Err(StorageError::corrupt(format!("an envelope of kind {kind} is truncated to {} bytes", bytes.len())));
@@ -84,7 +100,7 @@ pub fn open_versioned(kind: u8, known_version: u8, bytes: &[u8]) -> Result<(u8, 
         return Err(StorageError::corrupt(format!("an envelope of kind {kind} has only {found} of {length} bytes")));
     }
     // Checked before the version: a flipped bit there must not make an operator look for a newer release.
-    if checksum(&header[4..10], payload) != u32::from_le_bytes([c0, c1, c2, c3]) {
+    if checksum(&header[CHECKSUMMED_FIELDS], payload) != u32::from_le_bytes([c0, c1, c2, c3]) {
         return Err(StorageError::corrupt(format!("checksum mismatch in an envelope of kind {kind}")));
     }
     if found_kind != kind {

@@ -2,7 +2,7 @@
 
 /// The first byte of every row's key.
 ///
-/// Permanent: a byte that was used once keeps its meaning forever. Add variants, never reuse or renumber them.
+/// The bytes are permanent: each keeps its meaning forever. Add variants, but never reuse or renumber them.
 #[repr(u8)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Keyspace {
@@ -28,11 +28,11 @@ pub enum Keyspace {
     History = b'h',
     /// Changes of tags and manifests, in order.
     Change = b'c',
-    /// Manifests that refer to another one, by subject.
+    /// Manifests that refer to another manifest, by subject.
     Referrer = b's',
     /// How many manifests of a repository name a digest that the repository has no link to.
     Use = b'u',
-    /// Unused content, by the time since when it is unused.
+    /// Unused content, ordered by the time at which it became unused.
     Garbage = b'g',
     /// Digests whose files were collected, and when.
     Collected = b'x',

@@ -7,18 +7,27 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-/// How many of the last measurements count for the median, and for how long.
+/// How many of the latest measurements count for the median.
 const RECENT_MAX: usize = 50;
+
+/// How long a measurement counts for the median.
 const RECENT_FOR: Duration = Duration::from_secs(60);
 
-/// Fewer measurements say too little.
+/// The fewest measurements that give a meaningful median.
 const RECENT_MIN: usize = 5;
 
 /// The durations of one kind of operation. Clones share them.
 #[derive(Clone)]
 pub struct Latency {
     histogram: Histogram,
-    recent: Arc<Mutex<VecDeque<(Instant, Duration)>>>,
+    recent: Arc<Mutex<VecDeque<LatencySample>>>,
+}
+
+/// The measurement of one operation.
+#[derive(Clone, Copy)]
+struct LatencySample {
+    recorded_at: Instant,
+    duration: Duration,
 }
 
 impl Default for Latency {
@@ -36,10 +45,10 @@ impl Latency {
         if recent.len() == RECENT_MAX {
             recent.pop_front();
         }
-        recent.push_back((Instant::now(), duration));
+        recent.push_back(LatencySample { recorded_at: Instant::now(), duration });
     }
 
-    /// All operations so far, in seconds.
+    /// The durations of all operations so far, in seconds.
     pub fn histogram(&self) -> Histogram {
         self.histogram.clone()
     }
@@ -47,10 +56,13 @@ impl Latency {
     /// The median of the last operations; `None` if there were too few in the last minute.
     pub fn recent_median(&self) -> Option<Duration> {
         let recent = self.recent.lock().clone();
-        let mut durations: Vec<_> =
-            recent.into_iter().filter(|(at, _)| at.elapsed() < RECENT_FOR).map(|(_, duration)| duration).collect();
+        let unexpired = recent.into_iter().filter(|sample| sample.recorded_at.elapsed() < RECENT_FOR);
+        let mut durations: Vec<_> = unexpired.map(|sample| sample.duration).collect();
+        if durations.len() < RECENT_MIN {
+            return None;
+        }
         durations.sort_unstable();
-        (durations.len() >= RECENT_MIN).then(|| durations[durations.len() / 2])
+        Some(durations[durations.len() / 2])
     }
 }
 

@@ -1,4 +1,5 @@
-//! Bugs that show that the failure tests would find them. Only builds with the feature `planted-bugs` contain them.
+//! Deliberate bugs, which prove that the failure tests would find them. Only builds with the feature `planted-bugs`
+//! contain them.
 
 /// A bug. The environment variable `PLANTED_BUG` selects one by its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,21 +14,21 @@ pub enum Bug {
     ForgetVote,
     /// Unused blobs are deleted at once.
     CollectWithoutGrace,
-    /// A node that catches up gets one row less.
+    /// A node that catches up misses one row.
     SkipRow,
-    /// A new release applies an entry in another way than the former one, at the same level.
+    /// A new release applies an entry differently from the previous release, at the same level.
     ApplyDifferently,
     /// A request that is repeated is applied again.
     ForgetRequests,
     /// A new node votes before it has the log.
     VoteAtOnce,
-    /// A member is removed even if the others are no quorum.
+    /// A member is removed even if the remaining members do not form a quorum.
     RemoveWithoutQuorum,
     /// The level is raised while older releases still run.
     RaiseLevelEarly,
     /// The leader accepts a node at a new address without checking whether it is a copy.
     TrustMoves,
-    /// The signature of an image that is gone takes a place among the newest tags.
+    /// The signature of a deleted image counts as one of the newest tags.
     CountOrphansAsReleases,
     /// An import pushes a cached index as if it had all its platforms.
     ImportPartialAsWhole,
@@ -37,11 +38,11 @@ pub enum Bug {
     IgnoreTagBeforeDigest,
     /// An import replaces blocks with those of the backup.
     ImportReplacesBlocks,
-    /// A take-over does not raise the number of the lead.
+    /// A takeover does not increase the number of the lead.
     TakeOverKeepsNumber,
-    /// A site does not take the secrets that have ended at the other one.
+    /// A site ignores the secrets that have ended at the other site.
     IgnoreEndedSecrets,
-    /// A follower goes on serving the layers of the images that its source has deleted.
+    /// A follower keeps serving the layers of the images that its source has deleted.
     ServeDeletedLayers,
     /// The quotas of a follower apply to the changes that it copies.
     QuotaStopsCopies,

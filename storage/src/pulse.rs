@@ -1,30 +1,30 @@
 //! Shows whether a writer thread makes progress: how long it has been busy with its current work.
 //!
-//! It is read without a lock, because a caller that checks for a hanging disk must not hang as well.
+//! The value is read without a lock, because a caller that checks for a hanging disk must not hang as well.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// When the thread started its current work. One thread writes this, any thread can read it.
+/// When a writer thread started its current work. Only that thread updates the value; any thread can read it.
 pub(crate) struct Pulse {
-    zero: Instant,
-    /// As in [`Pulse::now_ms`]; 0 while the thread is idle.
+    created: Instant,
+    /// When the current work started, on the clock of [`Pulse::now_ms`]; 0 while the thread is idle.
     since_ms: AtomicU64,
 }
 
 impl Default for Pulse {
     fn default() -> Self {
-        Pulse { zero: Instant::now(), since_ms: AtomicU64::new(0) }
+        Pulse { created: Instant::now(), since_ms: AtomicU64::new(0) }
     }
 }
 
 impl Pulse {
-    /// The thread starts some work.
+    /// Records that the thread starts some work.
     pub(crate) fn begin(&self) {
         self.since_ms.store(self.now_ms(), Ordering::Relaxed);
     }
 
-    /// The thread has finished it.
+    /// Records that the thread has finished its work.
     pub(crate) fn end(&self) {
         self.since_ms.store(0, Ordering::Relaxed);
     }
@@ -37,9 +37,9 @@ impl Pulse {
         }
     }
 
-    /// Milliseconds since `zero`, plus 1.
+    /// The milliseconds since this was created, plus 1, because 0 means idle.
     fn now_ms(&self) -> u64 {
-        1 + self.zero.elapsed().as_millis() as u64
+        1 + self.created.elapsed().as_millis() as u64
     }
 }
 
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn a_thread_is_busy_from_the_beginning_of_a_piece_to_its_end() {
-        let pulse = Pulse { zero: Instant::now() - Duration::from_secs(60), since_ms: AtomicU64::new(0) };
+        let pulse = Pulse { created: Instant::now() - Duration::from_secs(60), since_ms: AtomicU64::new(0) };
         assert_eq!(pulse.busy_for(), Duration::ZERO);
         pulse.begin();
         assert!(pulse.busy_for() < Duration::from_secs(50), "the time before does not count");

@@ -14,18 +14,18 @@ use crate::error::StorageError;
 // Hidden, because an otherwise empty data directory must still count as empty.
 const FILE: &str = ".reserve";
 
-/// The size of the file.
+/// The size of the reserve file.
 const RESERVED_BYTES: u64 = 64 << 20;
 
-/// A running node deletes the file when less than this is free. Whatever fills the disk has its own error by then, and
-/// usually stops. Earlier, it would use up the reserve as well.
+/// A running node deletes the reserve file when less than this is free. By then, the program that fills the disk has
+/// got an error of its own, and usually stops. If the reserve were released earlier, that program would use it up too.
 const FULL_BYTES: u64 = 1 << 20;
 
-/// A node that starts needs this much.
+/// The free space that a node needs to start.
 const START_BYTES: u64 = 32 << 20;
 
-/// The file is created when at least this much is free.
-const HELD_FROM_BYTES: u64 = 4 * RESERVED_BYTES;
+/// The reserve file is created only if at least this much is free.
+const MIN_FREE_TO_RESERVE_BYTES: u64 = 4 * RESERVED_BYTES;
 
 /// Free disk space for this process, in bytes.
 pub(crate) fn free_bytes(dir: &Path) -> Result<u64, StorageError> {
@@ -33,11 +33,12 @@ pub(crate) fn free_bytes(dir: &Path) -> Result<u64, StorageError> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Deletes the file if the node cannot start without its space.
+/// Deletes the reserve file if the node cannot start without its space.
 pub fn release_for_start(dir: &Path) -> Result<(), StorageError> {
     release_below(dir, START_BYTES)
 }
 
+/// Deletes the reserve file if fewer than `needed` bytes are free.
 fn release_below(dir: &Path, needed: u64) -> Result<(), StorageError> {
     let path = dir.join(FILE);
     let free = free_bytes(dir)?;
@@ -55,11 +56,11 @@ fn release_below(dir: &Path, needed: u64) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Creates the file if there is enough space, or deletes it if the disk is full. Does nothing on file systems that cannot
-/// reserve space.
+/// Creates the reserve file if there is enough space, or deletes it if the disk is full. Does nothing on file systems
+/// that cannot reserve space.
 pub fn hold(dir: &Path) -> Result<(), StorageError> {
     let path = dir.join(FILE);
-    if path.exists() || free_bytes(dir)? < HELD_FROM_BYTES {
+    if path.exists() || free_bytes(dir)? < MIN_FREE_TO_RESERVE_BYTES {
         return release_below(dir, FULL_BYTES);
     }
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);

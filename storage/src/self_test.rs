@@ -9,17 +9,17 @@ use crate::sync::sync_calls;
 /// Opens a temporary database in `dir`, writes to it, flushes it and deletes it.
 ///
 /// # Errors
-/// `SyncNotDurable` if the flush did not sync, or any error while opening or writing.
+/// Returns `SyncNotDurable` if the flush did not sync.
 pub fn self_test(dir: &Path) -> Result<(), StorageError> {
     let path = dir.join(format!(".sync-self-test-{}", std::process::id()));
-    let result = write_and_compare(&path);
+    let result = write_and_check_sync(&path);
     if let Err(error) = std::fs::remove_dir_all(&path) {
         tracing::warn!(path = %path.display(), %error, "could not delete the temporary database of the sync self-test");
     }
     result
 }
 
-fn write_and_compare(path: &Path) -> Result<(), StorageError> {
+fn write_and_check_sync(path: &Path) -> Result<(), StorageError> {
     let database = Database::open(path, Options { cache_bytes: 1 << 20 })?;
     let before = sync_calls();
     database.run("writing in the self-test", |db| db.insert(b"key", b"value"))?;

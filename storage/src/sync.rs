@@ -16,7 +16,7 @@ static CALLS: AtomicU64 = AtomicU64::new(0);
 
 /// Replaces the C library's function with this name in the whole program, and really syncs.
 ///
-/// It returns the result of `fdatasync` and leaves its `errno`. The range is ignored: syncing more is always correct.
+/// Returns the result of `fdatasync` and leaves its `errno`. The range is ignored: syncing more is always correct.
 // SAFETY: the name and signature are the C library's, and callers may rely on no more than its contract, which
 // fdatasync of the whole file fulfils and exceeds. Nothing else in the program defines the symbol.
 #[unsafe(no_mangle)]
@@ -36,10 +36,7 @@ pub fn sync_calls() -> u64 {
     CALLS.load(Ordering::Relaxed)
 }
 
-/// Fails unless sled is linked to the function above.
-///
-/// # Errors
-/// `SyncNotDurable`.
+/// Fails with `SyncNotDurable` unless sled is linked to this module's [`sync_file_range`].
 pub(crate) fn check_linked() -> Result<(), StorageError> {
     type Sync = unsafe extern "C" fn(libc::c_int, libc::off64_t, libc::off64_t, libc::c_uint) -> libc::c_int;
     let linked: Sync = libc::sync_file_range;

@@ -1,8 +1,8 @@
 //! Writes the end of a large staging file with direct I/O, bypassing the page cache.
 //!
 //! A large blob is written once and synced immediately. Through the page cache, each byte would cost a copy, memory
-//! that other files lose, and a write-back that competes with the sync. That takes three to four times
-//! the CPU time and halves the rate. Small files use the page cache, because they are soon read again.
+//! that other files lose, and a write-back that competes with the sync. That takes three to four times the CPU time and
+//! halves the rate. Small files use the page cache, because they are soon read again.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -11,63 +11,66 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Offsets, lengths and memory must be multiples of this, in bytes. No file system requires more.
+/// Offsets, lengths and memory addresses must be multiples of this many bytes. No file system requires more.
 const ALIGNMENT: usize = 4096;
 
 /// The size of one write, in bytes.
 const BUFFER_BYTES: usize = 512 << 10;
 
-/// Aligned pieces of at least this length are written without a copy in the buffer, in bytes.
+/// Aligned pieces of at least this many bytes are written without being copied into the buffer.
 const UNBUFFERED_FROM: usize = 128 << 10;
 
 /// How many staging files may have a buffer at the same time. Others use the page cache.
 const BUFFERS_MAX: usize = 32;
 
-static BUFFERS: AtomicUsize = AtomicUsize::new(0);
+/// How many staging files have a buffer.
+static BUFFERS_IN_USE: AtomicUsize = AtomicUsize::new(0);
 
 /// Whether the disk accepts direct writes. On some file systems, opening the file works, but the first write fails.
-static WORKS: OnceLock<bool> = OnceLock::new();
+static DISK_ACCEPTS_DIRECT_WRITES: OnceLock<bool> = OnceLock::new();
 
 /// A staging file that is open for direct writes, with the bytes that do not fill a buffer yet.
 #[derive(Debug)]
-pub(super) struct Direct {
+pub(super) struct DirectWriter {
     file: File,
-    /// Longer than [`BUFFER_BYTES`], so that it contains an aligned part of that length.
+    /// The memory of the buffer. It is longer than [`BUFFER_BYTES`], so that it contains an aligned part of that
+    /// length.
     memory: Vec<u8>,
     /// Where the aligned part begins in `memory`.
-    aligned: usize,
+    buffer_start: usize,
+    /// How many bytes the buffer holds.
     filled: usize,
     /// The aligned offset in the file at which the buffer will be written.
     offset: u64,
 }
 
-impl Direct {
+impl DirectWriter {
     /// The offset at which direct writes can begin in a file of `length` bytes.
-    pub(super) fn start(length: u64) -> u64 {
+    pub(super) fn aligned_start(length: u64) -> u64 {
         length - length % ALIGNMENT as u64
     }
 
-    /// Continues a file at `offset`, where `tail` is its last, incomplete block. `None` if too many files already do
-    /// so, or the file system does not support it.
+    /// Opens a file for direct writes from `offset` on. `tail` is its last, incomplete block. Returns `None` if too
+    /// many files already use direct writes, or if the file system does not support them.
     pub(super) fn open(path: &Path, offset: u64, tail: &[u8]) -> Option<Self> {
-        if BUFFERS.fetch_add(1, Ordering::AcqRel) >= BUFFERS_MAX {
-            BUFFERS.fetch_sub(1, Ordering::AcqRel);
+        if BUFFERS_IN_USE.fetch_add(1, Ordering::AcqRel) >= BUFFERS_MAX {
+            BUFFERS_IN_USE.fetch_sub(1, Ordering::AcqRel);
             return None;
         }
         let Ok(file) = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path) else {
-            BUFFERS.fetch_sub(1, Ordering::AcqRel);
+            BUFFERS_IN_USE.fetch_sub(1, Ordering::AcqRel);
             return None;
         };
         let mut memory = vec![0; BUFFER_BYTES + ALIGNMENT];
-        let aligned = memory.as_ptr().align_offset(ALIGNMENT);
-        memory[aligned..aligned + tail.len()].copy_from_slice(tail);
-        let direct = Self { file, memory, aligned, filled: tail.len(), offset };
-        WORKS.get_or_init(|| direct.accepts_writes()).then_some(direct)
+        let buffer_start = memory.as_ptr().align_offset(ALIGNMENT);
+        memory[buffer_start..buffer_start + tail.len()].copy_from_slice(tail);
+        let direct = Self { file, memory, buffer_start, filled: tail.len(), offset };
+        DISK_ACCEPTS_DIRECT_WRITES.get_or_init(|| direct.accepts_writes()).then_some(direct)
     }
 
     /// Tries to write the first block. It is written again with the data that follows.
     fn accepts_writes(&self) -> bool {
-        let block = &self.memory[self.aligned..self.aligned + ALIGNMENT];
+        let block = &self.memory[self.buffer_start..self.buffer_start + ALIGNMENT];
         self.file
             .write_all_at(block, self.offset)
             .inspect_err(|error| {
@@ -79,22 +82,25 @@ impl Direct {
     /// Appends bytes, and writes each buffer that is full.
     ///
     /// # Errors
-    /// The disk failed. Bytes that were accepted earlier may be lost.
+    /// If the disk fails, bytes that were accepted earlier may be lost.
     pub(super) fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
-        let blocks = bytes.len() - bytes.len() % ALIGNMENT;
-        if self.filled == 0 && blocks >= UNBUFFERED_FROM && bytes.as_ptr().align_offset(ALIGNMENT) == 0 {
-            self.file.write_all_at(&bytes[..blocks], self.offset)?;
-            self.offset += blocks as u64;
-            bytes = &bytes[blocks..];
+        let whole_blocks_bytes = bytes.len() - bytes.len() % ALIGNMENT;
+        let is_aligned = bytes.as_ptr().align_offset(ALIGNMENT) == 0;
+        if self.filled == 0 && whole_blocks_bytes >= UNBUFFERED_FROM && is_aligned {
+            self.file.write_all_at(&bytes[..whole_blocks_bytes], self.offset)?;
+            self.offset += whole_blocks_bytes as u64;
+            bytes = &bytes[whole_blocks_bytes..];
         }
+
         while !bytes.is_empty() {
             let (part, rest) = bytes.split_at(bytes.len().min(BUFFER_BYTES - self.filled));
-            let begin = self.aligned + self.filled;
+            let begin = self.buffer_start + self.filled;
             self.memory[begin..begin + part.len()].copy_from_slice(part);
             self.filled += part.len();
             bytes = rest;
             if self.filled == BUFFER_BYTES {
-                self.file.write_all_at(&self.memory[self.aligned..self.aligned + BUFFER_BYTES], self.offset)?;
+                self.file
+                    .write_all_at(&self.memory[self.buffer_start..self.buffer_start + BUFFER_BYTES], self.offset)?;
                 self.offset += BUFFER_BYTES as u64;
                 self.filled = 0;
             }
@@ -106,8 +112,8 @@ impl Direct {
     /// content. They also stay in the buffer, to be written again when more follow.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         let padded = self.filled.next_multiple_of(ALIGNMENT);
-        self.memory[self.aligned + self.filled..self.aligned + padded].fill(0);
-        self.file.write_all_at(&self.memory[self.aligned..self.aligned + padded], self.offset)
+        self.memory[self.buffer_start + self.filled..self.buffer_start + padded].fill(0);
+        self.file.write_all_at(&self.memory[self.buffer_start..self.buffer_start + padded], self.offset)
     }
 
     /// Where the buffered bytes begin in the file.
@@ -117,18 +123,18 @@ impl Direct {
 
     /// The buffered bytes.
     pub(super) fn pending(&self) -> &[u8] {
-        &self.memory[self.aligned..self.aligned + self.filled]
+        &self.memory[self.buffer_start..self.buffer_start + self.filled]
     }
 
-    /// Drops buffered bytes. `length` is the new length of the file, and at least [`Direct::offset`].
+    /// Drops buffered bytes. `length` is the new length of the file, and at least [`DirectWriter::offset`].
     pub(super) fn truncate(&mut self, length: u64) {
         let left = usize::try_from(length.saturating_sub(self.offset)).unwrap_or(usize::MAX);
         self.filled = self.filled.min(left);
     }
 }
 
-impl Drop for Direct {
+impl Drop for DirectWriter {
     fn drop(&mut self) {
-        BUFFERS.fetch_sub(1, Ordering::AcqRel);
+        BUFFERS_IN_USE.fetch_sub(1, Ordering::AcqRel);
     }
 }

@@ -26,29 +26,29 @@ pub(super) struct BlobPaths {
 
 impl BlobPaths {
     pub(super) fn prepare(dir: &Path) -> Result<Self, StorageError> {
-        let layout = BlobPaths { blobs: dir.join("blobs"), staging: dir.join("staging"), damaged: dir.join("damaged") };
+        let paths = BlobPaths { blobs: dir.join("blobs"), staging: dir.join("staging"), damaged: dir.join("damaged") };
         for algorithm in Algorithm::ALL {
-            layout.prepare_algorithm(algorithm)?;
+            paths.prepare_algorithm(algorithm)?;
         }
-        durable_file::create_dir_durably(&layout.staging)?;
-        layout.empty_staging()?;
-        Ok(layout)
+        durable_file::create_dir_durably(&paths.staging)?;
+        paths.empty_staging()?;
+        Ok(paths)
     }
 
     /// Creates all 256 directories and syncs them with one call, so that sealing a blob never has to create one.
     fn prepare_algorithm(&self, algorithm: Algorithm) -> Result<(), StorageError> {
         let root = self.blobs.join(algorithm.name());
         durable_file::create_dir_durably(&root)?;
-        let mut made = false;
+        let mut has_created = false;
         for prefix in 0..=255u8 {
             let folder = root.join(hex::encode([prefix]));
             match fs::create_dir(&folder) {
-                Ok(()) => made = true,
+                Ok(()) => has_created = true,
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => sync_if_recent(&folder)?,
                 Err(error) => return Err(StorageError::io(&folder, error)),
             }
         }
-        if made { durable_file::sync_folder(&root) } else { Ok(()) }
+        if has_created { durable_file::sync_folder(&root) } else { Ok(()) }
     }
 
     fn empty_staging(&self) -> Result<(), StorageError> {
@@ -72,7 +72,7 @@ impl BlobPaths {
         self.damaged.join(format!("{}-{}", digest.algorithm().name(), digest.hex()))
     }
 
-    /// The blobs whose files are damaged. None if there never was one.
+    /// The digests of the files in the directory for damaged files. Empty if that directory does not exist.
     pub(super) fn all_aside(&self) -> Result<Vec<Digest>, StorageError> {
         if !self.damaged.exists() {
             return Ok(Vec::new());
@@ -81,13 +81,15 @@ impl BlobPaths {
         Ok(entries(&self.damaged)?.into_iter().filter_map(digest).collect())
     }
 
-    /// Deletes the oldest damaged files of which there is a good copy here, so that at most `limit` remain after adding
-    /// one. The others may be needed: a file also looks damaged if the memory or the controller is.
+    /// Deletes the oldest damaged files that have a good copy on this node, so that at most `limit` of them remain
+    /// after one is added. Damaged files without a good copy may still be needed: a file also looks damaged if the
+    /// memory or the disk controller is faulty.
     pub(super) fn make_room_in_damaged(&self, limit: usize) -> Result<(), StorageError> {
         let replaced = self.all_aside()?.into_iter().filter(|digest| self.blob(digest).exists());
         let mut aside: Vec<_> = replaced.map(|digest| self.aside(&digest)).collect();
         aside.sort_by_cached_key(|path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok());
-        for path in aside.iter().take((aside.len() + 1).saturating_sub(limit)) {
+        let excess = (aside.len() + 1).saturating_sub(limit);
+        for path in aside.iter().take(excess) {
             match fs::remove_file(path) {
                 Ok(()) => {}
                 // Another thread deleted it.
@@ -112,12 +114,13 @@ impl BlobPaths {
         self.blob(digest).with_extension(SUMS)
     }
 
+    /// Calls `visit` for each blob with its size in bytes. Also deletes checksums whose blob is missing.
     pub(super) fn walk(&self, visit: &mut dyn FnMut(Digest, u64)) -> Result<(), StorageError> {
         for algorithm in Algorithm::ALL {
             for folder in entries(&self.blobs.join(algorithm.name()))? {
                 for path in entries(&folder)? {
                     if path.extension().is_some_and(|extension| extension == SUMS) {
-                        // A crash may have left them between the two deletions.
+                        // A crash between the deletion of a blob and that of its checksums leaves the checksums behind.
                         if !path.with_extension("").exists() {
                             Sums::remove(&path);
                         }
@@ -141,6 +144,7 @@ impl BlobPaths {
         Ok(())
     }
 
+    /// The digest of the blob at `path`; `None` if no blob belongs at that path.
     fn digest_of(&self, algorithm: Algorithm, path: &Path) -> Option<Digest> {
         let name = path.file_name()?.to_str()?;
         let digest: Digest = format!("{}:{name}", algorithm.name()).parse().ok()?;

@@ -1,5 +1,5 @@
-//! Content-addressed files: `blobs/<algorithm>/ab/abcd…`. Each is first written in `staging/`. Next to each blob of
-//! more than one piece, `abcd….sums` has the checksums of its pieces.
+//! Content-addressed files: `blobs/<algorithm>/ab/abcd…`. Each file is first written in `staging/`. If a blob has more
+//! than one piece, the file `abcd….sums` next to it holds the checksums of its pieces.
 //!
 //! A blob that is visible here is durable, and its content matched its digest when it was sealed.
 
@@ -39,18 +39,18 @@ pub struct BlobStore {
 
 #[derive(Debug)]
 struct BlobStoreInner {
-    layout: BlobPaths,
+    paths: BlobPaths,
     room: Room,
     /// Digests whose file has its final name, but whose directory is not synced yet, with the number of seals in
-    /// progress. Until then, they count as missing: a node must never claim to have a blob that a power cut may remove.
+    /// progress. These blobs count as missing: a node must never claim to have a blob that a power cut may remove.
     unsynced: Mutex<HashMap<Digest, usize>>,
-    /// Digests whose file could not be read, until it is replaced or can be read again.
+    /// Digests whose file could not be read. A digest stays here until its file is replaced or can be read again.
     unreadable: Mutex<HashSet<Digest>>,
-    /// Locked while a blob's file gets or loses its name.
+    /// Held while a blob's file is renamed into or out of its place.
     naming: Mutex<()>,
 }
 
-/// A file that is no longer a blob. Dropping this deletes it, which takes time for a large one.
+/// The file of a removed blob. Dropping this deletes the file, which takes time if it is large.
 #[derive(Debug)]
 pub struct TakenOut {
     path: PathBuf,
@@ -68,35 +68,26 @@ impl BlobStore {
     /// Opens the store in a data directory: creates its directories, and deletes what a crash has left in `staging/`.
     /// Blobs leave `min_free` bytes on the disk for the log and the state.
     pub fn open(dir: &Path, min_free: u64) -> Result<Self, StorageError> {
-        let layout = BlobPaths::prepare(dir)?;
+        let paths = BlobPaths::prepare(dir)?;
         let room = Room::new(dir.to_path_buf(), min_free);
         let unsynced = Mutex::default();
         let unreadable = Mutex::default();
         let naming = Mutex::default();
-        Ok(BlobStore { inner: Arc::new(BlobStoreInner { layout, room, unsynced, unreadable, naming }) })
+        Ok(BlobStore { inner: Arc::new(BlobStoreInner { paths, room, unsynced, unreadable, naming }) })
     }
 
-    /// Checks the free disk space and the limit for new data.
-    ///
-    /// # Errors
-    /// `Full`, or `Io`.
+    /// Fails with `Full` if the disk has too little free space, or if the blobs have reached their size limit.
     pub fn require_room(&self) -> Result<(), StorageError> {
         self.require_free_space()?;
         self.require_within_limit(1)
     }
 
-    /// Checks only the free disk space.
-    ///
-    /// # Errors
-    /// `Full`, or `Io`.
+    /// Fails with `Full` if the disk has too little free space. Ignores the size limit of the blobs.
     pub fn require_free_space(&self) -> Result<(), StorageError> {
         self.inner.room.require_free()
     }
 
-    /// Checks that a blob of this size in bytes would be within the limit. Does not block.
-    ///
-    /// # Errors
-    /// `Full`.
+    /// Fails with `Full` if another blob of `size` bytes would exceed the size limit. Does not block.
     pub fn require_within_limit(&self, size: u64) -> Result<(), StorageError> {
         self.inner.room.require_within_limit(size)
     }
@@ -106,7 +97,7 @@ impl BlobStore {
         self.inner.room.set_limit(limit);
     }
 
-    /// Whether the limit is reached, or has lately kept a blob out.
+    /// Whether the size limit is reached, or is nearly reached and has recently caused a blob to be refused.
     pub fn is_at_limit(&self) -> bool {
         self.inner.room.is_at_limit()
     }
@@ -138,7 +129,7 @@ impl BlobStore {
     /// Starts a new blob. Its digest need not be known yet.
     ///
     /// # Errors
-    /// `Io`, or `Full`.
+    /// Returns `Full` if there is no room for new data.
     pub fn stage(&self) -> Result<Staging, StorageError> {
         Staging::create(self.clone(), Purpose::New)
     }
@@ -146,15 +137,15 @@ impl BlobStore {
     /// Starts a copy of a blob that another node hashes, for [`Staging::seal_copy`].
     ///
     /// # Errors
-    /// `Io`, or `Full`.
+    /// Returns `Full` if there is no room for new data.
     pub fn stage_copy(&self) -> Result<Staging, StorageError> {
         Staging::create(self.clone(), Purpose::Copy)
     }
 
-    /// Starts a blob that is passed on to clients, and perhaps not kept. The limit only applies when it is sealed.
+    /// Starts a blob that is passed on to clients, and perhaps not kept. The size limit applies only when it is sealed.
     ///
     /// # Errors
-    /// `Io`, or `Full`.
+    /// Returns `Full` if the disk has too little free space.
     pub fn stage_in_transit(&self) -> Result<Staging, StorageError> {
         Staging::create(self.clone(), Purpose::Transit)
     }
@@ -167,20 +158,22 @@ impl BlobStore {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(StorageError::io(&path, error)),
         };
-        // Checked after opening the file, which may just have got its name.
+        // This check must follow the open, because the file may have been renamed into place just before.
         if self.is_unsynced(digest) {
             return Ok(None);
         }
         let size = file.metadata().map_err(|error| StorageError::io(&path, error))?.len();
-        let sums = (size > SUMMED_BYTES as u64).then(|| Sums::read(&self.inner.layout.sums(digest))).flatten();
+        let has_several_pieces = size > SUMMED_BYTES as u64;
+        let sums = if has_several_pieces { Sums::read(&self.inner.paths.sums(digest)) } else { None };
         Ok(Some(BlobFile::new(file, size, *digest, sums)))
     }
 
     /// Stores the checksums of a blob. A failure is only logged: without checksums, a blob that is read as a whole is
     /// verified by its digest.
     pub fn keep_sums(&self, digest: &Digest, sums: &Sums) {
-        let staged = self.inner.layout.staging().join(format!("{:016x}.sums", RandomState::new().hash_one(digest)));
-        if let Err(error) = sums.write(&staged, &self.inner.layout.sums(digest)) {
+        let name = format!("{:016x}.sums", RandomState::new().hash_one(digest));
+        let staged = self.inner.paths.staging().join(name);
+        if let Err(error) = sums.write(&staged, &self.inner.paths.sums(digest)) {
             tracing::warn!(%digest, %error, "could not store the checksums of a blob");
             Sums::remove(&staged);
         }
@@ -188,9 +181,9 @@ impl BlobStore {
 
     /// The size of a blob in bytes; `None` if this node does not have it.
     pub fn size(&self, digest: &Digest) -> Result<Option<u64>, StorageError> {
-        let found = self.size_on_disk(digest)?;
-        // Checked after finding the file, which may just have got its name.
-        Ok(found.filter(|_| !self.is_unsynced(digest)))
+        let Some(size) = self.size_on_disk(digest)? else { return Ok(None) };
+        // This check must follow the lookup, because the file may have been renamed into place just before.
+        if self.is_unsynced(digest) { Ok(None) } else { Ok(Some(size)) }
     }
 
     /// Whether the last attempt to read a blob's file failed. Such a file does not count as a copy.
@@ -198,10 +191,10 @@ impl BlobStore {
         self.inner.unreadable.lock().contains(digest)
     }
 
-    /// Records that a blob's file cannot be read, and keeps it. If `blob` is given, but the file has been replaced
-    /// since it was opened, does nothing.
+    /// Records that a blob's file cannot be read. The file is kept. Does nothing if `blob` is given and its file has
+    /// been replaced since it was opened.
     pub fn found_unreadable(&self, digest: &Digest, blob: Option<&BlobFile>) {
-        let _turn = self.inner.naming.lock();
+        let _naming = self.inner.naming.lock();
         if blob.is_none_or(|blob| blob.is_at(&self.path(digest))) {
             self.inner.unreadable.lock().insert(*digest);
         }
@@ -220,11 +213,11 @@ impl BlobStore {
     pub fn take_out(&self, digest: &Digest) -> Result<Option<TakenOut>, StorageError> {
         let path = self.path(digest);
         let name = format!("{:016x}.removed", RandomState::new().hash_one(digest));
-        let target = self.inner.layout.staging().join(name);
+        let target = self.inner.paths.staging().join(name);
         match fs::rename(&path, &target) {
             Ok(()) => {
                 self.inner.room.remove(length_of(&target));
-                Sums::remove(&self.inner.layout.sums(digest));
+                Sums::remove(&self.inner.paths.sums(digest));
                 self.found_readable(digest);
                 Ok(Some(TakenOut { path: target }))
             }
@@ -233,21 +226,24 @@ impl BlobStore {
         }
     }
 
-    /// Moves the file of a damaged blob out of the store. Returns the new path, or `None` if the file has been replaced.
+    /// Moves the file of a damaged blob out of the store. Returns its new path, or `None` if the file has been
+    /// replaced.
     ///
-    /// It stays there until the store has a good copy, and then as one of the newest [`ASIDE_MAX`], so that operators can
-    /// examine it. If the disk is full, replaced files are deleted.
+    /// The damaged file is kept until the store has a good copy. After that, the newest [`ASIDE_MAX`] such files are
+    /// kept, so that operators can examine them. If the disk is full, the files that have a good copy are deleted.
     pub fn set_aside(&self, blob: &BlobFile) -> Result<Option<PathBuf>, StorageError> {
         let digest = blob.digest();
         let path = self.path(digest);
-        let folder = self.inner.layout.damaged();
+        let folder = self.inner.paths.damaged();
         durable_file::create_dir_durably(folder)?;
-        self.inner.layout.make_room_in_damaged(if self.require_room().is_ok() { ASIDE_MAX } else { 1 })?;
-        let _turn = self.inner.naming.lock();
+        let files_to_keep = if self.require_room().is_ok() { ASIDE_MAX } else { 1 };
+        self.inner.paths.make_room_in_damaged(files_to_keep)?;
+
+        let _naming = self.inner.naming.lock();
         if !blob.is_at(&path) {
             return Ok(None);
         }
-        let target = self.inner.layout.aside(digest);
+        let target = self.inner.paths.aside(digest);
         match fs::rename(&path, &target) {
             Ok(()) => {
                 self.inner.room.remove(length_of(&target));
@@ -261,26 +257,26 @@ impl BlobStore {
     /// Damaged files that have not been replaced yet. [`BlobStore::take_back`] returns them to the store.
     pub fn not_replaced(&self) -> Result<Vec<BlobFile>, StorageError> {
         let mut files = Vec::new();
-        for digest in self.inner.layout.all_aside()? {
+        for digest in self.inner.paths.all_aside()? {
             if self.size_on_disk(&digest)?.is_none() {
-                let path = self.inner.layout.aside(&digest);
-                let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
-                let (size, file) = opened.map_err(|error| StorageError::io(&path, error))?;
+                let path = self.inner.paths.aside(&digest);
+                let file = File::open(&path).map_err(|error| StorageError::io(&path, error))?;
+                let size = file.metadata().map_err(|error| StorageError::io(&path, error))?.len();
                 files.push(BlobFile::new(file, size, digest, None));
             }
         }
         Ok(files)
     }
 
-    /// Returns a file to the store that turned out to be intact.
+    /// Moves a file that was set aside back into the store, because it turned out to be intact.
     pub fn take_back(&self, digest: &Digest) -> Result<(), StorageError> {
-        let aside = self.inner.layout.aside(digest);
+        let aside = self.inner.paths.aside(digest);
         let path = self.path(digest);
-        let _turn = self.inner.naming.lock();
+        let _naming = self.inner.naming.lock();
         if self.size_on_disk(digest)?.is_none() {
             fs::rename(&aside, &path).map_err(|error| StorageError::io(&path, error))?;
             self.inner.room.add(length_of(&path));
-            durable_file::sync_folder(&self.inner.layout.folder(digest))?;
+            durable_file::sync_folder(&self.inner.paths.folder(digest))?;
         }
         Ok(())
     }
@@ -295,7 +291,7 @@ impl BlobStore {
     /// Calls `visit` for each blob with its size in bytes, in no particular order. May miss blobs that are added or
     /// removed in the meantime.
     pub fn for_each(&self, visit: &mut dyn FnMut(Digest, u64)) -> Result<(), StorageError> {
-        self.inner.layout.walk(&mut |digest, size_bytes| {
+        self.inner.paths.walk(&mut |digest, size_bytes| {
             if !self.is_unsynced(&digest) {
                 visit(digest, size_bytes);
             }
@@ -304,13 +300,13 @@ impl BlobStore {
 
     /// The disk space that unfinished blobs use, in bytes. May miss some that are added or removed in the meantime.
     pub fn staging_bytes(&self) -> u64 {
-        let Ok(entries) = fs::read_dir(self.inner.layout.staging()) else { return 0 };
+        let Ok(entries) = fs::read_dir(self.inner.paths.staging()) else { return 0 };
         entries.flatten().filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.len()).sum()
     }
 
     /// The path of a blob, whether or not it exists.
     pub fn path(&self, digest: &Digest) -> PathBuf {
-        self.inner.layout.blob(digest)
+        self.inner.paths.blob(digest)
     }
 
     /// The time since a blob was written, by this machine's clock; `None` if it is missing or the time is unknown.
@@ -331,41 +327,46 @@ impl BlobStore {
         }
     }
 
-    /// Durably gives a synced file of `length` bytes the name of its blob. It replaces an existing file, which may be
-    /// damaged. Returns the size of that file in bytes, or 0.
+    /// Durably renames a synced file of `length` bytes to the path of its blob. This replaces any existing file, which
+    /// may be damaged. Returns the size of the replaced file in bytes, or 0 if there was none.
     fn publish(&self, staged: &Path, digest: &Digest, length: u64) -> Result<u64, StorageError> {
         let target = self.path(digest);
-        let is_there = {
+        let has_durable_copy = {
             let mut unsynced = self.inner.unsynced.lock();
-            let others = unsynced.get(digest).copied().unwrap_or(0);
-            // A good copy exists already, and after a power cut one of the two files will be there.
-            let is_there = others == 0 && self.size_on_disk(digest).is_ok_and(|size| size == Some(length));
-            if !is_there {
-                unsynced.insert(*digest, others + 1);
+            let other_seals = unsynced.get(digest).copied().unwrap_or(0);
+            // If a durable copy exists, the blob can stay visible: one of the two files survives a power cut.
+            let has_durable_copy = other_seals == 0 && self.size_on_disk(digest).is_ok_and(|size| size == Some(length));
+            if !has_durable_copy {
+                unsynced.insert(*digest, other_seals + 1);
             }
-            is_there
+            has_durable_copy
         };
+
         let renamed = {
-            let _turn = self.inner.naming.lock();
-            let replaced = length_of(&target);
-            let renamed =
-                fs::rename(staged, &target).map(|()| replaced).map_err(|error| StorageError::io(&target, error));
-            if renamed.is_ok() {
-                self.found_readable(digest);
+            let _naming = self.inner.naming.lock();
+            let replaced_bytes = length_of(&target);
+            match fs::rename(staged, &target) {
+                Ok(()) => {
+                    self.found_readable(digest);
+                    Ok(replaced_bytes)
+                }
+                Err(error) => Err(StorageError::io(&target, error)),
             }
-            renamed
         };
         if renamed.is_ok() {
             // After a power cut the rename itself may be lost, and we would have acknowledged a blob that no node can
-            // find. If this sync fails, the digest stays in the list: it can never be known whether the name is
+            // find. If this sync fails, the digest stays in `unsynced`, because we can never know whether the name is
             // durable.
-            durable_file::sync_folder(&self.inner.layout.folder(digest))?;
+            durable_file::sync_folder(&self.inner.paths.folder(digest))?;
         }
-        if !is_there {
+
+        if !has_durable_copy {
             let mut unsynced = self.inner.unsynced.lock();
             match unsynced.get_mut(digest) {
                 Some(count) if *count > 1 => *count -= 1,
-                _ => drop(unsynced.remove(digest)),
+                _ => {
+                    unsynced.remove(digest);
+                }
             }
         }
         renamed

@@ -1,4 +1,5 @@
-//! Limits the disk space for blobs: the log and the state need the last of it, and other programs may share the disk.
+//! Limits the disk space for blobs: the log and the state need the last free space, and other programs may share the
+//! disk.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -8,8 +9,8 @@ use parking_lot::Mutex;
 use crate::error::StorageError;
 use crate::reserve;
 
-/// How long a nearly full store counts as full after it refused a blob, unless room is made. The refused bytes are deleted at once, so its
-/// size alone does not show this.
+/// How long a nearly full store counts as full after it refused a blob, unless room is made. The refused bytes are
+/// deleted at once, so the size of the store alone does not show that pushes fail.
 const FULL_FOR: Duration = Duration::from_secs(5 * 60);
 
 /// The disk space that blobs may use.
@@ -20,13 +21,15 @@ pub(super) struct Room {
     usage: Mutex<Usage>,
 }
 
-/// All sizes are in bytes.
+/// How much space the blobs use, and their limit. All sizes are in bytes.
 #[derive(Debug, Default)]
 struct Usage {
     limit: Option<u64>,
-    /// The size of all blobs. Until they have been measured, only the change since the start.
+    /// The size of all sealed blobs. Until they have been measured, this is only the change since the start.
     sealed: i64,
+    /// The size of all unfinished blobs.
     staged: u64,
+    /// When the limit last caused a blob to be refused.
     refused_at: Option<Instant>,
 }
 
@@ -61,7 +64,7 @@ impl Room {
         Ok(())
     }
 
-    /// Checks that so many more bytes are within the limit.
+    /// Checks that `bytes` more would be within the limit.
     pub(super) fn require_within_limit(&self, bytes: u64) -> Result<(), StorageError> {
         self.check(&mut self.usage.lock(), bytes)
     }
@@ -74,32 +77,33 @@ impl Room {
         Ok(())
     }
 
-    /// Staged bytes were deleted.
+    /// Records that staged bytes were deleted.
     pub(super) fn unstage(&self, bytes: u64) {
         self.usage.lock().staged -= bytes;
     }
 
-    /// Staged bytes became a blob, in place of a file of the size `replaced`.
+    /// Records that staged bytes became a blob, which replaced a file of `replaced` bytes.
     pub(super) fn seal(&self, bytes: u64, replaced: u64) {
         let mut usage = self.usage.lock();
         usage.staged -= bytes;
         usage.sealed = usage.sealed.saturating_add_unsigned(bytes).saturating_sub_unsigned(replaced);
     }
 
-    /// A blob returned to the store.
+    /// Records that a blob was moved back into the store.
     pub(super) fn add(&self, bytes: u64) {
         let mut usage = self.usage.lock();
         usage.sealed = usage.sealed.saturating_add_unsigned(bytes);
     }
 
-    /// A blob left the store.
+    /// Records that a blob left the store.
     pub(super) fn remove(&self, bytes: u64) {
         let mut usage = self.usage.lock();
         usage.sealed = usage.sealed.saturating_sub_unsigned(bytes);
         usage.refused_at = None;
     }
 
-    /// Corrects the size of all blobs with the result of `sum`. A blob that is added or removed meanwhile may count twice.
+    /// Corrects the size of all blobs with the result of `sum`. A blob that is added or removed in the meantime may
+    /// count twice.
     pub(super) fn measure(&self, sum: impl FnOnce() -> Result<u64, StorageError>) -> Result<(), StorageError> {
         let before = self.usage.lock().sealed;
         let found = sum()?;
@@ -110,7 +114,8 @@ impl Room {
 
     pub(super) fn set_limit(&self, limit: Option<u64>) {
         let mut usage = self.usage.lock();
-        if std::mem::replace(&mut usage.limit, limit) != limit {
+        if usage.limit != limit {
+            usage.limit = limit;
             usage.refused_at = None;
         }
     }
@@ -121,14 +126,20 @@ impl Room {
 
     pub(super) fn is_at_limit(&self) -> bool {
         let usage = self.usage.lock();
+        let Some(limit) = usage.limit else { return false };
         let has_refused = usage.refused_at.is_some_and(|at| at.elapsed() < FULL_FOR);
-        // With more room left, the refused blob was just too large, and other pushes succeed.
-        usage.limit.is_some_and(|limit| usage.used() >= if has_refused { limit - limit / 10 } else { limit })
+        // A refusal counts only within the last tenth of the limit. With more room left, the refused blob was just too
+        // large, and other pushes succeed.
+        let threshold = if has_refused { limit - limit / 10 } else { limit };
+        usage.used() >= threshold
     }
 
     fn check(&self, usage: &mut Usage, bytes: u64) -> Result<(), StorageError> {
         let used = usage.used();
-        let Some(limit) = usage.limit.filter(|limit| used.saturating_add(bytes) > *limit) else { return Ok(()) };
+        let Some(limit) = usage.limit else { return Ok(()) };
+        if used.saturating_add(bytes) <= limit {
+            return Ok(());
+        }
         usage.refused_at = Some(Instant::now());
         Err(self.full(format!("has {used} bytes of blobs, and {bytes} more would exceed the limit of {limit}")))
     }

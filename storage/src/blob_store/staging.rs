@@ -1,5 +1,5 @@
-//! New blobs: a file is hashed while it is written, and only becomes visible if its digest matches. For a copy, its
-//! checksums are enough.
+//! New blobs: a file is hashed while it is written, and becomes visible only if its digest matches. A copy of content
+//! that another node has hashed is verified by its checksums instead.
 
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::BlobStore;
-use super::direct::Direct;
+use super::direct::DirectWriter;
 use super::sums::{SUMMED_BYTES, Summing, Sums};
 use crate::digest::{Algorithm, Digest, Hasher};
 use crate::error::StorageError;
@@ -16,6 +16,8 @@ use crate::sync;
 
 /// Write-back is started in the background after this many bytes, so that the final sync is short.
 const WRITEBACK_BYTES: u64 = 8 << 20;
+
+/// The size of one read when a staged file is hashed again, in bytes.
 const READ_BYTES: usize = 256 << 10;
 
 /// Files of at least this length are written with direct I/O, in bytes.
@@ -38,25 +40,29 @@ pub enum SealError {
 /// What a file is staged for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// See [`BlobStore::stage`].
+    /// A new blob, from [`BlobStore::stage`].
     New,
-    /// See [`BlobStore::stage_copy`].
+    /// A copy of a blob that another node hashes, from [`BlobStore::stage_copy`].
     Copy,
-    /// See [`BlobStore::stage_in_transit`].
+    /// A blob that is passed on to clients and perhaps not kept, from [`BlobStore::stage_in_transit`].
     Transit,
 }
 
 /// The digest and checksums of the bytes so far.
 #[derive(Debug)]
-struct Running {
-    /// `None` for a copy.
+struct RunningHashes {
+    /// `None` for a copy, which is not hashed.
     sha256: Option<Hasher>,
     sums: Summing,
 }
 
-impl Running {
+impl RunningHashes {
     fn new(purpose: Purpose) -> Self {
-        Self { sha256: (purpose != Purpose::Copy).then(|| Hasher::new(Algorithm::Sha256)), sums: Summing::default() }
+        let sha256 = match purpose {
+            Purpose::New | Purpose::Transit => Some(Hasher::new(Algorithm::Sha256)),
+            Purpose::Copy => None,
+        };
+        Self { sha256, sums: Summing::default() }
     }
 }
 
@@ -70,24 +76,30 @@ pub struct Staging {
     /// How many bytes count against the store's limit.
     counted: u64,
     purpose: Purpose,
-    /// `None` after a truncation, when the file must be read again to compute them.
-    running: Option<Running>,
+    /// The digest and checksums so far. `None` after a truncation: the file must then be read again to compute them.
+    hashes: Option<RunningHashes>,
+    /// The offset from which write-back has not been started yet.
     writeback_from: u64,
+    /// Whether the file has changed since the last sync.
     dirty: bool,
     /// Writes the end of the file, once it is large.
-    direct: Option<Direct>,
-    /// Direct writes do not work for this file.
+    direct: Option<DirectWriter>,
+    /// Whether direct writes are ruled out for this file.
     never_direct: bool,
-    /// A sync or a direct write failed. The kernel may have dropped pages, and the next sync would succeed without
-    /// them.
+    /// Whether a sync or a direct write has failed. The kernel may then have dropped pages, and the next sync would
+    /// succeed without them.
     failed: bool,
 }
 
 impl Staging {
     pub(super) fn create(store: BlobStore, purpose: Purpose) -> Result<Self, StorageError> {
-        if purpose == Purpose::Transit { store.require_free_space() } else { store.require_room() }?;
+        match purpose {
+            Purpose::New | Purpose::Copy => store.require_room()?,
+            Purpose::Transit => store.require_free_space()?,
+        }
         loop {
-            let path = store.inner.layout.staging().join(format!("{:016x}", RandomState::new().hash_one(())));
+            let random_name = format!("{:016x}", RandomState::new().hash_one(()));
+            let path = store.inner.paths.staging().join(random_name);
             match OpenOptions::new().read(true).write(true).create_new(true).open(&path) {
                 Ok(file) => {
                     return Ok(Staging {
@@ -97,7 +109,7 @@ impl Staging {
                         length: 0,
                         counted: 0,
                         purpose,
-                        running: Some(Running::new(purpose)),
+                        hashes: Some(RunningHashes::new(purpose)),
                         writeback_from: 0,
                         dirty: true,
                         direct: None,
@@ -114,8 +126,8 @@ impl Staging {
     /// Appends bytes.
     ///
     /// # Errors
-    /// `Full` or `Io`. The length is then unchanged, and the same bytes can be written again. The exception is `Io` for
-    /// a large file: all further writes fail with `Closed`.
+    /// After `Full` or `Io`, the length is unchanged, and the same bytes can be written again. The exception is `Io`
+    /// for a large file: all further writes then fail with `Closed`.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
         if self.failed {
             return Err(StorageError::Closed);
@@ -124,9 +136,10 @@ impl Staging {
         if self.purpose != Purpose::Transit {
             self.count_at_least(self.length + bytes.len() as u64)?;
         }
+
         self.dirty = true;
         if self.direct.is_none() && self.length >= DIRECT_FROM && !self.never_direct {
-            self.go_direct()?;
+            self.try_direct_io()?;
         }
         let written = match &mut self.direct {
             Some(direct) => direct.write(bytes).inspect_err(|_| self.failed = true),
@@ -134,11 +147,12 @@ impl Staging {
         };
         written.map_err(|error| StorageError::io(&self.path, error))?;
         self.length += bytes.len() as u64;
-        if let Some(running) = &mut self.running {
-            if let Some(sha256) = &mut running.sha256 {
+
+        if let Some(hashes) = &mut self.hashes {
+            if let Some(sha256) = &mut hashes.sha256 {
                 sha256.update(bytes);
             }
-            running.sums.update(bytes);
+            hashes.sums.update(bytes);
         }
         if self.direct.is_none() && self.length - self.writeback_from >= WRITEBACK_BYTES {
             self.start_writeback();
@@ -146,6 +160,7 @@ impl Staging {
         Ok(())
     }
 
+    /// Counts at least `length` bytes of this file against the store's limit. Fails if they exceed the limit.
     fn count_at_least(&mut self, length: u64) -> Result<(), StorageError> {
         if length > self.counted {
             self.store.inner.room.stage(length - self.counted)?;
@@ -154,6 +169,7 @@ impl Staging {
         Ok(())
     }
 
+    /// Stops counting the bytes beyond `length` against the store's limit.
     fn count_at_most(&mut self, length: u64) {
         if length < self.counted {
             self.store.inner.room.unstage(self.counted - length);
@@ -161,17 +177,18 @@ impl Staging {
         }
     }
 
-    fn go_direct(&mut self) -> Result<(), StorageError> {
-        let start = Direct::start(self.length);
+    /// Switches to direct writes. If that is not possible, the file keeps using the page cache for good.
+    fn try_direct_io(&mut self) -> Result<(), StorageError> {
+        let start = DirectWriter::aligned_start(self.length);
         let mut tail = vec![0; usize::try_from(self.length - start).unwrap_or_default()];
         self.file.read_exact_at(&mut tail, start).map_err(|error| StorageError::io(&self.path, error))?;
-        self.direct = Direct::open(&self.path, start, &tail);
+        self.direct = DirectWriter::open(&self.path, start, &tail);
         self.never_direct = self.direct.is_none();
         Ok(())
     }
 
-    /// The file, for reading what has been written so far. Call this before the first write, because the file then stays in
-    /// the page cache.
+    /// Returns a handle for reading what has been written so far. Call this before the first write: it turns direct
+    /// writes off, so that the file stays in the page cache.
     pub fn share(&mut self) -> Result<File, StorageError> {
         self.never_direct = true;
         self.file.try_clone().map_err(|error| StorageError::io(&self.path, error))
@@ -203,20 +220,25 @@ impl Staging {
     /// Makes everything written so far durable (`fdatasync`), for example while more data is arriving.
     ///
     /// # Errors
-    /// `Io`, and from then on `Closed`, because a second sync may succeed although bytes were lost.
+    /// After the first `Io`, every call returns `Closed`, because a second sync may succeed although bytes were lost.
     pub fn sync(&mut self) -> Result<(), StorageError> {
         if self.failed {
             return Err(StorageError::Closed);
         }
-        if self.dirty {
-            let flushed = self.direct.as_mut().map_or(Ok(()), Direct::flush);
-            let synced =
-                flushed.and_then(|()| self.file.sync_data()).map_err(|error| StorageError::io(&self.path, error));
-            self.failed = synced.is_err();
-            synced?;
-            self.dirty = false;
-            self.writeback_from = self.length;
+        if !self.dirty {
+            return Ok(());
         }
+
+        let flushed = match &mut self.direct {
+            Some(direct) => direct.flush(),
+            None => Ok(()),
+        };
+        if let Err(error) = flushed.and_then(|()| self.file.sync_data()) {
+            self.failed = true;
+            return Err(StorageError::io(&self.path, error));
+        }
+        self.dirty = false;
+        self.writeback_from = self.length;
         Ok(())
     }
 
@@ -224,8 +246,10 @@ impl Staging {
     pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, StorageError> {
         // A failed write may have left bytes beyond the length, and a direct write may have left padding. Neither is
         // content.
-        let in_file = self.direct.as_ref().map_or(self.length, Direct::offset);
-        if let Some(direct) = self.direct.as_ref().filter(|_| offset >= in_file) {
+        let in_file = self.direct.as_ref().map_or(self.length, DirectWriter::offset);
+        if let Some(direct) = &self.direct
+            && offset >= in_file
+        {
             let skip = usize::try_from(offset - in_file).unwrap_or(usize::MAX);
             let pending = direct.pending().get(skip..).unwrap_or_default();
             let count = buffer.len().min(pending.len());
@@ -247,25 +271,26 @@ impl Staging {
         }
         match &mut self.direct {
             Some(direct) if length >= direct.offset() => direct.truncate(length),
-            _ => self.cut_file(length)?,
+            _ => self.truncate_file(length)?,
         }
         self.length = length;
         self.writeback_from = self.writeback_from.min(length);
-        self.running = (length == 0).then(|| Running::new(self.purpose));
+        self.hashes = (length == 0).then(|| RunningHashes::new(self.purpose));
         self.count_at_most(length);
         self.dirty = true;
         Ok(())
     }
 
-    fn cut_file(&mut self, length: u64) -> Result<(), StorageError> {
+    fn truncate_file(&mut self, length: u64) -> Result<(), StorageError> {
         self.direct = None;
         self.file.set_len(length).map_err(|error| StorageError::io(&self.path, error))
     }
 
-    /// The digest of everything written so far, and that of its checksums, for [`Staging::seal_copy`]. For sha256 both are
-    /// already known, unless [`Staging::truncate`] has shortened the file. Otherwise the file is read again.
+    /// Returns the digest of everything written so far, and the digest of its checksums, which [`Staging::seal_copy`]
+    /// needs. For sha256, both are already known, unless [`Staging::truncate`] has shortened the file. Otherwise the
+    /// file is read again.
     pub fn digests(&self, algorithm: Algorithm) -> Result<(Digest, Digest), StorageError> {
-        let (digest, sums) = self.measure(algorithm)?;
+        let (digest, sums) = self.digest_and_sums(algorithm)?;
         Ok((digest, sums.digest()))
     }
 
@@ -274,19 +299,19 @@ impl Staging {
     /// If the store already has the blob, this file replaces the existing one.
     ///
     /// # Errors
-    /// `DigestMismatch` if the content has another digest; nothing becomes visible then. `Storage` if the disk failed.
+    /// Returns `DigestMismatch` if the content has another digest. Nothing becomes visible then.
     pub fn seal(self, digest: &Digest) -> Result<u64, SealError> {
-        let (actual, sums) = self.measure(digest.algorithm())?;
+        let (actual, sums) = self.digest_and_sums(digest.algorithm())?;
         if actual != *digest {
             return Err(SealError::DigestMismatch { actual });
         }
         self.publish(digest, &sums)
     }
 
-    /// [`Staging::seal`] for a copy of content that has been hashed elsewhere. It is only hashed again if its checksums do
-    /// not have the digest `sums` (ADR 0013).
+    /// Seals a copy of content that has been hashed elsewhere, like [`Staging::seal`]. The content is hashed again only
+    /// if the digest of its checksums differs from `sums` (ADR 0013).
     pub fn seal_copy(self, digest: &Digest, sums: &Digest) -> Result<u64, SealError> {
-        match self.running.as_ref().map(|running| running.sums.clone().finish()) {
+        match self.hashes.as_ref().map(|hashes| hashes.sums.clone().finish()) {
             Some(own) if own.digest() == *sums => self.publish(digest, &own),
             _ => self.seal(digest),
         }
@@ -294,8 +319,9 @@ impl Staging {
 
     fn publish(mut self, digest: &Digest, sums: &Sums) -> Result<u64, SealError> {
         self.count_at_least(self.length)?;
-        // A failed write has been counted.
+        // The bytes of a failed write were counted too, but are not part of the blob.
         self.count_at_most(self.length);
+
         if let Some(mut direct) = self.direct.take() {
             direct.flush().map_err(|error| StorageError::io(&self.path, error))?;
         }
@@ -306,6 +332,7 @@ impl Staging {
             self.dirty = true;
         }
         self.sync()?;
+
         let replaced = self.store.publish(&self.path, digest, self.length)?;
         self.store.inner.room.seal(std::mem::take(&mut self.counted), replaced);
         if self.length > SUMMED_BYTES as u64 {
@@ -314,16 +341,16 @@ impl Staging {
         Ok(self.length)
     }
 
-    fn measure(&self, algorithm: Algorithm) -> Result<(Digest, Sums), StorageError> {
-        match (&self.running, algorithm) {
-            (Some(Running { sha256: Some(sha256), sums }), Algorithm::Sha256) => {
+    fn digest_and_sums(&self, algorithm: Algorithm) -> Result<(Digest, Sums), StorageError> {
+        match (&self.hashes, algorithm) {
+            (Some(RunningHashes { sha256: Some(sha256), sums }), Algorithm::Sha256) => {
                 Ok((sha256.clone().finish(), sums.clone().finish()))
             }
-            _ => self.read_again(algorithm),
+            _ => self.hash_file(algorithm),
         }
     }
 
-    fn read_again(&self, algorithm: Algorithm) -> Result<(Digest, Sums), StorageError> {
+    fn hash_file(&self, algorithm: Algorithm) -> Result<(Digest, Sums), StorageError> {
         let mut hasher = Hasher::new(algorithm);
         let mut sums = Summing::default();
         let mut buffer = vec![0; READ_BYTES];

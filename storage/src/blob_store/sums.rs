@@ -1,11 +1,11 @@
 //! The checksums of the pieces of a blob, stored next to it. Verifying what is read with them costs a fraction of
 //! computing its digest, and also works if only a part is read.
 //!
-//! They only depend on the content, so they are never out of date. They are not synced, because missing ones do no harm
-//! (ADR 0008).
+//! The checksums depend only on the content, so they are never out of date. They are not synced, because missing
+//! checksums do no harm (ADR 0008).
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -28,29 +28,32 @@ pub struct Sums(Vec<u32>);
 /// Computes the checksums of bytes that arrive in order.
 #[derive(Debug, Clone, Default)]
 pub struct Summing {
+    /// The checksums of the complete pieces.
     done: Vec<u32>,
+    /// The checksum of the incomplete last piece.
     current: u32,
-    in_current: usize,
+    /// The length of the incomplete last piece.
+    current_bytes: usize,
 }
 
 impl Summing {
     /// Appends bytes.
     pub fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let (part, rest) = bytes.split_at(bytes.len().min(SUMMED_BYTES - self.in_current));
+            let (part, rest) = bytes.split_at(bytes.len().min(SUMMED_BYTES - self.current_bytes));
             self.current = crc32c::crc32c_append(self.current, part);
-            self.in_current += part.len();
+            self.current_bytes += part.len();
             bytes = rest;
-            if self.in_current == SUMMED_BYTES {
+            if self.current_bytes == SUMMED_BYTES {
                 self.done.push(std::mem::take(&mut self.current));
-                self.in_current = 0;
+                self.current_bytes = 0;
             }
         }
     }
 
     /// The checksums of all bytes so far.
     pub fn finish(mut self) -> Sums {
-        if self.in_current > 0 {
+        if self.current_bytes > 0 {
             self.done.push(self.current);
         }
         Sums(self.done)
@@ -58,23 +61,26 @@ impl Summing {
 }
 
 impl Sums {
-    /// The digest of all checksums. Copies with the same one are taken to be the same (ADR 0013).
+    /// The digest of all checksums. Two copies are considered equal if this digest is the same (ADR 0013).
     pub(super) fn digest(&self) -> Digest {
         let mut hasher = Hasher::new(Algorithm::Sha256);
-        self.0.iter().for_each(|sum| hasher.update(&sum.to_le_bytes()));
+        for sum in &self.0 {
+            hasher.update(&sum.to_le_bytes());
+        }
         hasher.finish()
     }
 
     /// Whether the checksums match `bytes`, which begin at `offset`. Both ends are multiples of [`SUMMED_BYTES`], or
     /// the end of the blob.
-    fn fit(&self, offset: u64, bytes: &[u8]) -> bool {
+    fn matches(&self, offset: u64, bytes: &[u8]) -> bool {
         let first = usize::try_from(offset / SUMMED_BYTES as u64).unwrap_or(usize::MAX);
         let sums = self.0.get(first..).unwrap_or_default().iter();
         let pieces = bytes.chunks(SUMMED_BYTES);
         pieces.len() <= sums.len() && pieces.zip(sums).all(|(piece, sum)| crc32c::crc32c(piece) == *sum)
     }
 
-    /// Writes them to `target` through `staged`, so that a reader finds either all of them or none.
+    /// Writes the checksums to `staged` and renames that file to `target`, so that a reader finds either all or none of
+    /// them.
     pub(super) fn write(&self, staged: &Path, target: &Path) -> Result<(), StorageError> {
         let mut payload = Vec::with_capacity(4 + 4 * self.0.len());
         payload.extend_from_slice(&(SUMMED_BYTES as u32).to_le_bytes());
@@ -92,12 +98,16 @@ impl Sums {
         let payload = format::open(kind::BLOB_SUMS, VERSION, &bytes)
             .inspect_err(|error| tracing::debug!(path = %path.display(), %error, "ignoring unusable checksums"))
             .ok()?;
-        let (summed, sums) = payload.split_first_chunk::<4>()?;
+
+        let (piece_bytes, sums) = payload.split_first_chunk::<4>()?;
         let (sums, rest) = sums.as_chunks::<4>();
-        let are_ours = u32::from_le_bytes(*summed) as usize == SUMMED_BYTES && rest.is_empty();
-        are_ours.then(|| Self(sums.iter().map(|sum| u32::from_le_bytes(*sum)).collect()))
+        if u32::from_le_bytes(*piece_bytes) as usize != SUMMED_BYTES || !rest.is_empty() {
+            return None;
+        }
+        Some(Self(sums.iter().map(|sum| u32::from_le_bytes(*sum)).collect()))
     }
 
+    /// Deletes the checksums at `path`, if there are any. A failure is only logged.
     pub(super) fn remove(path: &Path) {
         match fs::remove_file(path) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -117,7 +127,7 @@ impl Sums {
 pub struct BlobFile {
     /// The open file. It can be read to its end even if it is deleted in the meantime.
     pub file: File,
-    /// Its length in bytes.
+    /// The length of the file in bytes.
     pub size: u64,
     digest: Digest,
     sums: Option<Sums>,
@@ -135,28 +145,31 @@ impl BlobFile {
 
     /// Whether this is still the file at `path`.
     pub(super) fn is_at(&self, path: &Path) -> bool {
-        let file = |found: io::Result<fs::Metadata>| found.map(|found| (found.dev(), found.ino())).ok();
-        file(fs::metadata(path)).is_some_and(|found| Some(found) == file(self.file.metadata()))
+        let Ok(at_path) = fs::metadata(path) else { return false };
+        let Ok(opened) = self.file.metadata() else { return false };
+        at_path.dev() == opened.dev() && at_path.ino() == opened.ino()
     }
 
-    /// Whether [`BlobFile::is_right`] can verify the content.
-    pub fn is_checked(&self) -> bool {
+    /// Whether [`BlobFile::is_intact`] can verify the content.
+    pub fn is_verifiable(&self) -> bool {
         self.sums.is_some() || self.is_one_piece()
     }
 
     /// Verifies that `bytes`, which were read at `offset`, are what was sealed: with the checksums, or with the digest
     /// if the blob is a single piece. `offset` must be a multiple of [`SUMMED_BYTES`], and the end must be as well,
     /// unless it is the end of the file. Returns `true` if the content cannot be verified.
-    pub fn is_right(&self, offset: u64, bytes: &[u8]) -> bool {
+    pub fn is_intact(&self, offset: u64, bytes: &[u8]) -> bool {
+        if Bug::ServeUnverified.is_planted() {
+            return true;
+        }
         match &self.sums {
-            _ if Bug::ServeUnverified.is_planted() => true,
-            Some(sums) => sums.fit(offset, bytes),
+            Some(sums) => sums.matches(offset, bytes),
             None if self.is_one_piece() => Digest::of(self.digest.algorithm(), bytes) == self.digest,
             None => true,
         }
     }
 
-    /// Whether these checksums are already stored, or none are needed.
+    /// Whether `sums` are already stored for this blob, or the blob needs no checksums.
     pub fn has_sums(&self, sums: &Sums) -> bool {
         self.is_one_piece() || self.sums.as_ref() == Some(sums)
     }
@@ -183,12 +196,16 @@ mod tests {
         assert_eq!(sums, summed(&bytes, bytes.len()));
         assert_eq!(summed(b"", 1), Sums(Vec::new()));
         let second = SUMMED_BYTES as u64;
-        assert!(sums.fit(0, &bytes) && sums.fit(second, &bytes[SUMMED_BYTES..2 * SUMMED_BYTES]));
-        assert!(sums.fit(2 * second, &bytes[2 * SUMMED_BYTES..]));
-        assert!(!sums.fit(0, &bytes[..bytes.len() - 1]) && !sums.fit(3 * second, b"more") && !sums.fit(second, &bytes));
+        assert!(sums.matches(0, &bytes) && sums.matches(second, &bytes[SUMMED_BYTES..2 * SUMMED_BYTES]));
+        assert!(sums.matches(2 * second, &bytes[2 * SUMMED_BYTES..]));
+        assert!(
+            !sums.matches(0, &bytes[..bytes.len() - 1])
+                && !sums.matches(3 * second, b"more")
+                && !sums.matches(second, &bytes)
+        );
         let mut other = bytes.clone();
         other[SUMMED_BYTES + 5] ^= 1;
-        assert!(sums.fit(0, &other[..SUMMED_BYTES]) && !sums.fit(0, &other));
+        assert!(sums.matches(0, &other[..SUMMED_BYTES]) && !sums.matches(0, &other));
     }
 
     #[test]

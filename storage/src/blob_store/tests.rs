@@ -24,7 +24,7 @@ fn content(store: &BlobStore, digest: &Digest) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     blob.file.read_to_end(&mut bytes).unwrap();
     assert_eq!(bytes.len() as u64, blob.size);
-    assert!(blob.is_checked() && blob.is_right(0, &bytes));
+    assert!(blob.is_verifiable() && blob.is_intact(0, &bytes));
     Some(bytes)
 }
 
@@ -213,12 +213,14 @@ fn a_flipped_bit_is_found_where_it_is_and_checksums_go_with_their_blob() {
     fs::write(&path, &damaged).unwrap();
     let blob = store.open_blob(&digest).unwrap().unwrap();
     let second = SUMMED_BYTES as u64;
-    assert!(blob.is_right(0, &damaged[..2 * SUMMED_BYTES]) && blob.is_right(3 * second, &damaged[3 * SUMMED_BYTES..]));
-    assert!(!blob.is_right(2 * second, &damaged[2 * SUMMED_BYTES..]) && !blob.is_right(0, &damaged));
+    assert!(
+        blob.is_intact(0, &damaged[..2 * SUMMED_BYTES]) && blob.is_intact(3 * second, &damaged[3 * SUMMED_BYTES..])
+    );
+    assert!(!blob.is_intact(2 * second, &damaged[2 * SUMMED_BYTES..]) && !blob.is_intact(0, &damaged));
 
     let small = put(&store, Algorithm::Sha512, b"small");
     let blob = store.open_blob(&small).unwrap().unwrap();
-    assert!(blob.is_checked() && blob.is_right(0, b"small") && !blob.is_right(0, b"smell"));
+    assert!(blob.is_verifiable() && blob.is_intact(0, b"small") && !blob.is_intact(0, b"smell"));
 
     drop(store.take_out(&digest).unwrap());
     let left = || fs::read_dir(path.parent().unwrap()).unwrap().count();
@@ -288,7 +290,7 @@ fn a_copy_is_compared_by_its_checksums_and_hashed_if_they_differ() {
     assert!(matches!(damaged, Err(SealError::DigestMismatch { .. })), "{damaged:?}");
     assert!(matches!(copy(&|content| content.truncate(SUMMED_BYTES), &sums), Err(SealError::DigestMismatch { .. })));
     assert_eq!(copy(&|_| {}, &sums).unwrap(), content.len() as u64);
-    assert!(store.open_blob(&digest).unwrap().unwrap().is_checked());
+    assert!(store.open_blob(&digest).unwrap().unwrap().is_verifiable());
     assert_eq!(copy(&|_| {}, &digest).unwrap(), content.len() as u64, "other checksums of the same content");
 }
 

@@ -20,8 +20,8 @@ fn both_implementations_of_sha256_agree_on_content_in_pieces() {
     let content: Vec<u8> = (0..=u8::MAX).cycle().take(1000).collect();
     for length in [0, 1, 55, 56, 63, 64, 65, 128, 1000] {
         let states = [
-            State::Sha256(sha2::Sha256::new()),
-            State::Sha256WithVectors(ring::digest::Context::new(&ring::digest::SHA256)),
+            HasherState::Sha256(sha2::Sha256::new()),
+            HasherState::Sha256WithVectors(ring::digest::Context::new(&ring::digest::SHA256)),
         ];
         let [first, second] = states.map(|state| {
             let mut hasher = Hasher(state);

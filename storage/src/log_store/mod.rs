@@ -10,7 +10,6 @@ mod pending;
 mod queue;
 mod rows;
 mod sentinel;
-
 mod writer;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -43,9 +42,11 @@ pub enum LogMeta {
     Purged,
 }
 
-/// Called exactly once with the result, on the writer thread (or on the caller's, if the store is already closed).
+/// The callback of a write. It is called exactly once with the result, on the writer thread (or on the caller's thread,
+/// if the store is already closed).
 ///
-/// It must be short, because all other answers wait for it. It must not wait for another write to the same store.
+/// The callback must be short, because all other answers wait for it. It must not wait for another write to the same
+/// store.
 pub type Done = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 
 /// An open log: a [`LogStore`], or its stand-in in the simulation.
@@ -56,7 +57,7 @@ pub trait Log: Send + Sync {
     /// Waits while the store [is full](Self::is_full).
     fn append(&self, entries: Vec<(u64, Bytes)>, done: Done);
 
-    /// Whether 4096 operations or 64 MiB are queued. Further operations block.
+    /// Whether 4096 operations or 64 MiB are queued. Further operations then block.
     fn is_full(&self) -> bool;
 
     /// Queues a meta row. It can be read immediately; `done` is called once it is durable.
@@ -79,9 +80,6 @@ pub trait Log: Send + Sync {
     fn purge_through(&self, index: u64, purged: Vec<u8>, done: Done);
 
     /// The last value of a meta row, durable or not.
-    ///
-    /// # Errors
-    /// `Closed`.
     fn get_meta(&self, key: LogMeta) -> Result<Option<Vec<u8>>, StorageError>;
 
     /// Durable entries with `start <= index < end` in ascending order, up to `max_bytes` of payload, but at least one if
@@ -90,16 +88,13 @@ pub trait Log: Send + Sync {
     /// Entries before the first or after the last are simply missing from the result.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged or missing entry, `Closed`, `Sled`. Never treat an error as «no entries».
+    /// Returns `Corrupt` for a damaged or missing entry. Never treat an error as «no entries».
     fn read(&self, start: u64, end: u64, max_bytes: u64) -> Result<Vec<(u64, Bytes)>, StorageError>;
 
     /// The index of the last entry, durable or not; `None` for an empty log.
-    ///
-    /// # Errors
-    /// `Closed`.
     fn last_index(&self) -> Result<Option<u64>, StorageError>;
 
-    /// The approximate payload size of the entries on disk, in bytes. Purged entries only leave it step by step.
+    /// The approximate payload size of the entries on disk, in bytes. After a purge, it shrinks step by step.
     fn size_bytes(&self) -> u64;
 
     /// The number of flushes since the log was opened.
@@ -111,11 +106,11 @@ pub trait Log: Send + Sync {
     /// How long the writer thread has been busy with its current write; zero if it is idle. Never blocks.
     ///
     /// # Errors
-    /// The first error of any read or write: the store is closed, and the node must stop.
+    /// Returns the first error of any read or write. The store is then closed, and the node must stop.
     fn busy_for(&self) -> Result<Duration, StorageError>;
 }
 
-/// The log of one node. Clones share it. When the last one is dropped, everything queued is written and the log is
+/// The log of one node. Clones share it. When the last clone is dropped, everything queued is written and the log is
 /// closed.
 #[derive(Clone)]
 pub struct LogStore {
@@ -132,8 +127,8 @@ impl LogStore {
     /// Opens the log in a data directory, or creates an empty one.
     ///
     /// # Errors
-    /// `TailLost` if entries or a vote that were durable are missing: this node must not vote under its old id.
-    /// `Corrupt` for damaged data, `SyncNotDurable` if the program was linked incorrectly, `Io`, `Sled`.
+    /// Returns `TailLost` if entries or a vote that were durable are missing: this node must not vote under its old id.
+    /// Returns `Corrupt` for damaged data, and `SyncNotDurable` if the program was linked incorrectly.
     pub fn open(dir: &Path) -> Result<Self, StorageError> {
         let database = Database::open(&dir.join(FOLDER), Options { cache_bytes: CACHE_BYTES })?;
         let contents = rows::load(&database)?;
@@ -141,6 +136,7 @@ impl LogStore {
         if let Some(torn) = contents.torn {
             rows::remove_torn(&database, torn)?;
         }
+
         let shared = Arc::new(Shared::new(database, sentinel, contents));
         let spawn = |name: &str, body: fn(&Shared)| {
             let shared = shared.clone();
@@ -161,11 +157,8 @@ impl LogStore {
     }
 
     /// The index of the first entry; `None` for an empty log.
-    ///
-    /// # Errors
-    /// `Closed`.
     pub fn first_index(&self) -> Result<Option<u64>, StorageError> {
-        self.shared().bounds().map(|bounds| bounds.map(|(first, _)| first))
+        Ok(self.shared().bounds()?.map(|bounds| bounds.first))
     }
 
     fn shared(&self) -> &Shared {
@@ -207,7 +200,7 @@ impl Log for LogStore {
     }
 
     fn last_index(&self) -> Result<Option<u64>, StorageError> {
-        self.shared().bounds().map(|bounds| bounds.map(|(_, last)| last))
+        Ok(self.shared().bounds()?.map(|bounds| bounds.last))
     }
 
     fn size_bytes(&self) -> u64 {
@@ -223,7 +216,8 @@ impl Log for LogStore {
     }
 
     fn busy_for(&self) -> Result<Duration, StorageError> {
-        self.shared().database.failure().map(|()| self.shared().pulse.busy_for())
+        self.shared().database.failure()?;
+        Ok(self.shared().pulse.busy_for())
     }
 }
 
@@ -232,7 +226,8 @@ impl Drop for Handle {
         self.shared.close();
         for thread in [self.writer.take(), self.sentinel.take()].into_iter().flatten() {
             // A `done` may hold the last clone, and a thread cannot wait for itself.
-            if thread.thread().id() != std::thread::current().id() && thread.join().is_err() {
+            let is_this_thread = thread.thread().id() == std::thread::current().id();
+            if !is_this_thread && thread.join().is_err() {
                 tracing::error!("a thread of the log panicked");
             }
         }

@@ -1,5 +1,6 @@
-//! The state that callers and the writer thread share, with waiting and closing.
+//! The state that callers and the writer thread share, and how they wait for each other and close the store.
 
+use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::thread::ThreadId;
@@ -9,8 +10,8 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
 use super::LogMeta;
-use super::pending::{Operation, Pending, Queued, Work, slot, too_large};
-use super::rows::{self, Contents, MAX_META_BYTES};
+use super::pending::{Operation, Pending, Queued, Work, too_large};
+use super::rows::{self, LoadedEntries, LogBounds, LogContents, MAX_META_BYTES};
 use super::sentinel::{Mark, Sentinel};
 use crate::database::Database;
 use crate::error::StorageError;
@@ -19,10 +20,10 @@ use crate::pulse::Pulse;
 
 /// The largest payload that is written with one flush, in bytes, so that a batch is small compared to sled's cache.
 const MAX_GROUP_BYTES: usize = 8 << 20;
-/// How many rows without their own sync may wait for one.
-const MAX_IDLE_ROWS: usize = 64;
-/// How long they may wait if nothing else is written.
-const MAX_IDLE: Duration = Duration::from_millis(500);
+/// How many rows that need no sync of their own may be queued before they are written anyway.
+const MAX_UNSYNCED_ROWS: usize = 64;
+/// How long a row that needs no sync of its own may stay queued if nothing else is written.
+const MAX_UNSYNCED_WAIT: Duration = Duration::from_millis(500);
 
 pub(super) struct Shared {
     pub(super) database: Database,
@@ -30,26 +31,32 @@ pub(super) struct Shared {
     pub(super) size_bytes: AtomicU64,
     pub(super) sync_count: AtomicU64,
     pub(super) sync_times: Latency,
-    /// For the writer: what was durable at the start, and the floor of an unfinished purge.
-    pub(super) start: (Mark, Option<u64>),
+    /// What was durable when the log was opened.
+    pub(super) initial_mark: Mark,
+    /// The floor of a purge that was unfinished when the log was opened.
+    pub(super) initial_purge_floor: Option<u64>,
+    /// The id of the writer thread.
     pub(super) writer: OnceLock<ThreadId>,
     pub(super) pulse: Pulse,
     state: Mutex<Pending>,
+    /// Wakes the writer thread.
     work_queued: Condvar,
+    /// Wakes the callers that wait for room in the queue.
     room: Condvar,
+    /// Wakes the sentinel's thread when the store closes.
     closing: Condvar,
 }
 
 impl Shared {
-    pub(super) fn new(database: Database, sentinel: Sentinel, contents: Contents) -> Self {
-        let start = (contents.mark(), contents.leftovers.then_some(contents.floor));
+    pub(super) fn new(database: Database, sentinel: Sentinel, contents: LogContents) -> Self {
         Shared {
             database,
             sentinel,
             size_bytes: AtomicU64::new(contents.size_bytes),
             sync_count: AtomicU64::new(0),
             sync_times: Latency::default(),
-            start,
+            initial_mark: contents.mark(),
+            initial_purge_floor: contents.has_unfinished_purge.then_some(contents.floor),
             writer: OnceLock::new(),
             pulse: Pulse::default(),
             state: Mutex::new(Pending::new(contents)),
@@ -62,11 +69,12 @@ impl Shared {
     pub(super) fn enqueue(&self, operation: Operation) {
         let mut state = self.state.lock();
         // A `done` may queue more. If the writer waited for space here, it would wait for itself.
-        while state.is_full() && !state.closed && self.writer.get() != Some(&std::thread::current().id()) {
+        while state.is_full() && !state.closed && !self.is_writer_thread() {
             self.room.wait(&mut state);
         }
-        let refused = if state.closed { Err(StorageError::Closed) } else { state.check(&operation) };
-        if let Err(error) = refused {
+
+        let checked = if state.closed { Err(StorageError::Closed) } else { state.check(&operation) };
+        if let Err(error) = checked {
             drop(state);
             let (Operation::Append { done, .. }
             | Operation::PutMeta { done, .. }
@@ -76,6 +84,10 @@ impl Shared {
         }
         state.accept(operation);
         self.work_queued.notify_one();
+    }
+
+    fn is_writer_thread(&self) -> bool {
+        self.writer.get() == Some(&std::thread::current().id())
     }
 
     pub(super) fn put_unsynced(&self, key: LogMeta, value: Vec<u8>) {
@@ -88,42 +100,46 @@ impl Shared {
         }
         let row = state.set_meta(key, value);
         match state.queue.back_mut() {
-            // There is nothing between them, so the newer value replaces the older one.
+            // The last queued work is an unsynced value of the same row, so the newer value replaces it.
             Some(Queued { work: Work::PutMeta(last, old), done: None, .. }) if *last == key => *old = row,
             _ => state.push(Work::PutMeta(key, row), None, 0),
         }
-        // Also for the first row, so that the writer starts to measure the time.
-        if state.queue.len() >= MAX_IDLE_ROWS || state.queue.len() == 1 {
+        // The first row also wakes the writer, so that it starts its timer.
+        if state.queue.len() >= MAX_UNSYNCED_ROWS || state.queue.len() == 1 {
             self.work_queued.notify_one();
         }
     }
 
-    /// Waits for work, and takes as much as one flush should make durable. `None` if the queue is empty and closed. If
-    /// `busy`, does not wait.
-    pub(super) fn take(&self, busy: bool) -> Option<Vec<Queued>> {
+    /// Waits for work, and takes as much as one flush should make durable. Does not wait if `has_other_work` is set.
+    /// Returns `None` once the store has failed, or is closing and the queue is empty.
+    pub(super) fn take(&self, has_other_work: bool) -> Option<Vec<Queued>> {
         let mut state = self.state.lock();
-        let mut waited_long = false;
+        let mut timed_out = false;
         loop {
             if state.closed || (state.closing && state.queue.is_empty()) {
                 return None;
             }
-            let is_work = !state.queue.is_empty();
-            let is_urgent = state.closing || state.waited_for > 0 || state.queue.len() >= MAX_IDLE_ROWS;
-            if busy || is_urgent || (is_work && waited_long) {
+            let has_queued = !state.queue.is_empty();
+            let is_urgent = state.closing || state.waited_for > 0 || state.queue.len() >= MAX_UNSYNCED_ROWS;
+            if has_other_work || is_urgent || (has_queued && timed_out) {
                 break;
             }
-            match is_work {
-                true => waited_long = self.work_queued.wait_for(&mut state, MAX_IDLE).timed_out(),
-                false => self.work_queued.wait(&mut state),
+            if has_queued {
+                timed_out = self.work_queued.wait_for(&mut state, MAX_UNSYNCED_WAIT).timed_out();
+            } else {
+                self.work_queued.wait(&mut state);
             }
         }
+
         let mut taken = Vec::new();
         let mut bytes = 0;
         while bytes < MAX_GROUP_BYTES
             && let Some(next) = state.queue.pop_front()
         {
             bytes += next.bytes;
-            state.waited_for -= usize::from(next.done.is_some());
+            if next.done.is_some() {
+                state.waited_for -= 1;
+            }
             taken.push(next);
         }
         state.queued_bytes -= bytes;
@@ -131,14 +147,14 @@ impl Shared {
         Some(taken)
     }
 
-    /// All work up to this sequence number is in sled, and the log there ends before `end`.
+    /// Records that all work up to `sequence` is in sled, and that the log in sled ends before the index `end`.
     pub(super) fn settle(&self, sequence: u64, end: u64) {
         self.state.lock().settle(sequence, end);
     }
 
     /// Closes the store permanently, and reports the error to all waiting callers.
     pub(super) fn fail(&self, error: StorageError) {
-        // First, so that a caller who finds the store closed can learn why.
+        // The reason is recorded first, so that a caller that finds the store closed can learn why.
         self.database.close(error.clone());
         let abandoned: Vec<Queued> = {
             let mut state = self.state.lock();
@@ -187,10 +203,10 @@ impl Shared {
         if state.closed {
             return Err(StorageError::Closed);
         }
-        Ok(state.meta[slot(key)].as_ref().map(|row| row.value.clone()))
+        Ok(state.meta.get(key).map(|row| row.value.clone()))
     }
 
-    pub(super) fn bounds(&self) -> Result<Option<(u64, u64)>, StorageError> {
+    pub(super) fn bounds(&self) -> Result<Option<LogBounds>, StorageError> {
         let state = self.state.lock();
         if state.closed { Err(StorageError::Closed) } else { Ok(state.bounds) }
     }
@@ -201,14 +217,7 @@ impl Shared {
                 let state = self.state.lock();
                 (state.readable(start, end)?, state.removals)
             };
-            let found = rows::read(&self.database, range.start, range.end, max_bytes).and_then(|found| {
-                let expected = range.clone().zip(&found.entries).find(|(expected, (index, _))| expected != index);
-                let next = range.start.saturating_add(found.entries.len() as u64);
-                match expected.map(|(expected, _)| expected).or((next < range.end && !found.full).then_some(next)) {
-                    Some(missing) => Err(StorageError::corrupt(format!("the log has no entry {missing}"))),
-                    None => Ok(found.entries),
-                }
-            });
+            let found = self.read_without_gaps(range, max_bytes);
             // Entries that were removed during the read look like damage, so read again what is left.
             let changed = self.state.lock().removals != removals;
             match found {
@@ -221,4 +230,25 @@ impl Shared {
             }
         }
     }
+
+    /// Reads the entries of `range` from sled, up to `max_bytes`. Fails with `Corrupt` if an entry is missing.
+    fn read_without_gaps(&self, range: Range<u64>, max_bytes: u64) -> Result<Vec<(u64, Bytes)>, StorageError> {
+        let found = rows::read(&self.database, range.start, range.end, max_bytes)?;
+        match first_missing(range, &found) {
+            Some(missing) => Err(StorageError::corrupt(format!("the log has no entry {missing}"))),
+            None => Ok(found.entries),
+        }
+    }
+}
+
+/// The first index of `range` that a read should have returned, but did not.
+fn first_missing(range: Range<u64>, found: &LoadedEntries) -> Option<u64> {
+    for (expected, (index, _)) in range.clone().zip(&found.entries) {
+        if *index != expected {
+            return Some(expected);
+        }
+    }
+    let next = range.start.saturating_add(found.entries.len() as u64);
+    let ends_early = next < range.end && !found.reached_limit;
+    ends_early.then_some(next)
 }

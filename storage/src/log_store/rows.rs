@@ -15,12 +15,14 @@ const ENTRY_VERSION: u8 = 1;
 const META_VERSION: u8 = 1;
 const ENTRY_PREFIX: u8 = b'e';
 const META_PREFIX: u8 = b'm';
+
 /// The largest entry in bytes. This is far more than any command needs, and fits into one batch and one read.
 pub(super) const MAX_ENTRY_BYTES: usize = 64 << 20;
 
 /// The largest meta row in bytes: one sled value without the envelope and the counter.
-pub(super) const MAX_META_BYTES: usize = MAX_VALUE_BYTES - HEADER_BYTES - 8;
+pub(super) const MAX_META_BYTES: usize = MAX_VALUE_BYTES - HEADER_BYTES - size_of::<u64>();
 
+/// The key of one part of an entry: the prefix, 8 bytes of index and 2 bytes of part number.
 pub(super) fn entry_key(index: u64, part: u16) -> [u8; 11] {
     let mut key = [ENTRY_PREFIX; 11];
     key[1..9].copy_from_slice(&index.to_be_bytes());
@@ -33,11 +35,18 @@ pub(super) fn entries_end() -> [u8; 1] {
     [ENTRY_PREFIX + 1]
 }
 
-pub(super) fn parse_entry_key(key: &[u8]) -> Option<(u64, u16)> {
-    let [ENTRY_PREFIX, a, b, c, d, e, f, g, h, p, q] = *key else {
-        return None;
-    };
-    Some((u64::from_be_bytes([a, b, c, d, e, f, g, h]), u16::from_be_bytes([p, q])))
+/// What the key of an entry's row names.
+pub(super) struct ParsedEntryKey {
+    pub(super) index: u64,
+    pub(super) part: u16,
+}
+
+/// The inverse of [`entry_key`]; `None` if `key` is not the key of an entry.
+pub(super) fn parse_entry_key(key: &[u8]) -> Option<ParsedEntryKey> {
+    let rest = key.strip_prefix(&[ENTRY_PREFIX])?;
+    let (index, part) = rest.split_first_chunk::<8>()?;
+    let part: [u8; 2] = part.try_into().ok()?;
+    Some(ParsedEntryKey { index: u64::from_be_bytes(*index), part: u16::from_be_bytes(part) })
 }
 
 /// The rows of an entry in the order in which they must be written, with part 0 last.
@@ -53,28 +62,51 @@ pub(super) fn entry_rows(index: u64, payload: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> 
     rows
 }
 
-/// The value of a meta row and its counter: the number of votes so far, or the purged index, otherwise 0.
+/// The value of a meta row, with its counter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct MetaRow {
+    /// For the vote, the number of votes so far. For the purge position, the last purged index. Otherwise 0.
     pub(super) counter: u64,
     pub(super) value: Vec<u8>,
 }
 
-pub(super) const ALL_META: [LogMeta; 3] = [LogMeta::Vote, LogMeta::Committed, LogMeta::Purged];
+/// The current meta rows. A row is `None` if it has never been written.
+pub(super) struct MetaRows {
+    pub(super) vote: Option<MetaRow>,
+    pub(super) committed: Option<MetaRow>,
+    pub(super) purged: Option<MetaRow>,
+}
+
+impl MetaRows {
+    pub(super) fn get(&self, key: LogMeta) -> Option<&MetaRow> {
+        match key {
+            LogMeta::Vote => self.vote.as_ref(),
+            LogMeta::Committed => self.committed.as_ref(),
+            LogMeta::Purged => self.purged.as_ref(),
+        }
+    }
+
+    pub(super) fn set(&mut self, key: LogMeta, row: MetaRow) {
+        match key {
+            LogMeta::Vote => self.vote = Some(row),
+            LogMeta::Committed => self.committed = Some(row),
+            LogMeta::Purged => self.purged = Some(row),
+        }
+    }
+}
 
 fn meta_key(key: LogMeta) -> [u8; 2] {
     // These bytes are permanent.
-    [
-        META_PREFIX,
-        match key {
-            LogMeta::Vote => b'v',
-            LogMeta::Committed => b'c',
-            LogMeta::Purged => b'p',
-        },
-    ]
+    let byte = match key {
+        LogMeta::Vote => b'v',
+        LogMeta::Committed => b'c',
+        LogMeta::Purged => b'p',
+    };
+    [META_PREFIX, byte]
 }
 
-/// The value must have at most [`MAX_META_BYTES`].
+/// The key and the value under which a meta row is stored in sled. The row's value must have at most
+/// [`MAX_META_BYTES`].
 pub(super) fn meta_row(key: LogMeta, row: &MetaRow) -> (Vec<u8>, Vec<u8>) {
     let payload = [&row.counter.to_le_bytes()[..], &row.value].concat();
     (meta_key(key).to_vec(), format::seal(kind::LOG_META, META_VERSION, &payload))
@@ -91,53 +123,73 @@ fn get_meta(database: &Database, key: LogMeta) -> Result<Option<MetaRow>, Storag
     Ok(Some(MetaRow { counter: u64::from_le_bytes(*counter), value: value.to_vec() }))
 }
 
+/// The indexes of the first and the last entry of a log that is not empty.
+#[derive(Clone, Copy)]
+pub(super) struct LogBounds {
+    pub(super) first: u64,
+    pub(super) last: u64,
+}
+
+impl LogBounds {
+    /// The index after the last entry.
+    pub(super) fn end(self) -> u64 {
+        self.last.saturating_add(1)
+    }
+}
+
 /// The contents of the log when it is opened.
-pub(super) struct Contents {
-    pub(super) meta: [Option<MetaRow>; 3],
-    /// The first and last index after the purged entries.
-    pub(super) bounds: Option<(u64, u64)>,
-    /// The lowest index that may be read: the purged one plus one.
+pub(super) struct LogContents {
+    pub(super) meta: MetaRows,
+    /// The bounds of the entries that are not purged; `None` if there are no such entries.
+    pub(super) bounds: Option<LogBounds>,
+    /// The lowest index that may be read: the last purged index plus one.
     pub(super) floor: u64,
     pub(super) size_bytes: u64,
     /// Whether a purge was interrupted, so that there are still entries below the floor.
-    pub(super) leftovers: bool,
+    pub(super) has_unfinished_purge: bool,
     /// The index of an incomplete entry at the end, without part 0. It was being written or removed during a power cut.
     pub(super) torn: Option<u64>,
 }
 
-impl Contents {
+impl LogContents {
     pub(super) fn mark(&self) -> Mark {
-        let [vote, _, _] = &self.meta;
+        let vote = self.meta.vote.as_ref();
         Mark {
-            next_index: self.bounds.map_or(0, |(_, last)| last.saturating_add(1)).max(self.floor),
-            votes: vote.as_ref().map_or(0, |row| row.counter),
-            vote_crc: vote.as_ref().map_or(0, |row| crc32c::crc32c(&row.value)),
+            next_index: self.bounds.map_or(0, LogBounds::end).max(self.floor),
+            votes: vote.map_or(0, |row| row.counter),
+            vote_crc: vote.map_or(0, |row| crc32c::crc32c(&row.value)),
         }
     }
 }
 
 /// Walks the whole log once to determine its bounds and its size. Fails if an entry is missing.
-pub(super) fn load(database: &Database) -> Result<Contents, StorageError> {
-    let mut meta = [None, None, None];
-    for (row, key) in meta.iter_mut().zip(ALL_META) {
-        *row = get_meta(database, key)?;
-    }
-    let floor = meta[2].as_ref().map_or(0, |row| row.counter.saturating_add(1));
-    let mut contents = Contents { meta, bounds: None, floor, size_bytes: 0, leftovers: false, torn: None };
+pub(super) fn load(database: &Database) -> Result<LogContents, StorageError> {
+    let meta = MetaRows {
+        vote: get_meta(database, LogMeta::Vote)?,
+        committed: get_meta(database, LogMeta::Committed)?,
+        purged: get_meta(database, LogMeta::Purged)?,
+    };
+    let floor = meta.purged.as_ref().map_or(0, |row| row.counter.saturating_add(1));
+    let mut contents =
+        LogContents { meta, bounds: None, floor, size_bytes: 0, has_unfinished_purge: false, torn: None };
+
     let mut damage = None;
     database.run("reading the log's keys", |db| {
         for row in db.range::<&[u8], _>(&[ENTRY_PREFIX][..]..&entries_end()[..]) {
             let (key, value) = row?;
-            let Some((index, part)) = parse_entry_key(&key) else {
+            let Some(ParsedEntryKey { index, part }) = parse_entry_key(&key) else {
                 damage = Some(format!("the log has an invalid key of {} bytes", key.len()));
                 return Ok(());
             };
             if index < floor {
                 contents.size_bytes += stored_bytes(part, value.len());
-                contents.leftovers = true;
+                contents.has_unfinished_purge = true;
                 continue;
             }
-            if part > 0 && contents.bounds.is_none_or(|(_, last)| last != index) && contents.torn.is_none() {
+
+            // Only the last entry may lack its part 0.
+            let is_new_entry = contents.bounds.is_none_or(|bounds| bounds.last != index);
+            if part > 0 && is_new_entry && contents.torn.is_none() {
                 contents.torn = Some(index);
             }
             if contents.torn == Some(index) {
@@ -148,10 +200,13 @@ pub(super) fn load(database: &Database) -> Result<Contents, StorageError> {
                 damage = Some(format!("the beginning of entry {torn} of the log is missing"));
                 return Ok(());
             }
+
             contents.bounds = match contents.bounds {
-                None => Some((index, index)),
-                Some((first, last)) if last == index || last + 1 == index => Some((first, index)),
-                Some((_, last)) => {
+                None => Some(LogBounds { first: index, last: index }),
+                Some(LogBounds { first, last }) if last == index || last + 1 == index => {
+                    Some(LogBounds { first, last: index })
+                }
+                Some(LogBounds { last, .. }) => {
                     damage = Some(format!("the log has no entry between {last} and {index}"));
                     return Ok(());
                 }
@@ -159,7 +214,10 @@ pub(super) fn load(database: &Database) -> Result<Contents, StorageError> {
         }
         Ok(())
     })?;
-    if let Some((first, _)) = contents.bounds.filter(|(first, _)| *first > floor) {
+
+    if let Some(LogBounds { first, .. }) = contents.bounds
+        && first > floor
+    {
         damage.get_or_insert(format!("the log begins at entry {first}, but everything from {floor} on must be there"));
     }
     match damage {
@@ -168,14 +226,14 @@ pub(super) fn load(database: &Database) -> Result<Contents, StorageError> {
     }
 }
 
-/// Removes an incomplete entry, before another one gets its index.
+/// Removes an incomplete entry, so that another entry can get its index.
 pub(super) fn remove_torn(database: &Database, index: u64) -> Result<(), StorageError> {
     tracing::info!(log_index = index, "removing an incomplete entry at the end of the log");
     database.run("removing an incomplete entry", |db| {
         let mut batch = sled::Batch::default();
         for key in db.range(entry_key(index, 0)..).keys() {
             let key = key?;
-            if parse_entry_key(&key).is_none_or(|(found, _)| found != index) {
+            if parse_entry_key(&key).is_none_or(|parsed| parsed.index != index) {
                 break;
             }
             batch.remove(key);
@@ -192,32 +250,34 @@ pub(super) fn stored_bytes(part: u16, value_bytes: usize) -> u64 {
 
 /// Entries that were read from sled.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct LoadedEntries {
     pub(super) entries: Vec<(u64, Bytes)>,
     /// The total size of the payloads.
     pub(super) bytes: u64,
-    /// The next entry would have exceeded the limit.
-    pub(super) full: bool,
+    /// Whether the read stopped because the next entry would have exceeded the size limit.
+    pub(super) reached_limit: bool,
 }
 
-/// Reads entries with `start <= index < end`, up to `max_bytes`, but at least one. Does not check for missing ones.
-pub(super) fn read(database: &Database, start: u64, end: u64, max_bytes: u64) -> Result<Found, StorageError> {
-    let mut found = Found::default();
+/// Reads entries with `start <= index < end`, up to `max_bytes`, but at least one. Does not check for missing entries.
+pub(super) fn read(database: &Database, start: u64, end: u64, max_bytes: u64) -> Result<LoadedEntries, StorageError> {
+    let mut found = LoadedEntries::default();
     if start >= end {
         return Ok(found);
     }
-    let mut current: Option<(u64, Assembly)> = None;
+    let mut current: Option<EntryParts> = None;
     let mut result = Ok(());
     database.run("reading entries", |db| {
-        let mut keep = |(index, assembly): (u64, Assembly)| -> bool {
-            match assembly.finish(index) {
+        // Adds a complete entry to the result. Returns whether to read on.
+        let mut keep = |entry: EntryParts| -> bool {
+            let index = entry.index;
+            match entry.finish() {
                 Ok(payload) if found.entries.is_empty() || found.bytes + payload.len() as u64 <= max_bytes => {
                     found.bytes += payload.len() as u64;
                     found.entries.push((index, payload));
                     true
                 }
                 Ok(_) => {
-                    found.full = true;
+                    found.reached_limit = true;
                     false
                 }
                 Err(error) => {
@@ -228,16 +288,15 @@ pub(super) fn read(database: &Database, start: u64, end: u64, max_bytes: u64) ->
         };
         for row in db.range(entry_key(start, 0)..entry_key(end, 0)) {
             let (key, value) = row?;
-            let Some((index, part)) = parse_entry_key(&key) else {
+            let Some(ParsedEntryKey { index, part }) = parse_entry_key(&key) else {
                 continue;
             };
-            if current.as_ref().is_some_and(|(current, _)| *current != index)
-                && let Some(complete) = current.take()
+            if let Some(complete) = current.take_if(|entry| entry.index != index)
                 && !keep(complete)
             {
                 return Ok(());
             }
-            current.get_or_insert_with(|| (index, Assembly::default())).1.push(part, &value);
+            current.get_or_insert_with(|| EntryParts::new(index)).push(part, &value);
         }
         if let Some(complete) = current.take() {
             keep(complete);
@@ -247,23 +306,31 @@ pub(super) fn read(database: &Database, start: u64, end: u64, max_bytes: u64) ->
     result.map(|()| found)
 }
 
-/// The parts of one entry.
-#[derive(Default)]
-struct Assembly {
+/// Joins the parts of one entry.
+struct EntryParts {
+    index: u64,
     bytes: Vec<u8>,
+    /// How many parts have been added.
     parts: u32,
-    misplaced: bool,
+    /// Whether a part was skipped.
+    has_gap: bool,
 }
 
-impl Assembly {
+impl EntryParts {
+    fn new(index: u64) -> Self {
+        Self { index, bytes: Vec::new(), parts: 0, has_gap: false }
+    }
+
     fn push(&mut self, part: u16, piece: &[u8]) {
-        self.misplaced |= u32::from(part) != self.parts;
+        self.has_gap |= u32::from(part) != self.parts;
         self.parts += 1;
         self.bytes.extend_from_slice(piece);
     }
 
-    fn finish(self, index: u64) -> Result<Bytes, StorageError> {
-        if self.misplaced {
+    /// Verifies the entry and returns its payload.
+    fn finish(self) -> Result<Bytes, StorageError> {
+        let index = self.index;
+        if self.has_gap {
             return Err(StorageError::corrupt(format!("a part of entry {index} of the log is missing")));
         }
         match format::open(kind::LOG_ENTRY, ENTRY_VERSION, &self.bytes) {

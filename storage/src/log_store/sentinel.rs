@@ -1,8 +1,9 @@
 //! A small file outside sled that records how much of the log is durable, because sled does not report that the end of
 //! a log is missing.
 //!
-//! It has two slots with their own checksums, which are written in turn. If a power cut interrupts a write, the other
-//! slot is still valid. The file may lag by a tenth of a second, or more if a sync is slow. It then only detects less.
+//! The file has two slots with their own checksums, which are written in turn. If a power cut interrupts a write, the
+//! other slot is still valid. The file may lag behind the log by a tenth of a second, or more if a sync is slow. The
+//! only consequence is that a loss within that time is not detected.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -17,9 +18,13 @@ use crate::format::{self, HEADER_BYTES, kind};
 
 const FILE: &str = "raft.sentinel";
 const VERSION: u8 = 1;
-/// Each slot has its own page, so an interrupted write of one cannot affect the other.
+/// The distance between the slots in bytes. Each slot has its own page, so an interrupted write of one cannot affect
+/// the other.
 const SLOT_STRIDE: usize = 4096;
+/// The size of a slot's payload: sequence number (u64), next index (u64), votes (u64) and vote checksum (u32).
 const PAYLOAD_BYTES: usize = 28;
+/// The sequence number in a new file. Even numbers use the first slot, so the next write uses the second.
+const FIRST_SEQUENCE: u64 = 2;
 /// How often the file is updated.
 pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -42,8 +47,16 @@ pub(super) struct Sentinel {
     target: Mutex<Mark>,
 }
 
+/// The content of one slot.
+struct SentinelSlot {
+    /// Increases with each write, so the newer slot has the higher number.
+    sequence: u64,
+    mark: Mark,
+}
+
 struct Slots {
     file: File,
+    /// The sequence number of the newer slot.
     sequence: u64,
     /// What the file contains.
     written: Mark,
@@ -53,23 +66,23 @@ impl Sentinel {
     /// Compares the file with the contents of the log. Creates the file if it does not exist.
     pub(super) fn open(dir: &Path, found: Mark) -> Result<Self, StorageError> {
         let path = dir.join(FILE);
-        let (sequence, written) = match durable_file::read(&path)? {
+        let newest = match durable_file::read(&path)? {
             Some(bytes) => {
-                let (sequence, remembered) = newest(&bytes)
+                let newest = newest_slot(&bytes)
                     .ok_or_else(|| StorageError::corrupt(format!("no slot of {} is readable", path.display())))?;
-                check(remembered, found)?;
-                (sequence, remembered)
+                check_nothing_lost(newest.mark, found)?;
+                newest
             }
             None => {
-                // Slot 2 is at the front, and the next write uses the other one.
-                let mut bytes = slot(2, found);
+                let mut bytes = encode_slot(FIRST_SEQUENCE, found);
                 bytes.resize(2 * SLOT_STRIDE, 0);
                 durable_file::write_atomically(&path, &bytes)?;
-                (2, found)
+                SentinelSlot { sequence: FIRST_SEQUENCE, mark: found }
             }
         };
         let file = OpenOptions::new().write(true).open(&path).map_err(|error| StorageError::io(&path, error))?;
-        Ok(Sentinel { path, slots: Mutex::new(Slots { file, sequence, written }), target: Mutex::new(found) })
+        let slots = Slots { file, sequence: newest.sequence, written: newest.mark };
+        Ok(Sentinel { path, slots: Mutex::new(slots), target: Mutex::new(found) })
     }
 
     /// Records what a flush has made durable. The file is updated in the background.
@@ -77,8 +90,8 @@ impl Sentinel {
         *self.target.lock() = mark;
     }
 
-    /// Called before entries are removed from the end, so that the file never records more than is left. Durable on
-    /// return.
+    /// Durably lowers the recorded position to `next_index`. Call this before entries are removed from the end, so that
+    /// the file never records more than is left.
     pub(super) fn lower(&self, next_index: u64) -> Result<(), StorageError> {
         let mut slots = self.slots.lock();
         let target = {
@@ -91,7 +104,7 @@ impl Sentinel {
             return Ok(());
         }
         self.write(&mut slots, target)?;
-        // Both slots, because either may be the one that is left after a power cut.
+        // Write both slots, because either may be the one that is left after a power cut.
         self.write(&mut slots, target)
     }
 
@@ -105,7 +118,7 @@ impl Sentinel {
     fn write(&self, slots: &mut Slots, mark: Mark) -> Result<(), StorageError> {
         let sequence = slots.sequence + 1;
         let offset = (sequence % 2) * SLOT_STRIDE as u64;
-        let bytes = slot(sequence, mark);
+        let bytes = encode_slot(sequence, mark);
         slots
             .file
             .write_all_at(&bytes, offset)
@@ -117,16 +130,15 @@ impl Sentinel {
     }
 }
 
-fn check(remembered: Mark, found: Mark) -> Result<(), StorageError> {
+/// Fails with `TailLost` if the log lacks an entry or a vote that the sentinel has recorded.
+fn check_nothing_lost(remembered: Mark, found: Mark) -> Result<(), StorageError> {
     let lost = |remembered: String, found: String| Err(StorageError::TailLost { remembered, found });
     if found.next_index < remembered.next_index {
-        return lost(
-            format!("index {}", remembered.next_index - 1),
-            match found.next_index {
-                0 => "no entry".to_owned(),
-                next => format!("index {}", next - 1),
-            },
-        );
+        let last_found = match found.next_index {
+            0 => "no entry".to_owned(),
+            next => format!("index {}", next - 1),
+        };
+        return lost(format!("index {}", remembered.next_index - 1), last_found);
     }
     if found.votes < remembered.votes {
         return lost(format!("vote number {}", remembered.votes), format!("vote number {}", found.votes));
@@ -137,7 +149,7 @@ fn check(remembered: Mark, found: Mark) -> Result<(), StorageError> {
     Ok(())
 }
 
-fn slot(sequence: u64, mark: Mark) -> Vec<u8> {
+fn encode_slot(sequence: u64, mark: Mark) -> Vec<u8> {
     let mut payload = Vec::with_capacity(PAYLOAD_BYTES);
     payload.extend_from_slice(&sequence.to_le_bytes());
     payload.extend_from_slice(&mark.next_index.to_le_bytes());
@@ -146,13 +158,23 @@ fn slot(sequence: u64, mark: Mark) -> Vec<u8> {
     format::seal(kind::SENTINEL, VERSION, &payload)
 }
 
-fn newest(bytes: &[u8]) -> Option<(u64, Mark)> {
-    let slots = bytes.chunks(SLOT_STRIDE).filter_map(|slot| {
-        let sealed = slot.get(..HEADER_BYTES + PAYLOAD_BYTES)?;
-        let payload: &[u8; PAYLOAD_BYTES] = format::open(kind::SENTINEL, VERSION, sealed).ok()?.try_into().ok()?;
-        let number = |at: usize| payload[at..].first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
-        let vote_crc = payload.last_chunk().map(|bytes| u32::from_le_bytes(*bytes))?;
-        Some((number(0)?, Mark { next_index: number(8)?, votes: number(16)?, vote_crc }))
-    });
-    slots.max_by_key(|(sequence, _)| *sequence)
+/// The inverse of [`encode_slot`]; `None` if the slot is damaged or has never been written.
+fn decode_slot(bytes: &[u8]) -> Option<SentinelSlot> {
+    let sealed = bytes.get(..HEADER_BYTES + PAYLOAD_BYTES)?;
+    let payload = format::open(kind::SENTINEL, VERSION, sealed).ok()?;
+    let (sequence, rest) = payload.split_first_chunk::<8>()?;
+    let (next_index, rest) = rest.split_first_chunk::<8>()?;
+    let (votes, rest) = rest.split_first_chunk::<8>()?;
+    let vote_crc = rest.first_chunk::<4>()?;
+    let mark = Mark {
+        next_index: u64::from_le_bytes(*next_index),
+        votes: u64::from_le_bytes(*votes),
+        vote_crc: u32::from_le_bytes(*vote_crc),
+    };
+    Some(SentinelSlot { sequence: u64::from_le_bytes(*sequence), mark })
+}
+
+/// The readable slot of the file that was written last.
+fn newest_slot(file: &[u8]) -> Option<SentinelSlot> {
+    file.chunks(SLOT_STRIDE).filter_map(decode_slot).max_by_key(|slot| slot.sequence)
 }

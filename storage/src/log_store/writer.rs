@@ -13,18 +13,19 @@ use crate::error::StorageError;
 use crate::planted::Bug;
 
 /// How many rows one batch of a truncation removes.
-const CUT_ROWS: usize = 1024;
+const TRUNCATE_BATCH_ROWS: usize = 1024;
 
-/// Each group of writes removes at least this many rows of purged entries. This must not delay the writes.
-const PURGED_ROWS: usize = 64;
+/// The fewest rows of purged entries that are removed after each group of writes. The number is small, so that the
+/// removal does not delay the writes.
+const PURGE_BATCH_ROWS: usize = 64;
 
 /// Writes until the store is closed or fails.
 pub(super) fn run(shared: &Shared) {
     // Set before the first `done` can be called.
     let _ = shared.writer.set(std::thread::current().id());
-    let (mark, backlog) = shared.start;
-    let mut writer = Writer { shared, mark, backlog, rows: Vec::new() };
-    while let Some(taken) = shared.take(writer.backlog.is_some()) {
+    let mut writer =
+        Writer { shared, mark: shared.initial_mark, purge_floor: shared.initial_purge_floor, rows: Vec::new() };
+    while let Some(taken) = shared.take(writer.purge_floor.is_some()) {
         shared.pulse.begin();
         if !writer.write_group(taken) {
             return;
@@ -37,10 +38,17 @@ struct Writer<'a> {
     shared: &'a Shared,
     /// The position that the log will have once everything written is flushed.
     mark: Mark,
-    /// Entries below this index are purged, but not all are removed yet.
-    backlog: Option<u64>,
+    /// The floor of an unfinished purge: the entries below this index are purged, but not all are removed yet.
+    purge_floor: Option<u64>,
     /// The rows to write, in this order.
     rows: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+/// What one batch of a truncation or a purge has removed.
+#[derive(Default)]
+struct RemovedRows {
+    count: usize,
+    payload_bytes: u64,
 }
 
 impl Writer<'_> {
@@ -57,8 +65,9 @@ impl Writer<'_> {
                 result = self.write(work);
             }
         }
-        let written = self.rows.len();
+        let written_rows = self.rows.len();
         let result = result.and_then(|()| self.finish_group(last_sequence));
+
         if let Err(error) = &result {
             // First make sure that no caller can queue or read any more.
             self.shared.fail(error.clone());
@@ -70,14 +79,22 @@ impl Writer<'_> {
                 self.shared.fail(StorageError::Closed);
             }
         }
-        // Only after all callers have their answers.
-        let result = result
-            .and_then(|()| self.remove_purged_piece(written).inspect_err(|error| self.shared.fail(error.clone())));
-        result.is_ok()
+        if result.is_err() {
+            return false;
+        }
+
+        // Purged entries are removed only after all callers have their answers.
+        if let Err(error) = self.purge_batch(written_rows) {
+            self.shared.fail(error);
+            return false;
+        }
+        true
     }
 
+    /// Writes the collected rows, flushes, and makes the entries readable. An empty group has no `last_sequence`, and
+    /// is not flushed.
     fn finish_group(&mut self, last_sequence: Option<u64>) -> Result<(), StorageError> {
-        self.apply()?;
+        self.insert_rows()?;
         let Some(last_sequence) = last_sequence else {
             return Ok(());
         };
@@ -102,17 +119,17 @@ impl Writer<'_> {
                 }
             }
             Work::PutMeta(key, row) => self.put_meta(key, &row),
-            Work::Truncate(index, floor) => {
+            Work::Truncate { index, floor } => {
                 // The rows to remove must be in sled first.
-                self.apply()?;
+                self.insert_rows()?;
                 self.truncate(index, floor)?;
             }
-            Work::Purge(row, floor) => {
+            Work::Purge { row, floor } => {
                 self.put_meta(LogMeta::Purged, &row);
                 self.mark.next_index = self.mark.next_index.max(floor);
-                // Removed only after the row is written. Otherwise a start in between would find a log that begins too
-                // late, without a reason.
-                self.backlog = Some(floor);
+                // The entries are removed only after the row is written. Otherwise a restart in between would find a
+                // log that begins too late, with no purge to explain it.
+                self.purge_floor = Some(floor);
             }
         }
         Ok(())
@@ -126,10 +143,10 @@ impl Writer<'_> {
         self.rows.push(rows::meta_row(key, row));
     }
 
-    /// Inserts the rows one by one, because sled syncs twice for a batch. Nothing is acknowledged before the flush.
-    /// After a crash, sled recovers a prefix of the rows: complete entries, and perhaps one at the end without its part
-    /// 0.
-    fn apply(&mut self) -> Result<(), StorageError> {
+    /// Inserts the collected rows one by one, because sled syncs twice for a batch. Nothing is acknowledged before the
+    /// flush. After a crash, sled recovers a prefix of the rows: complete entries, and perhaps one entry at the end
+    /// without its part 0.
+    fn insert_rows(&mut self) -> Result<(), StorageError> {
         let rows = std::mem::take(&mut self.rows);
         self.shared.database.run("writing the log", |db| {
             for (key, value) in rows {
@@ -144,69 +161,68 @@ impl Writer<'_> {
         self.mark.next_index = self.mark.next_index.min(index.max(floor));
         self.shared.sentinel.lower(self.mark.next_index)?;
         let start = rows::entry_key(index, 0);
-        while self.cut_piece(&start)? {}
+        while self.truncate_batch(&start)? {}
         Ok(())
     }
 
-    /// Removes purged entries from the front, one piece for each group. If a power cut restores some, they are below
-    /// the floor and are removed again.
-    fn remove_purged_piece(&mut self, written: usize) -> Result<(), StorageError> {
-        let Some(floor) = self.backlog else {
+    /// Removes some rows of purged entries from the front. This runs once after each group. If a power cut restores
+    /// rows, they are below the floor and are removed again.
+    fn purge_batch(&mut self, written_rows: usize) -> Result<(), StorageError> {
+        let Some(floor) = self.purge_floor else {
             return Ok(());
         };
         let start = rows::entry_key(0, 0);
         let end = rows::entry_key(floor, 0);
-        // Twice as many as were written, so that the backlog becomes smaller.
-        let limit = PURGED_ROWS.max(2 * written);
-        // One by one, like the writes. A power cut may leave a part of an entry, but everything below the floor is
-        // removed later.
-        let (count, bytes) = self.shared.database.run("purging the log", |db| {
-            let mut count = 0;
-            let mut bytes = 0;
+        // Remove twice as many rows as were written, so that the backlog shrinks.
+        let limit = PURGE_BATCH_ROWS.max(2 * written_rows);
+        // The rows are removed one by one, as they are inserted. A power cut may leave a part of an entry, but
+        // everything below the floor is removed later.
+        let removed = self.shared.database.run("purging the log", |db| {
+            let mut removed = RemovedRows::default();
             for row in db.range(start..end).take(limit) {
                 let (key, value) = row?;
-                let part = rows::parse_entry_key(&key).map_or(0, |(_, part)| part);
-                bytes += rows::stored_bytes(part, value.len());
-                count += 1;
+                let part = rows::parse_entry_key(&key).map_or(0, |parsed| parsed.part);
+                removed.payload_bytes += rows::stored_bytes(part, value.len());
+                removed.count += 1;
                 db.remove(key)?;
             }
-            Ok((count, bytes))
+            Ok(removed)
         })?;
-        self.shared.size_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        if count < limit {
-            self.backlog = None;
+        self.shared.size_bytes.fetch_sub(removed.payload_bytes, Ordering::Relaxed);
+        if removed.count < limit {
+            self.purge_floor = None;
         }
         Ok(())
     }
 
-    /// Removes the last rows from `start` on. Returns `false` if there are no more.
-    fn cut_piece(&self, start: &[u8]) -> Result<bool, StorageError> {
-        let (count, bytes) = self.shared.database.run("truncating the log", |db| {
+    /// Removes one batch of rows from the end of the log, but none before the key `start`. Returns whether more rows
+    /// may be left to remove.
+    fn truncate_batch(&self, start: &[u8]) -> Result<bool, StorageError> {
+        let removed = self.shared.database.run("truncating the log", |db| {
             let mut batch = sled::Batch::default();
-            let mut count = 0;
-            let mut bytes = 0;
+            let mut removed = RemovedRows::default();
             for row in db.range::<&[u8], _>(start..&rows::entries_end()[..]).rev() {
                 let (key, value) = row?;
-                let part = rows::parse_entry_key(&key).map_or(0, |(_, part)| part);
-                count += 1;
-                bytes += rows::stored_bytes(part, value.len());
+                let part = rows::parse_entry_key(&key).map_or(0, |parsed| parsed.part);
+                removed.count += 1;
+                removed.payload_bytes += rows::stored_bytes(part, value.len());
                 batch.remove(key);
                 // Never stop within an entry: its part 0 would be left, although other parts are missing.
-                if count >= CUT_ROWS && part == 0 {
+                if removed.count >= TRUNCATE_BATCH_ROWS && part == 0 {
                     break;
                 }
             }
-            if count > 0 {
+            if removed.count > 0 {
                 db.apply_batch(batch)?;
             }
-            Ok((count, bytes))
+            Ok(removed)
         })?;
-        self.shared.size_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        Ok(count >= CUT_ROWS)
+        self.shared.size_bytes.fetch_sub(removed.payload_bytes, Ordering::Relaxed);
+        Ok(removed.count >= TRUNCATE_BATCH_ROWS)
     }
 }
 
-/// The thread that updates the sentinel, so that no append waits for it.
+/// The loop of the thread that updates the sentinel. It has its own thread, so that no append waits for it.
 pub(super) fn update_sentinel(shared: &Shared) {
     loop {
         let closing = shared.wait_for_close(sentinel::INTERVAL);

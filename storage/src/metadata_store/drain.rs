@@ -13,29 +13,29 @@ use std::time::{Duration, Instant};
 use crossbeam_utils::sync::WaitGroup;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
-use super::gathered::Gathered;
+use super::gathered::GatheredRows;
 use super::memtable::{Memtable, Table};
 use super::{Rows, check_size};
 use crate::database::Database;
 use crate::error::StorageError;
 use crate::pulse::Pulse;
 
-/// A drain starts when the active table uses this much memory, in bytes…
+/// A drain starts when the active table uses this much memory, in bytes.
 const DRAIN_BYTES: usize = 256 << 10;
-/// …or this long after its first row was written.
+/// A drain starts at the latest this long after the first row was written to the active table.
 const DRAIN_AFTER: Duration = Duration::from_millis(200);
 /// Writes wait while the active table uses this much memory, in bytes.
 const MAX_ACTIVE_BYTES: usize = 4 << 20;
 
 /// A database, with the writes that are not in it yet.
-pub(super) struct Buffered {
+pub(super) struct BufferedDatabase {
     pub(super) database: Database,
     pub(super) pulse: Pulse,
     pub(super) tables: RwLock<Memtable>,
     control: Mutex<Control>,
-    /// Signals work for the thread.
+    /// Wakes the writer thread.
     work: Condvar,
-    /// Signals everyone else that a drain has started or ended, or that the store has failed.
+    /// Wakes the waiting callers when a drain has started or ended, or the store has failed.
     progress: Condvar,
     unflushed_bytes: AtomicU64,
 }
@@ -46,27 +46,38 @@ struct Control {
     written: u64,
     /// The number of the last batch that is in sled.
     drained: u64,
-    /// A caller waits until the batch with this number is in sled.
+    /// The number of the last batch that a caller wants to be in sled.
     wanted: u64,
+    /// The memory that the active table uses, in bytes.
     active_bytes: usize,
     /// When the active table must be drained; `None` while it is empty.
     due: Option<Instant>,
     /// Streams that also get everything that is written.
-    streams: Vec<Weak<Mutex<Gathered>>>,
+    streams: Vec<Weak<Mutex<GatheredRows>>>,
     closing: bool,
     failed: Option<StorageError>,
 }
 
+/// One drain for the writer thread to perform.
+struct DrainJob {
+    /// The frozen table to write to sled.
+    table: Arc<Table>,
+    /// The scans that must end before sled is changed.
+    scans: WaitGroup,
+    /// The number of the last batch in the table.
+    last_batch: u64,
+}
+
 impl Control {
     fn must_drain(&self) -> bool {
-        let wanted = self.closing || self.wanted > self.drained || self.active_bytes >= DRAIN_BYTES;
-        self.due.is_some_and(|due| wanted || due <= Instant::now())
+        let is_urgent = self.closing || self.wanted > self.drained || self.active_bytes >= DRAIN_BYTES;
+        self.due.is_some_and(|due| is_urgent || due <= Instant::now())
     }
 }
 
-impl Buffered {
+impl BufferedDatabase {
     pub(super) fn new(database: Database) -> Self {
-        Buffered {
+        BufferedDatabase {
             database,
             pulse: Pulse::default(),
             tables: RwLock::default(),
@@ -79,28 +90,29 @@ impl Buffered {
 
     /// Adds one batch to the memtable. Waits while it is full.
     pub(super) fn write(&self, rows: &Rows) -> Result<(), StorageError> {
-        let mut bytes = 0;
-        for (key, value) in rows {
-            bytes += check_size(key, value.as_deref())?;
-        }
+        let bytes = check_sizes(rows)?;
         let new_rows = rows.clone();
+
         let mut control = self.control.lock();
         while control.failed.is_none() && control.active_bytes >= MAX_ACTIVE_BYTES {
             self.progress.wait(&mut control);
         }
-        self.check(&control)?;
+        self.check_not_failed(&control)?;
         if rows.is_empty() {
             return Ok(());
         }
+
         control.active_bytes = self.tables.write().insert(new_rows);
+        // Passes the rows to each stream, and forgets the streams that were dropped or have fallen too far behind.
         control.streams.retain(|stream| stream.upgrade().is_some_and(|gathered| gathered.lock().add(rows)));
         control.written += 1;
         self.unflushed_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let first = control.due.is_none();
-        if first {
+
+        let is_first = control.due.is_none();
+        if is_first {
             control.due = Some(Instant::now() + DRAIN_AFTER);
         }
-        if first || control.active_bytes >= DRAIN_BYTES {
+        if is_first || control.active_bytes >= DRAIN_BYTES {
             self.work.notify_one();
         }
         Ok(())
@@ -108,20 +120,20 @@ impl Buffered {
 
     /// Writes rows directly into sled, for a generation that is not in use yet.
     ///
-    /// Inserts them one by one. sled frees replaced pages during later writes, a few for each, and a batch counts as
-    /// one write. With batches of thousands of rows, it would use several times as much memory as all the rows
-    /// that are loaded.
+    /// The rows are inserted one by one. sled frees replaced pages during later writes, a few for each, and a batch
+    /// counts as one write. With batches of thousands of rows, sled would use several times as much memory as all the
+    /// rows that are loaded.
     pub(super) fn load(&self, rows: &Rows) -> Result<(), StorageError> {
-        let mut bytes = 0;
-        for (key, value) in rows {
-            bytes += check_size(key, value.as_deref())?;
-        }
+        let bytes = check_sizes(rows)?;
         self.unflushed_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.database.run("loading rows", |db| {
-            rows.iter().try_for_each(|(key, value)| match value {
-                Some(value) => db.insert(key, value.as_slice()).map(drop),
-                None => db.remove(key).map(drop),
-            })
+            for (key, value) in rows {
+                match value {
+                    Some(value) => db.insert(key, value.as_slice())?,
+                    None => db.remove(key)?,
+                };
+            }
+            Ok(())
         })
     }
 
@@ -147,13 +159,17 @@ impl Buffered {
         self.unflushed_bytes.load(Ordering::Relaxed)
     }
 
-    /// Also passes all further writes to this stream, until it is dropped.
-    pub(super) fn gather_for(&self, stream: &Arc<Mutex<Gathered>>) {
+    /// Passes a copy of all further writes to `stream`, until it is dropped.
+    pub(super) fn gather_for(&self, stream: &Arc<Mutex<GatheredRows>>) {
         self.control.lock().streams.push(Arc::downgrade(stream));
     }
 
-    /// Returns what was gathered since the last call if it has at least this many bytes, otherwise nothing.
-    pub(super) fn take_gathered(&self, stream: &Mutex<Gathered>, at_least_bytes: usize) -> Result<Table, StorageError> {
+    /// Takes the rows gathered for `stream` if they have at least `at_least_bytes`. Otherwise returns an empty table.
+    pub(super) fn take_gathered(
+        &self,
+        stream: &Mutex<GatheredRows>,
+        at_least_bytes: usize,
+    ) -> Result<Table, StorageError> {
         // The lock excludes a batch that is in the memtable, but not gathered yet: a scan may have seen part of it.
         let _no_write = self.control.lock();
         stream.lock().take(at_least_bytes)
@@ -167,16 +183,19 @@ impl Buffered {
         while control.failed.is_none() && control.drained < last {
             self.progress.wait(control);
         }
-        self.check(control)
+        self.check_not_failed(control)
     }
 
-    fn check(&self, control: &Control) -> Result<(), StorageError> {
-        control.failed.clone().map_or_else(|| self.database.check_open(), Err)
+    fn check_not_failed(&self, control: &Control) -> Result<(), StorageError> {
+        match &control.failed {
+            Some(error) => Err(error.clone()),
+            None => self.database.check_open(),
+        }
     }
 
-    /// The thread: drains until the store is closed or fails.
+    /// The loop of the writer thread: drains until the store is closed or fails.
     pub(super) fn run(&self) {
-        while let Some((table, scans, last)) = self.next() {
+        while let Some(DrainJob { table, scans, last_batch }) = self.next_drain() {
             self.pulse.begin();
             scans.wait();
             if let Err(error) = self.drain(&table) {
@@ -185,14 +204,14 @@ impl Buffered {
             self.pulse.end();
             let mut control = self.control.lock();
             self.tables.write().release();
-            control.drained = last;
+            control.drained = last_batch;
             self.progress.notify_all();
         }
     }
 
-    /// Waits until a drain is due. Returns its table, the scans that must end first, and the number of the last batch
-    /// in the table.
-    fn next(&self) -> Option<(Arc<Table>, WaitGroup, u64)> {
+    /// Waits until a drain is due, and freezes the active table for it. Returns `None` once the store has failed, or is
+    /// closing and has nothing left to drain.
+    fn next_drain(&self) -> Option<DrainJob> {
         let mut control = self.control.lock();
         while control.failed.is_none() {
             if control.must_drain() {
@@ -200,11 +219,15 @@ impl Buffered {
                 control.due = None;
                 control.active_bytes = 0;
                 self.progress.notify_all();
-                return Some((table, scans, control.written));
+                return Some(DrainJob { table, scans, last_batch: control.written });
+            }
+            if control.closing {
+                return None;
             }
             match control.due {
-                _ if control.closing => return None,
-                Some(due) => drop(self.work.wait_until(&mut control, due)),
+                Some(due) => {
+                    self.work.wait_until(&mut control, due);
+                }
                 None => self.work.wait(&mut control),
             }
         }
@@ -236,9 +259,18 @@ impl Buffered {
         self.progress.notify_all();
     }
 
-    /// Lets the thread end after a last drain.
+    /// Lets the writer thread end after a last drain.
     pub(super) fn close(&self) {
         self.control.lock().closing = true;
         self.work.notify_one();
     }
+}
+
+/// Fails with `TooLarge` if a key or a value exceeds its limit. Returns the size of all keys and values in bytes.
+fn check_sizes(rows: &Rows) -> Result<u64, StorageError> {
+    let mut bytes = 0;
+    for (key, value) in rows {
+        bytes += check_size(key, value.as_deref())?;
+    }
+    Ok(bytes)
 }

@@ -8,24 +8,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::drain::Buffered;
+use super::drain::BufferedDatabase;
 use super::{PresentRows, Rows};
 use crate::database::{self, Database, Options};
 use crate::durable_file;
 use crate::error::StorageError;
 use crate::format;
 
-/// Pages that do not fit are read again from the page cache of the kernel.
+/// The size of sled's page cache. Pages that do not fit are read again from the kernel's page cache.
 const CACHE_BYTES: u64 = 16 << 20;
 const FOLDER_PREFIX: &str = "state-";
-/// A file in the directory. A generation without it was never in use.
+/// The marker file in the directory of a complete generation. A generation without it was never in use.
 const COMPLETE_FILE: &str = "complete";
 const COMPLETE_VERSION: u8 = 1;
 
 pub(super) struct Generation {
     number: u64,
     // `None` only while dropping: the database must be closed before its directory is deleted.
-    buffered: Option<Arc<Buffered>>,
+    buffered: Option<Arc<BufferedDatabase>>,
     writer: Option<JoinHandle<()>>,
     folder: PathBuf,
     retired: AtomicBool,
@@ -60,13 +60,17 @@ fn folder(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{FOLDER_PREFIX}{number}"))
 }
 
+/// The numbers of all generations in a data directory, complete or not.
 fn list(dir: &Path) -> Result<Vec<u64>, StorageError> {
     let entries = std::fs::read_dir(dir).map_err(|error| StorageError::io(dir, error))?;
     let mut numbers = Vec::new();
     for entry in entries {
         let name = entry.map_err(|error| StorageError::io(dir, error))?.file_name();
-        let rest = name.to_str().and_then(|name| name.strip_prefix(FOLDER_PREFIX));
-        numbers.extend(rest.and_then(|rest| rest.parse::<u64>().ok()));
+        if let Some(suffix) = name.to_str().and_then(|name| name.strip_prefix(FOLDER_PREFIX))
+            && let Ok(number) = suffix.parse::<u64>()
+        {
+            numbers.push(number);
+        }
     }
     Ok(numbers)
 }
@@ -83,7 +87,8 @@ fn is_complete(dir: &Path, number: u64) -> Result<bool, StorageError> {
     }
 }
 
-/// Deletes the marker first, because an incomplete generation must never look complete.
+/// Deletes the directory of a generation. The marker is deleted first, because an incomplete generation must never look
+/// complete.
 fn remove(folder: &Path) -> Result<(), StorageError> {
     durable_file::remove(&folder.join(COMPLETE_FILE))?;
     database::remove_folder(folder)
@@ -93,7 +98,7 @@ impl Generation {
     pub(super) fn open(dir: &Path, number: u64) -> Result<Self, StorageError> {
         let folder = folder(dir, number);
         let database = Database::open(&folder, Options { cache_bytes: CACHE_BYTES })?;
-        let buffered = Arc::new(Buffered::new(database));
+        let buffered = Arc::new(BufferedDatabase::new(database));
         let shared = buffered.clone();
         let writer = std::thread::Builder::new()
             .name("state-writer".into())
@@ -119,15 +124,16 @@ impl Generation {
 
     pub(super) fn busy_for(&self) -> Result<Duration, StorageError> {
         let buffered = self.buffered()?;
-        buffered.database.failure().map(|()| buffered.pulse.busy_for())
+        buffered.database.failure()?;
+        Ok(buffered.pulse.busy_for())
     }
 
     /// Flushes everything and marks the generation as complete. From then on, the next start uses it.
     pub(super) fn mark_complete(&self) -> Result<(), StorageError> {
         self.flush()?;
         durable_file::sync_folder(&self.folder)?;
-        let mark = format::seal(format::kind::GENERATION, COMPLETE_VERSION, &self.number.to_le_bytes());
-        durable_file::write_atomically(&self.folder.join(COMPLETE_FILE), &mark)
+        let marker = format::seal(format::kind::GENERATION, COMPLETE_VERSION, &self.number.to_le_bytes());
+        durable_file::write_atomically(&self.folder.join(COMPLETE_FILE), &marker)
     }
 
     /// Deletes the directory as soon as this generation is no longer in use.
@@ -135,7 +141,7 @@ impl Generation {
         self.retired.store(true, Ordering::Release);
     }
 
-    pub(super) fn buffered(&self) -> Result<&Buffered, StorageError> {
+    pub(super) fn buffered(&self) -> Result<&BufferedDatabase, StorageError> {
         self.buffered.as_deref().ok_or(StorageError::Closed)
     }
 
@@ -188,10 +194,11 @@ impl Drop for Generation {
             }
             buffered.close();
             // The thread has caught its own panic. It holds the other reference to the database.
-            let _ = self.writer.take().map(JoinHandle::join);
+            if let Some(writer) = self.writer.take() {
+                let _ = writer.join();
+            }
         }
         if retired && let Err(error) = remove(&self.folder) {
-            // The next start deletes it.
             tracing::warn!(
                 folder = %self.folder.display(),
                 %error,

@@ -4,7 +4,7 @@ use super::generation::Generation;
 use super::{MetadataStore, Rows};
 use crate::error::StorageError;
 
-/// Flushes after this many bytes, so that the last flush is short and memory use is limited.
+/// A new generation is flushed after this many bytes, so that the last flush is short and memory use is limited.
 const FLUSH_BYTES: u64 = 8 << 20;
 
 /// A new generation that is being filled. Dropping it without [`Install::finish`] deletes its directory.
@@ -16,13 +16,10 @@ pub trait Install: Send + Sync {
     /// counts.
     ///
     /// # Errors
-    /// `TooLarge`, in which case none of these rows is added; `Sled`, `Closed`.
+    /// Returns `TooLarge` if a key or value is too long. None of the rows is added then.
     fn put(&mut self, rows: &Rows) -> Result<(), StorageError>;
 
     /// The value of a row that was added.
-    ///
-    /// # Errors
-    /// `Sled`, `Closed`.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError>;
 
     /// Makes the rows durable, marks the generation as complete, and switches all clones of the store to it.
@@ -31,8 +28,8 @@ pub trait Install: Send + Sync {
     /// must be no writes in the meantime: they would wait, and then end up in the new generation.
     ///
     /// # Errors
-    /// `Superseded` if a later install finished first. After `Io` or `Sled`, the previous generation stays in use, but
-    /// the node should stop, because the marker may or may not be on disk.
+    /// Returns `Superseded` if a later install finished first. After `Io` or `Sled`, the previous generation stays in
+    /// use, but the node should stop, because the marker may or may not be on disk.
     fn finish(self: Box<Self>) -> Result<(), StorageError>;
 }
 

@@ -16,7 +16,7 @@ use super::{PresentRows, Rows};
 const ROW_OVERHEAD_BYTES: usize = 96;
 
 /// The approximate memory that a row uses, in bytes.
-fn cost(key: &[u8], value: Option<&[u8]>) -> usize {
+fn row_memory_bytes(key: &[u8], value: Option<&[u8]>) -> usize {
     key.len() + value.map_or(0, <[u8]>::len) + ROW_OVERHEAD_BYTES
 }
 
@@ -38,7 +38,7 @@ impl Table {
         self.rows.len()
     }
 
-    /// The approximate memory that it uses, in bytes.
+    /// The approximate memory that the table uses, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -49,26 +49,28 @@ impl Table {
 
     pub(super) fn insert(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
         let key_bytes = key.len();
-        self.bytes += cost(&key, value.as_deref());
+        self.bytes += row_memory_bytes(&key, value.as_deref());
         if let Some(old) = self.rows.insert(key, value) {
             self.bytes -= key_bytes + old.map_or(0, |old| old.len()) + ROW_OVERHEAD_BYTES;
         }
     }
 
-    fn range(&self, start: Bound<&[u8]>) -> impl Iterator<Item = Above<'_>> {
+    fn range(&self, start: Bound<&[u8]>) -> impl Iterator<Item = TableRow<'_>> {
         let rows = self.rows.range::<[u8], _>((start, Bound::Unbounded));
         rows.map(|(key, value)| (key.as_slice(), value.as_deref()))
     }
 }
 
-/// A row in a table. It hides the row with the same key in older tables and in sled.
-type Above<'a> = (&'a [u8], Option<&'a [u8]>);
+/// A key in a table with its value, or `None` if it was deleted. It hides the row with the same key in older tables and
+/// in sled.
+type TableRow<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// The table that accepts writes, and the previous one while it is drained into sled.
 #[derive(Default)]
 pub(super) struct Memtable {
     active: Table,
-    /// Hides sled's rows until all of its own are there: other readers of sled may see a part of a batch.
+    /// The table that is being drained. It hides sled's rows until all of its own rows are in sled, because a reader of
+    /// sled may see a part of a batch.
     frozen: Option<Arc<Table>>,
     /// Held by all scans that have started since the last freeze.
     scans: WaitGroup,
@@ -77,7 +79,9 @@ pub(super) struct Memtable {
 impl Memtable {
     /// Adds a batch. Returns the size of the active table in bytes.
     pub(super) fn insert(&mut self, rows: Rows) -> usize {
-        rows.into_iter().for_each(|(key, value)| self.active.insert(key, value));
+        for (key, value) in rows {
+            self.active.insert(key, value);
+        }
         self.active.bytes
     }
 
@@ -109,70 +113,79 @@ impl Memtable {
     /// Starts a scan for up to `limit` rows that begin with `prefix`, from `start` on.
     pub(super) fn scan<'a>(&self, prefix: &'a [u8], start: Bound<&[u8]>, limit: usize) -> Scan<'a> {
         let frozen = self.frozen.as_ref().map(|frozen| frozen.range(start)).into_iter().flatten();
-        let rows = newest(self.active.range(start).peekable(), frozen.peekable());
-        let mut above = Vec::new();
+        let rows = merge_tables(self.active.range(start).peekable(), frozen.peekable());
+        let mut table_rows = Vec::new();
         let mut present = 0;
         for (key, value) in rows.take_while(|(key, _)| key.starts_with(prefix)) {
             if present == limit {
                 break;
             }
-            present += usize::from(value.is_some());
-            above.push((key.to_vec(), value.map(<[u8]>::to_vec)));
+            if value.is_some() {
+                present += 1;
+            }
+            table_rows.push((key.to_vec(), value.map(<[u8]>::to_vec)));
         }
-        Scan { prefix, limit, above, _holds_next_drain: self.scans.clone() }
+        Scan { prefix, limit, table_rows, _holds_next_drain: self.scans.clone() }
     }
 }
 
 /// A scan that sees the rows as of its start.
 ///
-/// It copies at most one page from the tables, so that no lock is held while sled is read. sled must not get newer rows
-/// in the meantime, so the next drain waits for the scan. Writes and other reads continue.
+/// The scan copies at most one page from the tables, so that no lock is held while sled is read. sled must not get
+/// newer rows in the meantime, so the next drain waits for the scan. Writes and other reads continue.
 pub(super) struct Scan<'a> {
     prefix: &'a [u8],
     limit: usize,
-    above: Rows,
+    table_rows: Rows,
     _holds_next_drain: WaitGroup,
 }
 
 impl Scan<'_> {
-    /// The page: the copied rows combined with those in `below`, which begin at the same position.
+    /// Returns the page: the rows copied from the tables, merged with `sled_rows`, which must begin at the same key.
     pub(super) fn merge<K: AsRef<[u8]>, E>(
         self,
-        below: impl Iterator<Item = Result<(K, K), E>>,
+        sled_rows: impl Iterator<Item = Result<(K, K), E>>,
     ) -> Result<PresentRows, E> {
         let mut page = Page { rows: Vec::new(), limit: self.limit };
         if page.limit == 0 {
             return Ok(page.rows);
         }
-        let mut above = self.above.iter().map(|(key, value)| (key.as_slice(), value.as_deref())).peekable();
-        for row in below {
+        let mut table_rows = self.table_rows.iter().map(|(key, value)| (key.as_slice(), value.as_deref())).peekable();
+        for row in sled_rows {
             let (key, value) = row?;
             let key = key.as_ref();
             let value = value.as_ref();
             if !key.starts_with(self.prefix) {
                 break;
             }
-            while let Some((above_key, above_value)) = above.next_if(|(above_key, _)| *above_key < key) {
-                if page.push(above_key, above_value) {
+            while let Some((table_key, table_value)) = table_rows.next_if(|(table_key, _)| *table_key < key) {
+                if page.push(table_key, table_value) {
                     return Ok(page.rows);
                 }
             }
-            let hidden_by = above.next_if(|(above_key, _)| *above_key == key);
-            if page.push(key, hidden_by.map_or(Some(value), |(_, above_value)| above_value)) {
+            // A row in the tables hides sled's row with the same key.
+            let newest_value = match table_rows.next_if(|(table_key, _)| *table_key == key) {
+                Some((_, table_value)) => table_value,
+                None => Some(value),
+            };
+            if page.push(key, newest_value) {
                 return Ok(page.rows);
             }
         }
-        // Stops at the row that fills the page.
-        above.any(|(key, value)| page.push(key, value));
+        for (key, value) in table_rows {
+            if page.push(key, value) {
+                break;
+            }
+        }
         Ok(page.rows)
     }
 }
 
-/// Merges both in key order. If both have a key, only the newer row is returned.
-fn newest<'a>(
-    mut newer: Peekable<impl Iterator<Item = Above<'a>>>,
-    mut older: Peekable<impl Iterator<Item = Above<'a>>>,
-) -> impl Iterator<Item = Above<'a>> {
+/// Merges the rows of two tables in key order. If both tables have a key, only the newer row is returned.
+fn merge_tables<'a>(
+    mut newer: Peekable<impl Iterator<Item = TableRow<'a>>>,
+    mut older: Peekable<impl Iterator<Item = TableRow<'a>>>,
+) -> impl Iterator<Item = TableRow<'a>> {
     std::iter::from_fn(move || {
         let Some((key, _)) = newer.peek() else {
             return older.next();
@@ -180,6 +193,7 @@ fn newest<'a>(
         if let Some(before) = older.next_if(|(older_key, _)| older_key < key) {
             return Some(before);
         }
+        // Skip the older row with the same key.
         older.next_if(|(older_key, _)| older_key == key);
         newer.next()
     })
@@ -191,9 +205,11 @@ struct Page {
 }
 
 impl Page {
-    /// Adds the next row. Returns `true` if the page is full.
+    /// Adds the next row, unless it is a deletion. Returns `true` if the page is full.
     fn push(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
-        self.rows.extend(value.map(|value| (key.to_vec(), value.to_vec())));
+        if let Some(value) = value {
+            self.rows.push((key.to_vec(), value.to_vec()));
+        }
         self.rows.len() == self.limit
     }
 }

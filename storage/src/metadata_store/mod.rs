@@ -1,6 +1,6 @@
 //! The rows of the registry's state: ordered, written in atomic batches, read by many threads.
 //!
-//! They are stored in a sled database `state-<generation>`. A snapshot from another node is installed as a new
+//! The rows are stored in a sled database `state-<generation>`. A snapshot from another node is installed as a new
 //! generation while the current one is in use. This also frees disk space, because sled never shrinks its files.
 //!
 //! Writes first go to a memtable, and some hundred milliseconds later to sled, many at a time. sled syncs for each
@@ -22,7 +22,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::database;
 use crate::error::StorageError;
-use drain::Buffered;
+use drain::BufferedDatabase;
 use generation::Generation;
 pub use install::Install;
 use install::NewGeneration;
@@ -45,18 +45,12 @@ pub const MAX_KEY_BYTES: usize = 2048;
 /// The rows of an open state: a [`MetadataStore`], or its stand-in in the simulation.
 pub trait Metadata: Send + Sync {
     /// The value of a key.
-    ///
-    /// # Errors
-    /// `Sled`, `Closed`.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError>;
 
     /// Up to `limit` rows whose keys begin with `prefix` and come after the full key `after`, in ascending order.
     ///
     /// The result is consistent, and other reads and writes continue. But only 4 MiB of writes fit into memory until
     /// the scan ends, so request at most some thousand rows at a time.
-    ///
-    /// # Errors
-    /// `Sled`, `Closed`.
     fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<PresentRows, StorageError>;
 
     /// Writes one atomic batch. It can be read immediately, and is durable after the next [`Self::flush`].
@@ -65,23 +59,20 @@ pub trait Metadata: Send + Sync {
     /// flush. Waits while more than 4 MiB are not in sled yet.
     ///
     /// # Errors
-    /// `TooLarge`, in which case nothing is written; `Sled`, `Closed`, also if an earlier write failed in the
-    /// background.
+    /// Returns `TooLarge` if a key or value is too long; nothing is written then. Also fails if an earlier write has
+    /// failed in the background.
     fn write(&self, rows: &Rows) -> Result<(), StorageError>;
 
     /// Makes everything written so far durable. Other threads may write in the meantime.
     ///
     /// # Errors
-    /// `Sled`, `Closed`: do not treat anything as durable that was not before.
+    /// After an error, treat nothing as durable that was not durable before the call.
     fn flush(&self) -> Result<(), StorageError>;
 
     /// The size of the keys and values that were written since the last flush began, in bytes.
     fn unflushed_bytes(&self) -> u64;
 
     /// Streams all rows while writes continue. The stream stays valid after an install.
-    ///
-    /// # Errors
-    /// `Closed`.
     fn stream(&self) -> Result<Box<dyn RowStream>, StorageError>;
 
     /// Starts a new, empty generation. The current one stays in use.
@@ -91,10 +82,11 @@ pub trait Metadata: Send + Sync {
     /// Never blocks for long.
     ///
     /// # Errors
-    /// The first error of any read or write: the store is closed, and the node must stop.
+    /// Returns the first error of any read or write. The store is then closed, and the node must stop.
     fn busy_for(&self) -> Result<Duration, StorageError>;
 
-    /// Increases with each batch that is written, and with each install.
+    /// The number of the current generation, and the number of batches written to it. The pair increases with each
+    /// write and each install.
     fn batches(&self) -> (u64, u64);
 
     /// Closes the store, because a row that was read is damaged. From then on, [`Self::busy_for`] returns this
@@ -128,7 +120,8 @@ impl MetadataStore {
     /// is none.
     ///
     /// # Errors
-    /// `Io`, `Sled`; `SyncNotDurable` if the program was linked incorrectly; `Corrupt` for a damaged marker.
+    /// Returns `SyncNotDurable` if the program was linked incorrectly, and `Corrupt` if the marker of a generation is
+    /// damaged.
     pub fn open(dir: &Path) -> Result<Self, StorageError> {
         let current = generation::open_newest(dir)?;
         let next_generation = AtomicU64::new(current.number() + 1);
@@ -147,9 +140,10 @@ impl MetadataStore {
         &self.inner.dir
     }
 
-    /// Marks a filled generation as complete and switches to it. The previous one is deleted with its last stream.
+    /// Marks a filled generation as complete and switches to it. The previous generation is deleted when its last
+    /// stream is dropped.
     fn switch_to(&self, generation: Generation) -> Result<(), StorageError> {
-        let _turn = self.inner.switching.lock();
+        let _switching = self.inner.switching.lock();
         if generation.number() < self.current().number() {
             // After a restart, the highest complete generation is used, so a lower one must not become complete later.
             let number = generation.number();
@@ -160,8 +154,8 @@ impl MetadataStore {
             generation.retire();
             return Err(error);
         }
-        let former = std::mem::replace(&mut *self.inner.current.write(), Arc::new(generation));
-        former.retire();
+        let previous = std::mem::replace(&mut *self.inner.current.write(), Arc::new(generation));
+        previous.retire();
         Ok(())
     }
 }
@@ -176,7 +170,8 @@ impl Metadata for MetadataStore {
     }
 
     fn write(&self, rows: &Rows) -> Result<(), StorageError> {
-        // Held for the whole batch, because during a switch it could otherwise end up in the old generation.
+        // The lock is held for the whole batch. Otherwise, during a switch, the batch could end up in the old
+        // generation.
         let current = self.inner.current.read();
         current.write(rows)
     }
@@ -204,7 +199,7 @@ impl Metadata for MetadataStore {
 
     fn batches(&self) -> (u64, u64) {
         let current = self.current();
-        (current.number(), current.buffered().map_or(0, Buffered::written))
+        (current.number(), current.buffered().map_or(0, BufferedDatabase::written))
     }
 
     fn close(&self, reason: &StorageError) {
@@ -219,6 +214,7 @@ impl Metadata for MetadataStore {
     }
 }
 
+/// Fails with `TooLarge` if the key or the value exceeds its limit. Returns their combined size in bytes.
 fn check_size(key: &[u8], value: Option<&[u8]>) -> Result<u64, StorageError> {
     let value_bytes = value.map_or(0, <[u8]>::len);
     let too_large = |what, bytes: usize, limit: usize| {

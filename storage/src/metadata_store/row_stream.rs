@@ -8,9 +8,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::Rows;
-use super::gathered::Gathered;
+use super::gathered::GatheredRows;
 use super::generation::Generation;
-use super::memtable::Table;
 use crate::error::StorageError;
 
 /// Gathered rows are returned before the scan continues if they have at least this many bytes. Otherwise the scan
@@ -18,52 +17,53 @@ use crate::error::StorageError;
 const GATHERED_BYTES: usize = 512 << 10;
 
 /// How many rows one page of the scan has.
-const PAGE: usize = 256;
+const PAGE_ROWS: usize = 256;
 
-/// All rows, read in chunks. After it is dropped, writes are no longer gathered for it.
+/// A stream of all rows, read in chunks. Once the stream is dropped, writes are no longer gathered for it.
 pub trait RowStream: Send {
     /// The next rows, with about `max_bytes` of keys and values, but at least one row; `None` after the last. A key may
     /// appear more than once: the last value counts.
     ///
     /// # Errors
-    /// `ReaderTooSlow` if more than 64 MiB were written since the last chunk; `Sled`, `Closed`.
+    /// Returns `ReaderTooSlow` if more than 64 MiB were written since the last chunk.
     fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Rows>, StorageError>;
 }
 
 pub(super) struct GenerationStream {
     generation: Arc<Generation>,
-    /// `None` once the scan has ended.
-    gathered: Option<Arc<Mutex<Gathered>>>,
+    /// The rows written during the scan; `None` once the scan has ended.
+    gathered: Option<Arc<Mutex<GatheredRows>>>,
     /// Rows to return before more are read.
-    next: std::vec::IntoIter<(Vec<u8>, Option<Vec<u8>>)>,
+    ready: std::vec::IntoIter<(Vec<u8>, Option<Vec<u8>>)>,
     /// The last key that was scanned.
     after: Option<Vec<u8>>,
 }
 
 impl GenerationStream {
     pub(super) fn begin(generation: Arc<Generation>) -> Result<Self, StorageError> {
-        let gathered = Arc::new(Mutex::new(Gathered(Some(Table::default()))));
+        let gathered = Arc::new(Mutex::new(GatheredRows::new()));
         generation.buffered()?.gather_for(&gathered);
-        Ok(Self { generation, gathered: Some(gathered), next: Rows::new().into_iter(), after: None })
+        Ok(Self { generation, gathered: Some(gathered), ready: Rows::new().into_iter(), after: None })
     }
 
     /// Reads the rows to return next. Returns `false` at the end.
-    fn read_on(&mut self) -> Result<bool, StorageError> {
+    fn refill(&mut self) -> Result<bool, StorageError> {
         let Some(gathered) = &self.gathered else { return Ok(false) };
         let buffered = self.generation.buffered()?;
         let mut rows = buffered.take_gathered(gathered, GATHERED_BYTES)?.into_rows();
         if rows.is_empty() {
-            let page = self.generation.scan(b"", self.after.as_deref(), PAGE)?;
+            let page = self.generation.scan(b"", self.after.as_deref(), PAGE_ROWS)?;
             if let Some((last, _)) = page.last() {
                 self.after = Some(last.clone());
                 rows = page.into_iter().map(|(key, value)| (key, Some(value))).collect();
             } else {
-                // These are complete batches, and none follow. The reader will have the state at this moment.
+                // The scan is finished. The last gathered rows are complete batches, and nothing follows them, so the
+                // reader ends up with the state at this moment.
                 rows = buffered.take_gathered(gathered, 0)?.into_rows();
                 self.gathered = None;
             }
         }
-        self.next = rows.into_iter();
+        self.ready = rows.into_iter();
         Ok(true)
     }
 }
@@ -73,13 +73,16 @@ impl RowStream for GenerationStream {
         let mut chunk = Rows::new();
         let mut bytes = 0;
         while chunk.is_empty() || bytes < max_bytes {
-            match self.next.next() {
+            match self.ready.next() {
                 Some((key, value)) => {
                     bytes += key.len() + value.as_ref().map_or(0, Vec::len);
                     chunk.push((key, value));
                 }
-                None if self.read_on()? => {}
-                None => break,
+                None => {
+                    if !self.refill()? {
+                        break;
+                    }
+                }
             }
         }
         Ok((!chunk.is_empty()).then_some(chunk))
