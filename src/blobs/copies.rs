@@ -20,20 +20,20 @@ use super::writer::StagingWriter;
 use crate::peers::client::Seal;
 use crate::process::blocking::blocking;
 
-/// Repair only waits for copies and blobs of at least this many bytes. Smaller ones cost little if they arrive twice, and
-/// under load there is always one on its way.
+/// Repair waits for an arriving copy or blob only if it has at least this many bytes. Smaller blobs cost little if they
+/// arrive twice, and under load one of them is always arriving.
 const WORTH_WAITING_BYTES: u64 = 1 << 20;
 
 /// Why a copy could not be written or sealed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CopyError {
-    /// There is no complete copy of that size.
+    /// There is no complete copy of the upload with the expected size.
     #[error("there is no copy of this upload")]
     Unknown,
     /// The limit for copies on this node is reached.
     #[error("too many copies of uploads")]
     TooMany,
-    /// It would exceed the size limit for blobs.
+    /// The copy would exceed the size limit for blobs.
     #[error("larger than the size limit for blobs")]
     TooLarge,
     /// The body did not arrive completely.
@@ -47,32 +47,39 @@ pub(crate) enum CopyError {
     Storage(#[from] StorageError),
 }
 
-/// The copies on this node.
+/// The copies of other nodes' uploads on this node.
 pub(crate) struct UploadCopies {
     limit: usize,
-    /// The free part of `limit`.
+    /// One permit for each copy that may still be started, out of `limit`.
     room: Arc<Semaphore>,
-    /// Those that wait for their seal.
+    /// The copies that have arrived completely and wait for their seal.
     complete: Mutex<HashMap<Uuid, UploadCopy>>,
     /// When a large copy or blob was last written to.
-    written: Mutex<Option<Instant>>,
+    last_large_write: Mutex<Option<Instant>>,
 }
 
+/// A complete copy that waits for its seal.
 struct UploadCopy {
     writer: StagingWriter,
+    /// The rest of the chain, to which this node has passed the bytes on.
     onward: Fanout,
     completed: Instant,
     _room: OwnedSemaphorePermit,
 }
 
 impl UploadCopies {
-    /// Has room for `limit` copies at a time.
+    /// Creates an empty set with room for `limit` copies at a time.
     pub(super) fn new(limit: usize) -> Self {
         let limit = limit.min(Semaphore::MAX_PERMITS);
-        Self { limit, room: Arc::new(Semaphore::new(limit)), complete: Mutex::default(), written: Mutex::default() }
+        Self {
+            limit,
+            room: Arc::new(Semaphore::new(limit)),
+            complete: Mutex::default(),
+            last_large_write: Mutex::default(),
+        }
     }
 
-    /// The number of copies.
+    /// The number of copies, complete or not.
     pub(crate) fn len(&self) -> usize {
         self.limit - self.room.available_permits()
     }
@@ -87,14 +94,16 @@ impl UploadCopies {
         self.complete.lock().retain(|_, copy| copy.completed.elapsed() < limit);
     }
 
-    /// Whether a blob of `size` bytes may be arriving: it is large, and a large copy or blob was written to within `recent`.
+    /// Whether a blob of `size` bytes may be arriving: the blob is large, and a large copy or blob was written to
+    /// within `recent`.
     pub(crate) fn is_arriving(&self, size: u64, recent: Duration) -> bool {
-        size >= WORTH_WAITING_BYTES && self.written.lock().is_some_and(|at| at.elapsed() < recent)
+        size >= WORTH_WAITING_BYTES && self.last_large_write.lock().is_some_and(|at| at.elapsed() < recent)
     }
 }
 
 impl Blobs {
-    /// How long the bytes of a copy may pause. The owner ends bodies that stall, so this is longer than its limit.
+    /// How long the bytes of a copy may pause. The node that owns the upload ends a stalled body itself, so this is
+    /// longer than that node's timeout.
     pub(crate) fn copy_stall(&self) -> Duration {
         self.config().body_timeout * 2
     }
@@ -142,6 +151,7 @@ impl Blobs {
         Ok(())
     }
 
+    /// Writes a body to `writer`, and passes each piece on to `onward`.
     async fn receive<S, E>(
         &self,
         mut body: Pieces<S>,
@@ -158,7 +168,7 @@ impl Blobs {
             onward.push(&piece).await;
             writer.write(piece).await?;
             if writer.len() >= WORTH_WAITING_BYTES {
-                *self.copies().written.lock() = Some(Instant::now());
+                *self.copies().last_large_write.lock() = Some(Instant::now());
             }
         }
         Ok(())

@@ -33,8 +33,8 @@ const WAIT_PER_HOP: Duration = Duration::from_millis(500);
 /// session is idle. Further uploads are sent when they are complete.
 const CHAINS_MAX: usize = 256;
 
-/// The free part of [`CHAINS_MAX`].
-static ROOM: Semaphore = Semaphore::const_new(CHAINS_MAX);
+/// One permit for each chain that may still be started, out of [`CHAINS_MAX`].
+static CHAIN_PERMITS: Semaphore = Semaphore::const_new(CHAINS_MAX);
 
 /// The copies of one upload on other nodes. They are discarded if this is dropped.
 #[derive(Default)]
@@ -42,11 +42,15 @@ pub(crate) struct Fanout {
     chains: Vec<Chain>,
 }
 
+/// A chain of nodes that receive a copy of an upload, as the sending node sees it.
 struct Chain {
+    /// The node that gets the bytes from this node.
     first: NodeId,
+    /// How long to wait if the queue of pieces is full.
     max_wait: Duration,
     pieces: mpsc::Sender<Bytes>,
     seal: oneshot::Sender<Seal>,
+    /// The task that sends the copy. It returns the promise of the first node, or `None` if the copy failed.
     promise: JoinHandle<Option<u64>>,
 }
 
@@ -54,14 +58,15 @@ impl Fanout {
     /// Begins an empty copy on each of `nodes`. The first `direct` of them get the bytes from this node, and pass them
     /// on to the others.
     pub(crate) fn begin(blobs: &Blobs, upload: Uuid, nodes: &[Member], direct: usize) -> Self {
-        let chains = nodes.iter().take(direct).enumerate().filter_map(|(at, first)| {
-            let next = nodes.iter().skip(at + direct).step_by(direct).map(|node| node.id).collect();
+        let chains = nodes.iter().take(direct).enumerate().filter_map(|(position, first)| {
+            // The remaining nodes are dealt out to the chains in turn.
+            let next = nodes.iter().skip(position + direct).step_by(direct).map(|node| node.id).collect();
             Chain::begin(blobs, upload, first.clone(), next)
         });
         Self { chains: chains.collect() }
     }
 
-    /// Sends a piece to every chain, and gives up those that do not accept it in time.
+    /// Sends a piece to every chain, and gives up each chain that does not accept it in time.
     pub(crate) async fn push(&mut self, piece: &Bytes) {
         for chain in std::mem::take(&mut self.chains) {
             match chain.pieces.send_timeout(piece.clone(), chain.max_wait).await {
@@ -70,7 +75,7 @@ impl Fanout {
                     node_id = format!("{:012x}", chain.first),
                     "a node is too slow to store its copy of an upload; it will get the blob later"
                 ),
-                // Its task has logged the reason.
+                // The chain has failed, and its task has logged the reason.
                 Ok(()) | Err(mpsc::error::SendTimeoutError::Closed(_)) => {}
             }
         }
@@ -78,28 +83,36 @@ impl Fanout {
 
     /// Turns the copies into durable blobs, in the background. Returns the promise of the first node of each chain.
     pub(crate) fn seal(self, seal: Seal) -> Vec<(NodeId, JoinHandle<Option<u64>>)> {
-        let sealed = |chain: Chain| chain.seal.send(seal).is_ok().then_some((chain.first, chain.promise));
-        self.chains.into_iter().filter_map(sealed).collect()
+        let send_seal = |chain: Chain| {
+            chain.seal.send(seal).ok()?;
+            Some((chain.first, chain.promise))
+        };
+        self.chains.into_iter().filter_map(send_seal).collect()
     }
 }
 
 impl Chain {
+    /// Starts to send a copy to `first`, which passes it on to `next`. Returns `None` if there are too many chains.
     fn begin(blobs: &Blobs, upload: Uuid, first: Member, next: Vec<NodeId>) -> Option<Self> {
-        let room = ROOM.try_acquire().ok()?;
+        let permit = CHAIN_PERMITS.try_acquire().ok()?;
         let (pieces, queued) = mpsc::channel(QUEUED_PIECES);
         let (seal, sealed) = oneshot::channel();
         let max_wait = FULL_QUEUE_WAIT + WAIT_PER_HOP * u32::try_from(next.len()).unwrap_or(0);
-        let id = first.id;
+        let first_id = first.id;
         let blobs = blobs.clone();
         let sealed = sealed.shared();
+
         // Without a seal, the body ends with an error. That breaks the connection, so the node discards its copy.
-        let end = sealed.clone().into_stream().filter_map(async |seal| seal.err());
-        let body = ReceiverStream::new(queued).map(Ok).chain(end.map(|_| Err(ErrorKind::ConnectionAborted.into())));
+        let seal_dropped = sealed.clone().into_stream().filter_map(async |seal| seal.err());
+        let abort = seal_dropped.map(|_| Err(ErrorKind::ConnectionAborted.into()));
+        let body = ReceiverStream::new(queued).map(Ok).chain(abort);
+
         let promise = tokio::spawn(request_id::keep(async move {
-            let _room = room;
+            let _permit = permit;
             let sent = blobs.peers().copy(&first, upload, &next, body, blobs.copy_stall()).await;
             let promised = match sent {
                 Ok(()) => blobs.peers().seal(&first, upload, sealed.await.ok()?).await,
+                // This node has dropped the upload, so the failure is expected.
                 Err(_) if matches!(sealed.now_or_never(), Some(Err(_))) => return None,
                 Err(error) => Err(error),
             };
@@ -107,6 +120,6 @@ impl Chain {
                 .inspect_err(|error| tracing::warn!(%error, %upload, "gave up the copy of an upload on another node"))
                 .ok()
         }));
-        Some(Self { first: id, max_wait, pieces, seal, promise })
+        Some(Self { first: first_id, max_wait, pieces, seal, promise })
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_storage::{BlobFile, BlobStore, Digest, SUMMED_BYTES, StorageError};
 use futures::{Stream, TryStreamExt, stream};
+use rustix::io::{ReadWriteFlags, preadv2};
 
 use super::pieces::{Buffer, PIECE_MAX, Transfer};
 use crate::process::blocking::blocking;
@@ -27,10 +28,11 @@ pub(crate) struct FileReader {
 }
 
 impl FileReader {
-    /// Opens this node's copy of a blob and reads the first bytes of `range`. `None` if there is no copy. Both are one
-    /// task on the blocking pool, because most blobs have no second piece.
+    /// Opens this node's copy of a blob and reads the first bytes of `range`. Returns `None` if there is no copy.
+    /// Opening and reading are one task on the blocking pool, because most blobs have no second piece.
+    ///
     /// # Errors
-    /// `Io`, or `Corrupt` if the bytes have changed since they were written.
+    /// Returns `Io` if the file cannot be read, or if its bytes have changed since they were written.
     pub(crate) async fn open(
         disk: BlobStore,
         digest: Digest,
@@ -49,8 +51,8 @@ impl FileReader {
     }
 
     /// Whether every piece is compared with a checksum.
-    pub(crate) fn is_checked(&self) -> bool {
-        self.blob.is_checked()
+    pub(crate) fn is_verifiable(&self) -> bool {
+        self.blob.is_verifiable()
     }
 
     /// The next piece; `None` at the end.
@@ -75,7 +77,7 @@ impl FileReader {
     }
 
     /// Streams `first`, and then the rest of the bytes.
-    pub(crate) fn after(self, first: Bytes) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+    pub(crate) fn into_stream(self, first: Bytes) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         let first = (!first.is_empty()).then_some(Ok(first));
         let rest = stream::unfold(self, |mut file| async move { file.next().await.map(|piece| (piece, file)) });
         futures::StreamExt::chain(stream::iter(first), rest)
@@ -86,14 +88,16 @@ impl FileReader {
     fn read_cached(&self) -> Option<io::Result<Bytes>> {
         let size = self.transfer.piece_size();
         let piece = next_piece(&self.range, self.position, size.min(CACHED_PIECE));
-        let summed = summed(&piece, self.blob.size);
-        let length = length(&summed);
+        let blocks = covering_blocks(&piece, self.blob.size);
+        let length = length(&blocks);
         // Buffers of the largest size are pooled, but too large while there are many transfers.
         let mut buffer = Buffer::new(size.max(length));
-        let target = &mut [io::IoSliceMut::new(buffer.first(length))];
-        let count =
-            rustix::io::preadv2(&self.blob.file, target, summed.start, rustix::io::ReadWriteFlags::NOWAIT).ok()?;
-        (count == length).then(|| checked(&self.blob, buffer, &summed, &piece))
+        let target = &mut [io::IoSliceMut::new(buffer.fill_first(length))];
+        let count = preadv2(&self.blob.file, target, blocks.start, ReadWriteFlags::NOWAIT).ok()?;
+        if count != length {
+            return None;
+        }
+        Some(verified_piece(&self.blob, buffer, &blocks, &piece))
     }
 }
 
@@ -106,7 +110,7 @@ pub(crate) fn local_file(
     let opened = async move {
         let opened = FileReader::open(disk, digest, range).await.map_err(io::Error::other)?;
         let (reader, first) = opened.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "its file is missing"))?;
-        Ok::<_, io::Error>(reader.after(first))
+        Ok::<_, io::Error>(reader.into_stream(first))
     };
     stream::once(opened).try_flatten()
 }
@@ -114,40 +118,46 @@ pub(crate) fn local_file(
 /// The next part of `range` to read, from `position` on: about `size` bytes, but at least to the end of the block that
 /// shares a checksum.
 fn next_piece(range: &Range<u64>, position: u64, size: usize) -> Range<u64> {
-    let summed = SUMMED_BYTES as u64;
-    let end = (position - position % summed) + (size as u64 - size as u64 % summed).max(summed);
+    let block = SUMMED_BYTES as u64;
+    let size = size as u64;
+    let block_start = position - position % block;
+    let whole_blocks_bytes = (size - size % block).max(block);
+    let end = block_start + whole_blocks_bytes;
     position..end.min(range.end).max(position)
 }
 
 /// The part of a file of `size` bytes that must be read to compare `piece` with its checksums.
-fn summed(piece: &Range<u64>, size: u64) -> Range<u64> {
-    let summed = SUMMED_BYTES as u64;
-    let start = piece.start - piece.start % summed;
-    start..piece.end.next_multiple_of(summed).min(size).max(piece.end)
+fn covering_blocks(piece: &Range<u64>, size: u64) -> Range<u64> {
+    let block = SUMMED_BYTES as u64;
+    let start = piece.start - piece.start % block;
+    let end = piece.end.next_multiple_of(block).min(size).max(piece.end);
+    start..end
 }
 
 fn length(range: &Range<u64>) -> usize {
     usize::try_from(range.end - range.start).unwrap_or(usize::MAX)
 }
 
+/// Reads and verifies a piece. Does blocking I/O.
 fn read_piece(blob: &BlobFile, piece: Range<u64>) -> io::Result<Bytes> {
     if piece.is_empty() {
         return Ok(Bytes::new());
     }
-    let summed = summed(&piece, blob.size);
-    let length = length(&summed);
-    // Buffers of the largest size are pooled.
-    let mut buffer = Buffer::new(if length > PIECE_MAX / 2 { length.max(PIECE_MAX) } else { length });
-    blob.file.read_exact_at(buffer.first(length), summed.start)?;
-    checked(blob, buffer, &summed, &piece)
+    let blocks = covering_blocks(&piece, blob.size);
+    let length = length(&blocks);
+    // A large read is rounded up to the largest buffer size, because those buffers are pooled.
+    let buffer_size = if length > PIECE_MAX / 2 { length.max(PIECE_MAX) } else { length };
+    let mut buffer = Buffer::new(buffer_size);
+    blob.file.read_exact_at(buffer.fill_first(length), blocks.start)?;
+    verified_piece(blob, buffer, &blocks, &piece)
 }
 
-/// Returns `piece` out of the bytes that were read, if they match their checksums.
-fn checked(blob: &BlobFile, buffer: Buffer, summed: &Range<u64>, piece: &Range<u64>) -> io::Result<Bytes> {
-    if !blob.is_right(summed.start, buffer.as_ref()) {
+/// Verifies `buffer`, which holds the range `blocks` of the file, and returns the range `piece` of the file from it.
+fn verified_piece(blob: &BlobFile, buffer: Buffer, blocks: &Range<u64>, piece: &Range<u64>) -> io::Result<Bytes> {
+    if !blob.is_intact(blocks.start, buffer.as_ref()) {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the blob is damaged"));
     }
-    let skipped = length(&(summed.start..piece.start));
+    let skipped = length(&(blocks.start..piece.start));
     Ok(buffer.freeze().slice(skipped..skipped + length(piece)))
 }
 
@@ -167,8 +177,8 @@ mod tests {
         assert_eq!(next_piece(&(0..10 * S), 0, 1), 0..S);
         assert_eq!(next_piece(&(7..9), 7, PIECE_MAX), 7..9);
         assert_eq!(next_piece(&(7..7), 7, PIECE_MAX), 7..7);
-        assert_eq!((summed(&(7..9), 20), summed(&(7..9), 10 * S)), (0..20, 0..S));
-        assert_eq!(summed(&(S + 5..4 * S), 10 * S), S..4 * S);
+        assert_eq!((covering_blocks(&(7..9), 20), covering_blocks(&(7..9), 10 * S)), (0..20, 0..S));
+        assert_eq!(covering_blocks(&(S + 5..4 * S), 10 * S), S..4 * S);
     }
 
     #[tokio::test]

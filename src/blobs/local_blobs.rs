@@ -11,45 +11,54 @@ use parking_lot::Mutex;
 /// How many missing and how many surplus blobs are listed. When a list is empty, a scan finds the next ones.
 const LISTED_MAX: usize = 20_000;
 
-/// How long vanished files are reported. A job that deletes them every night should be seen by day.
+/// How long vanished files are reported. If a job deletes files every night, operators should see that during the day.
 const VANISHED_REPORTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The result of looking for one blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// It belongs here and is here.
+    /// The blob belongs on this node and is here.
     Held,
-    /// It belongs here, but is missing.
+    /// The blob belongs on this node, but is missing.
     Missing,
-    /// It is here, but belongs to other nodes.
+    /// The blob is here, but belongs on other nodes.
     Surplus,
-    /// It belongs to other nodes, and is not here.
+    /// The blob belongs on other nodes, and is not here.
     Elsewhere,
 }
 
 /// The blobs that belong on this node, and those that are here without belonging here.
 ///
-/// All of them are remembered, by [`Digest::hashed`].
+/// Every such blob is tracked by its [`Digest::hashed`]. Only a limited number is also listed with the full digest.
 #[derive(Default)]
 pub(crate) struct LocalBlobs {
-    state: Mutex<State>,
+    state: Mutex<LocalBlobsState>,
 }
 
 #[derive(Default)]
-struct State {
-    /// With their sizes in bytes.
+struct LocalBlobsState {
+    /// The blobs that belong here and are here, with their sizes in bytes.
     held: HashMap<u64, u64>,
+    /// The blobs that belong here but are missing, with their sizes in bytes.
     missing: HashMap<u64, u64>,
     /// Missing blobs that no node could provide when they were last requested.
     nowhere: HashSet<u64>,
+    /// The blobs that are here, but belong on other nodes.
     surplus: HashSet<u64>,
     held_bytes: u64,
     missing_bytes: u64,
+    /// The full digests of some missing blobs, with their sizes in bytes.
     listed_missing: HashMap<Digest, u64>,
+    /// The full digests of some surplus blobs.
     listed_surplus: HashSet<Digest>,
     compared: Compared,
-    /// How many files something else has deleted, and when the last one was noticed.
-    vanished: Option<(u64, Instant)>,
+    vanished: Option<VanishedFiles>,
+}
+
+/// The blob files that something other than this node has deleted.
+struct VanishedFiles {
+    count: u64,
+    last_noticed: Instant,
 }
 
 /// The revisions of the layout and of the settings that the last full comparison used.
@@ -68,9 +77,14 @@ impl ScannedBlobs {
     pub(crate) fn add(&mut self, digest: &Digest) {
         self.0.insert(digest.hashed());
     }
+
+    /// Whether the blob with this [`Digest::hashed`] was found.
+    fn contains(&self, hashed: u64) -> bool {
+        self.0.contains(&hashed)
+    }
 }
 
-impl State {
+impl LocalBlobsState {
     fn forget(&mut self, digest: &Digest) {
         let key = digest.hashed();
         self.held_bytes -= self.held.remove(&key).unwrap_or(0);
@@ -85,6 +99,14 @@ impl State {
         self.forget(digest);
         self.held.insert(digest.hashed(), size);
         self.held_bytes += size;
+    }
+
+    /// How many files have vanished; 0 if the last one was noticed more than [`VANISHED_REPORTED_FOR`] ago.
+    fn recently_vanished(&self) -> u64 {
+        match &self.vanished {
+            Some(vanished) if vanished.last_noticed.elapsed() < VANISHED_REPORTED_FOR => vanished.count,
+            _ => 0,
+        }
     }
 }
 
@@ -138,13 +160,14 @@ impl LocalBlobs {
 
     /// Records that the file of a blob is gone, although this node has not deleted it.
     pub(crate) fn note_vanished(&self) {
-        let vanished = &mut self.state.lock().vanished;
-        *vanished = Some((recent(*vanished) + 1, Instant::now()));
+        let mut state = self.state.lock();
+        let count = state.recently_vanished() + 1;
+        state.vanished = Some(VanishedFiles { count, last_noticed: Instant::now() });
     }
 
-    /// How many files have vanished, if the last one did so within a day.
+    /// How many files have vanished; 0 if none has vanished within the last day.
     pub(crate) fn vanished(&self) -> u64 {
-        recent(self.state.lock().vanished)
+        self.state.lock().recently_vanished()
     }
 
     /// Records that a blob was made durable here. A blob that no repository names yet is counted later.
@@ -176,12 +199,12 @@ impl LocalBlobs {
         }
     }
 
-    /// Whether it is known to be held.
+    /// Whether a blob is known to be held.
     pub(crate) fn is_held(&self, digest: &Digest) -> bool {
         self.state.lock().held.contains_key(&digest.hashed())
     }
 
-    /// Whether it is known to be missing.
+    /// Whether a blob is known to be missing.
     pub(crate) fn is_missing(&self, digest: &Digest) -> bool {
         self.state.lock().missing.contains_key(&digest.hashed())
     }
@@ -189,24 +212,26 @@ impl LocalBlobs {
     /// Records a full comparison, and forgets the blobs that it did not find.
     pub(crate) fn compared(&self, seen: &ScannedBlobs, by: Compared) {
         let mut state = self.state.lock();
-        state.held.retain(|key, _| seen.0.contains(key));
-        state.missing.retain(|key, _| seen.0.contains(key));
-        state.nowhere.retain(|key| seen.0.contains(key));
-        state.surplus.retain(|key| seen.0.contains(key));
-        state.listed_missing.retain(|digest, _| seen.0.contains(&digest.hashed()));
-        state.listed_surplus.retain(|digest| seen.0.contains(&digest.hashed()));
-        (state.held_bytes, state.missing_bytes) = (state.held.values().sum(), state.missing.values().sum());
+        state.held.retain(|key, _| seen.contains(*key));
+        state.missing.retain(|key, _| seen.contains(*key));
+        state.nowhere.retain(|key| seen.contains(*key));
+        state.surplus.retain(|key| seen.contains(*key));
+        state.listed_missing.retain(|digest, _| seen.contains(digest.hashed()));
+        state.listed_surplus.retain(|digest| seen.contains(digest.hashed()));
+        state.held_bytes = state.held.values().sum();
+        state.missing_bytes = state.missing.values().sum();
         state.compared = by;
     }
 
-    /// Some missing blobs with their sizes in bytes, without those for which `except` returns true.
+    /// Up to `limit` missing blobs with their sizes in bytes. Skips the blobs for which `except` returns true.
     pub(crate) fn missing(&self, limit: usize, except: impl Fn(&Digest) -> bool) -> Vec<(Digest, u64)> {
         let state = self.state.lock();
         let listed = state.listed_missing.iter().filter(|(digest, _)| !except(digest));
         listed.take(limit).map(|(digest, size)| (*digest, *size)).collect()
     }
 
-    /// Some of the blobs that no reachable node could provide, with their sizes in bytes.
+    /// Up to `limit` blobs that no reachable node could provide, with their sizes in bytes. Skips the blobs for which
+    /// `except` returns true.
     pub(crate) fn lost(&self, limit: usize, except: impl Fn(&Digest) -> bool) -> Vec<(Digest, u64)> {
         let state = self.state.lock();
         let listed = state.listed_missing.iter();
@@ -214,14 +239,18 @@ impl LocalBlobs {
         lost.take(limit).map(|(digest, size)| (*digest, *size)).collect()
     }
 
-    /// All missing blobs with their sizes in bytes; `None` if there are more than `limit`, or no node has one of them.
+    /// All missing blobs with their sizes in bytes. Returns `None` if there are more than `limit`, if not all are
+    /// listed, or if no node could provide one of them.
     pub(crate) fn all_missing(&self, limit: usize) -> Option<HashMap<Digest, u64>> {
         let state = self.state.lock();
-        let are_listed = state.listed_missing.len() == state.missing.len();
-        (are_listed && state.missing.len() <= limit && state.nowhere.is_empty()).then(|| state.listed_missing.clone())
+        let are_all_listed = state.listed_missing.len() == state.missing.len();
+        if !are_all_listed || state.missing.len() > limit || !state.nowhere.is_empty() {
+            return None;
+        }
+        Some(state.listed_missing.clone())
     }
 
-    /// Some blobs that belong to other nodes.
+    /// The listed blobs that are here, but belong on other nodes. There may be more.
     pub(crate) fn surplus(&self) -> Vec<Digest> {
         self.state.lock().listed_surplus.iter().copied().collect()
     }
@@ -229,14 +258,10 @@ impl LocalBlobs {
     /// Whether a list is empty although more blobs are missing or surplus, so that a scan has to find them.
     pub(crate) fn needs_scan(&self) -> bool {
         let state = self.state.lock();
-        let is_worked_off = |listed: bool, all: bool| listed && !all;
-        is_worked_off(state.listed_missing.is_empty(), state.missing.is_empty())
-            || is_worked_off(state.listed_surplus.is_empty(), state.surplus.is_empty())
+        let must_list_missing = state.listed_missing.is_empty() && !state.missing.is_empty();
+        let must_list_surplus = state.listed_surplus.is_empty() && !state.surplus.is_empty();
+        must_list_missing || must_list_surplus
     }
-}
-
-fn recent(vanished: Option<(u64, Instant)>) -> u64 {
-    vanished.filter(|(_, last)| last.elapsed() < VANISHED_REPORTED_FOR).map_or(0, |(count, _)| count)
 }
 
 #[cfg(test)]
@@ -249,65 +274,65 @@ mod tests {
         Digest::of(Algorithm::Sha256, &[number])
     }
 
-    fn counts(tally: &LocalBlobs) -> [u64; 5] {
-        let counts = tally.counts();
+    fn counts(blobs: &LocalBlobs) -> [u64; 5] {
+        let counts = blobs.counts();
         [counts.held, counts.held_bytes, counts.missing, counts.missing_bytes, counts.surplus]
     }
 
     #[test]
     fn counts_follow_what_comes() {
-        let tally = LocalBlobs::default();
-        tally.record(&digest(1), 10, Presence::Held);
-        tally.record(&digest(2), 20, Presence::Missing);
-        tally.record(&digest(2), 20, Presence::Missing);
-        tally.record(&digest(3), 30, Presence::Surplus);
-        assert_eq!(counts(&tally), [1, 10, 1, 20, 1]);
-        assert_eq!(tally.missing(10, |_| false), [(digest(2), 20)]);
-        assert_eq!(tally.surplus(), [digest(3)]);
-        tally.stored(&digest(2));
-        tally.forget(&digest(3));
-        assert_eq!(counts(&tally), [2, 30, 0, 0, 0]);
-        assert!(tally.missing(10, |_| false).is_empty() && tally.surplus().is_empty());
-        tally.record(&digest(1), 10, Presence::Elsewhere);
-        assert_eq!(counts(&tally), [1, 20, 0, 0, 0]);
+        let blobs = LocalBlobs::default();
+        blobs.record(&digest(1), 10, Presence::Held);
+        blobs.record(&digest(2), 20, Presence::Missing);
+        blobs.record(&digest(2), 20, Presence::Missing);
+        blobs.record(&digest(3), 30, Presence::Surplus);
+        assert_eq!(counts(&blobs), [1, 10, 1, 20, 1]);
+        assert_eq!(blobs.missing(10, |_| false), [(digest(2), 20)]);
+        assert_eq!(blobs.surplus(), [digest(3)]);
+        blobs.stored(&digest(2));
+        blobs.forget(&digest(3));
+        assert_eq!(counts(&blobs), [2, 30, 0, 0, 0]);
+        assert!(blobs.missing(10, |_| false).is_empty() && blobs.surplus().is_empty());
+        blobs.record(&digest(1), 10, Presence::Elsewhere);
+        assert_eq!(counts(&blobs), [1, 20, 0, 0, 0]);
     }
 
     #[test]
     fn what_is_nowhere_is_told_until_it_comes() {
-        let tally = LocalBlobs::default();
+        let blobs = LocalBlobs::default();
         let counts =
-            |tally: &LocalBlobs| (tally.counts().missing, tally.counts().nowhere, tally.counts().nowhere_bytes);
-        tally.nowhere(&digest(1));
-        assert_eq!(counts(&tally), (0, 0, 0));
-        tally.record(&digest(1), 10, Presence::Missing);
-        tally.nowhere(&digest(1));
-        tally.record(&digest(1), 10, Presence::Missing);
-        tally.record(&digest(2), 20, Presence::Missing);
-        assert_eq!(counts(&tally), (2, 1, 10));
-        tally.stored(&digest(1));
-        tally.forget_missing(&digest(1));
-        assert_eq!((tally.is_held(&digest(1)), counts(&tally)), (true, (1, 0, 0)));
-        tally.nowhere(&digest(2));
-        tally.compared(&ScannedBlobs::default(), Compared::default());
-        assert_eq!(counts(&tally), (0, 0, 0));
+            |blobs: &LocalBlobs| (blobs.counts().missing, blobs.counts().nowhere, blobs.counts().nowhere_bytes);
+        blobs.nowhere(&digest(1));
+        assert_eq!(counts(&blobs), (0, 0, 0));
+        blobs.record(&digest(1), 10, Presence::Missing);
+        blobs.nowhere(&digest(1));
+        blobs.record(&digest(1), 10, Presence::Missing);
+        blobs.record(&digest(2), 20, Presence::Missing);
+        assert_eq!(counts(&blobs), (2, 1, 10));
+        blobs.stored(&digest(1));
+        blobs.forget_missing(&digest(1));
+        assert_eq!((blobs.is_held(&digest(1)), counts(&blobs)), (true, (1, 0, 0)));
+        blobs.nowhere(&digest(2));
+        blobs.compared(&ScannedBlobs::default(), Compared::default());
+        assert_eq!(counts(&blobs), (0, 0, 0));
     }
 
     #[test]
     fn what_a_comparison_does_not_see_is_forgotten() {
-        let tally = LocalBlobs::default();
-        tally.record(&digest(1), 10, Presence::Held);
-        tally.record(&digest(2), 20, Presence::Missing);
+        let blobs = LocalBlobs::default();
+        blobs.record(&digest(1), 10, Presence::Held);
+        blobs.record(&digest(2), 20, Presence::Missing);
         let mut seen = ScannedBlobs::default();
         seen.add(&digest(1));
-        tally.compared(&seen, Compared { layout: 7, rules: 8 });
-        assert_eq!(counts(&tally), [1, 10, 0, 0, 0]);
-        assert_eq!((tally.counts().layout_revision, tally.counts().rules_revision), (7, 8));
+        blobs.compared(&seen, Compared { layout: 7, rules: 8 });
+        assert_eq!(counts(&blobs), [1, 10, 0, 0, 0]);
+        assert_eq!((blobs.counts().layout_revision, blobs.counts().rules_revision), (7, 8));
     }
 
     #[test]
     fn a_blob_that_no_repository_names_yet_is_not_counted() {
-        let tally = LocalBlobs::default();
-        tally.stored(&digest(1));
-        assert_eq!(counts(&tally), [0; 5]);
+        let blobs = LocalBlobs::default();
+        blobs.stored(&digest(1));
+        assert_eq!(counts(&blobs), [0; 5]);
     }
 }

@@ -1,8 +1,8 @@
 //! The bytes of blobs. They are stored here and copied to enough nodes before their name is committed, and can be read
 //! from any node that has them.
 //!
-//! It **never** decides which blobs exist: the log does. Clients cannot see a file without a name. If the file of a name
-//! is on another node, it is served from there.
+//! This module **never** decides which blobs exist: the log does. Clients cannot see a file until the log names it. If
+//! a named blob is stored on another node, it is served from there.
 //!
 //! A push: `registry/uploads/` → `writer` (this disk) and `fanout` → *network* → `server/peer_api/` → `copies`
 //! (other disks) → `registry/uploads/finish.rs` → [`Replication::commit`].
@@ -48,7 +48,7 @@ pub(crate) use read_repair::Claim;
 pub(crate) use replication::{Redundancy, ReplicaSource, Replication};
 pub(crate) use writer::StagingWriter;
 
-/// How many suspected files may wait to be verified. The scrub finds the others.
+/// How many files that may be damaged can wait to be verified. The scrub finds any others.
 const SUSPECTED_MAX: usize = 16;
 
 /// The bytes of a blob, in pieces.
@@ -57,7 +57,7 @@ pub(crate) type BlobStream = BoxStream<'static, std::io::Result<Bytes>>;
 /// Why the bytes of a blob cannot be stored or read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BlobError {
-    /// They are not durable on enough nodes. This node keeps its own copy.
+    /// The bytes are not durable on enough nodes. This node keeps its own copy.
     #[error("too few nodes could store a copy; nothing was pushed")]
     TooFewCopies,
     /// There is no copy here, and no other node provides one.
@@ -81,7 +81,7 @@ struct BlobsInner {
     peers: PeerClient,
     copies: UploadCopies,
     claims: Claims,
-    tally: LocalBlobs,
+    local_blobs: LocalBlobs,
     copy_times: Latency,
     /// The digests whose number of copies differs from the configuration.
     replicas: RwLock<Replicas>,
@@ -89,14 +89,14 @@ struct BlobsInner {
 }
 
 impl Blobs {
-    /// `disk` has this node's files, and `peers` reaches those of the other nodes.
+    /// Creates the blobs of a node. `disk` has this node's files, and `peers` reaches the files of the other nodes.
     pub(crate) fn new(consensus: Consensus, disk: BlobStore, config: Arc<Config>, peers: PeerClient) -> Self {
         let inner = BlobsInner {
             peers,
             // Each of the other nodes may have as many open sessions as this one.
             copies: UploadCopies::new(config.max_uploads.saturating_mul(config.replicas)),
             claims: Claims::default(),
-            tally: LocalBlobs::default(),
+            local_blobs: LocalBlobs::default(),
             copy_times: Latency::default(),
             replicas: RwLock::default(),
             suspected: broadcast::Sender::new(SUSPECTED_MAX),
@@ -135,25 +135,19 @@ impl Blobs {
         self.replicas().read().of(digest, self.config().replicas)
     }
 
-    /// Checks that this node's disk has room for new data.
-    ///
-    /// # Errors
-    /// `Full`, or an error of the disk.
+    /// Fails with `Full` unless this node's disk has room for new data.
     pub(crate) async fn require_room(&self) -> Result<(), StorageError> {
         let disk = self.disk().clone();
         blocking(move || disk.require_room()).await?
     }
 
-    /// Checks that this node's disk has room for data that is only passed on.
-    ///
-    /// # Errors
-    /// `Full`, or an error of the disk.
+    /// Fails with `Full` unless this node's disk has room for data that is only passed on.
     pub(crate) async fn require_free_space(&self) -> Result<(), StorageError> {
         let disk = self.disk().clone();
         blocking(move || disk.require_free_space()).await?
     }
 
-    /// Whether this node may store a blob of this size in bytes. Small ones are part of the state, which has no limit.
+    /// Whether this node may store a blob of `size` bytes. Small blobs are part of the state, which has no size limit.
     pub(crate) fn is_within_limit(&self, size: u64) -> bool {
         size <= INLINE_BODY_MAX || self.disk().require_within_limit(size).is_ok()
     }
@@ -164,7 +158,7 @@ impl Blobs {
         let _ = self.inner.suspected.send(digest);
     }
 
-    /// Receives the digests that are suspected from now on.
+    /// Subscribes to the digests that are passed to [`Blobs::suspect`] from now on.
     pub(crate) fn suspected(&self) -> broadcast::Receiver<Digest> {
         self.inner.suspected.subscribe()
     }
@@ -174,7 +168,7 @@ impl Blobs {
         &self.inner.peers
     }
 
-    /// Proposes changes, and reads the applied state.
+    /// The consensus, to propose changes and to read the applied state.
     pub(crate) fn consensus(&self) -> &Consensus {
         &self.inner.consensus
     }
@@ -199,9 +193,9 @@ impl Blobs {
         &self.inner.claims
     }
 
-    /// The blobs that this node should hold, and those that it does hold.
+    /// The blobs that this node should hold, and the blobs that it does hold.
     pub(crate) fn tally(&self) -> &LocalBlobs {
-        &self.inner.tally
+        &self.inner.local_blobs
     }
 
     /// The digests whose number of copies differs from the configuration.

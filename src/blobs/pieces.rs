@@ -27,10 +27,13 @@ const POOLED_MAX: usize = 48;
 /// How long an incomplete piece usually waits for more bytes before it is passed on.
 const LINGER: Duration = Duration::from_millis(200);
 
-/// The same for a client that waits for the bytes.
-const SOON: Duration = Duration::from_millis(1);
+/// How long an incomplete piece waits for more bytes if a client is waiting for it.
+const SHORT_LINGER: Duration = Duration::from_millis(1);
 
+/// The memory of unused buffers of [`PIECE_MAX`].
 static POOL: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
+
+/// How many transfers are running.
 static TRANSFERS: AtomicUsize = AtomicUsize::new(0);
 
 /// Counts a transfer while it runs, because pieces get smaller when there are many.
@@ -60,12 +63,12 @@ fn piece_size(transfers: usize) -> usize {
     (GATHERED_MAX / transfers.max(1)).next_power_of_two().clamp(PIECE_MIN, PIECE_MAX)
 }
 
-/// Where buffers begin in memory, in bytes. Then the disk can read them directly.
+/// The alignment of buffers in memory, in bytes. Aligned buffers can be written with direct I/O.
 const ALIGNMENT: usize = 4096;
 
 /// A buffer that returns to the pool when its bytes are no longer used.
 pub(crate) struct Buffer {
-    /// Always initialized to its end, so that a pooled buffer need not be zeroed again.
+    /// The allocation. It is always initialized to its end, so that a pooled buffer need not be zeroed again.
     memory: Vec<u8>,
     /// The aligned part of `memory`.
     part: Range<usize>,
@@ -75,7 +78,7 @@ pub(crate) struct Buffer {
 impl Buffer {
     /// A buffer with room for `size` bytes.
     pub(crate) fn new(size: usize) -> Self {
-        let pooled = (size == PIECE_MAX).then(|| POOL.lock().pop()).flatten();
+        let pooled = if size == PIECE_MAX { POOL.lock().pop() } else { None };
         let memory = pooled.unwrap_or_else(|| vec![0; size + ALIGNMENT]);
         let start = memory.as_ptr().align_offset(ALIGNMENT);
         Self { memory, part: start..start + size, filled: 0 }
@@ -91,24 +94,26 @@ impl Buffer {
 
     /// Copies as much of `chunk` as fits, and leaves the rest in it.
     fn take_from(&mut self, chunk: &mut Bytes) {
-        let part = chunk.split_to(chunk.len().min(self.part.len() - self.filled));
-        let end = self.filled + part.len();
-        let begin = std::mem::replace(&mut self.filled, end);
-        self.bytes_mut()[begin..end].copy_from_slice(&part);
+        let free = self.part.len() - self.filled;
+        let taken = chunk.split_to(chunk.len().min(free));
+        let begin = self.filled;
+        let end = begin + taken.len();
+        self.bytes_mut()[begin..end].copy_from_slice(&taken);
+        self.filled = end;
     }
 
     fn is_full(&self) -> bool {
         self.filled == self.part.len()
     }
 
-    /// The first `length` bytes, which the caller must fill.
-    pub(crate) fn first(&mut self, length: usize) -> &mut [u8] {
+    /// Marks the first `length` bytes as filled and returns them. The caller must fill them.
+    pub(crate) fn fill_first(&mut self, length: usize) -> &mut [u8] {
         self.filled = length.min(self.part.len());
         let filled = self.filled;
         &mut self.bytes_mut()[..filled]
     }
 
-    /// The filled bytes, which can be shared from now on.
+    /// Converts the filled part into bytes that can be shared.
     pub(crate) fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }
@@ -147,52 +152,67 @@ pub(crate) struct Pieces<S> {
     chunks: S,
     /// The rest of the last chunk.
     rest: Bytes,
+    /// How long to wait for the first bytes of a piece.
     stall: Duration,
     /// How long an incomplete piece waits for more bytes.
     linger: Duration,
     pace: Pace,
     transfer: Transfer,
-    ended: bool,
+    state: BodyState,
+}
+
+/// Whether more chunks of a body can arrive.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BodyState {
+    Open,
     /// The connection broke, and the caller does not know it yet: it first gets all bytes that arrived.
-    broken: bool,
+    Broken,
+    /// The body is complete, or the caller has been told that it broke.
+    Ended,
 }
 
 impl<S, E> Pieces<S>
 where
     S: Stream<Item = Result<Bytes, E>> + Unpin,
 {
-    /// Pieces of `chunks`, each of which must arrive within `stall`.
+    /// Combines `chunks` into pieces, each of which must arrive within `stall`.
     pub(crate) fn new(chunks: S, stall: Duration) -> Self {
         let pace = Pace::new(stall);
         let transfer = Transfer::begin();
-        Self { chunks, rest: Bytes::new(), stall, linger: LINGER, pace, transfer, ended: false, broken: false }
+        Self { chunks, rest: Bytes::new(), stall, linger: LINGER, pace, transfer, state: BodyState::Open }
     }
 
-    /// Passes on the first piece at once and the others soon, because a client waits for them.
+    /// Passes on the first piece at once, and later pieces after [`SHORT_LINGER`], because a client waits for them.
     pub(crate) fn at_once(self) -> Self {
         Self { linger: Duration::ZERO, ..self }
     }
 
     /// The next piece; `None` at the end of the body.
     pub(crate) async fn next(&mut self) -> Option<Result<Bytes, BodyError>> {
-        let first = match self.chunk(self.stall).await {
+        let first = match self.next_chunk(self.stall).await {
             Chunk::Bytes(first) => first,
-            Chunk::End => return std::mem::take(&mut self.broken).then_some(Err(BodyError::Broken)),
-            Chunk::Late => return Some(Err(BodyError::Stalled)),
+            Chunk::End if self.state == BodyState::Broken => {
+                self.state = BodyState::Ended;
+                return Some(Err(BodyError::Broken));
+            }
+            Chunk::End => return None,
+            Chunk::TimedOut => return Some(Err(BodyError::Stalled)),
         };
         let size = self.transfer.piece_size();
         let linger = self.linger;
-        self.linger = linger.max(SOON);
+        self.linger = linger.max(SHORT_LINGER);
+        // A large chunk is passed on as it is, without a copy.
         if first.len() >= size / 2 {
             return Some(Ok(first));
         }
         Some(Ok(self.gather(first, size, linger).await))
     }
 
+    /// Appends further chunks to `first`, until the piece has `size` bytes or no chunk arrives within `linger`.
     async fn gather(&mut self, mut first: Bytes, size: usize, linger: Duration) -> Bytes {
-        let mut chunk = match self.chunk(linger).await {
+        let mut chunk = match self.next_chunk(linger).await {
             // A body of one chunk, such as a small blob, is not copied.
-            Chunk::End | Chunk::Late => return first,
+            Chunk::End | Chunk::TimedOut => return first,
             Chunk::Bytes(second) => second,
         };
         let mut buffer = Buffer::new(size);
@@ -203,38 +223,41 @@ where
                 self.rest = chunk;
                 break;
             }
-            chunk = match self.chunk(linger).await {
+            chunk = match self.next_chunk(linger).await {
                 Chunk::Bytes(chunk) => chunk,
-                Chunk::End | Chunk::Late => break,
+                Chunk::End | Chunk::TimedOut => break,
             };
         }
         buffer.freeze()
     }
 
-    async fn chunk(&mut self, limit: Duration) -> Chunk {
+    /// The next chunk that is not empty. Waits for at most `limit`.
+    async fn next_chunk(&mut self, limit: Duration) -> Chunk {
         if !self.rest.is_empty() {
             return Chunk::Bytes(std::mem::take(&mut self.rest));
         }
-        while !self.ended {
+        while self.state == BodyState::Open {
             match self.pace.wait(limit, self.chunks.next()).await {
                 Some(Some(Ok(chunk))) if chunk.is_empty() => {}
                 Some(Some(Ok(chunk))) => {
                     self.pace.stored(chunk.len());
                     return Chunk::Bytes(chunk);
                 }
-                Some(Some(Err(_))) => (self.ended, self.broken) = (true, true),
-                Some(None) => self.ended = true,
-                None => return Chunk::Late,
+                Some(Some(Err(_))) => self.state = BodyState::Broken,
+                Some(None) => self.state = BodyState::Ended,
+                None => return Chunk::TimedOut,
             }
         }
         Chunk::End
     }
 }
 
+/// The result of waiting for the next chunk.
 enum Chunk {
     Bytes(Bytes),
+    /// The body is complete or broken.
     End,
-    Late,
+    TimedOut,
 }
 
 #[cfg(test)]

@@ -2,19 +2,20 @@
 //! Copies are spread over zones. The result is computed, never stored, so this function must not change: other releases
 //! in the same cluster compute it too.
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
 
 use flotilla_raft::{Member, NodeId};
 use flotilla_storage::Digest;
 
-/// The nodes that store `digest`, best first: `copies` of those that are not drained, or all of them if there are
-/// fewer. The nodes for a smaller number of copies are a prefix of those for a larger one.
+/// The nodes that store `digest`, best first: `copies` of the members that are not drained, or all of them if there are
+/// fewer. The nodes for a smaller number of copies are a prefix of the nodes for a larger number.
 pub(crate) fn placed(digest: &Digest, members: &[Member], copies: usize) -> Vec<NodeId> {
     placed_by(digest.as_bytes(), members, copies)
 }
 
-/// All members, in the order in which they are asked for what `key` names, or asked to store it: first the nodes that
-/// store `copies` of it, last those that are drained.
+/// All members, in the order in which they are asked to provide or store the content with this `key`: first the nodes
+/// that store its `copies`, then the other nodes, and last the drained nodes.
 pub(crate) fn ordered(key: &[u8], members: &[Member], copies: usize) -> Vec<NodeId> {
     let mut nodes = placed_by(key, members, copies);
     let others = ranked(key, members).into_iter().filter(|node| !nodes.contains(&node.id));
@@ -32,12 +33,12 @@ fn placed_by(key: &[u8], members: &[Member], copies: usize) -> Vec<NodeId> {
         let mut zones = HashSet::new();
         left.retain(|node| {
             // A node without a zone counts as a zone of its own.
-            let is_apart = node.seat.zone.is_empty() || zones.insert(node.seat.zone.as_str());
-            let takes = is_apart && chosen.len() < copies;
-            if takes {
+            let is_new_zone = node.seat.zone.is_empty() || zones.insert(node.seat.zone.as_str());
+            let is_chosen = is_new_zone && chosen.len() < copies;
+            if is_chosen {
                 chosen.push(node.id);
             }
-            !takes
+            !is_chosen
         });
     }
     chosen
@@ -45,16 +46,16 @@ fn placed_by(key: &[u8], members: &[Member], copies: usize) -> Vec<NodeId> {
 
 /// All members, best score first.
 fn ranked<'a>(key: &[u8], members: &'a [Member]) -> Vec<&'a Member> {
-    let key = fold(key);
+    let key = key_as_number(key);
     let score = |node: &Member| mix(key ^ mix(node.id));
     let mut scored: Vec<_> = members.iter().map(|node| (score(node), node)).collect();
     // The node's id breaks ties, so that every node of the cluster computes the same order.
-    scored.sort_unstable_by(|(a, one), (b, other)| (b, other.id).cmp(&(a, one.id)));
+    scored.sort_unstable_by_key(|(score, node)| Reverse((*score, node.id)));
     scored.into_iter().map(|(_, node)| node).collect()
 }
 
 /// The first eight bytes as a number. Keys are digests or random ids, so these alone are well spread.
-fn fold(key: &[u8]) -> u64 {
+fn key_as_number(key: &[u8]) -> u64 {
     key.iter().take(8).fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }
 

@@ -1,4 +1,4 @@
-//! Makes room for a push where a quota is reached: the blobs of pushes that were refused or abandoned are removed.
+//! Makes room for a push when a quota is reached, by removing the blobs of pushes that were refused or abandoned.
 
 use std::time::Duration;
 
@@ -10,15 +10,18 @@ use uuid::Uuid;
 use super::Blobs;
 use crate::process::blocking::blocking;
 
-/// How many blobs one log entry removes, and the most entries for one request.
-const ONE_ENTRY: usize = 100;
+/// How many blobs one log entry removes.
+const BLOBS_PER_ENTRY: usize = 100;
+
+/// The most log entries that are proposed for one request.
 const ENTRIES_MAX: usize = 100;
 
 /// How long to wait until this node has applied an entry.
-const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Blobs {
-    /// Tries to make room for a blob or a manifest of `size` bytes. Apply decides whether there is enough.
+    /// Tries to make room for a blob or a manifest of `size` bytes. The state machine decides later whether there is
+    /// enough room.
     pub(crate) async fn make_room(
         &self,
         repository: &RepositoryName,
@@ -33,17 +36,20 @@ impl Blobs {
             if consensus.level() < level::RELEASED_BLOBS || size > limit_bytes {
                 break;
             }
+
             let quota = Quota { repositories, bytes: limit_bytes };
             let registry = consensus.registry().clone();
             let now_ms = consensus.now_ms();
-            let abandoned = blocking(move || registry.abandoned(&quota, now_ms, ONE_ENTRY)).await??;
-            let Some((first, blob)) = abandoned.first().cloned() else { break };
-            // Boxed, because every push would carry this rare future.
+            let abandoned = blocking(move || registry.abandoned(&quota, now_ms, BLOBS_PER_ENTRY)).await??;
+            let Some((oldest_repository, oldest_blob)) = abandoned.first().cloned() else { break };
+
+            // Boxed, because this rarely needed future would otherwise enlarge the future of every push.
             let released = Box::pin(consensus.propose(Uuid::new_v4(), Command::ReleaseBlobs(abandoned)));
             let Ok(answer) = released.await else { break };
-            consensus.wait_applied(answer.revision, APPLIED_WITHIN).await;
-            // By the leader's clock, it may not be old enough.
-            if consensus.registry().link(&first, &blob)?.is_some() {
+            consensus.wait_applied(answer.revision, APPLY_TIMEOUT).await;
+            // If the oldest blob is still there, it is not old enough by the leader's clock, and a retry would not
+            // help.
+            if consensus.registry().link(&oldest_repository, &oldest_blob)?.is_some() {
                 break;
             }
         }

@@ -19,13 +19,15 @@ use crate::process::request_id;
 /// How many copies are fetched at a time, for repair and for clients together.
 const CLAIMS_MAX: usize = 8;
 
-/// How many of these may be for clients. They last as long as a download, and repair must continue while clients are
-/// slow.
+/// How many copies may be fetched for clients at a time, out of [`CLAIMS_MAX`]. Such a fetch lasts as long as the
+/// download, and repair must continue while clients are slow.
 const CLIENT_CLAIMS_MAX: usize = 5;
 
-/// How many chunks may wait for the disk, and how long a client waits if there are as many.
+/// How many chunks may wait for the disk.
 const QUEUED_CHUNKS: usize = 16;
-const SLOW_DISK: Duration = Duration::from_secs(2);
+
+/// How long a client waits for the disk when the queue is full, before the copy is given up.
+const FULL_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The digests that are being fetched or verified.
 #[derive(Clone, Default)]
@@ -38,7 +40,8 @@ pub(crate) struct Claim {
 }
 
 impl Claims {
-    /// Claims a digest for repair. `None` if it is already being fetched or verified, or if too many others are.
+    /// Claims a digest for repair. Returns `None` if it is already being fetched or verified, or if too many other
+    /// digests are claimed.
     pub(crate) fn claim(&self, digest: Digest) -> Option<Claim> {
         self.claim_below(CLAIMS_MAX, digest)
     }
@@ -48,10 +51,15 @@ impl Claims {
         self.claim_below(usize::MAX, digest)
     }
 
+    /// Claims a digest if it is not claimed yet and fewer than `limit` digests are.
     fn claim_below(&self, limit: usize, digest: Digest) -> Option<Claim> {
         let mut digests = self.0.lock();
-        let free = digests.len() < limit && digests.insert(digest);
-        free.then(|| Claim { claims: self.clone(), digest })
+        if digests.len() >= limit {
+            return None;
+        }
+        let is_new = digests.insert(digest);
+        // A claim must only be created on success, because dropping it releases the digest.
+        if is_new { Some(Claim { claims: self.clone(), digest }) } else { None }
     }
 }
 
@@ -70,6 +78,7 @@ impl Drop for Claim {
 /// Keeps a copy of a stream that is sent to a client. If it is dropped before the last byte, nothing is kept, and
 /// repair fetches the blob later.
 pub(crate) struct ReadRepair {
+    /// The queue of the task that writes the copy; `None` once the copy has been given up.
     chunks: Option<mpsc::Sender<Bytes>>,
 }
 
@@ -89,7 +98,7 @@ impl ReadRepair {
         let (chunks, received) = mpsc::channel(QUEUED_CHUNKS);
         let blobs = blobs.clone();
         tokio::spawn(request_id::keep(async move {
-            match keep(&blobs, StagingWriter::new(staging), received, &digest, size).await {
+            match write_copy(&blobs, StagingWriter::new(staging), received, &digest, size).await {
                 Ok(true) => tracing::debug!(%digest, size, "kept a copy of a blob that was read from another node"),
                 Ok(false) => {}
                 Err(error) => {
@@ -104,14 +113,14 @@ impl ReadRepair {
     /// Adds the next chunk. Gives up the copy if the disk is too slow.
     pub(crate) async fn push(&mut self, chunk: &Bytes) {
         let Some(chunks) = &self.chunks else { return };
-        if !matches!(timeout(SLOW_DISK, chunks.send(chunk.clone())).await, Ok(Ok(()))) {
+        if !matches!(timeout(FULL_QUEUE_TIMEOUT, chunks.send(chunk.clone())).await, Ok(Ok(()))) {
             self.chunks = None;
         }
     }
 }
 
-/// Writes the copy. Returns whether it is complete.
-async fn keep(
+/// Writes the chunks, and seals the copy if it is complete. Returns whether it was complete.
+async fn write_copy(
     blobs: &Blobs,
     mut writer: StagingWriter,
     mut chunks: mpsc::Receiver<Bytes>,

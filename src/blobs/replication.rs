@@ -27,13 +27,13 @@ const TICK: Duration = Duration::from_millis(250);
 /// A copy is late if another one could have been sent in the meantime at this rate, which is about 1 Gbit/s.
 const SENT_BYTES_PER_MS: u64 = 128 * 1024;
 
-/// How often a name is proposed if holders leave the cluster or collect the bytes in the meantime.
-const ATTEMPTS: usize = 3;
+/// How many times a blob is proposed at most, if holders leave the cluster or collect the bytes in the meantime.
+const PROPOSE_ATTEMPTS: usize = 3;
 
 /// Where the bytes for other nodes are read from.
 #[derive(Clone)]
 pub(crate) enum ReplicaSource {
-    /// Memory.
+    /// Bytes in memory.
     Bytes(Bytes),
     /// This node's own durable copy.
     File,
@@ -45,26 +45,34 @@ pub(crate) struct Replication {
     digest: Digest,
     size: u64,
     source: ReplicaSource,
-    /// The log index that this node had applied when it received the bytes, and a pin that keeps them until they have a
-    /// name.
+    /// This node's promise: the log index that it had applied when it received the bytes.
     promised: u64,
+    /// Keeps the bytes on this node until they have a name.
     _pin: Pin,
     wanted: Redundancy,
-    /// The nodes that have stored it durably, with the log index that each had applied when it promised that.
-    done: Vec<(NodeId, u64)>,
+    /// The copies that are durable on other nodes.
+    done: Vec<DurableCopy>,
     /// The nodes that were asked since the last pause.
     asked: Vec<NodeId>,
-    running: JoinSet<(NodeId, Option<u64>)>,
+    /// The tasks that make copies. A task returns `None` if it failed.
+    running: JoinSet<Option<DurableCopy>>,
     /// Whether all nodes have failed once. Further failures are not worth a warning each.
     is_retrying: bool,
+}
+
+/// A copy that another node has stored durably.
+struct DurableCopy {
+    node: NodeId,
+    /// The log index that the node had applied when it promised to keep the copy.
+    promised: u64,
 }
 
 /// How many copies the blobs of a repository have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Redundancy {
-    /// In the end.
+    /// How many copies a blob has once replication is complete.
     pub(crate) replicas: usize,
-    /// Before a push is acknowledged.
+    /// How many copies must be durable before a push is acknowledged.
     pub(crate) min_copies: usize,
 }
 
@@ -81,7 +89,8 @@ impl Blobs {
         let mut replication =
             Replication::new(self, digest, bytes.len() as u64, ReplicaSource::Bytes(bytes.clone()), wanted);
         // Other nodes sync their disks while this one does.
-        replication.replicate_to(wanted.replicas.saturating_sub(1).max(self.needed_others(wanted)));
+        let other_replicas = wanted.replicas.saturating_sub(1);
+        replication.replicate_to(other_replicas.max(self.needed_others(wanted)));
         self.store_locally(bytes, digest).await?;
         Ok(replication)
     }
@@ -95,7 +104,8 @@ impl Blobs {
     ) -> Result<Replication, BlobError> {
         self.require_room().await?;
         let mut replication = Replication::new(self, digest, size, ReplicaSource::File, self.redundancy(repository));
-        match self.receive_blob(digest, self.read(&digest, size, 0..size).await?).await {
+        let content = self.read(&digest, size, 0..size).await?;
+        match self.receive_blob(digest, content).await {
             Ok(_) => replication.count_or_send(Vec::new()),
             Err(CopyError::Storage(error) | CopyError::Seal(SealError::Storage(error))) => return Err(error.into()),
             Err(_) => return Err(BlobError::Unreachable),
@@ -125,7 +135,7 @@ impl Blobs {
     /// How many copies the blobs of a repository have, by the settings or else by this node's configuration.
     pub(crate) fn redundancy(&self, repository: &RepositoryName) -> Redundancy {
         match self.consensus().rules().replicas(repository) {
-            Some(replicas) => Redundancy { replicas, min_copies: acknowledged_by(replicas) },
+            Some(replicas) => Redundancy { replicas, min_copies: min_copies_for(replicas) },
             None => Redundancy { replicas: self.config().replicas, min_copies: self.config().min_copies },
         }
     }
@@ -135,36 +145,36 @@ impl Blobs {
         self.consensus().copies_needed(wanted.replicas, wanted.min_copies)
     }
 
-    /// How many other nodes must have a blob durably. This one counts unless it is drained.
+    /// How many other nodes must have a blob durably. This node's own copy counts unless the node is drained.
     pub(crate) fn needed_others(&self, wanted: Redundancy) -> usize {
         let own = self.node_id();
         let members = self.consensus().members();
-        let counts = members.iter().any(|member| member.id == own && !member.seat.draining);
-        self.needed(wanted) - usize::from(counts)
+        let own_copy_counts = members.iter().any(|member| member.id == own && !member.seat.draining);
+        self.needed(wanted) - usize::from(own_copy_counts)
     }
 
-    /// Whether blobs of `from`, or of any repository, are acknowledged with as many copies as those of `repository`
-    /// need.
+    /// Whether the blobs of `from` are acknowledged with at least as many copies as `repository` requires. If `from` is
+    /// `None`, this must hold for every repository.
     pub(crate) fn has_copies_for(&self, from: Option<&RepositoryName>, repository: &RepositoryName) -> bool {
-        let there = match from {
+        let source_min_copies = match from {
             Some(from) => self.redundancy(from).min_copies,
             None => {
-                let fewest = self.consensus().rules().fewest_replicas().map_or(usize::MAX, acknowledged_by);
+                let fewest = self.consensus().rules().fewest_replicas().map_or(usize::MAX, min_copies_for);
                 fewest.min(self.config().min_copies)
             }
         };
-        there >= self.redundancy(repository).min_copies
+        source_min_copies >= self.redundancy(repository).min_copies
     }
 }
 
 /// How many copies must exist before a push is acknowledged, if there will be `replicas` of them.
-fn acknowledged_by(replicas: usize) -> usize {
+fn min_copies_for(replicas: usize) -> usize {
     replicas / 2 + 1
 }
 
 impl Replication {
-    /// Nothing is copied yet. Create this before the node looks for its own copy or writes it, because the promise must
-    /// come first.
+    /// Creates a replication that has not started any copy. Call this before the node looks for its own copy or writes
+    /// it, because the promise must come first.
     pub(crate) fn new(blobs: &Blobs, digest: Digest, size: u64, source: ReplicaSource, wanted: Redundancy) -> Self {
         let (promised, pin) = blobs.consensus().promises().pin(&digest);
         Self {
@@ -185,23 +195,24 @@ impl Replication {
     /// Waits until the bytes are durable on enough nodes, and only then lets `propose` give them a name. This is the
     /// only source of a [`Body::File`], so every acknowledged file has passed through here.
     ///
-    /// Apply refuses the name if a holder has left or collected the bytes since. Then they are replicated again.
+    /// The state machine refuses the name if a holder has left or has collected the bytes in the meantime. The bytes
+    /// are then replicated again.
     ///
     /// # Errors
-    /// Too few nodes stored a copy, and those of `propose`.
+    /// Returns `TooFewCopies` if too few nodes stored a copy, and passes on the errors of `propose`.
     pub(crate) async fn commit<E, F>(mut self, propose: impl Fn(Body) -> F) -> Result<Answer, E>
     where
         E: From<BlobError>,
         F: Future<Output = Result<Answer, E>>,
     {
-        for _ in 0..ATTEMPTS {
+        for _ in 0..PROPOSE_ATTEMPTS {
             let began = Instant::now();
             let copied = self.wait().await;
             self.blobs.copy_times().observe(began.elapsed());
             copied?;
             let answer = propose(self.body()).await?;
             match answer.result {
-                Err(Refusal::HoldersGone) => self.forget_gone(),
+                Err(Refusal::HoldersGone) => self.forget_departed_holders(),
                 Err(Refusal::PromiseExpired) => self.promise_again(),
                 Err(_) => return Ok(answer),
                 Ok(_) => {
@@ -213,14 +224,18 @@ impl Replication {
         Err(BlobError::TooFewCopies.into())
     }
 
-    /// Counts the peers that seal their own copies of the upload. If there are none, sends the file to all replicas.
+    /// Tracks the peers that are sealing their own copies of the upload. If there are none, sends the file to all
+    /// replicas.
     pub(crate) fn count_or_send(&mut self, promises: Vec<(NodeId, JoinHandle<Option<u64>>)>) {
         if promises.is_empty() {
             self.replicate_to(self.wanted.replicas.saturating_sub(1));
         }
         for (node, promise) in promises {
             self.asked.push(node);
-            self.running.spawn(async move { (node, promise.await.ok().flatten()) });
+            self.running.spawn(async move {
+                let promised = promise.await.ok().flatten()?;
+                Some(DurableCopy { node, promised })
+            });
         }
     }
 
@@ -230,9 +245,9 @@ impl Replication {
     }
 
     /// Forgets holders that are drained or have left the cluster.
-    fn forget_gone(&mut self) {
+    fn forget_departed_holders(&mut self) {
         let members = self.blobs.consensus().members();
-        self.done.retain(|(node, _)| members.iter().any(|member| member.id == *node && !member.seat.draining));
+        self.done.retain(|copy| members.iter().any(|member| member.id == copy.node && !member.seat.draining));
     }
 
     /// Asks all nodes again, because the bytes may have been collected since they were promised.
@@ -255,44 +270,51 @@ impl Replication {
             let is_retrying = self.is_retrying;
             self.running.spawn(request_id::keep(async move {
                 let sent = blobs.send(&peer, &digest, size, source).await;
-                if let Some(error) = sent.as_ref().err().filter(|_| !is_retrying) {
+                if let Err(error) = &sent
+                    && !is_retrying
+                {
                     tracing::warn!(%digest, %error, name = peer.record.name, "cannot copy a blob to another node");
                 }
-                (peer.id, sent.ok())
+                sent.ok().map(|promised| DurableCopy { node: peer.id, promised })
             }));
         }
     }
 
-    /// Reachable peers that have not been asked. Those that should store the blob come first.
+    /// The reachable peers that have not been asked yet. The peers that should store the blob come first.
     fn candidates(&self) -> Vec<Member> {
         let peers = self.blobs.replication_targets(self.digest.as_bytes(), self.wanted.replicas);
-        let is_done = |peer: &Member| self.done.iter().any(|(node, _)| *node == peer.id);
+        let is_done = |peer: &Member| self.done.iter().any(|copy| copy.node == peer.id);
         peers.into_iter().filter(|peer| !is_done(peer) && !self.asked.contains(&peer.id)).collect()
     }
 
-    /// Waits until enough nodes have stored it durably. If some fail or are late, asks others.
+    /// Waits until enough nodes have stored the blob durably. If some nodes fail or are late, asks other nodes.
     async fn wait(&mut self) -> Result<(), BlobError> {
         let deadline = Instant::now() + COPY_TIMEOUT;
-        let late = Instant::now() + TICK + Duration::from_millis(self.size / SENT_BYTES_PER_MS);
+        let late_from = Instant::now() + TICK + Duration::from_millis(self.size / SENT_BYTES_PER_MS);
         loop {
             // Members may join, leave or be drained in the meantime.
             let wanted = self.blobs.needed_others(self.wanted);
             if self.done.len() >= wanted {
                 return Ok(());
             }
-            self.replicate_to(wanted + usize::from(Instant::now() >= late));
+
+            // Once the copies are late, one more node is asked than is needed.
+            let spare = usize::from(Instant::now() >= late_from);
+            self.replicate_to(wanted + spare);
             if self.running.is_empty() && Instant::now() >= deadline {
                 return Err(BlobError::TooFewCopies);
             }
+
             let tick = Instant::now() + TICK;
             match timeout_at(tick, self.running.join_next()).await {
-                Ok(Some(finished)) => self.finished(finished.ok()),
+                Ok(Some(finished)) => self.record_finished(finished.ok().flatten()),
                 Ok(None) => {
                     // All peers failed or cannot be reached: pause, then ask all of them again.
                     tokio::time::sleep_until(tick).await;
                     self.asked.clear();
                     self.is_retrying = true;
                 }
+                // No copy has finished within this tick.
                 Err(_) => {}
             }
             if self.done.len() < wanted && !self.blobs.consensus().quorum_reachable() {
@@ -301,9 +323,10 @@ impl Replication {
         }
     }
 
-    fn finished(&mut self, finished: Option<(NodeId, Option<u64>)>) {
-        if let Some((node, Some(promised))) = finished {
-            self.done.push((node, promised));
+    /// Records the result of a task, which is `None` if the task failed.
+    fn record_finished(&mut self, copy: Option<DurableCopy>) {
+        if let Some(copy) = copy {
+            self.done.push(copy);
         }
     }
 
@@ -317,16 +340,17 @@ impl Replication {
     /// The body for the log entry. Its holders include this node.
     fn body(&self) -> Body {
         let mut holders = vec![self.blobs.consensus().node_id()];
-        holders.extend(self.done.iter().map(|(node, _)| *node));
+        holders.extend(self.done.iter().map(|copy| copy.node));
         let min_copies = u32::try_from(self.blobs.needed(self.wanted)).unwrap_or(u32::MAX);
-        let promised = self.done.iter().map(|(_, promised)| *promised).fold(self.promised, u64::min);
+        let promised = self.done.iter().map(|copy| copy.promised).fold(self.promised, u64::min);
         Body::File { holders, min_copies, promised }
     }
 }
 
 impl Blobs {
-    /// The other members that are reachable, have most of the log and are not drained, in the order in which they are
-    /// asked to store what `key` names: first those that should store it, then their substitutes.
+    /// The other members that are reachable, have most of the log and are not drained. They are in the order in which
+    /// they are asked to store the content with this `key`: first the nodes that should store it, then their
+    /// substitutes.
     pub(crate) fn replication_targets(&self, key: &[u8], copies: usize) -> Vec<Member> {
         let own = self.node_id();
         let members = self.consensus().members();
@@ -338,8 +362,8 @@ impl Blobs {
 
     /// Sends a blob to a peer, unless it already has it. Returns the peer's promise.
     async fn send(&self, peer: &Member, digest: &Digest, size: u64, source: ReplicaSource) -> Result<u64, PeerError> {
-        if let Some((held, promised)) = self.peers().promise(peer, digest).await?
-            && held == size
+        if let Some((held_size, promised)) = self.peers().promise(peer, digest).await?
+            && held_size == size
         {
             return Ok(promised);
         }

@@ -10,52 +10,57 @@ use futures::{Stream, StreamExt, stream};
 
 use super::BlobStream;
 
-/// Streams `blob`. The last piece only follows if all bytes match the digest; otherwise, `damaged` is called.
+/// Streams `blob`. The last piece is sent only if all bytes match the digest. Otherwise, `on_damage` is called.
 pub(crate) fn verified(
     blob: BlobStream,
     digest: Digest,
-    damaged: impl FnOnce() + Send + 'static,
+    on_damage: impl FnOnce() + Send + 'static,
 ) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
-    let checking = Checking { blob, hasher: Hasher::new(digest.algorithm()), held_back: None };
-    stream::unfold(Some((checking, damaged)), move |state| async move {
-        let (mut checking, damaged) = state?;
-        match checking.next().await {
-            Next::Piece(piece) => Some((Ok(piece), Some((checking, damaged)))),
-            Next::Broken(error) => Some((Err(error), None)),
-            Next::End { last, actual } if actual == digest => last.map(|last| (Ok(last), None)),
-            Next::End { actual, .. } => {
+    let hashing = HashingStream { blob, hasher: Hasher::new(digest.algorithm()), held_back: None };
+    stream::unfold(Some((hashing, on_damage)), move |state| async move {
+        let (mut hashing, on_damage) = state?;
+        match hashing.next().await {
+            HashingStep::Piece(piece) => Some((Ok(piece), Some((hashing, on_damage)))),
+            HashingStep::Broken(error) => Some((Err(error), None)),
+            HashingStep::End { last, actual } if actual == digest => last.map(|last| (Ok(last), None)),
+            HashingStep::End { actual, .. } => {
                 tracing::error!(%digest, %actual, "a blob does not match its digest; not sending the rest of it");
-                damaged();
+                on_damage();
                 Some((Err(io::Error::new(io::ErrorKind::InvalidData, "the blob is damaged")), None))
             }
         }
     })
 }
 
-struct Checking {
+/// Hashes the pieces of a blob, and returns each only once the next has arrived.
+struct HashingStream {
     blob: BlobStream,
     hasher: Hasher,
+    /// The latest piece, which may turn out to be the last.
     held_back: Option<Bytes>,
 }
 
-enum Next {
+enum HashingStep {
+    /// A piece that is not the last.
     Piece(Bytes),
+    /// The source of the blob failed.
     Broken(io::Error),
+    /// The blob has ended. `actual` is the digest of all its bytes.
     End { last: Option<Bytes>, actual: Digest },
 }
 
-impl Checking {
-    async fn next(&mut self) -> Next {
+impl HashingStream {
+    async fn next(&mut self) -> HashingStep {
         loop {
             match self.blob.next().await {
                 Some(Ok(piece)) => {
                     self.hasher.update(&piece);
                     if let Some(before) = self.held_back.replace(piece) {
-                        return Next::Piece(before);
+                        return HashingStep::Piece(before);
                     }
                 }
-                Some(Err(error)) => return Next::Broken(error),
-                None => return Next::End { last: self.held_back.take(), actual: self.hasher.clone().finish() },
+                Some(Err(error)) => return HashingStep::Broken(error),
+                None => return HashingStep::End { last: self.held_back.take(), actual: self.hasher.clone().finish() },
             }
         }
     }

@@ -16,19 +16,20 @@ const QUEUED_MAX: usize = 2 * 1024 * 1024;
 /// How many bytes of all files together may wait for the disk.
 const ALL_QUEUED_MAX: usize = 32 * 1024 * 1024;
 
-/// The free part of [`ALL_QUEUED_MAX`]. It only depends on the disk, never on a client: queued pieces are written even
-/// if their sender pauses.
+/// One permit for each byte of [`ALL_QUEUED_MAX`] that is not in use. Permits return as fast as the disk writes, and
+/// never depend on a client: queued pieces are written even if their sender pauses.
 static ROOM: Semaphore = Semaphore::const_new(ALL_QUEUED_MAX);
 
 /// A staging file, and the pieces that are still being written to it.
 ///
 /// Every wait can be cancelled. Pieces that were accepted are still written, and the next call continues after them.
 pub(crate) struct StagingWriter {
-    /// `None` while pieces are being written, and after a panic during that.
+    /// The file; `None` while a task is writing to it, and after that task has panicked.
     staging: Option<Staging>,
+    /// The task that is writing. It hands the file back with its result.
     running: Option<JoinHandle<(Staging, Result<(), StorageError>)>>,
     queue: Arc<Mutex<Queue>>,
-    /// The free part of [`QUEUED_MAX`].
+    /// One permit for each byte of [`QUEUED_MAX`] that is not in use.
     room: Arc<Semaphore>,
     length: u64,
 }
@@ -37,12 +38,14 @@ pub(crate) struct StagingWriter {
 struct Queue {
     pieces: Vec<Piece>,
     /// Whether a task is writing, and will check the queue again.
-    is_watched: bool,
+    has_active_writer: bool,
 }
 
+/// Queued bytes, with the permits that they hold until they are written.
 struct Piece {
     bytes: Bytes,
-    _room: (OwnedSemaphorePermit, SemaphorePermit<'static>),
+    _file_room: OwnedSemaphorePermit,
+    _shared_room: SemaphorePermit<'static>,
 }
 
 impl StagingWriter {
@@ -62,16 +65,18 @@ impl StagingWriter {
     pub(crate) async fn write(&mut self, piece: Bytes) -> Result<(), StorageError> {
         self.length += piece.len() as u64;
         let size = u32::try_from(piece.len().min(QUEUED_MAX)).unwrap_or(u32::MAX);
-        let own = Arc::clone(&self.room).acquire_many_owned(size).await.map_err(|_| StorageError::Closed)?;
-        let all = ROOM.acquire_many(size).await.map_err(|_| StorageError::Closed)?;
-        let piece = Piece { bytes: piece, _room: (own, all) };
+        let file_room = Arc::clone(&self.room).acquire_many_owned(size).await.map_err(|_| StorageError::Closed)?;
+        let shared_room = ROOM.acquire_many(size).await.map_err(|_| StorageError::Closed)?;
+        let piece = Piece { bytes: piece, _file_room: file_room, _shared_room: shared_room };
+
         {
             let mut queue = self.queue.lock();
-            if queue.is_watched && self.running.as_ref().is_some_and(|running| !running.is_finished()) {
+            if queue.has_active_writer && self.running.as_ref().is_some_and(|running| !running.is_finished()) {
                 queue.pieces.push(piece);
                 return Ok(());
             }
         }
+
         // Nothing may be awaited between queuing the piece and starting the task: a piece that is queued but never
         // written would keep its room.
         self.join().await?;
@@ -92,9 +97,10 @@ impl StagingWriter {
     /// Discards everything from `length` on, even after an error.
     pub(crate) async fn truncate(&mut self, length: u64) -> Result<(), StorageError> {
         self.queue.lock().pieces.clear();
-        // Any failure was past `length`: the bytes before it were flushed at the end of their request.
+        // An error of the running task can be ignored, because it concerns bytes past `length`: the bytes before were
+        // flushed at the end of their request.
         let _ = self.join().await;
-        let mut staging = self.take()?;
+        let mut staging = self.take_staging()?;
         // Runs like a batch of pieces, so that the file is not lost if the caller is cancelled.
         self.running = Some(tokio::task::spawn_blocking(move || {
             let result = staging.truncate(length);
@@ -104,13 +110,13 @@ impl StagingWriter {
         self.join().await
     }
 
-    /// The digest of all accepted bytes, and that of their checksums.
+    /// Returns the digest of all accepted bytes, and the digest of their checksums.
     ///
     /// # Errors
-    /// A piece could not be written, or the file could not be read again.
+    /// Fails if a piece could not be written, or if the file could not be read again.
     pub(crate) async fn digests(&mut self, algorithm: Algorithm) -> Result<(Digest, Digest), StorageError> {
         self.flush().await?;
-        let staging = self.take()?;
+        let staging = self.take_staging()?;
         let (staging, digests) = blocking(move || {
             let digests = staging.digests(algorithm);
             (staging, digests)
@@ -123,20 +129,21 @@ impl StagingWriter {
     /// Makes the content durable under its digest. Returns its size in bytes.
     ///
     /// # Errors
-    /// It has another digest, or the disk failed. The file is removed in both cases.
+    /// Fails if the content has another digest, or if the disk failed. The file is removed in both cases.
     pub(crate) async fn seal(mut self, digest: Digest) -> Result<u64, SealError> {
         self.flush().await?;
-        let staging = self.take()?;
+        let staging = self.take_staging()?;
         blocking(move || staging.seal(&digest)).await?
     }
 
-    /// [`StagingWriter::seal`] for a copy. It is not hashed if its checksums have the digest `sums`.
+    /// Seals a copy, like [`StagingWriter::seal`]. The content is not hashed if its checksums have the digest `sums`.
     pub(crate) async fn seal_copy(mut self, digest: Digest, sums: Digest) -> Result<u64, SealError> {
         self.flush().await?;
-        let staging = self.take()?;
+        let staging = self.take_staging()?;
         blocking(move || staging.seal_copy(&digest, &sums)).await?
     }
 
+    /// Waits for the running task, if there is one, and takes the file back from it.
     async fn join(&mut self) -> Result<(), StorageError> {
         let Some(running) = &mut self.running else { return Ok(()) };
         let joined = running.await;
@@ -146,10 +153,11 @@ impl StagingWriter {
         result
     }
 
+    /// Starts a task that writes the queued pieces.
     fn start(&mut self) -> Result<(), StorageError> {
-        let mut staging = self.take()?;
+        let mut staging = self.take_staging()?;
         let queue = Arc::clone(&self.queue);
-        queue.lock().is_watched = true;
+        queue.lock().has_active_writer = true;
         self.running = Some(tokio::task::spawn_blocking(move || {
             let result = write_queued(&mut staging, &queue);
             if result.is_err() {
@@ -160,7 +168,7 @@ impl StagingWriter {
         Ok(())
     }
 
-    fn take(&mut self) -> Result<Staging, StorageError> {
+    fn take_staging(&mut self) -> Result<Staging, StorageError> {
         self.staging.take().ok_or(StorageError::Closed)
     }
 }
@@ -170,7 +178,7 @@ fn write_queued(staging: &mut Staging, queue: &Mutex<Queue>) -> Result<(), Stora
     loop {
         let pieces = {
             let mut queue = queue.lock();
-            queue.is_watched = !queue.pieces.is_empty();
+            queue.has_active_writer = !queue.pieces.is_empty();
             std::mem::take(&mut queue.pieces)
         };
         if pieces.is_empty() {
