@@ -42,8 +42,8 @@ pub struct FileBlobs {
     pub next: Option<Digest>,
 }
 
-/// How many times a row that looks damaged is read again, if others are written in the meantime.
-const READS: usize = 4;
+/// How many times a row that looks damaged is read again if there are writes in the meantime.
+const REREADS_MAX: usize = 4;
 
 /// How many referrers one scan reads.
 const REFERRERS_PAGE: usize = 50;
@@ -73,18 +73,20 @@ impl Registry {
         Ok(self.row(&keys::surplus())?.unwrap_or_default())
     }
 
-    /// The parts of a long row are read one after the other. If apply replaces the row in the meantime, it looks damaged.
-    /// It only is if nothing was written while it was read.
+    /// Reads and decodes a row.
+    ///
+    /// The parts of a long row are read one after the other, so the row looks damaged if the state machine replaces it
+    /// in the meantime. It is really damaged only if nothing was written during the read.
     fn row<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
         let mut read = self.row_once(key);
-        for _ in 0..READS {
+        for _ in 0..REREADS_MAX {
             if !matches!(read, Err(StorageError::Corrupt { .. })) {
                 break;
             }
             let before = self.store.batches();
             read = self.row_once(key);
             if self.store.batches() == before {
-                return self.sound(read);
+                return self.close_if_damaged(read);
             }
         }
         read
@@ -98,23 +100,20 @@ impl Registry {
 
     /// Decodes a row that a scan has found; `None` if it has been deleted since.
     fn scanned<T: serde::de::DeserializeOwned>(&self, key: &[u8], stored: &[u8]) -> Result<Option<T>, StorageError> {
-        match wire::is_kind(Kind::LongRow, stored) {
-            true => self.row(key),
-            false => self.decoded(stored).map(Some),
-        }
+        if wire::is_kind(Kind::LongRow, stored) { self.row(key) } else { self.decoded(stored).map(Some) }
     }
 
     /// Decodes the complete value of a row.
     fn decoded<T: serde::de::DeserializeOwned>(&self, stored: &[u8]) -> Result<T, StorageError> {
-        self.sound(wire::decode(Kind::Row, stored))
+        self.close_if_damaged(wire::decode(Kind::Row, stored))
     }
 
-    /// Passes on what was read. If it is damaged, closes the state, so that the node stops: all further answers might be
-    /// wrong.
-    fn sound<T>(&self, read: Result<T, StorageError>) -> Result<T, StorageError> {
-        read.inspect_err(|problem| {
-            if matches!(problem, StorageError::Corrupt { .. }) {
-                self.store.close(problem);
+    /// Returns the result of a read unchanged. If the data is damaged, closes the state, so that the node stops: all
+    /// further answers might be wrong.
+    fn close_if_damaged<T>(&self, read: Result<T, StorageError>) -> Result<T, StorageError> {
+        read.inspect_err(|error| {
+            if matches!(error, StorageError::Corrupt { .. }) {
+                self.store.close(error);
             }
         })
     }
@@ -143,7 +142,8 @@ impl Registry {
         self.row(&keys::manifest(repository, digest))
     }
 
-    /// Up to `limit` manifests of a repository whose digests' keys begin like this.
+    /// Up to `limit` manifests of a repository whose digest, in its [key form](Digest::to_key), starts with
+    /// `beginning`.
     pub fn manifests_beginning(
         &self,
         repository: &RepositoryName,
@@ -151,10 +151,8 @@ impl Registry {
         limit: usize,
     ) -> Result<Vec<Digest>, StorageError> {
         let prefix = keys::manifests(repository);
-        let digest = |(key, _): (Vec<u8>, Vec<u8>)| {
-            Digest::from_key(&key[prefix.len()..]).ok_or_else(|| StorageError::corrupt("key of a manifest"))
-        };
-        self.store.scan(&[&prefix, beginning].concat(), None, limit)?.into_iter().map(digest).collect()
+        let rows = self.store.scan(&[&prefix, beginning].concat(), None, limit)?;
+        rows.iter().map(|(key, _)| digest_after(key, prefix.len(), "key of a manifest")).collect()
     }
 
     /// A blob of the repository by its digest.
@@ -212,9 +210,13 @@ impl Registry {
         let prefix = keys::tags(repository);
         let after = after.map(|tag| keys::tag(repository, tag));
         let rows = self.store.scan(&prefix, after.as_deref(), limit)?;
-        let parsed =
-            |(key, stored): &(Vec<u8>, Vec<u8>)| Ok((keys::text_after(key, prefix.len())?, self.decoded(stored)?));
-        rows.iter().map(parsed).collect()
+        let mut tags = Vec::with_capacity(rows.len());
+        for (key, stored) in &rows {
+            let tag: Tag = keys::text_after(key, prefix.len())?;
+            let record: TagRecord = self.decoded(stored)?;
+            tags.push((tag, record));
+        }
+        Ok(tags)
     }
 
     /// Up to `limit` tags that point at a manifest, after `after` in byte order.
@@ -231,8 +233,8 @@ impl Registry {
         rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
     }
 
-    /// Calls `each` for every manifest of the repository that refers to `subject`, in key order after `after`, until it
-    /// breaks. Passes them one at a time, since each may have several MiB of annotations.
+    /// Calls `each` for every manifest of the repository that refers to `subject`, in key order after `after`, until
+    /// `each` breaks. The referrers are passed one at a time, since each may have several MiB of annotations.
     pub fn referrers(
         &self,
         repository: &RepositoryName,
@@ -246,11 +248,10 @@ impl Registry {
             let rows = self.store.scan(&prefix, after.as_deref(), REFERRERS_PAGE)?;
             let is_last = rows.len() < REFERRERS_PAGE;
             for (key, stored) in &rows {
-                let digest = Digest::from_key(&key[prefix.len()..])
-                    .ok_or_else(|| StorageError::Corrupt { what: "key of a referrer".into() })?;
+                let digest = digest_after(key, prefix.len(), "key of a referrer")?;
                 // A referrer that has been deleted since the scan is skipped.
-                let referrer = self.scanned(key, stored)?;
-                if referrer.is_some_and(|referrer| each(digest, referrer).is_break()) {
+                let Some(referrer) = self.scanned(key, stored)? else { continue };
+                if each(digest, referrer).is_break() {
                     return Ok(());
                 }
             }
@@ -274,13 +275,14 @@ impl Registry {
         let prefix = keys::files();
         let after = after.map(keys::file);
         let rows = self.store.scan(&prefix, after.as_deref(), limit)?;
-        let blob = |(key, value): &(Vec<u8>, Vec<u8>)| {
-            let digest = Digest::from_key(&key[prefix.len()..]);
-            let digest = digest.ok_or_else(|| StorageError::Corrupt { what: "key of a file".into() })?;
-            Ok((digest, self.decoded(value)?))
-        };
-        let blobs: Vec<(Digest, u64)> = rows.iter().map(blob).collect::<Result<_, StorageError>>()?;
-        let next = blobs.last().map(|(digest, _)| *digest).filter(|_| rows.len() == limit);
+        let mut blobs = Vec::with_capacity(rows.len());
+        for (key, stored) in &rows {
+            let digest = digest_after(key, prefix.len(), "key of a file")?;
+            let size: u64 = self.decoded(stored)?;
+            blobs.push((digest, size));
+        }
+        let is_full_page = rows.len() == limit;
+        let next = if is_full_page { blobs.last().map(|(digest, _)| *digest) } else { None };
         Ok(FileBlobs { blobs, next })
     }
 
@@ -288,4 +290,9 @@ impl Registry {
     pub fn file_blob(&self, digest: &Digest) -> Result<Option<u64>, StorageError> {
         self.row(&keys::file(digest))
     }
+}
+
+/// The digest that follows the first `prefix_len` bytes of a key. `what` names the key in the error if it is damaged.
+fn digest_after(key: &[u8], prefix_len: usize, what: &str) -> Result<Digest, StorageError> {
+    Digest::from_key(&key[prefix_len..]).ok_or_else(|| StorageError::corrupt(what))
 }

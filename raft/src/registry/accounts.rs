@@ -1,4 +1,4 @@
-//! The passwords and tokens that accounts have, and what has ended.
+//! The passwords and tokens that accounts have, and the secrets and sessions that have ended.
 
 use std::collections::BTreeSet;
 
@@ -10,18 +10,19 @@ use crate::secrets::{AccountSecret, EndedRecord, EndedRecords, Fingerprint, Secr
 use crate::state_machine::keys;
 
 impl Registry {
-    /// Whether the rows about secrets are complete. Until then, only the documents and their history are.
+    /// Whether the rows about secrets are complete. Until they are, only the documents and their history are complete.
     pub fn has_adopted_accounts(&self) -> Result<bool, StorageError> {
         Ok(self.store.get(&keys::accounts_adopted())?.is_some())
     }
 
-    /// What has ended for one account, which is named as in [`EndedRecords`].
+    /// The record of the secrets and sessions that have ended for one account. The account is named as in
+    /// [`EndedRecords`].
     pub fn ended_record(&self, account: &str) -> Result<EndedRecord, StorageError> {
         Ok(self.row(&keys::ended_record(account))?.unwrap_or_default())
     }
 
-    /// Visits the records of the accounts after `after`, in order, for as long as `visit` returns `true`. Accounts are named as
-    /// in [`EndedRecords`].
+    /// Visits the records of the accounts after `after`, in order, for as long as `visit` returns `true`. Accounts are
+    /// named as in [`EndedRecords`].
     pub fn each_ended_record(
         &self,
         after: &str,
@@ -40,12 +41,13 @@ impl Registry {
         Ok(())
     }
 
-    /// The secrets that have ended and do not work, although accounts have them. These are the fingerprints with the names.
+    /// The secrets that have ended and do not work, although accounts have them. Each fingerprint covers the secret's
+    /// hash and the name of its account.
     pub fn disabled_secrets(&self) -> Result<BTreeSet<Fingerprint>, StorageError> {
         Ok(self.row(&keys::disabled_secrets())?.unwrap_or_default())
     }
 
-    /// The records of all accounts.
+    /// The records of the ended secrets and sessions of all accounts.
     pub fn ended_records(&self) -> Result<EndedRecords, StorageError> {
         let mut records = EndedRecords::new();
         self.each_ended_record("", |account, record| {

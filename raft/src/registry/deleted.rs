@@ -15,7 +15,8 @@ impl Registry {
         self.row(&keys::deleted(repository))
     }
 
-    /// The deletions of a repository before its last one, newest first. Each counts again when the later ones are taken back.
+    /// The deletions of a repository before its last one, newest first. An earlier deletion applies again once the
+    /// later deletions are undone.
     pub fn earlier_deletions(&self, repository: &RepositoryName) -> Result<Vec<RepositoryDeletion>, StorageError> {
         let rows = self.store.scan(&keys::earlier_deletions(repository), None, EARLIER_DELETIONS_MAX)?;
         rows.iter().rev().map(|(_, stored)| self.decoded(stored)).collect()
@@ -32,7 +33,7 @@ impl Registry {
         rows.iter().map(|(key, stored)| Ok((keys::text_after(key, prefix.len())?, self.decoded(stored)?))).collect()
     }
 
-    /// As [`Registry::repositories`], including deleted ones.
+    /// Up to `limit` repositories after `after` in byte order, including deleted repositories.
     pub fn repositories_with_deleted(
         &self,
         after: Option<&RepositoryName>,
@@ -51,7 +52,8 @@ impl Registry {
         Ok(self.row(&keys::deleted_size(repository.as_str()))?.unwrap_or(0))
     }
 
-    /// As [`Registry::former_manifest`], without those of a deleted repository, which no client may read.
+    /// A deleted manifest that is kept for history and that clients may read. The manifests of a deleted repository are
+    /// left out.
     pub fn readable_former(
         &self,
         repository: &RepositoryName,
@@ -62,7 +64,7 @@ impl Registry {
         Ok(former.filter(|former| former.deleted_at > hidden_until))
     }
 
-    /// Why apply would not bring a deleted manifest back now; `None` if it would.
+    /// Why the state machine would refuse to restore a deleted manifest now; `None` if it would restore it.
     pub fn revival_refusal(
         &self,
         rules: &Rules,
@@ -73,7 +75,8 @@ impl Registry {
         revival_refusal(rules, repository, digest, &former, |key| Ok(self.store.get(key)?.is_some()))
     }
 
-    /// What was deleted up to this revision belongs to a deleted repository; 0 if nothing does.
+    /// The revision up to which deleted content belongs to a deleted repository, and is hidden; 0 if the repository has
+    /// no deletion.
     pub(super) fn hidden_until(&self, repository: &RepositoryName) -> Result<u64, StorageError> {
         Ok(self.deletion(repository)?.map_or(0, |deletion| deletion.ended))
     }

@@ -20,17 +20,17 @@ impl Registry {
         self.row(&keys::declared())
     }
 
-    /// How far a hook has got; `None` if there is no such hook.
+    /// The position up to which a hook has processed the changes; `None` if there is no such hook.
     pub fn cursor(&self, document: &DocumentName) -> Result<Option<Cursor>, StorageError> {
         self.row(&keys::cursor(document))
     }
 
-    /// A block that stops a manifest; `None` if it is not blocked.
+    /// One of the blocks that apply to a manifest; `None` if the manifest is not blocked.
     pub fn blocked_by(&self, digest: &Digest) -> Result<Option<DocumentName>, StorageError> {
         Ok(self.blocks_of(digest)?.into_iter().next())
     }
 
-    /// All blocks that stop a manifest.
+    /// All blocks that apply to a manifest.
     pub fn blocks_of(&self, digest: &Digest) -> Result<Vec<DocumentName>, StorageError> {
         Ok(self.row(&keys::blocked(digest))?.unwrap_or_default())
     }
@@ -69,8 +69,8 @@ impl Registry {
         let Some((key, _)) = self.store.scan(&keys::document(name), after.as_deref(), 1)?.pop() else {
             return Ok(None);
         };
-        // If the row has been deleted since the scan, it was too old to be kept.
         let revision = keys::revision_of_version(&key)?;
+        // If the row has been deleted since the scan, it was too old to be kept.
         Ok(self.row(&key)?.map(|version| (revision, version)))
     }
 }

@@ -1,8 +1,8 @@
-//! What is unused, and what uses the rest.
+//! Garbage collection: which content is unused, and what uses the rest.
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::Registry;
+use super::{Registry, digest_after};
 use crate::level;
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Candidate, FormerManifest, LinkRecord, ManifestRecord};
@@ -12,21 +12,21 @@ use crate::state_machine::keys;
 /// A manifest without a tag that a rule deletes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Untagged {
-    /// Its digest.
+    /// The digest of the manifest.
     pub digest: Digest,
-    /// Since when it has no tag, in milliseconds since the Unix epoch.
+    /// Since when the manifest has had no tag, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// When it may be deleted, in milliseconds since the Unix epoch.
+    /// When the manifest may be deleted, in milliseconds since the Unix epoch.
     pub due_ms: u64,
 }
 
 /// Where a digest is in use.
 #[derive(Debug, Clone)]
 pub struct Whereabouts {
-    /// Its size in bytes. If no repository holds it, also since when, in milliseconds since the Unix epoch. `None` if
-    /// the state does not know the digest.
+    /// The size of the content in bytes and, if no repository holds it, the time since when it is unused, in
+    /// milliseconds since the Unix epoch. `None` if the state does not know the digest.
     pub blob: Option<(u64, Option<u64>)>,
-    /// Repositories that hold it, up to a limit.
+    /// The repositories that hold the digest, up to a limit.
     pub places: Vec<Holding>,
     /// Whether there may be more repositories.
     pub more: bool,
@@ -37,24 +37,25 @@ pub struct Whereabouts {
 pub struct Holding {
     /// The repository.
     pub repository: RepositoryName,
-    /// The link, if the repository holds it as a blob.
+    /// The link, if the repository holds the digest as a blob.
     pub link: Option<LinkRecord>,
-    /// Whether the repository holds it as a manifest.
+    /// Whether the repository holds the digest as a manifest.
     pub manifest: bool,
-    /// For a manifest that no tag and no other manifest uses: since when, in milliseconds since the Unix epoch.
+    /// If the digest is a manifest that no tag and no other manifest uses: since when it has been untagged, in
+    /// milliseconds since the Unix epoch.
     pub untagged_since_ms: Option<u64>,
-    /// For a deleted manifest that is kept for history: its record.
+    /// The record of the manifest, if it was deleted and is kept for history.
     pub former: Option<FormerManifest>,
-    /// Whether it is a deleted blob that is kept for deleted manifests.
+    /// Whether the digest is a deleted blob that is kept for deleted manifests.
     pub is_shelved: bool,
-    /// Manifests that name it, up to a limit.
+    /// The manifests that name the digest, up to a limit.
     pub named_by: Vec<Digest>,
 }
 
 impl Registry {
-    /// Up to `limit` unused things, each with the time since when it is unused, in milliseconds since the Unix epoch:
-    /// first deleted manifests that are kept for history, then blobs of repositories, then bytes. The oldest of each
-    /// come first.
+    /// Up to `limit` candidates for collection, each with the time since when it is unused, in milliseconds since the
+    /// Unix epoch. Deleted manifests that are kept for history come first, then blobs of repositories, then stored
+    /// bytes. Within each group, the oldest come first.
     pub fn garbage(&self, limit: usize) -> Result<Vec<(u64, Candidate)>, StorageError> {
         let mut found = Vec::new();
         for queue in [keys::Queue::Former, keys::Queue::Link, keys::Queue::Bytes] {
@@ -66,8 +67,8 @@ impl Registry {
         Ok(found)
     }
 
-    /// Up to `limit` blobs below a quota that have been unused for longer than a push may take, the oldest first. Walks the
-    /// unused blobs of all repositories.
+    /// Up to `limit` blobs that a quota covers and that have been unused for longer than a push may take, oldest first.
+    /// Walks the unused blobs of all repositories.
     pub fn abandoned(
         &self,
         quota: &Quota,
@@ -78,14 +79,15 @@ impl Registry {
         let prefix = keys::garbage(keys::Queue::Link);
         for row in self.walk_rows(&prefix) {
             let (key, _) = row?;
-            match keys::parse_candidate(&key)? {
-                (since_ms, _) if since_ms.saturating_add(PUSH_MS) > now_ms || found.len() == limit => {
-                    return Ok(found);
-                }
-                (_, Candidate::Link(repository, digest)) if quota.covers(&repository) => {
-                    found.push((repository, digest))
-                }
-                _ => {}
+            let (since_ms, candidate) = keys::parse_candidate(&key)?;
+            let is_too_recent = since_ms.saturating_add(PUSH_MS) > now_ms;
+            if is_too_recent || found.len() == limit {
+                break;
+            }
+            if let Candidate::Link(repository, digest) = candidate
+                && quota.covers(&repository)
+            {
+                found.push((repository, digest));
             }
         }
         Ok(found)
@@ -96,10 +98,9 @@ impl Registry {
         let prefix = keys::manifests(repository);
         let mut found = Vec::new();
         self.each_row(&prefix, |key, value| {
-            let digest = Digest::from_key(&key[prefix.len()..]);
-            let digest = digest.ok_or_else(|| StorageError::Corrupt { what: "key of a manifest".into() })?;
+            let digest = digest_after(key, prefix.len(), "key of a manifest")?;
             let Some(record) = self.scanned::<ManifestRecord>(key, value)? else { return Ok(()) };
-            let since_ms = self.untagged_at(repository, &digest, &record)?;
+            let since_ms = self.untagged_since_ms(repository, &digest, &record)?;
             let due_ms = rules.untagged_due_ms(repository, since_ms);
             if let Some(due_ms) = due_ms
                 && self.is_untagged(repository, &digest, &record)?
@@ -112,7 +113,8 @@ impl Registry {
         Ok(found)
     }
 
-    fn untagged_at(
+    /// When a manifest last lost a tag, or else the time in its record, in milliseconds since the Unix epoch.
+    fn untagged_since_ms(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
@@ -130,13 +132,14 @@ impl Registry {
     ) -> Result<bool, StorageError> {
         let is_tagged = !self.tags_of(repository, digest, None, 1)?.is_empty();
         let is_child = self.is_in_index(repository, digest)?;
-        let lives_with_subject = match &record.subject {
+        let subject_exists = match &record.subject {
             Some(subject) => self.store.get(&keys::manifest(repository, subject))?.is_some(),
             None => false,
         };
-        Ok(!is_tagged && !is_child && !lives_with_subject)
+        Ok(!is_tagged && !is_child && !subject_exists)
     }
 
+    /// Calls `visit` with the key and the stored value of every row whose key starts with `prefix`.
     pub(super) fn each_row(
         &self,
         prefix: &[u8],
@@ -152,16 +155,20 @@ impl Registry {
     /// Whether a collection at the time `now_ms` would delete anything.
     pub fn garbage_due(&self, rules: &Rules, now_ms: u64) -> Result<bool, StorageError> {
         let level = self.level()?;
-        if (level >= level::SIZES && !self.is_measured()?) || (level >= level::LISTINGS && !self.is_listed()?) {
+        // A collection also continues the work that an upgrade has left to do.
+        if level >= level::SIZES && !self.is_measured()? {
+            return Ok(true);
+        }
+        if level >= level::LISTINGS && !self.is_listed()? {
             return Ok(true);
         }
         if self.row::<Vec<u8>>(&keys::requeued())?.is_some() {
             return Ok(true);
         }
         for (queue, age_ms) in keys::Queue::aged(rules) {
-            if let Some((key, _)) = self.store.scan(&keys::garbage(queue), None, 1)?.first()
-                && keys::parse_candidate(key)?.0.saturating_add(age_ms) <= now_ms
-            {
+            let Some((oldest_key, _)) = self.store.scan(&keys::garbage(queue), None, 1)?.pop() else { continue };
+            let (since_ms, _) = keys::parse_candidate(&oldest_key)?;
+            if since_ms.saturating_add(age_ms) <= now_ms {
                 return Ok(true);
             }
         }
@@ -181,11 +188,11 @@ impl Registry {
             let manifest = self.manifest(&repository, digest)?;
             let untagged_since_ms = match &manifest {
                 Some(record) if self.is_untagged(&repository, digest, record)? => {
-                    Some(self.untagged_at(&repository, digest, record)?)
+                    Some(self.untagged_since_ms(&repository, digest, record)?)
                 }
                 _ => None,
             };
-            let place = Holding {
+            let holding = Holding {
                 link: self.link(&repository, digest)?,
                 manifest: manifest.is_some(),
                 untagged_since_ms,
@@ -194,20 +201,22 @@ impl Registry {
                 named_by: Vec::new(),
                 repository,
             };
-            if place.link.is_none() && !place.manifest && place.former.is_none() && !place.is_shelved {
+
+            let is_held = holding.link.is_some() || holding.manifest || holding.former.is_some() || holding.is_shelved;
+            if !is_held {
                 continue;
             }
             if found.places.len() == limit {
                 found.more = true;
                 return Ok(found);
             }
-            let named_by = match &place.link {
+            let named_by = match &holding.link {
                 Some(link) if link.uses > 0 => {
-                    self.manifests_where(&place.repository, limit, |record| record.named().contains(digest))?
+                    self.manifests_where(&holding.repository, limit, |record| record.named().contains(digest))?
                 }
                 _ => Vec::new(),
             };
-            found.places.push(Holding { named_by, ..place });
+            found.places.push(Holding { named_by, ..holding });
         }
         Ok(found)
     }
@@ -220,18 +229,17 @@ impl Registry {
         is_wanted: impl Fn(&ManifestRecord) -> bool,
     ) -> Result<Vec<Digest>, StorageError> {
         let prefix = keys::manifests(repository);
-        let mut naming = Vec::new();
+        let mut found = Vec::new();
         self.each_row(&prefix, |key, value| {
-            if naming.len() == limit {
+            if found.len() == limit {
                 return Ok(());
             }
             let Some(record) = self.scanned::<ManifestRecord>(key, value)? else { return Ok(()) };
             if is_wanted(&record) {
-                let manifest = Digest::from_key(&key[prefix.len()..]);
-                naming.push(manifest.ok_or_else(|| StorageError::Corrupt { what: "key of a manifest".into() })?);
+                found.push(digest_after(key, prefix.len(), "key of a manifest")?);
             }
             Ok(())
         })?;
-        Ok(naming)
+        Ok(found)
     }
 }

@@ -2,7 +2,7 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::Registry;
+use super::{Registry, digest_after};
 use crate::names::RepositoryName;
 use crate::records::Parents;
 use crate::state_machine::{ALL_LISTED, keys};
@@ -14,7 +14,7 @@ impl Registry {
     }
 
     /// Up to `limit` indexes of the repository that list a manifest, in key order. Until the upgrade to
-    /// [`crate::level::LISTINGS`] is complete, this walks the repository if there is one.
+    /// [`crate::level::LISTINGS`] is complete, this walks the repository if any index lists the manifest.
     pub fn indexes_with(
         &self,
         repository: &RepositoryName,
@@ -28,13 +28,11 @@ impl Registry {
             return self.manifests_where(repository, limit, |record| record.children().contains(digest));
         }
         let prefix = keys::listings(repository, digest);
-        let index = |(key, _): (Vec<u8>, Vec<u8>)| {
-            Digest::from_key(&key[prefix.len()..]).ok_or_else(|| StorageError::corrupt("key of an index's entry"))
-        };
-        self.store.scan(&prefix, None, limit)?.into_iter().map(index).collect()
+        let rows = self.store.scan(&prefix, None, limit)?;
+        rows.iter().map(|(key, _)| digest_after(key, prefix.len(), "key of an index's entry")).collect()
     }
 
-    /// Whether all indexes have the rows by which they are found.
+    /// Whether all indexes have their listing rows, by which they are found from the manifests that they list.
     pub(super) fn is_listed(&self) -> Result<bool, StorageError> {
         Ok(self.row::<Vec<u8>>(&keys::listed())?.is_some_and(|last| last == ALL_LISTED))
     }

@@ -8,13 +8,15 @@ use crate::other_clusters::{ReportHead, ReportedImage};
 use crate::state_machine::keys;
 
 impl Registry {
-    /// All clusters that a document declares, even one that this release cannot read.
+    /// The report heads of all clusters that a document declares, even if this release cannot read that document.
     pub fn report_heads(&self) -> Result<Vec<(DocumentName, ReportHead)>, StorageError> {
         let prefix = keys::report_heads();
         let mut heads = Vec::new();
         self.each_row(&prefix, |key, stored| {
             let name = keys::text_after(key, prefix.len())?;
-            heads.extend(self.scanned(key, stored)?.map(|head| (name, head)));
+            if let Some(head) = self.scanned::<ReportHead>(key, stored)? {
+                heads.push((name, head));
+            }
             Ok(())
         })?;
         Ok(heads)
@@ -24,7 +26,9 @@ impl Registry {
     pub fn reported_images(&self, cluster: &DocumentName) -> Result<Vec<ReportedImage>, StorageError> {
         let mut entries = Vec::new();
         for bucket in 0..=u8::MAX {
-            entries.extend(self.row::<Vec<ReportedImage>>(&keys::reported(cluster, bucket))?.into_iter().flatten());
+            if let Some(images) = self.row::<Vec<ReportedImage>>(&keys::reported(cluster, bucket))? {
+                entries.extend(images);
+            }
         }
         Ok(entries)
     }

@@ -1,10 +1,10 @@
-//! The past: earlier versions of tags, deleted manifests, and the feed of changes.
+//! History: earlier versions of tags, deleted manifests, and the list of changes.
 
 use std::collections::BTreeMap;
 
 use flotilla_storage::{Digest, Keyspace, StorageError};
 
-use super::Registry;
+use super::{Registry, digest_after};
 use crate::cursor::Place;
 use crate::names::{RepositoryName, Tag};
 use crate::records::{Change, Changed, FormerManifest, ManifestRecord, TagVersion};
@@ -63,15 +63,15 @@ impl Registry {
         digest: &Digest,
         revision: u64,
     ) -> Result<bool, StorageError> {
-        let then = self.tag_at(repository, tag, revision)?;
-        if then.is_some_and(|(_, version)| version.digest.as_ref() == Some(digest)) {
+        let version_then = self.tag_at(repository, tag, revision)?;
+        if version_then.is_some_and(|(_, version)| version.digest.as_ref() == Some(digest)) {
             return Ok(true);
         }
         let since: Option<u64> = self.row(&keys::pair(repository, digest, tag))?;
         Ok(since.is_some_and(|since| since <= revision))
     }
 
-    /// Up to `limit` tags that have left a manifest. They are known at least until the manifest is deleted.
+    /// Up to `limit` tags that used to point at a manifest. They are known at least until the manifest is deleted.
     pub fn former_tags_of(
         &self,
         repository: &RepositoryName,
@@ -83,7 +83,7 @@ impl Registry {
     }
 
     /// The next `limit` tags of a repository after `after`, in byte order, each with the digest that it pointed at when
-    /// this revision was current. `None` if it did not exist then.
+    /// `revision` was current. The digest is `None` if the tag did not exist then.
     ///
     /// The caller must make sure that the revision has been applied here and is not below [`Registry::history_floor`].
     pub fn tags_at(
@@ -107,10 +107,10 @@ impl Registry {
         Ok(tags)
     }
 
-    /// The next `limit` manifests of a repository after `after`, in key order, including deleted ones that are kept for
-    /// history. Those that did not exist at this revision are `None`.
+    /// The next `limit` manifests of a repository after `after`, in key order, including deleted manifests that are
+    /// kept for history. The record is `None` if the manifest did not exist at `revision`.
     ///
-    /// A manifest that was deleted and pushed again after the revision counts as new. One that was deleted is missing if
+    /// A manifest that was deleted and pushed again after the revision counts as new. A deleted manifest is missing if
     /// history does not keep it, or if its whole repository was deleted.
     pub fn manifests_at(
         &self,
@@ -123,18 +123,18 @@ impl Registry {
         let gone_until = revision.max(self.hidden_until(repository)?);
         // In this order, a manifest that is deleted between the two scans is found by the second.
         for prefix in [keys::manifests(repository), keys::formers(repository)] {
+            let lists_deleted = prefix.starts_with(&[Keyspace::Former.prefix()]);
             let after = after.map(|after| [prefix.clone(), after.to_key()].concat());
             for (key, stored) in self.store.scan(&prefix, after.as_deref(), limit)? {
-                let digest = Digest::from_key(&key[prefix.len()..])
-                    .ok_or_else(|| StorageError::Corrupt { what: "key of a manifest".into() })?;
-                let record = match prefix[0] == Keyspace::Former.prefix() {
-                    true => {
-                        let former: Option<FormerManifest> = self.scanned(&key, &stored)?;
-                        former.filter(|former| former.deleted_at > gone_until).map(|former| former.record)
-                    }
-                    false => self.scanned(&key, &stored)?,
+                let digest = digest_after(&key, prefix.len(), "key of a manifest")?;
+                let record: Option<ManifestRecord> = if lists_deleted {
+                    let former: Option<FormerManifest> = self.scanned(&key, &stored)?;
+                    former.filter(|former| former.deleted_at > gone_until).map(|former| former.record)
+                } else {
+                    self.scanned(&key, &stored)?
                 };
-                found.insert(digest.to_key(), (digest, record.filter(|record| record.revision <= revision)));
+                let record = record.filter(|record| record.revision <= revision);
+                found.insert(digest.to_key(), (digest, record));
             }
         }
         Ok(found.into_values().take(limit).collect())
@@ -149,18 +149,23 @@ impl Registry {
         self.blobs_at(repository, manifest, u64::MAX)
     }
 
-    /// As [`Registry::blobs_of`], without the blobs that the repository got after a revision.
+    /// The blobs that a manifest names, with their sizes in bytes, as far as the repository holds them and already had
+    /// them at `revision`.
     pub fn blobs_at(
         &self,
         repository: &RepositoryName,
         manifest: &ManifestRecord,
         revision: u64,
     ) -> Result<Vec<(Digest, u64)>, StorageError> {
-        let size = |digest| {
-            let link = self.link(repository, &digest)?.filter(|link| link.revision <= revision);
-            Ok(link.map(|link| (digest, link.size)))
-        };
-        manifest.named().into_iter().filter_map(|digest| size(digest).transpose()).collect()
+        let mut blobs = Vec::new();
+        for digest in manifest.named() {
+            if let Some(link) = self.link(repository, &digest)?
+                && link.revision <= revision
+            {
+                blobs.push((digest, link.size));
+            }
+        }
+        Ok(blobs)
     }
 
     /// The oldest revision at which changes and tags can still be read.
@@ -173,27 +178,33 @@ impl Registry {
         Ok(self.row(&keys::changes_floor())?.unwrap_or(0))
     }
 
-    /// The revision of the last version of a block that has been forgotten since [`crate::level::BLOCKS_FLOOR`]; 0 if none has.
+    /// The revision of the last version of a block that has been forgotten since [`crate::level::BLOCKS_FLOOR`]; 0 if
+    /// none has.
     pub fn blocks_floor(&self) -> Result<u64, StorageError> {
         Ok(self.row(&keys::blocks_floor())?.unwrap_or(0))
     }
 
-    /// Up to `limit` changes after a position, in order.
+    /// Up to `limit` changes after a position, in order. Leaves out the changes that are reported only to followers.
     pub fn changes(&self, after: Place, limit: usize) -> Result<Vec<(Place, Change)>, StorageError> {
         self.changes_where(after, limit, |change| !matches!(change.what, Changed::TagRenew | Changed::LateBlob))
     }
 
-    /// As [`Registry::changes`], including those that only followers are told of.
+    /// Up to `limit` changes after a position, in order, including the changes that are reported only to followers.
     pub fn all_changes(&self, after: Place, limit: usize) -> Result<Vec<(Place, Change)>, StorageError> {
         self.changes_where(after, limit, |_| true)
     }
 
-    /// The last revision of which changes may be forgotten; 0 if none are.
+    /// The last revision whose changes may have been forgotten; 0 if no change has been.
     pub fn forgotten_until(&self) -> Result<u64, StorageError> {
         let oldest = self.all_changes(Place::default(), 1)?.pop();
-        // The floor of the history also rises when a manifest is collected, and that of the changes is not known at all levels.
-        let before_oldest =
-            oldest.map_or(u64::MAX, |(place, _)| place.revision.saturating_sub(u64::from(place.number == 0)));
+        // Neither floor alone gives the answer: the history floor also rises when a manifest is collected, and the
+        // changes floor is not known at all levels.
+        let before_oldest = match oldest {
+            None => u64::MAX,
+            // The first change of its revision is kept, so that revision is complete.
+            Some((place, _)) if place.number == 0 => place.revision.saturating_sub(1),
+            Some((place, _)) => place.revision,
+        };
         Ok(self.history_floor()?.min(before_oldest))
     }
 
@@ -203,16 +214,18 @@ impl Registry {
         limit: usize,
         is_wanted: fn(&Change) -> bool,
     ) -> Result<Vec<(Place, Change)>, StorageError> {
-        // The rows are read one after the other while apply continues. Of the changes made in the meantime, a later one
-        // might be found and an earlier one missed, so they are left out.
+        // The rows are read one after the other while entries are being applied. Of the changes made in the meantime, a
+        // later one might be found and an earlier one missed, so they are all left out.
         let applied: Option<AppliedRow> = self.row(&keys::applied())?;
         let applied = applied.and_then(|row| row.log_id).map_or(0, |log_id| log_id.index);
+
         let mut changes = Vec::new();
         let mut row_before = CHANGES.before(after.revision);
         loop {
             let rows = self.store.scan(&CHANGES.rows(), row_before.as_deref(), CHANGE_ROWS)?;
             for envelope in rows.iter().flat_map(|(_, row)| envelopes(row)) {
-                let (place, change): (Place, Change) = self.decoded(self.sound(envelope)?)?;
+                let envelope = self.close_if_damaged(envelope)?;
+                let (place, change): (Place, Change) = self.decoded(envelope)?;
                 if place.revision > applied {
                     return Ok(changes);
                 }

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use flotilla_storage::{Digest, StorageError};
 
 use super::{Registry, digest_after};
+use crate::names::RepositoryName;
 use crate::records::BlobRecord;
 use crate::rules::Rules;
 use crate::state_machine::keys;
@@ -12,8 +13,17 @@ use crate::state_machine::keys;
 /// The digests whose number of copies differs from the nodes' configuration.
 #[derive(Debug, Clone, Default)]
 pub struct Replicas {
-    /// The keys are [`Digest::hashed`].
+    /// The number of copies, by [`Digest::hashed`].
     by_digest: HashMap<u64, usize>,
+}
+
+/// What the repositories that a rule covers require for one digest.
+#[derive(Default)]
+struct RuleCoverage {
+    /// The largest number of copies that a rule sets.
+    max_replicas: usize,
+    /// How many times these repositories hold the digest.
+    holdings: u64,
 }
 
 impl Replicas {
@@ -25,43 +35,55 @@ impl Replicas {
     /// Records that a repository now holds the digest. `replicas` is `None` if no rule covers the repository.
     pub fn linked(&mut self, digest: &Digest, replicas: Option<usize>, default: usize) {
         let key = digest.hashed();
-        match (replicas, self.by_digest.get_mut(&key)) {
-            (_, Some(most)) => *most = (*most).max(replicas.unwrap_or(default)),
-            (Some(replicas), None) if replicas > default => drop(self.by_digest.insert(key, replicas)),
+        let wanted = replicas.unwrap_or(default);
+        if let Some(known) = self.by_digest.get_mut(&key) {
+            *known = (*known).max(wanted);
+        } else if wanted > default {
             // A rule with fewer copies than the default has no effect yet, as other repositories may hold the blob. The
             // next walk finds out.
-            (_, None) => {}
+            self.by_digest.insert(key, wanted);
         }
     }
 }
 
 impl Registry {
-    /// The digests that rules cover. Walks the repositories that the rules name.
+    /// The number of copies of each digest that a rule covers. Walks the repositories that the rules name.
     pub fn replicas(&self, rules: &Rules, default: usize) -> Result<Replicas, StorageError> {
         if !rules.sets_replicas() {
             return Ok(Replicas::default());
         }
-        // For each digest: the largest number of copies that a rule sets, and how many repositories with a rule hold
-        // it.
-        let mut ruled: HashMap<Digest, (usize, u64)> = HashMap::new();
+
+        let mut covered: HashMap<Digest, RuleCoverage> = HashMap::new();
         for repository in self.walk_repositories_with_deleted() {
             let repository = repository?;
             let Some(replicas) = rules.replicas(&repository) else { continue };
-            for prefix in [keys::links, keys::manifests, keys::formers, keys::shelf].map(|rows| rows(&repository)) {
+            let prefixes = [
+                keys::links(&repository),
+                keys::manifests(&repository),
+                keys::formers(&repository),
+                keys::shelf(&repository),
+            ];
+            for prefix in prefixes {
                 self.each_row(&prefix, |key, _| {
-                    let digest = Digest::from_key(&key[prefix.len()..]);
-                    let digest = digest.ok_or_else(|| StorageError::Corrupt { what: "key of a digest".into() })?;
-                    let (most, count) = ruled.entry(digest).or_default();
-                    (*most, *count) = ((*most).max(replicas), *count + 1);
+                    let digest = digest_after(key, prefix.len(), "key of a digest")?;
+                    let coverage = covered.entry(digest).or_default();
+                    coverage.max_replicas = coverage.max_replicas.max(replicas);
+                    coverage.holdings += 1;
                     Ok(())
                 })?;
             }
         }
+
         let mut by_digest = HashMap::new();
-        for (digest, (most, count)) in ruled {
-            let Some(blob) = self.row::<BlobRecord>(&keys::blob(&digest))?.filter(|blob| blob.file) else { continue };
-            let has_others = blob.links + blob.manifests + blob.holders.shelved > count;
-            by_digest.insert(digest.hashed(), if has_others { most.max(default) } else { most });
+        for (digest, RuleCoverage { max_replicas, holdings }) in covered {
+            let Some(blob) = self.row::<BlobRecord>(&keys::blob(&digest))? else { continue };
+            if !blob.file {
+                continue;
+            }
+            // Repositories without a rule need the default number of copies.
+            let is_held_without_rule = blob.links + blob.manifests + blob.holders.shelved > holdings;
+            let replicas = if is_held_without_rule { max_replicas.max(default) } else { max_replicas };
+            by_digest.insert(digest.hashed(), replicas);
         }
         Ok(Replicas { by_digest })
     }

@@ -11,7 +11,7 @@ use crate::rules::{Quota, Rules};
 use crate::state_machine::{all_measured, exceeded, keys, used};
 
 /// How many deletions of repositories one scan finds.
-const DELETIONS: usize = 100;
+const DELETIONS_PAGE: usize = 100;
 
 impl Registry {
     /// The size of a repository; `None` if it does not exist.
@@ -24,7 +24,8 @@ impl Registry {
         Ok(self.row(&keys::level())?.unwrap_or(level::FIRST))
     }
 
-    /// Whether the sizes are complete. After an upgrade from a release without them, it takes a while to add them up.
+    /// Whether the sizes are complete. After an upgrade from a release that did not record sizes, it takes a while to
+    /// add them up.
     pub fn is_measured(&self) -> Result<bool, StorageError> {
         Ok(self.row::<Vec<u8>>(&keys::measured())?.is_some_and(|last| last == all_measured()))
     }
@@ -37,7 +38,7 @@ impl Registry {
     /// The repositories whose deletion has begun and not ended.
     pub fn deletions(&self) -> Result<Vec<RepositoryName>, StorageError> {
         let prefix = keys::deletions();
-        let rows = self.store.scan(&prefix, None, DELETIONS)?;
+        let rows = self.store.scan(&prefix, None, DELETIONS_PAGE)?;
         rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
     }
 
@@ -49,14 +50,17 @@ impl Registry {
     ) -> Result<Vec<(RepositoryName, RepositorySize)>, StorageError> {
         let prefix = [Keyspace::Repository.prefix()];
         let rows = self.store.scan(&prefix, after.map(keys::repository).as_deref(), limit)?;
-        let sized = |(key, value): &(Vec<u8>, Vec<u8>)| {
-            let record: Option<RepositoryRecord> = self.scanned(key, value)?;
-            Ok((keys::text_after(key, prefix.len())?, record.unwrap_or_default().size))
-        };
-        rows.iter().map(sized).collect()
+        let mut sizes = Vec::with_capacity(rows.len());
+        for (key, stored) in &rows {
+            let record: Option<RepositoryRecord> = self.scanned(key, stored)?;
+            let repository: RepositoryName = keys::text_after(key, prefix.len())?;
+            sizes.push((repository, record.unwrap_or_default().size));
+        }
+        Ok(sizes)
     }
 
-    /// The refusal if a repository may not hold a blob of this size in bytes, as far as this node knows. Apply decides.
+    /// The refusal if a quota forbids a repository to hold a blob of `size` bytes, as far as this node knows. The state
+    /// machine makes the final decision.
     pub fn over_quota(
         &self,
         rules: &Rules,
@@ -64,8 +68,13 @@ impl Registry {
         digest: &Digest,
         size: u64,
     ) -> Result<Option<Refusal>, StorageError> {
-        let refusal = exceeded(rules, repository, size, false, |key| self.row(key), |key| self.row(key))?;
-        Ok(if refusal.is_some() && self.link(repository, digest)?.is_some() { None } else { refusal })
+        let may_be_signature = false;
+        let refusal = exceeded(rules, repository, size, may_be_signature, |key| self.row(key), |key| self.row(key))?;
+        // A blob that the repository already holds needs no more room.
+        if refusal.is_some() && self.link(repository, digest)?.is_some() {
+            return Ok(None);
+        }
+        Ok(refusal)
     }
 
     /// Whether a repository may hold a part of a signature with this size in bytes, as far as this node knows.
@@ -75,20 +84,24 @@ impl Registry {
         repository: &RepositoryName,
         size: u64,
     ) -> Result<bool, StorageError> {
-        Ok(exceeded(rules, repository, size, true, |key| self.row(key), |key| self.row(key))?.is_none())
+        let may_be_signature = true;
+        let refusal = exceeded(rules, repository, size, may_be_signature, |key| self.row(key), |key| self.row(key))?;
+        Ok(refusal.is_none())
     }
 
     /// Whether a repository holds a blob of this size in bytes, or a larger one. Walks its blobs.
     pub fn has_blob_of_at_least(&self, repository: &RepositoryName, size: u64) -> Result<bool, StorageError> {
         let mut is_found = false;
         self.each_row(&keys::links(repository), |key, value| {
-            is_found = is_found || self.scanned::<LinkRecord>(key, value)?.is_some_and(|link| link.size >= size);
+            if !is_found {
+                is_found = self.scanned::<LinkRecord>(key, value)?.is_some_and(|link| link.size >= size);
+            }
             Ok(())
         })?;
         Ok(is_found)
     }
 
-    /// The size of what a quota covers, in bytes. `repository` is one of these.
+    /// The size of the repositories that a quota covers, in bytes. `repository` must be one of those repositories.
     pub fn used_bytes(&self, quota: &Quota, repository: &RepositoryName) -> Result<u64, StorageError> {
         used(quota, repository, |key| self.row(key), |key| self.row(key))
     }
@@ -108,7 +121,7 @@ impl Registry {
         Ok(self.row::<crate::records::SpaceRecord>(&keys::space_rules())?.map_or(0, |record| record.time_ms))
     }
 
-    /// Whether apply has rules about space.
+    /// Whether the state has rules about space.
     pub fn has_space_rules(&self) -> Result<bool, StorageError> {
         Ok(self.store.get(&keys::space_rules())?.is_some())
     }

@@ -20,18 +20,21 @@ use crate::state_machine::journal::envelopes;
 use crate::state_machine::{ClusterLayout, keys};
 use crate::state_store::{AppliedRow, Checksum};
 
+/// The length of the keyspace prefix at the start of every key.
+const KEYSPACE_BYTES: usize = 1;
+
 impl Registry {
-    /// Reads and decodes every row, and compares all of them with the stored checksum. Returns their number.
+    /// Reads and decodes every row, and compares all of them with the stored checksum. Returns the number of rows.
     ///
     /// # Errors
-    /// Damaged data. The text names the row if it can be read at all.
+    /// Fails if the data is damaged. The message names the damaged row if that row can be read at all.
     pub fn verify(&self) -> Result<u64, StorageError> {
         Checksum::verify(&self.store)?;
         let mut rows = 0;
         for space in Keyspace::ALL {
             self.each_row(&[space.prefix()], |key, stored| {
                 rows += 1;
-                self.verify_row(space, key, stored).map_err(|problem| match problem {
+                self.verify_row(space, key, stored).map_err(|error| match error {
                     StorageError::Corrupt { what } => {
                         StorageError::corrupt(format!("the row {} of the state: {what}", key.escape_ascii()))
                     }
@@ -46,11 +49,14 @@ impl Registry {
         match space {
             Keyspace::Meta => self.verify_meta(key, stored),
             Keyspace::Repository => {
-                keys::text_after::<RepositoryName>(key, 1)?;
+                keys::text_after::<RepositoryName>(key, KEYSPACE_BYTES)?;
                 self.verify_as::<RepositoryRecord>(key, stored)
             }
             Keyspace::Tag => {
-                keys::text_after::<Tag>(key, key.iter().position(|byte| *byte == 0).map_or(key.len(), |end| end + 1))?;
+                // A zero byte separates the repository from the tag.
+                let separator = key.iter().position(|byte| *byte == 0);
+                let tag_start = separator.map_or(key.len(), |separator| separator + 1);
+                keys::text_after::<Tag>(key, tag_start)?;
                 self.verify_as::<TagRecord>(key, stored)
             }
             Keyspace::Manifest => {
@@ -88,21 +94,21 @@ impl Registry {
                 self.verify_as::<TagVersion>(key, stored)
             }
             Keyspace::Document => {
-                keys::name_of_version::<DocumentName>(key, 1)?;
+                keys::name_of_version::<DocumentName>(key, KEYSPACE_BYTES)?;
                 self.verify_as::<DocumentVersion>(key, stored)
             }
             Keyspace::Referrer => self.verify_as::<Referrer>(key, stored),
             Keyspace::Garbage => keys::parse_candidate(key).map(drop),
             Keyspace::Collected if key.starts_with(&keys::collections()) => keys::parse_collected_at(key).map(drop),
             Keyspace::Collected => self.verify_as::<u64>(key, stored),
-            // Parts are read with the row that they belong to. The others have nothing but a key.
+            // Parts are read with the row that they belong to. `Tagged` and `Listing` rows have nothing but a key.
             Keyspace::Part | Keyspace::Tagged | Keyspace::Listing => Ok(()),
         }
     }
 
     fn verify_meta(&self, key: &[u8], stored: &[u8]) -> Result<(), StorageError> {
         let is = |known: Vec<u8>| key == known;
-        let numbers = [
+        let number_keys = [
             keys::request_floor(),
             keys::history_floor(),
             keys::use_count(),
@@ -112,7 +118,7 @@ impl Registry {
             keys::reports_requested(),
             keys::followers_asked(),
         ];
-        if numbers.iter().any(|known| key == known)
+        if number_keys.iter().any(|known| key == known)
             || key.starts_with(&keys::kind_revisions())
             || key.starts_with(&keys::deleted_size(""))
         {

@@ -1,4 +1,4 @@
-//! Whole lists of the state, which are read page by page. Their iterators do blocking I/O.
+//! Iterators over whole lists of the state. They read page by page, and do blocking I/O.
 
 use flotilla_storage::{Digest, StorageError};
 
