@@ -20,7 +20,7 @@ use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::other_clusters::ReportChange;
 use crate::referrer::Referrer;
-use crate::rules::{RuleSet, SpaceRules};
+use crate::rules::{Retained, RuleSet, SpaceRules};
 use crate::second_site::FollowersAction;
 use crate::secrets::{EndedRecords, HeldSecrets};
 
@@ -65,14 +65,14 @@ pub enum Command {
         digest: Digest,
         /// The blob's size in bytes.
         size: u64,
-        /// Where its bytes are.
+        /// Where the blob's bytes are.
         body: Body,
     },
     /// Makes a blob of another repository part of this one as well.
     MountBlob {
         /// The repository that gets the blob.
         repository: RepositoryName,
-        /// The repository that must hold it; `None` for any.
+        /// The repository that must hold the blob; `None` for any.
         from: Option<RepositoryName>,
         /// The blob's digest.
         digest: Digest,
@@ -96,7 +96,7 @@ pub enum Command {
         /// The manifest's digest.
         digest: Digest,
     },
-    /// Removes a blob from one repository. Others keep it.
+    /// Removes a blob from one repository. Other repositories keep it.
     UnlinkBlob {
         /// The repository.
         repository: RepositoryName,
@@ -137,11 +137,11 @@ pub enum Command {
         /// The manifests.
         digests: Vec<Digest>,
     },
-    /// Sets the zone of a member, from the member's own configuration. Blobs are placed by it.
+    /// Sets the zone of a member, from the member's own configuration. The placement of blobs depends on the zones.
     PlaceNode {
         /// The member.
         node: NodeId,
-        /// Its zone, of at most [`crate::member::ZONE_MAX`] bytes.
+        /// The member's zone, of at most [`crate::member::ZONE_MAX`] bytes.
         zone: String,
     },
     /// Starts or stops draining a member.
@@ -156,7 +156,7 @@ pub enum Command {
         /// The new level.
         level: u32,
     },
-    /// Like `ChangeDocuments`, when the document about retention changes. From level 2 on.
+    /// Puts and deletes documents, including the document about retention: all of them or none. From level 2 on.
     ChangeRetention {
         /// The documents. Each is named once.
         changes: Vec<DocumentChange>,
@@ -175,11 +175,11 @@ pub enum Command {
     },
     /// Records when manifests were last pulled. From level 2 on.
     RecordPulls(Vec<Pulled>),
-    /// Like `PutManifest`, for a manifest that came from another registry. From level 4 on.
+    /// Stores a manifest that came from another registry, and points tags at it. From level 4 on.
     FetchManifest(Box<ManifestPut>),
     /// Removes a manifest that came from another registry, because it can be fetched again: with its tags, without
-    /// keeping it for history, and with the blobs that only it needs, without their grace time. If there is too much for
-    /// one entry, the answer is [`crate::Outcome::Unfinished`]. From level 4 on.
+    /// keeping it for history, and with the blobs that only it needs, without their grace time. If there is too much
+    /// for one entry, the answer is [`crate::Outcome::Unfinished`]. From level 4 on.
     EvictManifest {
         /// The repository.
         repository: RepositoryName,
@@ -189,7 +189,7 @@ pub enum Command {
     /// Removes those of the given blobs that no manifest names and no client has used for [`crate::rules::PUSH_MS`],
     /// because a quota is reached. From level 5 on.
     ReleaseBlobs(Vec<(RepositoryName, Digest)>),
-    /// Like `ChangeRetention`, when blocks are among the documents. From level 5 on.
+    /// Puts and deletes documents, including blocks: all of them or none. From level 5 on.
     ChangeBlocks {
         /// The documents. Each is named once.
         changes: Vec<DocumentChange>,
@@ -197,27 +197,28 @@ pub enum Command {
         condition: Option<DocumentCondition>,
         /// The new rules for apply, if the settings are among the documents.
         rules: Option<Box<RuleSet>>,
-        /// The new rules about space, if the document about retention is among them.
+        /// The new rules about space, if the document about retention is among the documents.
         space: Option<Box<SpaceRules>>,
         /// The manifests that each block stops from now on; none if it is deleted.
         blocks: Vec<(DocumentName, Vec<Digest>)>,
     },
-    /// Like `PutManifest`, for a manifest of a backup whose repository held only a part of what it names. It is stored
-    /// whatever `missing_content` says. From level 6 on.
+    /// Restores a manifest from a backup whose repository held only a part of what the manifest names, and points tags
+    /// at it. The manifest is stored whatever `missing_content` says. From level 6 on.
     RestorePartialManifest {
         /// The manifest.
         put: Box<ManifestPut>,
-        /// Whether it came from another registry, as with `FetchManifest`.
+        /// Whether the manifest came from another registry, as with `FetchManifest`.
         is_fetched: bool,
     },
     /// Records how far a hook has got. A cursor never moves back. From level 7 on.
     MoveCursor {
         /// The document that the cursor belongs to.
         document: DocumentName,
-        /// Its new value. An earlier gap is kept unless this has one.
+        /// The new cursor. If it has no gap, the gap of the stored cursor is kept.
         cursor: Cursor,
     },
-    /// Like `ChangeBlocks`, when the rules about space are made from several documents. From level 7 on.
+    /// Puts and deletes documents when the rules about space are made from several documents: all of them or none. From
+    /// level 7 on.
     ChangeDelegated {
         /// The documents. Each is named once.
         changes: Vec<DocumentChange>,
@@ -232,7 +233,7 @@ pub enum Command {
         /// Applied only if this is still the revision of the last change to any document about retention.
         retention_revision: u64,
     },
-    /// Like `DeleteRepository`, but everything is kept for history. From level 7 on.
+    /// Removes a repository, but unlike `DeleteRepository` keeps everything for history. From level 7 on.
     ShelveRepository {
         /// The repository.
         repository: RepositoryName,
@@ -242,29 +243,29 @@ pub enum Command {
         /// The repository.
         repository: RepositoryName,
     },
-    /// Takes changes back, in order. A step that is no longer possible is skipped, so repeating one is harmless. If there is too
-    /// much for one entry, the answer is [`crate::Outcome::Unfinished`]. From level 7 on.
+    /// Takes changes back, in order. A step that is no longer possible is skipped, so repeating one is harmless. If
+    /// there is too much for one entry, the answer is [`crate::Outcome::Unfinished`]. From level 7 on.
     Undo(Vec<UndoStep>),
     /// Changes what another Kubernetes cluster is known to run. From level 7 on.
     ChangeReport(Box<ReportChange>),
-    /// Asks all these clusters for a new report. From level 7 on.
+    /// Asks all reporting Kubernetes clusters for a new report. From level 7 on.
     RequestReports,
     /// Follows another site. From level 7 on.
     Follow(Box<FollowCommand>),
     /// Records the secrets in the documents of earlier levels, and in their history. From level 8 on.
     AdoptAccounts {
-        /// A part of what has ended.
+        /// A part of the records of ended secrets.
         ended: EndedRecords,
-        /// With the last part: the secrets of all accounts.
+        /// The secrets of all accounts. Only the command with the last part of `ended` has them.
         held: Option<Vec<HeldSecrets>>,
     },
-    /// Like `ChangeDelegated`, when users, robots, issuers or revocations are among the documents. From level 8 on, no other
-    /// command changes these.
+    /// Puts and deletes documents, including users, robots, issuers or revocations. From level 8 on, no other command
+    /// changes documents of these four kinds.
     ChangeAccounts(Box<AccountsChange>),
     /// Brings a deleted image back and points a tag at it: both or neither. From level 8 on.
     RollBackTag(Box<TagRollback>),
-    /// Removes a manifest that a retention rule does not keep. It is refused if the manifest has a tag, is in an index or came
-    /// from an upstream, or if it or its subject is blocked. From level 8 on.
+    /// Removes a manifest that a retention rule does not keep. It is refused if the manifest has a tag, is in an index
+    /// or came from an upstream, or if it or its subject is blocked. From level 8 on.
     DeleteUnneededManifest {
         /// The repository.
         repository: RepositoryName,
@@ -294,7 +295,8 @@ pub struct TagRollback {
     pub condition: Option<Condition>,
     /// The deleted manifests of the image, each before the indexes that list it.
     pub deleted: Vec<Digest>,
-    /// What lists of referrers show for those that were deleted before [`level::UNDO`], when this was not kept.
+    /// The entries in lists of referrers for the manifests that were deleted before [`level::UNDO`]. The state does not
+    /// have these entries.
     pub referrers: Vec<(Digest, Referrer)>,
 }
 
@@ -311,7 +313,7 @@ impl TagRollback {
 pub struct UndoStep {
     /// The repository.
     pub repository: RepositoryName,
-    /// What to do there.
+    /// What to do in the repository.
     pub action: UndoAction,
 }
 
@@ -324,9 +326,9 @@ pub enum UndoAction {
     Revert {
         /// The tag.
         tag: Tag,
-        /// The revision of its newest version.
+        /// The revision of the tag's newest version.
         from: u64,
-        /// The revision of the earlier one; 0 removes the tag.
+        /// The revision of the earlier version; 0 removes the tag.
         to: u64,
     },
     /// Deletes a manifest that no tag and no index names.
@@ -342,7 +344,7 @@ pub struct Pulled {
     pub repository: RepositoryName,
     /// The manifest's digest.
     pub digest: Digest,
-    /// When, in milliseconds since the Unix epoch.
+    /// The time of the pull, in milliseconds since the Unix epoch.
     pub time_ms: u64,
 }
 
@@ -355,15 +357,29 @@ const DIGEST_BYTES: usize = 80;
 /// The largest size of an encoded tag change, in bytes: the names and two digests.
 const TAG_CHANGE_BYTES: usize = 600;
 
-/// The size of such a change with its origin, in bytes.
+/// The largest size of an encoded tag change that was copied from another site, with its origin, in bytes.
 const COPIED_CHANGE_BYTES: usize = TAG_CHANGE_BYTES + 200;
+
+/// The approximate size of an encoded [`Retained`] without its pattern of repositories, in bytes.
+const RETAINED_BYTES: usize = 24;
+
+/// The size of the two lengths that are encoded with the key and the value of an annotation, in bytes.
+const ANNOTATION_LENGTHS_BYTES: usize = 16;
+
+/// The approximate size of changed documents and of the rules that are made from them, in bytes.
+fn documents_bytes(changes: &[DocumentChange], retained: &[Retained]) -> usize {
+    let text_bytes: usize = changes.iter().filter_map(|change| change.text.as_ref()).map(String::len).sum();
+    let retained_bytes: usize = retained.iter().map(|rule| rule.repositories.len() + RETAINED_BYTES).sum();
+    // The texts count twice, because the rules repeat what some of them contain.
+    2 * text_bytes + retained_bytes
+}
 
 /// One change of a [`Command::ChangeDocuments`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DocumentChange {
     /// The document.
     pub name: DocumentName,
-    /// Its new text; `None` deletes it.
+    /// The document's new text; `None` deletes it.
     pub text: Option<String>,
 }
 
@@ -372,7 +388,8 @@ pub struct DocumentChange {
 pub enum DocumentCondition {
     /// Each document has this revision; 0 if it does not exist.
     At(u64),
-    /// No document of these kinds has ever existed. Otherwise nothing is changed, but the command is not refused.
+    /// No document of the same kind as one of the changed documents has ever existed. Otherwise nothing is changed, but
+    /// the command is not refused.
     FirstOfKind,
     /// None of the documents was put or deleted after this revision.
     UnchangedSince(u64),
@@ -390,7 +407,7 @@ pub enum Condition {
 }
 
 impl Condition {
-    /// Whether a tag meets it. `current` is the manifest that the tag points at, if it exists.
+    /// Whether a tag meets this condition. `current` is the manifest that the tag points at, if it exists.
     pub fn is_met_by(self, current: Option<Digest>) -> bool {
         match self {
             Self::Absent => current.is_none(),
@@ -525,13 +542,8 @@ impl Command {
             Self::RollBackTag(rollback) => rollback.bulk_bytes(),
             Self::ChangeDocuments { changes, .. }
             | Self::ChangeRetention { changes, .. }
-            | Self::ChangeDelegated { changes, .. }
-            | Self::ChangeBlocks { changes, .. } => {
-                // The rules repeat what some of the texts contain.
-                let texts: usize = changes.iter().filter_map(|change| change.text.as_ref()).map(String::len).sum();
-                let retained = if let Self::ChangeDelegated { space, .. } = self { &space.retained[..] } else { &[] };
-                2 * texts + retained.iter().map(|rule| rule.repositories.len() + 24).sum::<usize>()
-            }
+            | Self::ChangeBlocks { changes, .. } => documents_bytes(changes, &[]),
+            Self::ChangeDelegated { changes, space, .. } => documents_bytes(changes, &space.retained),
             Self::AdoptAccounts { ended, held } => accounts::secrets_bytes(held.as_deref().unwrap_or_default(), ended),
             Self::ChangeAccounts(change) => change.bulk_bytes(),
             Self::RecordPulls(pulls) => pulls.len() * PULLED_BYTES,
@@ -626,9 +638,10 @@ pub(crate) struct Content<'a> {
 /// Where the bytes of a blob or manifest are.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// In the command itself: at most [`INLINE_BODY_MAX`] bytes.
+    /// The bytes are in the command itself: at most [`INLINE_BODY_MAX`] bytes.
     Inline(Bytes),
-    /// A file named by its digest. It is durable on these nodes before the command is proposed.
+    /// The bytes are in a file named by their digest. The file is durable on these nodes before the command is
+    /// proposed.
     File {
         /// The nodes that promised to keep the bytes.
         holders: Vec<NodeId>,
@@ -655,13 +668,13 @@ pub struct ManifestPut {
     pub repository: RepositoryName,
     /// The manifest's digest, with the algorithm that the client used (sha256 if it pushed by tag).
     pub digest: Digest,
-    /// Its media type: the `Content-Type` of the push, without parameters.
+    /// The manifest's media type: the `Content-Type` of the push, without parameters.
     pub media_type: String,
-    /// Its size in bytes.
+    /// The manifest's size in bytes.
     pub size: u64,
-    /// Where its bytes are, exactly as pushed.
+    /// Where the manifest's bytes are, exactly as pushed.
     pub body: Body,
-    /// The tags to point at it. May be empty.
+    /// The tags to point at the manifest. May be empty.
     pub tags: Vec<Tag>,
     /// Blobs (config, layers) that must be in the repository.
     pub blobs: Vec<Digest>,
@@ -672,9 +685,9 @@ pub struct ManifestPut {
     pub either: Vec<Digest>,
     /// The manifest that this one refers to. It need not exist.
     pub subject: Option<Digest>,
-    /// `artifactType`, or the media type of the config if there is none. For listing referrers.
+    /// `artifactType`, or the media type of the config if there is none. Lists of referrers show it.
     pub artifact_type: Option<String>,
-    /// Its annotations, if it has a subject. For listing referrers.
+    /// The manifest's annotations, if it has a subject. Lists of referrers show them.
     pub annotations: Vec<(String, String)>,
     /// Applied only if each of the tags meets this condition.
     pub condition: Option<Condition>,
@@ -686,8 +699,8 @@ impl ManifestPut {
     fn bulk_bytes(&self) -> usize {
         let digests: usize =
             [&self.blobs, &self.manifests, &self.either, &self.mentions].into_iter().map(Vec::len).sum();
-        // 16 bytes for the lengths of both texts.
-        let annotations = self.annotations.iter().map(|(key, value)| key.len() + value.len() + 16);
+        let annotations =
+            self.annotations.iter().map(|(key, value)| key.len() + value.len() + ANNOTATION_LENGTHS_BYTES);
         self.body.inline_bytes() + annotations.sum::<usize>() + digests * DIGEST_BYTES
     }
 }

@@ -13,9 +13,9 @@ pub type NodeId = u64;
 pub struct NodeRecord {
     /// The node's configured name, such as `n1`.
     pub name: String,
-    /// Where other nodes reach it: `host:port`.
+    /// Where other nodes reach the node: `host:port`.
     pub peer_address: String,
-    /// Where clients reach it: an http(s) URL without a trailing slash.
+    /// Where clients reach the node: an http(s) URL without a trailing slash.
     pub url: String,
 }
 
@@ -24,11 +24,11 @@ pub struct NodeRecord {
 pub struct Member {
     /// The node's id.
     pub id: NodeId,
-    /// Name and addresses.
+    /// The member's name and addresses.
     pub record: NodeRecord,
-    /// `false` for a learner.
+    /// Whether the member votes; `false` for a learner.
     pub voter: bool,
-    /// Decides which blobs are placed on it.
+    /// Decides which blobs are placed on the member.
     pub seat: Seat,
 }
 
@@ -38,34 +38,38 @@ pub struct Member {
 /// acknowledges the metadata.
 pub(crate) fn copies_needed(members: &[Member], replicas: usize, min_copies: usize) -> usize {
     let voters = members.iter().filter(|member| member.voter).count();
-    let stay = members.iter().filter(|member| !member.seat.draining).count();
-    let limit = if min_copies > replicas / 2 + 1 { stay } else { replicas.min(stay) / 2 + 1 };
-    if voters < 2 { 1 } else { min_copies.min(limit).min(stay).max(1) }
+    if voters < 2 {
+        return 1;
+    }
+    let staying = members.iter().filter(|member| !member.seat.draining).count();
+    let majority_of = |nodes: usize| nodes / 2 + 1;
+    let limit = if min_copies > majority_of(replicas) { staying } else { majority_of(replicas.min(staying)) };
+    min_copies.min(limit).min(staying).max(1)
 }
 
 /// A member's role in the placement of blobs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seat {
-    /// The nodes that fail together with this one, such as `eu-1a`. Copies of a blob are spread over several zones.
-    /// Empty if the node has no zone.
+    /// The name of the group of nodes that may fail together with this member, such as `eu-1a`. Copies of a blob are
+    /// spread over several zones. Empty if the node has no zone.
     pub zone: String,
-    /// Its blobs are moved to other nodes, and its copies no longer count.
+    /// Whether the member is being drained: its blobs are moved to other nodes, and its copies no longer count.
     pub draining: bool,
 }
 
 /// A member that the cluster is meant to do without, because it should have fewer nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SurplusRecord {
-    /// When it became surplus, in milliseconds since the Unix epoch.
+    /// When the member became surplus, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// Whether an operator drains it, too. It then stays drained if it is wanted again.
+    /// Whether an operator also drains the member. It then stays drained if it is wanted again.
     pub is_drained_by_hand: bool,
 }
 
 /// The surplus members. Some may have been removed since they were recorded.
 pub type SurplusRecords = BTreeMap<NodeId, SurplusRecord>;
 
-/// The longest name of a zone, in bytes.
+/// The maximum length of a zone's name, in bytes.
 pub const ZONE_MAX: usize = 63;
 
 #[cfg(test)]

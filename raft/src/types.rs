@@ -1,4 +1,4 @@
-//! openraft's type parameters.
+//! openraft's type parameters, and short names for the types that depend on them.
 
 use std::sync::Arc;
 

@@ -3,7 +3,7 @@
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
-use super::{DocumentChange, DocumentCondition};
+use super::{DocumentChange, DocumentCondition, documents_bytes};
 use crate::names::DocumentName;
 use crate::rules::{RuleSet, SpaceRules};
 use crate::secrets::{EndedRecords, Fingerprint, HeldSecrets, SecretTerms};
@@ -17,7 +17,7 @@ pub struct DocumentBatch {
     pub condition: Option<DocumentCondition>,
     /// The new rules for apply, if the settings are among the documents.
     pub rules: Option<Box<RuleSet>>,
-    /// The new rules about space, if a document about retention is among them.
+    /// The new rules about space, if a document about retention is among the documents.
     pub space: Option<Box<SpaceRules>>,
     /// The manifests that each block stops from now on; none if it is deleted.
     pub blocks: Vec<(DocumentName, Vec<Digest>)>,
@@ -30,18 +30,19 @@ pub struct DocumentBatch {
 pub struct AccountsChange {
     /// The documents, of any kinds. There may be none.
     pub documents: DocumentBatch,
-    /// The secrets of each user and robot among them, after the change.
+    /// The secrets of each user and robot among the documents, after the change.
     pub held: Vec<HeldSecrets>,
     /// How the rule for secrets applies.
     pub terms: SecretTerms,
     /// The users and issuers whose personal tokens and sessions end, named as in [`EndedRecords`].
     pub revoked: Vec<String>,
-    /// The time of these revocations, in milliseconds since the Unix epoch. The clock of the state would not do: it never
-    /// recovers from a wrong date.
+    /// The time of the revocations in `revoked`, in milliseconds since the Unix epoch. The clock of the state would not
+    /// do: it never recovers from a wrong date.
     pub now_ms: u64,
-    /// What has ended according to a backup or another site.
+    /// The secrets and sessions that have ended according to a backup or another site.
     pub ended: EndedRecords,
-    /// Secrets that end, and stop working, although their accounts keep them. These are the fingerprints with the names.
+    /// Secrets that end, and stop working, although their accounts keep them. Each fingerprint includes the name of its
+    /// account.
     pub disabled: Vec<Fingerprint>,
 }
 
@@ -51,13 +52,15 @@ const ACCOUNT_BYTES: usize = 320;
 impl AccountsChange {
     pub(super) fn bulk_bytes(&self) -> usize {
         let DocumentBatch { changes, space, .. } = &self.documents;
-        let texts: usize = changes.iter().filter_map(|change| change.text.as_ref()).map(String::len).sum();
-        let retained = space.iter().flat_map(|space| &space.retained).map(|rule| rule.repositories.len() + 24);
-        2 * texts + retained.sum::<usize>() + secrets_bytes(&self.held, &self.ended)
+        let retained = match space {
+            Some(space) => space.retained.as_slice(),
+            None => &[],
+        };
+        documents_bytes(changes, retained) + secrets_bytes(&self.held, &self.ended)
     }
 }
 
-/// The approximate size of these lists, in bytes.
+/// The approximate size of the held and the ended secrets, in bytes.
 pub(super) fn secrets_bytes(held: &[HeldSecrets], ended: &EndedRecords) -> usize {
     let fingerprints: usize = ended.values().map(|record| size_of_val(&record.fingerprints[..])).sum();
     (held.len() + ended.len()) * ACCOUNT_BYTES + fingerprints

@@ -1,6 +1,6 @@
-//! Our own encodings of openraft's types. Its next release may encode them differently (docs/adr/0010), so they are
-//! never written to disk or sent to another node. They are converted at the edges: in `raft_log`, `state_store` and
-//! `network`.
+//! Our own encodings of openraft's types. The next release of openraft may encode its types differently
+//! (docs/adr/0010), so they are never written to disk or sent to another node. They are converted at the edges: in
+//! `raft_log`, `state_store` and `network`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::types::{Entry, LogId, StoredMembership, TypeConfig, Vote};
 pub(crate) struct LogIdForm {
     /// The term in which the entry was proposed.
     pub(crate) term: u64,
-    /// The leader that proposed it.
+    /// The leader that proposed the entry.
     pub(crate) leader: NodeId,
     /// The entry's index.
     pub(crate) index: u64,
@@ -49,7 +49,7 @@ pub(crate) struct VoteForm {
     pub(crate) term: u64,
     /// The candidate or leader.
     pub(crate) node: NodeId,
-    /// Whether a majority has granted it.
+    /// Whether a majority has granted the vote.
     pub(crate) committed: bool,
 }
 
@@ -94,7 +94,7 @@ impl TryFrom<MembershipForm> for Membership<NodeId, NodeRecord> {
 /// A membership, with the position of its entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredMembershipForm {
-    /// `None` before the first membership.
+    /// The position of the entry; `None` before the first membership.
     pub(crate) log_id: Option<LogIdForm>,
     /// The membership.
     pub(crate) membership: MembershipForm,
@@ -117,9 +117,9 @@ impl TryFrom<StoredMembershipForm> for StoredMembership {
 /// An entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EntryForm {
-    /// Its position.
+    /// The entry's position.
     pub(crate) log_id: LogIdForm,
-    /// Its content.
+    /// The entry's content.
     pub(crate) payload: PayloadForm,
 }
 
@@ -146,7 +146,7 @@ impl From<&Entry> for EntryForm {
 }
 
 impl EntryForm {
-    /// Converts it to openraft's entry. This is not a `TryFrom`, which would conflict with one of openraft's
+    /// Converts this form to openraft's entry. This is not a `TryFrom`, which would conflict with one of openraft's
     /// implementations.
     pub(crate) fn into_entry(self) -> Result<Entry, StorageError> {
         let payload = match self.payload {
@@ -161,7 +161,7 @@ impl EntryForm {
 /// Entries from the leader, or a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AppendForm {
-    /// The leader.
+    /// The leader's vote.
     pub(crate) vote: VoteForm,
     /// The position before the first of the entries.
     pub(crate) previous: Option<LogIdForm>,
@@ -198,13 +198,13 @@ impl TryFrom<AppendForm> for AppendEntriesRequest<TypeConfig> {
 /// A follower's answer to [`AppendForm`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AppendedForm {
-    /// It has stored all entries.
+    /// The follower has stored all entries.
     All,
-    /// It has stored the entries up to this position.
+    /// The follower has stored the entries up to this position.
     UpTo(Option<LogIdForm>),
-    /// Its log has a different entry before the first one.
+    /// The follower's log does not match at the position before the first entry.
     Conflict,
-    /// It knows a newer leader or candidate.
+    /// The follower knows a newer leader or candidate.
     HigherVote(VoteForm),
 }
 
@@ -235,11 +235,11 @@ impl AppendedForm {
 /// A candidate's request for a vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ElectionForm {
-    /// The candidate.
+    /// The candidate's vote.
     pub(crate) vote: VoteForm,
-    /// The last position in its log.
+    /// The last position in the candidate's log.
     pub(crate) last: Option<LogIdForm>,
-    /// Whether the leader has asked it to take over.
+    /// Whether the leader has asked the candidate to take over.
     pub(crate) handed_over: bool,
 }
 
@@ -254,7 +254,7 @@ impl From<VoteRequest<TypeConfig>> for ElectionForm {
 }
 
 impl ElectionForm {
-    /// The request as a voter with the vote `own` takes it.
+    /// Converts this form to openraft's request, for a voter whose current vote is `own`.
     ///
     /// openraft only lets a handover override the lease of the leader that asked for it. The form does not name that
     /// leader, but it led the term before the candidate's. So a late request cannot depose a newer leader.
@@ -268,11 +268,11 @@ impl ElectionForm {
 /// A voter's answer to [`ElectionForm`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ElectedForm {
-    /// The newest vote that it knows.
+    /// The newest vote that the voter knows.
     pub(crate) vote: VoteForm,
-    /// Whether it votes for the candidate.
+    /// Whether the voter grants its vote to the candidate.
     pub(crate) granted: bool,
-    /// The last position in its own log.
+    /// The last position in the voter's log.
     pub(crate) last: Option<LogIdForm>,
 }
 
@@ -297,7 +297,7 @@ impl From<ElectedForm> for VoteResponse<TypeConfig> {
 pub(crate) struct TransferForm {
     /// The leader's vote.
     pub(crate) from: VoteForm,
-    /// The voter.
+    /// The voter that should take over.
     pub(crate) to: NodeId,
     /// The log position that the voter must have reached.
     pub(crate) last: Option<LogIdForm>,
@@ -322,20 +322,20 @@ impl From<TransferForm> for TransferLeaderRequest<TypeConfig> {
 /// A voter's answer to [`TransferForm`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TransferredForm {
-    /// It starts an election.
+    /// The voter starts an election.
     Accepted,
-    /// Its vote has changed since.
+    /// The voter's current vote differs from the one in the request.
     VoteChanged {
         /// The vote in the request.
         expected: VoteForm,
-        /// Its own vote.
+        /// The voter's current vote.
         actual: VoteForm,
     },
-    /// It does not have the leader's whole log yet.
+    /// The voter does not have the leader's whole log yet.
     Behind {
         /// The last position in the leader's log.
         expected: Option<LogIdForm>,
-        /// The last position in its own log.
+        /// The last position in the voter's log.
         actual: Option<LogIdForm>,
     },
 }

@@ -42,9 +42,9 @@ fn options() -> impl Options {
     bincode::DefaultOptions::new().with_fixint_encoding().with_limit(MESSAGE_MAX)
 }
 
-/// Decodes the last field of a row, for `deserialize_with`, if earlier releases wrote the row without it. The field then
-/// has its default. To keep the old form as long as the state has the old level, it must not be written while it has its
-/// default: `skip_serializing_if = "wire::is_default"`.
+/// Decodes the last field of a row, for `deserialize_with`, if earlier releases wrote the row without it. The field
+/// then has its default. To keep the old form as long as the state has the old level, the field must not be written
+/// while it has its default: `skip_serializing_if = "wire::is_default"`.
 pub(crate) fn added<'de, T, D>(decoder: D) -> Result<T, D::Error>
 where
     T: Deserialize<'de> + Default,
@@ -62,7 +62,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// Encodes a value.
 ///
 /// # Errors
-/// The value is larger than [`MESSAGE_MAX`], or bincode cannot encode it.
+/// Fails if the value is larger than [`MESSAGE_MAX`], or bincode cannot encode it.
 pub fn encode<T: Serialize>(kind: Kind, value: &T) -> Result<Vec<u8>, StorageError> {
     let payload = options()
         .serialize(value)
@@ -73,7 +73,7 @@ pub fn encode<T: Serialize>(kind: Kind, value: &T) -> Result<Vec<u8>, StorageErr
 /// Decodes a value.
 ///
 /// # Errors
-/// `Corrupt` for damaged bytes or another kind, `Incompatible` for data that this release does not know.
+/// Returns `Corrupt` for damaged bytes or another kind, and `Incompatible` for data that this release does not know.
 pub fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T, StorageError> {
     let payload = format::open(kind as u8, VERSION, bytes)?;
     // The checksum is correct, so these are the bytes that were written. If they were reported as damaged, operators
