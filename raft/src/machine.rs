@@ -15,15 +15,15 @@ use uuid::Uuid;
 
 /// One process on a simulated machine.
 pub trait Simulated: Send + Sync {
-    /// Its clock, in milliseconds since the Unix epoch.
+    /// The machine's clock, in milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
-    /// Distinguishes it from all other processes.
+    /// Distinguishes this process from all other processes.
     fn process(&self) -> Uuid;
     /// Waits for as long as another thread would take to get to a piece of work.
     fn wait_for_thread(&self) -> BoxFuture<'static, ()>;
-    /// Opens the log on its disk.
+    /// Opens the log on the machine's disk.
     fn open_log(&self) -> Arc<dyn Log>;
-    /// Opens the state on its disk.
+    /// Opens the state on the machine's disk.
     fn open_state(&self) -> Arc<dyn Metadata>;
 }
 
@@ -48,14 +48,19 @@ pub(crate) type StateRows = Arc<dyn Metadata>;
 
 /// This machine's clock, in milliseconds since the Unix epoch.
 pub(crate) fn now_ms() -> u64 {
-    let real = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
-    simulated().map_or_else(real, |process| process.now_ms())
+    match simulated() {
+        Some(process) => process.now_ms(),
+        None => SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64),
+    }
 }
 
 /// Distinguishes this process from another with the same node id.
 pub(crate) fn this_process() -> Uuid {
     static PROCESS: LazyLock<Uuid> = LazyLock::new(Uuid::new_v4);
-    simulated().map_or_else(|| *PROCESS, |process| process.process())
+    match simulated() {
+        Some(process) => process.process(),
+        None => *PROCESS,
+    }
 }
 
 /// Opens the log in `dir`. Does blocking I/O.
@@ -85,7 +90,7 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     }
 }
 
-/// Runs work on a new thread, which nobody waits for.
+/// Runs work on a new thread, which nobody waits for. In the simulation, the work runs at once on this thread.
 pub(crate) fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     if simulated().is_none() {
         return std::thread::Builder::new().name(name.into()).spawn(work).map(drop);
@@ -118,7 +123,11 @@ pub(crate) fn spawn_worker<J: Send + 'static>(
     mut work: impl FnMut(J) + Send + 'static,
 ) -> io::Result<()> {
     let Some(process) = simulated() else {
-        return spawn_thread(name, move || std::iter::from_fn(|| queue.blocking_recv()).for_each(work));
+        return spawn_thread(name, move || {
+            while let Some(job) = queue.blocking_recv() {
+                work(job);
+            }
+        });
     };
     tokio::spawn(async move {
         while let Some(job) = queue.recv().await {

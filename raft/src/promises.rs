@@ -1,9 +1,9 @@
 //! When a node may claim to have a file, although garbage collection is deleting files (invariant I22).
 //!
-//! When an entry that collects a file is applied, the file is marked for deletion. It is deleted a little later. «I
-//! have it» is a promise, and it includes the index that this node has applied. If that is from before the collection,
-//! apply sees this and refuses the promise. If it is from after, the promise must hold, so it removes the mark. To make
-//! a promise, a caller first asks here and then checks the disk.
+//! When an entry that collects a file is applied, the file is marked for deletion. It is deleted a little later. A
+//! node's claim to have a file is a promise, which includes the index that the node has applied. If that index is from
+//! before the collection, apply refuses the promise. If it is from after the collection, the promise must hold, so
+//! making it removes the mark. To make a promise, a caller first asks here and then checks the disk.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -21,11 +21,13 @@ pub struct Promises {
 struct PromisesInner {
     /// The last applied index.
     applied: u64,
-    /// Entries up to this one were in the log when the process started. It does not know which promises were made after
-    /// them, so it deletes nothing because of them. The comparison of all files with the state finds the files that
-    /// they left behind.
+    /// Entries up to this index were in the log when the process started. The process does not know which promises were
+    /// made after these entries, so it deletes nothing because of them. The comparison of all files with the state
+    /// finds the files that they left behind.
     replayed: u64,
-    doomed: HashMap<Digest, u64>,
+    /// The files that are marked for deletion, each with the index of the entry that collected it.
+    marked: HashMap<Digest, u64>,
+    /// The number of pins of each pinned file.
     pinned: HashMap<Digest, usize>,
     /// Files that are in use but do not belong on this node, while the nodes on which they belong are asked for their
     /// copies.
@@ -39,7 +41,7 @@ pub struct Pin {
 }
 
 impl Promises {
-    /// Deletes nothing because of entries up to `last_log_index`.
+    /// Records where the log ended when the process started. Entries up to that index mark no files for deletion.
     pub(crate) fn begin(&self, last_log_index: u64) {
         self.inner.lock().replayed = last_log_index;
     }
@@ -48,54 +50,55 @@ impl Promises {
     /// writing the file.
     pub fn promise(&self, digest: &Digest) -> u64 {
         let mut inner = self.inner.lock();
-        // Both change under the same lock, so a mark is never from an entry after `applied`.
-        inner.kept(digest);
+        // The marks and `applied` change under the same lock, so a mark is never from an entry after `applied`.
+        inner.keep(digest);
         inner.applied
     }
 
-    /// Like [`Promises::promise`], but also keeps the file while the pin exists.
+    /// Makes a promise as [`Promises::promise`] does, and also keeps the file while the returned pin exists.
     pub fn pin(&self, digest: &Digest) -> (u64, Pin) {
         let mut inner = self.inner.lock();
-        inner.kept(digest);
+        inner.keep(digest);
         *inner.pinned.entry(*digest).or_default() += 1;
         (inner.applied, Pin { promises: self.clone(), digest: *digest })
     }
 
-    /// Entries up to `index` have been applied. They collected and named these files, in this order.
+    /// Records that the entries up to `index` have been applied. They collected and named these files, in this order.
     pub(crate) fn applied(&self, index: u64, files: impl IntoIterator<Item = File>) {
         let mut inner = self.inner.lock();
         for file in files {
             match file {
                 File::Collected { index, digest } if index > inner.replayed => {
-                    inner.doomed.insert(digest, index);
+                    inner.marked.insert(digest, index);
                 }
                 File::Collected { .. } => {}
-                File::Named { digest } => inner.kept(&digest),
+                File::Named { digest } => inner.keep(&digest),
             }
         }
         inner.applied = index;
     }
 
-    /// The whole state was replaced. A comparison will find the files that it does not name.
+    /// Records that the whole state was replaced. A comparison will find the files that the new state does not name.
     pub(crate) fn replaced(&self, index: u64) {
         let mut inner = self.inner.lock();
-        inner.doomed.clear();
+        inner.marked.clear();
         inner.leaving.clear();
         inner.applied = index;
     }
 
-    /// A file that does not belong on this node may be deleted soon: other nodes are now asked for their copies.
+    /// Records that a file which does not belong on this node may be deleted soon: other nodes are now asked for their
+    /// copies.
     pub fn leave(&self, digest: &Digest) {
         self.inner.lock().leaving.insert(*digest);
     }
 
-    /// Such a file is kept after all, because other nodes lack it.
+    /// Cancels [`Promises::leave`]: the file is kept, because other nodes lack it.
     pub fn stay(&self, digest: &Digest) {
         self.inner.lock().leaving.remove(digest);
     }
 
-    /// Deletes such a file with `remove`. Returns `None` if it was promised since [`Promises::leave`], is pinned, or
-    /// `may_go` returns `false`.
+    /// Deletes a file that does not belong on this node with `remove`. Returns `None` if it was promised since
+    /// [`Promises::leave`], is pinned, or `may_go` returns `false`.
     pub fn remove_leaving<T>(
         &self,
         digest: &Digest,
@@ -103,27 +106,31 @@ impl Promises {
         remove: impl FnOnce() -> T,
     ) -> Option<T> {
         let mut inner = self.inner.lock();
-        let leaves = inner.leaving.remove(digest) && !inner.pinned.contains_key(digest) && may_go();
-        leaves.then(remove)
+        let may_remove = inner.leaving.remove(digest) && !inner.pinned.contains_key(digest) && may_go();
+        if may_remove { Some(remove()) } else { None }
     }
 
     /// Up to `limit` files that are marked for deletion.
     pub fn to_delete(&self, limit: usize) -> Vec<Digest> {
-        self.inner.lock().doomed.keys().take(limit).copied().collect()
+        self.inner.lock().marked.keys().take(limit).copied().collect()
     }
 
     /// Deletes a marked file with `remove`. Returns `None` if it has been promised again or is pinned.
     pub fn remove<T>(&self, digest: &Digest, remove: impl FnOnce() -> T) -> Option<T> {
         let mut inner = self.inner.lock();
-        inner.doomed.remove(digest)?;
-        // Under the lock: a caller that promises the bytes after this finds no file on the disk.
-        (!inner.pinned.contains_key(digest)).then(remove)
+        inner.marked.remove(digest)?;
+        if inner.pinned.contains_key(digest) {
+            return None;
+        }
+        // The file is deleted under the lock, so a caller that promises the bytes after this finds no file on the disk.
+        Some(remove())
     }
 }
 
 impl PromisesInner {
-    fn kept(&mut self, digest: &Digest) {
-        self.doomed.remove(digest);
+    /// Cancels any planned deletion of a file.
+    fn keep(&mut self, digest: &Digest) {
+        self.marked.remove(digest);
         self.leaving.remove(digest);
     }
 }
@@ -142,14 +149,14 @@ impl Drop for Pin {
 
 /// What an entry does to a file.
 pub(crate) enum File {
-    /// It is collected.
+    /// The entry collects the file.
     Collected {
         /// The entry's index.
         index: u64,
         /// The digest.
         digest: Digest,
     },
-    /// It is named, so it is kept.
+    /// The entry names the file, so the file is kept.
     Named {
         /// The digest.
         digest: Digest,

@@ -1,10 +1,10 @@
-//! Implements openraft's log with that of the storage crate. Encodes the entries, and keeps the newest ones decoded in
-//! memory, because replication and apply read them again a moment later.
+//! Implements openraft's log with the log of the storage crate. Encodes the entries, and keeps the newest ones decoded
+//! in memory, because replication and apply read them again a moment later.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +37,9 @@ const BATCH_MAX_BYTES: usize = 1 << 20;
 /// The largest number of entries that one read returns to replication.
 const BATCH_MAX: usize = 512;
 
+/// The least memory that an entry is assumed to need in addition to its encoding, in bytes.
+const DECODED_MIN_BYTES: usize = 256;
+
 /// The log, the vote and the committed log id of this node.
 #[derive(Clone)]
 pub(crate) struct RaftLog {
@@ -50,62 +53,75 @@ pub(crate) struct RaftLog {
 /// which cannot be read from anywhere else.
 #[derive(Default)]
 struct Recent {
-    entries: VecDeque<(Entry, usize)>,
+    entries: VecDeque<RecentEntry>,
+    /// The total size of `entries`.
     bytes: usize,
+    /// The index up to which the entries are on disk.
     flushed: u64,
 }
 
+struct RecentEntry {
+    entry: Entry,
+    /// The approximate memory that the entry needs, in bytes.
+    size: usize,
+}
+
 impl Recent {
-    fn first(&self) -> Option<u64> {
-        self.entries.front().map(|(entry, _)| entry.log_id.index)
+    fn first_index(&self) -> Option<u64> {
+        self.entries.front().map(|first| first.entry.log_id.index)
     }
 
-    fn last(&self) -> Option<LogId> {
-        self.entries.back().map(|(entry, _)| entry.log_id())
+    fn last_log_id(&self) -> Option<LogId> {
+        self.entries.back().map(|last| last.entry.log_id())
     }
 
+    /// Appends an entry, and evicts the oldest entries that exceed the limits, as far as they are on disk.
     fn push(&mut self, entry: Entry, size: usize) {
         self.bytes += size;
-        self.entries.push_back((entry, size));
+        self.entries.push_back(RecentEntry { entry, size });
         while (self.bytes > RECENT_MAX_BYTES || self.entries.len() > RECENT_MAX)
-            && self.first().is_some_and(|first| first <= self.flushed)
+            && self.first_index().is_some_and(|first| first <= self.flushed)
         {
             self.pop_front();
         }
     }
 
     fn pop_front(&mut self) {
-        if let Some((_, size)) = self.entries.pop_front() {
-            self.bytes -= size;
+        if let Some(removed) = self.entries.pop_front() {
+            self.bytes -= removed.size;
         }
     }
 
     fn truncate_from(&mut self, index: u64) {
-        while self.entries.back().is_some_and(|(entry, _)| entry.log_id.index >= index) {
-            if let Some((_, size)) = self.entries.pop_back() {
-                self.bytes -= size;
+        while self.last_log_id().is_some_and(|last| last.index >= index) {
+            if let Some(removed) = self.entries.pop_back() {
+                self.bytes -= removed.size;
             }
         }
         self.flushed = self.flushed.min(index.saturating_sub(1));
     }
 
     fn purge_through(&mut self, index: u64) {
-        while self.first().is_some_and(|first| first <= index) {
+        while self.first_index().is_some_and(|first| first <= index) {
             self.pop_front();
         }
     }
 
     /// Returns the entries of [start, end) that are in memory, up to the limits, but at least one if there is any.
     fn read(&self, start: u64, end: u64, max_bytes: usize, max: usize) -> Vec<Entry> {
-        let Some(first) = self.first() else { return Vec::new() };
+        let Some(first) = self.first_index() else { return Vec::new() };
         let skip = start.saturating_sub(first) as usize;
-        let mut bytes = 0;
-        let wanted = self.entries.iter().skip(skip).take_while(|(entry, size)| {
+        let mut entries = Vec::new();
+        let mut bytes: usize = 0;
+        for RecentEntry { entry, size } in self.entries.iter().skip(skip).take(max) {
             let fits = bytes == 0 || bytes + size <= max_bytes;
+            if !fits || entry.log_id.index >= end {
+                break;
+            }
             bytes += size;
-            fits && entry.log_id.index < end
-        });
-        wanted.take(max).map(|(entry, _)| entry.clone()).collect()
+            entries.push(entry.clone());
+        }
+        entries
     }
 }
 
@@ -113,7 +129,7 @@ impl RaftLog {
     /// Opens the log in `dir`. Does blocking I/O.
     ///
     /// # Errors
-    /// The data is damaged, or synced entries at the end of the log are missing.
+    /// Fails if the data is damaged, or if synced entries at the end of the log are missing.
     pub(crate) fn open(dir: &Path) -> Result<Self, StorageError> {
         Ok(Self { store: open_log(dir)?, recent: Arc::default(), incompatible: Incompatibility::default() })
     }
@@ -123,29 +139,26 @@ impl RaftLog {
         Ok(self.store.last_index()?.unwrap_or(0))
     }
 
-    /// Checks that the log has every entry whose effect the state lacks. Entries are only deleted once their effect is on
-    /// disk, so otherwise the state was lost, or replaced by an older one. Does blocking I/O.
+    /// Checks that the log has every entry whose effect the state lacks. Does blocking I/O.
     ///
     /// # Errors
-    /// `Corrupt`.
+    /// Returns `Corrupt` if entries are missing. Entries are only purged once their effect is on disk, so the state was
+    /// then lost, or replaced by an older one.
     pub(crate) fn check_continues(&self, state: &StateRows) -> Result<(), StorageError> {
         let purged = stored_meta::<LogIdForm>(&self.store, LogMeta::Purged, Kind::LogId)?.map_or(0, |id| id.index);
         let applied = Applied::load(|key| state.get(key))?.log_id.map_or(0, |id| id.index);
-        match purged > applied {
-            true => Err(StorageError::corrupt(format!(
+        if purged > applied {
+            return Err(StorageError::corrupt(format!(
                 "the state contains changes up to log index {applied}, but the log begins after {purged}"
-            ))),
-            false => Ok(()),
+            )));
         }
+        Ok(())
     }
 
-    /// Syncs the position up to which the log is committed. No other write waits for this, but a node that starts alone
-    /// cannot ask the others.
-    ///
-    /// # Errors
-    /// The store is closed.
+    /// Syncs the position up to which the log is committed. That position is otherwise written without a sync, but a
+    /// node that starts alone needs it, because it cannot ask the others.
     pub(crate) async fn sync_committed(&self) -> Result<(), io::Error> {
-        let (done, synced) = awaited();
+        let (done, synced) = completion();
         let store = self.store.clone();
         blocking(move || {
             match store.get_meta(LogMeta::Committed)? {
@@ -163,7 +176,7 @@ impl RaftLog {
         self.store.size_bytes()
     }
 
-    /// How long its syncs take.
+    /// How long the syncs of the log take.
     pub(crate) fn sync_times(&self) -> flotilla_storage::Latency {
         self.store.sync_times()
     }
@@ -178,16 +191,17 @@ impl RaftLog {
         self.store.busy_for()
     }
 
+    /// Reads entries of [start, end) from memory, from the disk or from both. The limits may cut the result short.
     async fn read(&self, start: u64, end: u64, max_bytes: usize, max: usize) -> Result<Vec<Entry>, io::Error> {
-        let in_memory = {
+        {
             let recent = self.recent.lock();
-            recent.first().is_some_and(|first| first <= start).then(|| recent.read(start, end, max_bytes, max))
-        };
-        if let Some(entries) = in_memory {
-            return Ok(entries);
+            if recent.first_index().is_some_and(|first| first <= start) {
+                return Ok(recent.read(start, end, max_bytes, max));
+            }
         }
+
         let store = self.store.clone();
-        let end_on_disk = self.recent.lock().first().unwrap_or(end).min(end);
+        let end_on_disk = self.recent.lock().first_index().unwrap_or(end).min(end);
         let mut entries = self
             .decoding(move || {
                 let limit = end_on_disk.min(start.saturating_add(max as u64));
@@ -195,6 +209,7 @@ impl RaftLog {
                 rows.iter().map(|(_, bytes)| wire::decode_entry(bytes)).collect::<Result<Vec<_>, _>>()
             })
             .await?;
+
         // Entries that were in memory when the disk was read may have been dropped from there since. They are on disk
         // by then. A reader with limits asks again for the rest, and one without reads in a loop.
         let reached = entries.last().map_or(end_on_disk, |entry| entry.log_id.index + 1);
@@ -222,7 +237,7 @@ impl RaftLog {
         .await
     }
 
-    /// Reads data that another release may have written.
+    /// Runs a blocking read, and remembers if it fails because another release has written the data.
     async fn decoding<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
@@ -249,6 +264,14 @@ fn stored_meta<T: serde::de::DeserializeOwned>(
     store.get_meta(meta)?.map(|bytes| wire::decode(kind, &bytes)).transpose()
 }
 
+/// The id of the last entry on disk. Does blocking I/O.
+fn last_stored_log_id(store: &Arc<dyn Log>) -> Result<Option<LogId>, StorageError> {
+    let Some(index) = store.last_index()? else { return Ok(None) };
+    let entries = store.read(index, index + 1, u64::MAX)?;
+    let Some((_, bytes)) = entries.first() else { return Ok(None) };
+    Ok(Some(wire::decode_entry(bytes)?.log_id()))
+}
+
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> Result<T, io::Error> {
@@ -259,18 +282,19 @@ async fn blocking<T: Send + 'static>(
 }
 
 /// A callback for the storage crate, and a future that waits for it.
-fn awaited() -> (Done, impl Future<Output = Result<(), io::Error>>) {
-    let (done, waits) = oneshot::channel();
+fn completion() -> (Done, impl Future<Output = Result<(), io::Error>>) {
+    let (sender, receiver) = oneshot::channel();
     let callback: Done = Box::new(move |result| {
         // If the receiver was dropped, the write still happened.
-        let _ = done.send(result);
+        let _ = sender.send(result);
     });
-    (callback, async move {
-        match waits.await {
+    let completed = async move {
+        match receiver.await {
             Ok(result) => result.map_err(io::Error::from),
             Err(_) => Err(StorageError::Closed.into()),
         }
-    })
+    };
+    (callback, completed)
 }
 
 impl RaftLogReader<TypeConfig> for RaftLog {
@@ -278,7 +302,7 @@ impl RaftLogReader<TypeConfig> for RaftLog {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let (mut start, end) = limits(&range);
+        let Range { mut start, end } = half_open(&range);
         let mut entries = Vec::new();
         while start < end {
             let more = self.read(start, end, usize::MAX, usize::MAX).await?;
@@ -298,7 +322,8 @@ impl RaftLogReader<TypeConfig> for RaftLog {
     }
 }
 
-fn limits(range: &impl RangeBounds<u64>) -> (u64, u64) {
+/// Converts any range of indexes to one that includes its start and excludes its end.
+fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Included(index) => *index,
         Bound::Excluded(index) => index + 1,
@@ -309,7 +334,7 @@ fn limits(range: &impl RangeBounds<u64>) -> (u64, u64) {
         Bound::Excluded(index) => *index,
         Bound::Unbounded => u64::MAX,
     };
-    (start, end)
+    start..end
 }
 
 impl RaftLogStorage<TypeConfig> for RaftLog {
@@ -317,16 +342,14 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let store = self.store.clone();
-        let newest = self.recent.lock().last();
+        let newest = self.recent.lock().last_log_id();
         self.decoding(move || {
             let purged = stored_meta::<LogIdForm>(&store, LogMeta::Purged, Kind::LogId)?.map(LogId::from);
-            let stored = || {
-                let Some(index) = store.last_index()? else { return Ok(None) };
-                let entries = store.read(index, index + 1, u64::MAX)?;
-                entries.first().map(|(_, bytes)| Ok(wire::decode_entry(bytes)?.log_id())).transpose()
+            let last = match newest {
+                Some(newest) => Some(newest),
+                None => last_stored_log_id(&store)?,
             };
-            let last_log_id = newest.map_or_else(stored, |newest| Ok(Some(newest)))?.or(purged);
-            Ok(LogState { last_purged_log_id: purged, last_log_id })
+            Ok(LogState { last_purged_log_id: purged, last_log_id: last.or(purged) })
         })
         .await
     }
@@ -339,7 +362,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         if Bug::ForgetVote.is_planted() {
             return Ok(());
         }
-        let (done, synced) = awaited();
+        let (done, synced) = completion();
         let vote = wire::encode(Kind::Vote, &VoteForm::from(*vote))?;
         self.queue(move |store| store.put_meta(LogMeta::Vote, vote, done)).await?;
         synced.await
@@ -365,7 +388,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         let mut decoded = Vec::new();
         for entry in entries {
             let bytes = Bytes::from(wire::encode_entry(&entry)?);
-            decoded.push((entry.clone(), bytes.len() + body_bytes(&entry)));
+            let size = bytes.len() + decoded_bytes(&entry);
+            decoded.push(RecentEntry { entry: entry.clone(), size });
             encoded.push((entry.log_id.index, bytes));
         }
         let Some(last) = encoded.last().map(|(index, _)| *index) else {
@@ -374,15 +398,18 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         };
         {
             let mut recent = self.recent.lock();
-            decoded.into_iter().for_each(|(entry, size)| recent.push(entry, size));
+            for RecentEntry { entry, size } in decoded {
+                recent.push(entry, size);
+            }
         }
+
         let recent = self.recent.clone();
         let done: Done = Box::new(move |result| {
             if result.is_ok() {
                 let mut recent = recent.lock();
                 // A truncation that was requested in the meantime comes after this write in the queue, but has already
-                // lowered `flushed`. So it must not rise above the newest entry that is left.
-                let newest = recent.entries.back().map_or(0, |(entry, _)| entry.log_id.index);
+                // lowered `flushed`. So `flushed` must not rise above the newest entry that is left.
+                let newest = recent.last_log_id().map_or(0, |log_id| log_id.index);
                 recent.flushed = recent.flushed.max(last.min(newest));
             }
             callback.io_completed(result.map_err(io::Error::from));
@@ -393,14 +420,14 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let from = last_log_id.map_or(0, |log_id| log_id.index + 1);
         self.recent.lock().truncate_from(from);
-        let (done, synced) = awaited();
+        let (done, synced) = completion();
         self.queue(move |store| store.truncate_from(from, done)).await?;
         synced.await
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         self.recent.lock().purge_through(log_id.index);
-        let (done, synced) = awaited();
+        let (done, synced) = completion();
         let purged = wire::encode(Kind::LogId, &LogIdForm::from(log_id))?;
         self.queue(move |store| store.purge_through(log_id.index, purged, done)).await?;
         synced.await
@@ -408,9 +435,9 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 }
 
 /// The approximate memory that an entry needs in addition to its encoding, in bytes.
-fn body_bytes(entry: &Entry) -> usize {
+fn decoded_bytes(entry: &Entry) -> usize {
     match &entry.payload {
-        EntryPayload::Normal(proposal) => proposal.command.bulk_bytes().max(256),
-        _ => 256,
+        EntryPayload::Normal(proposal) => proposal.command.bulk_bytes().max(DECODED_MIN_BYTES),
+        _ => DECODED_MIN_BYTES,
     }
 }

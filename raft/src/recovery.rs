@@ -1,5 +1,5 @@
-//! Work on the data of a stopped node: verifies it, or makes the node the only member of a new cluster after a majority was
-//! lost for good.
+//! Work on the data of a stopped node: verifies it, or makes the node the only member of a new cluster after a majority
+//! was lost for good.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,9 +22,11 @@ use crate::state_store::Applied;
 use crate::types::{Entry, LogId, Vote};
 use crate::wire::forms::{LogIdForm, VoteForm};
 
-/// How long another node may take to answer, and the pause before it is asked again.
+/// How long another node may take to answer.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
-const PAUSE: Duration = Duration::from_millis(250);
+
+/// The pause before the other nodes are asked again.
+const RETRY_EACH: Duration = Duration::from_millis(250);
 
 async fn open(dir: &Path) -> Result<(RaftLog, StateRows), io::Error> {
     let folder = dir.to_owned();
@@ -41,7 +43,7 @@ async fn open(dir: &Path) -> Result<(RaftLog, StateRows), io::Error> {
 pub struct Verified {
     /// How many entries the log has.
     pub entries: u64,
-    /// Its state.
+    /// The node's state.
     pub registry: Registry,
     /// How many members the cluster has, as far as this node knows.
     pub members: usize,
@@ -50,7 +52,7 @@ pub struct Verified {
 /// Reads the whole log of a stopped node.
 ///
 /// # Errors
-/// The data is damaged, or in use by a running node.
+/// Fails if the data is damaged, or in use by a running node.
 pub async fn read_all(dir: &Path) -> Result<Verified, io::Error> {
     let (mut log, metadata) = open(dir).await?;
     let found = log.get_log_state().await?;
@@ -66,11 +68,11 @@ pub async fn read_all(dir: &Path) -> Result<Verified, io::Error> {
     Ok(Verified { entries, registry: Registry::new(metadata), members })
 }
 
-/// Whether a majority of the voters that this stopped node knows is running, or starts within this time. The node, whose id
-/// is `own`, counts as well if it is a voter.
+/// Whether a majority of the voters that this stopped node knows is running, or starts within this time. The node,
+/// whose id is `own`, counts as well if it is a voter.
 ///
 /// # Errors
-/// The data is damaged, or in use by a running node.
+/// Fails if the data is damaged, or in use by a running node.
 pub async fn majority_runs(dir: &Path, own: NodeId, dialer: &Dialer, within: Duration) -> Result<bool, io::Error> {
     let (_, metadata) = open(dir).await?;
     let stored = Applied::load(|key| metadata.get(key))?.membership;
@@ -82,18 +84,19 @@ pub async fn majority_runs(dir: &Path, own: NodeId, dialer: &Dialer, within: Dur
         let others = membership.nodes().filter(|(id, _)| **id != own && voters.contains(*id));
         let asked = others
             .map(|(id, other)| client.call::<_, Pong>(&other.peer_address, Some(*id), Call::Ping, &own, ANSWER_LIMIT));
-        let running = join_all(asked).await.iter().filter(|answer| answer.is_ok()).count();
-        if 2 * (running + usize::from(voters.contains(&own))) > voters.len() {
+        let running_others = join_all(asked).await.iter().filter(|answer| answer.is_ok()).count();
+        let running = running_others + usize::from(voters.contains(&own));
+        if 2 * running > voters.len() {
             return Ok(true);
         }
         if began.elapsed() > within {
             return Ok(false);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_EACH).await;
     }
 }
 
-/// Whether one of these addresses belongs to a node with a cluster, or does so within this time.
+/// Whether one of these addresses belongs to a node with a cluster, now or within this time.
 pub async fn cluster_runs(peers: &[String], dialer: &Dialer, within: Duration) -> Result<bool, io::Error> {
     let client = RaftClient::new(dialer).map_err(io::Error::other)?;
     let began = Instant::now();
@@ -104,33 +107,35 @@ pub async fn cluster_runs(peers: &[String], dialer: &Dialer, within: Duration) -
         if is_found || began.elapsed() > within {
             return Ok(is_found);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_EACH).await;
     }
 }
 
-/// Makes a stopped node the only member of its cluster, with a new node id, and deletes the cluster's id. The cluster gets
-/// a new one when the node starts. Returns the state of the node.
+/// Makes a stopped node the only member of its cluster, with a new node id, and deletes the cluster's id. The cluster
+/// gets a new one when the node starts. Returns the state of the node.
 ///
 /// Everything in the log is kept. Its last entries may not have been acknowledged to clients.
 ///
 /// # Errors
-/// The data is damaged, or in use by a running node.
+/// Fails if the data is damaged, or in use by a running node.
 pub async fn secede(dir: &Path, id: NodeId, record: NodeRecord) -> Result<Registry, io::Error> {
     let (mut log, metadata) = open(dir).await?;
     let unknown = || io::Error::other("this node never belonged to a cluster");
     let applied = Applied::load(|key| metadata.get(key))?.log_id.ok_or_else(unknown)?;
     let last = log.get_log_state().await?.last_log_id.map(LogIdForm::from);
     let last = last.ok_or_else(unknown)?;
+
     let voted = log.read_vote().await?.map_or(0, |vote| VoteForm::from(vote).term);
     let term = voted.max(last.term) + 1;
     let vote = Vote::from(VoteForm { term, node: id, committed: false });
     log.save_vote(&vote).await?;
+
     let members =
         Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, record)])).map_err(io::Error::other)?;
     let log_id = LogId::from(LogIdForm { term, leader: id, index: last.index + 1 });
-    log.blocking_append([Entry { log_id, payload: EntryPayload::Membership(members) }])
-        .await
-        .map_err(io::Error::other)?;
+    let entry = Entry { log_id, payload: EntryPayload::Membership(members) };
+    log.blocking_append([entry]).await.map_err(io::Error::other)?;
+
     let forgotten = spawn_blocking(move || {
         metadata.write(&vec![
             (keys::cluster_id(), None),
@@ -141,6 +146,7 @@ pub async fn secede(dir: &Path, id: NodeId, record: NodeRecord) -> Result<Regist
         Ok::<_, StorageError>(metadata)
     });
     let metadata = forgotten.await??;
+
     // The entry with the old id must never be applied again. Nodes that join get a copy of the state instead.
     log.purge(applied).await?;
     Ok(Registry::new(metadata))

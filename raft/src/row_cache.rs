@@ -16,8 +16,8 @@ use crate::state_machine::Reader;
 /// The largest total size of keys and values, in bytes.
 const CAPACITY_BYTES: u64 = 4 << 20;
 
-/// The approximate number of rows of that size.
-const ROWS: usize = 16 * 1024;
+/// The approximate number of rows that fit into [`CAPACITY_BYTES`].
+const CAPACITY_ROWS: usize = 16 * 1024;
 
 /// The cache of one node's state.
 pub(crate) struct RowCache(Cache<Vec<u8>, Option<Vec<u8>>, BySize>);
@@ -33,7 +33,7 @@ impl Weighter<Vec<u8>, Option<Vec<u8>>> for BySize {
 
 impl Default for RowCache {
     fn default() -> Self {
-        Self(Cache::with_weighter(ROWS, CAPACITY_BYTES, BySize))
+        Self(Cache::with_weighter(CAPACITY_ROWS, CAPACITY_BYTES, BySize))
     }
 }
 
@@ -49,8 +49,8 @@ impl RowCache {
     }
 }
 
-/// A reader of the stored rows that uses the cache. Apply uses a new one for each batch of entries, and reads nothing from it
-/// after it has written the batch.
+/// A reader of the stored rows that uses the cache. Apply uses a new one for each batch of entries, and reads nothing
+/// from it after it has written the batch.
 pub(crate) struct Cached<'a> {
     store: &'a StateRows,
     cache: &'a RowCache,
@@ -64,8 +64,8 @@ impl<'a> Cached<'a> {
     }
 }
 
-/// Whether missing rows of this kind are looked up by every command, so that they are worth a place in the cache: the few
-/// rows in `Meta`, and the next row of each journal.
+/// Whether missing rows of this kind are looked up by every command, so that they are worth a place in the cache: the
+/// few rows in `Meta`, and the next row of each journal.
 fn is_often_missing(key: &[u8]) -> bool {
     let spaces = [Keyspace::Meta, Keyspace::Request, Keyspace::Change];
     spaces.iter().any(|space| key.first() == Some(&space.prefix()))

@@ -11,10 +11,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long the round of a task may take that only does a few calls or reads.
+/// How long a round may take if the task only makes a few calls or reads.
 pub const SHORT_ROUND: Duration = Duration::from_secs(60);
 
-/// The same for a task that may work through all blobs or repositories.
+/// How long a round may take if the task may work through all blobs or repositories.
 pub const LONG_ROUND: Duration = Duration::from_secs(60 * 60);
 
 /// Background tasks that stop together. Cheap to clone.
@@ -35,15 +35,23 @@ pub struct TaskRecord {
     pub failing_since: Option<SystemTime>,
     /// Whether the task has panicked, so that there will be no more rounds.
     pub has_crashed: bool,
-    /// When the round in progress began, and how long it may take.
-    round: Option<(Instant, Duration)>,
+    /// The round in progress, if its task has reported the beginning.
+    round: Option<RunningRound>,
+}
+
+/// When a round began, and how long it may take.
+#[derive(Debug, Clone, Copy)]
+struct RunningRound {
+    began: Instant,
+    limit: Duration,
 }
 
 impl TaskRecord {
     /// How long the round in progress has taken, if that is longer than it should.
     pub fn hangs_for(&self) -> Option<Duration> {
-        let (began, limit) = self.round?;
-        Some(began.elapsed()).filter(|taken| *taken > limit)
+        let RunningRound { began, limit } = self.round?;
+        let taken = began.elapsed();
+        if taken > limit { Some(taken) } else { None }
     }
 }
 
@@ -58,8 +66,8 @@ impl Tasks {
     /// Runs a task that has a loop of its own. [`Tasks::stop`] drops it wherever it waits.
     pub fn spawn<F: Future<Output = ()> + Send + 'static>(&self, name: &'static str, run: impl FnOnce(Task) -> F) {
         self.records.lock().entry(name).or_default();
-        let [handle, task] = [(); 2].map(|()| Task { name, tasks: self.clone() });
-        let running = AssertUnwindSafe(run(handle)).catch_unwind();
+        let task = Task { name, tasks: self.clone() };
+        let running = AssertUnwindSafe(run(task.clone())).catch_unwind();
         let mut stopped = self.stopped.subscribe();
         tokio::spawn(async move {
             tokio::select! {
@@ -83,7 +91,8 @@ impl Tasks {
         self.every_within(name, pause, SHORT_ROUND.max(10 * pause), part, round);
     }
 
-    /// As [`Tasks::every`], for rounds that may take up to `limit`.
+    /// Runs `round` on a part of the node now, and again after each `pause`. A round hangs if it takes longer than
+    /// `limit`.
     pub fn every_within<P, F, E>(
         &self,
         name: &'static str,
@@ -121,7 +130,8 @@ impl Tasks {
 impl Task {
     /// Records that a round begins. The task hangs if it has not reported its end within `limit`.
     pub fn begin(&self, limit: Duration) {
-        self.tasks.records.lock().entry(self.name).or_default().round = Some((Instant::now(), limit));
+        let round = RunningRound { began: Instant::now(), limit };
+        self.tasks.records.lock().entry(self.name).or_default().round = Some(round);
     }
 
     /// Records a round that succeeded.
@@ -135,11 +145,15 @@ impl Task {
         let mut records = self.tasks.records.lock();
         let record = records.entry(self.name).or_default();
         record.round = None;
-        let Err(error) = round.map_err(|error| format!("{error:#}")) else {
-            (record.last_success, record.failing_since) = (Some(now), None);
+        let Err(error) = round else {
+            record.last_success = Some(now);
+            record.failing_since = None;
             return;
         };
-        if record.failing_since.is_none() || record.last_error.as_ref().is_none_or(|(_, last)| *last != error) {
+
+        let error = format!("{error:#}");
+        let is_same_error = record.last_error.as_ref().is_some_and(|(_, last)| *last == error);
+        if record.failing_since.is_none() || !is_same_error {
             tracing::warn!(task = self.name, error, "a background task failed");
         }
         record.failing_since.get_or_insert(now);
