@@ -38,6 +38,7 @@ use openraft::async_runtime::WatchReceiver;
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, broadcast};
 use tokio::time::Instant;
+use uuid::Uuid;
 
 pub use self::absence::Absence;
 pub use self::removal::{Removal, RemoveError};
@@ -50,10 +51,11 @@ pub use options::Options;
 pub use serve::ServeError;
 
 use self::forwarding::Forwarding;
-use self::liveness::Liveness;
+use self::liveness::{Liveness, ReleaseTimes};
 use self::moving::OwnMove;
 use self::read_gate::ReadGate;
 use self::receiving::Receiving;
+use self::vouching::HeldMember;
 use crate::machine::{StateRows, now_ms, spawn_blocking, this_process};
 use crate::member::{Member, NodeId, NodeRecord};
 use crate::network::{CallError, Confirmed, Dialer, Identity, Network, Pong, RaftClient, Routes};
@@ -73,7 +75,7 @@ const ELECTION_LIMIT: Duration = Duration::from_secs(10);
 const RETRY_EACH: Duration = Duration::from_millis(25);
 
 /// How often to check whether openraft has stopped.
-const STOPPED_LOOKED_FOR_EACH: Duration = Duration::from_millis(100);
+const STOP_CHECKED_EACH: Duration = Duration::from_millis(100);
 
 /// How long a stopping node waits for its last sync.
 const SYNC_LIMIT: Duration = Duration::from_secs(5);
@@ -82,12 +84,12 @@ const SYNC_LIMIT: Duration = Duration::from_secs(5);
 /// collections are remembered, so that a promise stays valid for a while.
 const PROMISE_LAG_MAX: u64 = REQUESTS_WINDOW / 2;
 
-/// The largest lag, in log entries, with which a node still keeps up. Also the number of blobs that it may lack after
-/// it once had all of them.
+/// A node keeps up while it lags by fewer log entries than this. A learner that once had all its blobs may also lack
+/// this many blobs.
 const LAG_MAX: u64 = 1000;
 
-/// Releases that support this level only report the layout revision 0 for incomplete counts of blobs. Older ones also report it
-/// for complete counts of the first layout.
+/// Releases that support this level report the layout revision 0 only if their counts of blobs are incomplete. Older
+/// releases also report 0 for complete counts of the first layout.
 const MARKS_INCOMPLETE_COUNTS: u32 = 6;
 
 /// The Raft group as this node sees it.
@@ -97,7 +99,7 @@ pub struct RaftStatus {
     pub term: u64,
     /// The last index known to be committed.
     pub commit_index: u64,
-    /// The term and the index of the last entry in the log, committed or not. Of all nodes, the one with the highest has every
+    /// The term and the index of the last entry in the log, committed or not. The node whose pair is highest has every
     /// acknowledged change.
     pub log_end: (u64, u64),
     /// The last applied index.
@@ -108,20 +110,20 @@ pub struct RaftStatus {
     pub snapshot_index: u64,
     /// The approximate size of the log in bytes.
     pub log_bytes: u64,
-    /// Syncs of the log since the start of the node.
+    /// How often the log has been synced since the node started.
     pub log_syncs: u64,
-    /// Snapshots that were built, sent to a follower and installed from a leader since the start of the node.
+    /// How many snapshots this node has built, sent and installed since it started, in this order.
     pub snapshots: [u64; 3],
 }
 
 /// How long the steps of the Raft group take on this node.
 #[derive(Clone, Default)]
 pub struct Latencies {
-    /// Syncs of the log to the disk.
+    /// How long syncs of the log take.
     pub log_sync: Latency,
-    /// Proposals, until they are applied or given up.
+    /// How long proposals take until they are applied or given up.
     pub proposal: Latency,
-    /// Read barriers.
+    /// How long read barriers take.
     pub read_barrier: Latency,
 }
 
@@ -148,14 +150,14 @@ struct ConsensusInner {
     removing: Mutex<()>,
     /// Locked while a node is added.
     adding: Mutex<()>,
-    /// The members, as the answer to this node's request to join has listed them.
-    introduced: parking_lot::Mutex<Vec<Member>>,
+    /// The members that the leader listed when it accepted this node's request to join.
+    members_at_join: parking_lot::Mutex<Vec<Member>>,
     /// When members last introduced themselves.
     introductions: parking_lot::Mutex<BTreeMap<NodeId, Instant>>,
     routes: Routes,
     own_move: parking_lot::Mutex<OwnMove>,
-    /// The new addresses at which members wait, and when they last announced them.
-    held_members: parking_lot::Mutex<BTreeMap<NodeId, (String, Instant)>>,
+    /// The members that have moved and wait to be accepted at their new addresses.
+    held_members: parking_lot::Mutex<BTreeMap<NodeId, HeldMember>>,
     /// The members that the cluster is meant to do without.
     surplus: parking_lot::Mutex<BTreeSet<NodeId>>,
     latencies: Latencies,
@@ -165,15 +167,25 @@ struct ConsensusInner {
     tasks: Tasks,
 }
 
-/// Where requests wait, to be sent to the leader in one call.
+/// The queues in which requests wait to be sent to the leader in batches.
 #[derive(Clone)]
 struct Queues {
     reads: ReadGate,
     proposals: Forwarding,
 }
 
-/// Reads the state without regard to any client's permissions. It is a trait so that code which answers clients cannot do
-/// that by accident: it does not import it.
+/// The newest membership in the log of a starting node, and where that log ends.
+#[derive(Debug)]
+struct LoggedMembership {
+    /// This node's record; `None` if the membership does not include it.
+    own: Option<NodeRecord>,
+    others: Vec<(NodeId, NodeRecord)>,
+    /// The index of the last log entry; 0 if there is none.
+    last_index: u64,
+}
+
+/// Reads the state without regard to any client's permissions. This is a trait so that code which answers clients
+/// cannot use it by accident: such code does not import the trait.
 pub trait WholeState {
     /// The applied state of this node.
     fn registry(&self) -> &Registry;
@@ -190,7 +202,7 @@ impl Consensus {
     /// member of one. `dialer` connects to the other nodes.
     ///
     /// # Errors
-    /// The data is damaged, openraft refuses the configuration, or this node must not take part.
+    /// Fails if the data is damaged, openraft refuses the configuration, or this node must not take part.
     pub fn start(options: Options, dialer: &Dialer) -> BoxFuture<'_, Result<Self, StartError>> {
         // Boxed, so that this crate and not its user compiles openraft.
         Box::pin(Self::open(options, dialer))
@@ -201,15 +213,17 @@ impl Consensus {
         let levels = options.levels;
         let opened = spawn_blocking(move || {
             let mut log = RaftLog::open(&dir)?;
-            let state = StateStore::open(&dir, levels)?;
-            log.incompatible = state.2.incompatible.clone();
-            log.check_continues(&state.1)?;
+            let opened_state = StateStore::open(&dir, levels)?;
+            let (_, metadata, watches) = &opened_state;
+            log.incompatible = watches.incompatible.clone();
+            log.check_continues(metadata)?;
             let last_index = log.last_index()?;
-            state.2.promises.begin(last_index);
-            Ok::<_, StorageError>((log, last_index, state))
+            watches.promises.begin(last_index);
+            Ok::<_, StorageError>((log, last_index, opened_state))
         });
         let (log, last_index, (state, metadata, watches)) =
             opened.await.map_err(|problem| StartError::Raft(problem.to_string()))??;
+
         let client = RaftClient::new(dialer)?;
         let registry = Registry::new(metadata.clone());
         let cluster = registry.cluster_id()?.or(options.cluster_id);
@@ -224,41 +238,28 @@ impl Consensus {
         let config =
             Arc::new(options.raft_config().validate().map_err(|problem| StartError::Raft(problem.to_string()))?);
         let raft = Raft::new(options.node_id, config, network, log.clone(), state).await.map_err(|problem| {
-            // openraft has replayed the log. Its own error is only a text.
-            let failed = || log.busy_for().and_then(|_| metadata.busy_for()).err();
-            match watches.incompatible.get().cloned().or_else(failed) {
+            // openraft has replayed the log, and reports errors only as text. The stores know the typed error.
+            let store_failure = || log.busy_for().and_then(|_| metadata.busy_for()).err();
+            match watches.incompatible.get().cloned().or_else(store_failure) {
                 Some(problem) => StartError::Storage(problem),
                 None => StartError::Raft(problem.to_string()),
             }
         })?;
         routes.follow(raft.server_metrics());
+
         let mut has_moved = false;
-        // After a copy of the state, the log may be empty.
+        // A node that has installed a snapshot may have members, but an empty log.
         if last_index > 0 || !watches.progress.borrow().members.is_empty() {
-            let own_id = options.node_id;
-            let known = raft.with_raft_state(move |state| {
-                let members = state.membership_state.effective();
-                let others = members.nodes().filter(|(id, _)| **id != own_id);
-                let others: Vec<_> = others.map(|(id, other)| (*id, other.clone())).collect();
-                (members.get_node(&own_id).cloned(), others, state.log_ids.last().map_or(0, |last| last.index))
-            });
-            let (own, others, last) = known.await.map_err(|problem| StartError::Raft(problem.to_string()))?;
-            recognition::check_not_mixed_up(&options, own.as_ref(), &others).map_err(StartError::NotRecognised)?;
-            let others: Vec<_> = others.into_iter().map(|(id, other)| (id, other.peer_address)).collect();
-            let has_images = !registry.repositories(None, 1)?.is_empty();
-            let recognised = recognition::check(&options, &client, cluster, own.as_ref(), &others, has_images);
-            has_moved = own.as_ref().is_some_and(|own| own.peer_address != options.record.peer_address);
-            // The report of a copy would discredit its original. The leader compares the log of a node that has moved.
-            let witnesses = if has_moved { &[] } else { others.as_slice() };
-            let (recognised, complete) = join(recognised, older_disk::check(&client, &options, witnesses, last)).await;
-            recognised.and(complete).map_err(StartError::NotRecognised)?;
+            has_moved = Self::check_may_take_part(&options, &raft, &client, &registry, cluster).await?;
         }
         raft.runtime_config().elect(!has_moved);
+
         let liveness = Liveness::new(options.node_id, confirmed.clone());
         let address = options.record.peer_address.clone();
         let tasks = Tasks::default();
-        let pings = RaftClient::new(dialer)?;
-        tasks.spawn("pings", |task| liveness.clone().run(pings, address, watches.progress.clone(), task));
+        let ping_client = RaftClient::new(dialer)?;
+        tasks.spawn("pings", |task| liveness.clone().run(ping_client, address, watches.progress.clone(), task));
+
         let inner = ConsensusInner {
             options,
             raft,
@@ -274,7 +275,7 @@ impl Consensus {
             receiving: Mutex::default(),
             removing: Mutex::default(),
             adding: Mutex::default(),
-            introduced: parking_lot::Mutex::default(),
+            members_at_join: parking_lot::Mutex::default(),
             introductions: parking_lot::Mutex::default(),
             routes,
             own_move: parking_lot::Mutex::new(OwnMove::new(has_moved)),
@@ -286,6 +287,7 @@ impl Consensus {
         };
         let consensus = Self { inner: Arc::new(inner) };
         *consensus.inner.queues.write() = Some(consensus.queues());
+
         let tasks = consensus.tasks();
         tasks.spawn("snapshots", |task| consensus.clone().build_snapshots(task));
         tasks.every("state comparison", contradiction::COMPARED_EACH, &consensus, Self::compare_states);
@@ -298,8 +300,44 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// The tasks of the queues end when the queues are dropped. A strong reference to `inner` would keep both alive
-    /// forever.
+    /// Checks that a node with data is not a copy, is not among the nodes of another cluster, and has not lost a part
+    /// of its log. Returns whether the node has moved to another address.
+    async fn check_may_take_part(
+        options: &Options,
+        raft: &Raft<TypeConfig, StateStore>,
+        client: &RaftClient,
+        registry: &Registry,
+        cluster: Option<Uuid>,
+    ) -> Result<bool, StartError> {
+        let own_id = options.node_id;
+        let logged = raft.with_raft_state(move |state| {
+            let members = state.membership_state.effective();
+            let others = members.nodes().filter(|(id, _)| **id != own_id);
+            LoggedMembership {
+                others: others.map(|(id, other)| (*id, other.clone())).collect(),
+                own: members.get_node(&own_id).cloned(),
+                last_index: state.log_ids.last().map_or(0, |last| last.index),
+            }
+        });
+        let LoggedMembership { own, others, last_index } =
+            logged.await.map_err(|problem| StartError::Raft(problem.to_string()))?;
+        recognition::check_not_mixed_up(options, own.as_ref(), &others).map_err(StartError::NotRecognised)?;
+
+        let others: Vec<_> = others.into_iter().map(|(id, other)| (id, other.peer_address)).collect();
+        let has_images = !registry.repositories(None, 1)?.is_empty();
+        let has_moved = own.as_ref().is_some_and(|own| own.peer_address != options.record.peer_address);
+        // A node that has moved may be a copy, whose report would discredit the original. The leader checks its log
+        // instead.
+        let witnesses = if has_moved { &[] } else { others.as_slice() };
+        let identity_check = recognition::check(options, client, cluster, own.as_ref(), &others, has_images);
+        let log_check = older_disk::check(client, options, witnesses, last_index);
+        let (recognised, complete) = join(identity_check, log_check).await;
+        recognised.and(complete).map_err(StartError::NotRecognised)?;
+        Ok(has_moved)
+    }
+
+    /// Starts the queues for reads and proposals. Their tasks end when the queues are dropped. They hold weak
+    /// references to `inner`, because strong ones would keep both alive forever.
     fn queues(&self) -> Queues {
         let reading = Arc::downgrade(&self.inner);
         let proposing = Arc::downgrade(&self.inner);
@@ -375,7 +413,8 @@ impl Consensus {
         if id == self.node_id() { Some(self.pong(id)) } else { self.inner.liveness.pong(id) }
     }
 
-    /// Blobs stored as files that newly applied commands name. They are sent just before the commands count as applied.
+    /// Subscribes to the blob files that newly applied commands name. Each is reported just before its command counts
+    /// as applied.
     pub fn applied_blobs(&self) -> broadcast::Receiver<AppliedBlob> {
         self.inner.watches.blobs.subscribe()
     }
@@ -397,9 +436,8 @@ impl Consensus {
         self.inner.liveness.clock_agrees(&self.members())
     }
 
-    /// The time that this node, as the leader, gives to an entry. This is not just its own clock: if that jumped
-    /// forward, it would advance the time of the state, which never goes back. `None` until it knows the clocks of a
-    /// majority.
+    /// The timestamp that this node, as the leader, gives to an entry; `None` until it knows the clocks of a majority.
+    /// Its own clock is not enough: a jump forward would advance the time of the state, which never goes back.
     fn stamp_ms(&self) -> Option<u64> {
         self.inner.liveness.time_ms(&self.members())
     }
@@ -428,19 +466,22 @@ impl Consensus {
 
     /// Sets what this node reports about its blobs to the others.
     pub fn set_blob_counts(&self, counts: BlobCounts) {
-        // The first layout has the revision 0, which would mean that nothing was compared. Entry 1 never changes it.
+        // The first layout has the revision 0, which would mean that nothing was compared. Reporting 1 instead is safe,
+        // because entry 1 never changes the layout.
         *self.inner.blobs.lock() = BlobCounts { layout_revision: counts.layout_revision.max(1), ..counts };
     }
 
-    /// As [`Consensus::set_blob_counts`], while this node may lack blobs that it has not looked for yet.
+    /// Sets what this node reports about its blobs, marked as incomplete: the node may lack blobs that it has not
+    /// looked for yet.
     pub fn set_incomplete_blob_counts(&self, counts: BlobCounts) {
         *self.inner.blobs.lock() = BlobCounts { layout_revision: 0, ..counts };
     }
 
-    /// Whether a node has compared all its blobs with the current layout, so that its count of missing ones means something.
+    /// Whether a node has compared all its blobs with the current layout, so that its count of missing blobs is valid.
     pub fn has_compared(&self, pong: &Pong) -> bool {
-        let lowest = u64::from(pong.levels.highest >= MARKS_INCOMPLETE_COUNTS);
-        pong.blobs.layout_revision >= self.layout_revision().max(lowest)
+        let marks_incomplete_counts = pong.levels.highest >= MARKS_INCOMPLETE_COUNTS;
+        let lowest_complete_revision = if marks_incomplete_counts { 1 } else { 0 };
+        pong.blobs.layout_revision >= self.layout_revision().max(lowest_complete_revision)
     }
 
     /// Sets the fingerprint of the secrets in use, which this node reports to the others.
@@ -465,7 +506,7 @@ impl Consensus {
     async fn raft_stopped(&self) -> String {
         let metrics = self.inner.raft.metrics();
         // Polled, because the metrics change several times with each entry and would wake this task as often.
-        let mut ticks = tokio::time::interval(STOPPED_LOOKED_FOR_EACH);
+        let mut ticks = tokio::time::interval(STOP_CHECKED_EACH);
         loop {
             ticks.tick().await;
             if let Err(fatal) = &metrics.borrow_watched().running_state {
@@ -474,7 +515,7 @@ impl Consensus {
         }
     }
 
-    /// Whether this node has neither log nor state. If it has any, it belongs to a cluster.
+    /// Whether this node has neither log nor state. A node with either belongs to a cluster.
     pub fn is_empty(&self) -> bool {
         let metrics = self.inner.raft.metrics().borrow_watched().clone();
         metrics.last_log_index.is_none() && metrics.last_applied.is_none()
@@ -484,7 +525,7 @@ impl Consensus {
     /// two. Never blocks.
     ///
     /// # Errors
-    /// One of the threads has ended: nothing more can be stored.
+    /// Fails if one of the writer threads has ended, so that nothing more can be stored.
     pub fn storage_busy_for(&self) -> Result<Duration, StorageError> {
         Ok(self.inner.log.busy_for()?.max(self.inner.metadata.busy_for()?))
     }
@@ -492,17 +533,12 @@ impl Consensus {
     /// The Raft group as this node sees it.
     pub fn status(&self) -> RaftStatus {
         let metrics = self.inner.raft.metrics().borrow_watched().clone();
+        let last_log_id = self.inner.raft.data_metrics().borrow_watched().last_log;
         let counters = &self.inner.watches.counters;
         RaftStatus {
             term: metrics.current_term,
             commit_index: metrics.cluster_committed.or(metrics.local_committed).map_or(0, |log_id| log_id.index),
-            log_end: self
-                .inner
-                .raft
-                .data_metrics()
-                .borrow_watched()
-                .last_log
-                .map_or((0, 0), |last| (last.leader_id.term, last.index)),
+            log_end: last_log_id.map_or((0, 0), |last| (last.leader_id.term, last.index)),
             applied_index: self.applied_index(),
             leader: metrics.current_leader,
             snapshot_index: metrics.snapshot.map_or(0, |log_id| log_id.index),
@@ -518,7 +554,7 @@ impl Consensus {
         &self.inner.latencies
     }
 
-    /// How long a reachable member has recently taken to answer a ping, as the median.
+    /// The median time that a reachable member has recently taken to answer a ping.
     pub fn round_trip_to(&self, id: NodeId) -> Option<Duration> {
         self.inner.liveness.round_trip(id)
     }
@@ -549,12 +585,12 @@ impl Consensus {
         self.inner.liveness.dismiss(reason);
     }
 
-    /// Stops this node.
+    /// Stops this node for the given reason.
     pub(crate) fn stop_because(&self, reason: String) {
         self.inner.liveness.dismiss(reason);
     }
 
-    /// The last checksums of the state, each with the index up to which the log was applied.
+    /// The last checksums of the state, as pairs of the applied log index and the checksum.
     pub fn checksums(&self) -> Vec<(u64, u64)> {
         self.inner.watches.checksums.lock().iter().copied().collect()
     }
@@ -565,9 +601,9 @@ impl Consensus {
         self.inner.client.incompatible()
     }
 
-    /// See [`Liveness::release_of`].
-    pub(crate) fn release_of(&self, id: NodeId) -> (Duration, Duration) {
-        self.inner.liveness.release_of(id)
+    /// How long a node has run its release, and how long it has been silent.
+    pub(crate) fn release_times(&self, id: NodeId) -> ReleaseTimes {
+        self.inner.liveness.release_times(id)
     }
 
     /// The level of this node's state.
@@ -639,13 +675,16 @@ impl Consensus {
             tracing::warn!(error = %problem, "raft did not stop cleanly");
         }
         self.tasks().stop();
+
         // A disk that hangs must not keep the process from exiting.
         match tokio::time::timeout(SYNC_LIMIT, self.inner.log.sync_committed()).await {
             Ok(Ok(())) => {}
             Ok(Err(problem)) => tracing::warn!(error = %problem, "could not sync the log while stopping"),
             Err(_) => tracing::warn!("could not sync the log while stopping: the disk took too long"),
         }
-        // Dropping the state would flush it too, but the process may exit first. The log repeats whatever is missing.
+
+        // Dropping the state would flush it too, but the process may exit first. Whatever is not flushed is replayed
+        // from the log.
         let registry = self.registry().clone();
         let flushed = tokio::time::timeout(SYNC_LIMIT, spawn_blocking(move || registry.flush())).await;
         if let Ok(Ok(Err(problem))) = flushed {

@@ -32,16 +32,19 @@ use crate::wire::{self, Kind};
 use apply::{Derived, Worker};
 pub(crate) use checksum::Checksum;
 use checksum::Checksums;
-use snapshot::{Builder, Copy, Snapshot};
+use snapshot::{Builder, Snapshot, SnapshotRows};
 
 /// The largest number of entries in one batch.
-const CHUNK: usize = 256;
+const CHUNK_ENTRIES: usize = 256;
 
 /// The size of the chunks in which a state is copied, in bytes.
 const COPY_BYTES: usize = 256 << 10;
 
 /// The capacity of the apply thread's queue, in chunks. openraft sends one at a time.
-const JOBS: usize = 4;
+const QUEUED_JOBS_MAX: usize = 4;
+
+/// The capacity of the channel for [`AppliedBlob`]s.
+const APPLIED_BLOBS_MAX: usize = 4096;
 
 /// A change of the blobs that this node should have.
 #[derive(Debug, Clone)]
@@ -50,7 +53,7 @@ pub enum AppliedBlob {
     Linked {
         /// The digest.
         digest: Digest,
-        /// Its size in bytes.
+        /// The file's size in bytes.
         size: u64,
         /// The number of copies, if a rule sets it.
         replicas: Option<usize>,
@@ -66,9 +69,9 @@ pub enum AppliedBlob {
 pub(crate) struct Progress {
     /// The last applied log index; 0 before the first.
     pub(crate) index: u64,
-    /// The members at that index.
+    /// The members as of `index`.
     pub(crate) members: Arc<[Member]>,
-    /// The log index of that membership. A move changes it, but not the layout.
+    /// The log index of the entry that set `members`. A move changes this revision, but not `layout_revision`.
     pub(crate) members_revision: u64,
     /// The log index at which the membership, or the placement of blobs, last changed.
     pub(crate) layout_revision: u64,
@@ -105,7 +108,7 @@ pub(crate) struct Watches {
     pub(crate) incompatible: Incompatibility,
 }
 
-/// Snapshots since the start, for metrics.
+/// Counts the snapshots since the node started, for metrics.
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) built: AtomicU64,
@@ -127,35 +130,38 @@ pub(crate) struct StateStore {
     counters: Arc<Counters>,
 }
 
+/// An entry to apply, and the channel for its answer if a client of this node waits for it.
 type Work = (Entry, Option<ApplyResponder<TypeConfig>>);
 
 /// Work for the apply thread. Only this thread writes rows.
 pub(crate) enum Job {
     /// Apply these entries, and answer with the new [`Applied`].
-    Apply(Vec<Work>, Applied, oneshot::Sender<Result<Applied, StorageError>>),
+    Apply { work: Vec<Work>, applied: Applied, done: oneshot::Sender<Result<Applied, StorageError>> },
     /// Write the marker that a snapshot exists.
-    Mark(oneshot::Sender<Result<(), StorageError>>),
+    MarkSnapshot { done: oneshot::Sender<Result<(), StorageError>> },
 }
 
 impl StateStore {
     /// Opens the state in `dir`, for a release that supports these levels. Does blocking I/O.
     ///
     /// # Errors
-    /// The data is damaged, or `Incompatible`.
+    /// Fails if the data is damaged. Returns `Incompatible` if this release cannot use the state.
     pub(crate) fn open(dir: &Path, levels: Levels) -> Result<(Self, StateRows, Watches), StorageError> {
         let store = open_state(dir)?;
         levels.check(stored_level(|key| store.get(key))?)?;
         let applied = Applied::load(|key| store.get(key))?;
         tracing::info!("verifying the state; this takes longer the more tags there are");
         Checksum::verify(&store)?;
+
         let (progress, progress_seen) = watch::channel(progress_of(&applied, &store)?);
-        let (blobs, _) = broadcast::channel(4096);
-        let (jobs, queue) = mpsc::channel(JOBS);
+        let (blobs, _) = broadcast::channel(APPLIED_BLOBS_MAX);
+        let (jobs, queue) = mpsc::channel(QUEUED_JOBS_MAX);
         let promises = Promises::default();
         promises.replaced(progress_seen.borrow().index);
         let checksums = Checksums::default();
         let derived = Derived::of(&store, &checksums)?;
         let (rules, rules_seen) = watch::channel(derived.rules.clone());
+
         let mut worker = Worker {
             store: store.clone(),
             levels,
@@ -169,6 +175,7 @@ impl StateStore {
         };
         spawn_worker("apply", queue, move |job| worker.run(job))
             .map_err(|problem| StorageError::Corrupt { what: format!("no thread for apply: {problem}") })?;
+
         let counters = Arc::new(Counters::default());
         let incompatible = Incompatibility::default();
         let watches = Watches {
@@ -195,8 +202,8 @@ impl StateStore {
         Ok((state, store, watches))
     }
 
-    /// Closes the state if the problem is damaged data, so that the node reports it as such. openraft passes errors on as
-    /// texts.
+    /// Remembers a problem and returns it, because openraft passes errors on only as text. Damaged data closes the
+    /// state, so that the node reports the damage.
     fn noted(&self, problem: StorageError) -> StorageError {
         if matches!(problem, StorageError::Corrupt { .. }) {
             self.store.close(&problem);
@@ -205,19 +212,21 @@ impl StateStore {
     }
 
     async fn apply_chunk(&mut self, work: Vec<Work>) -> Result<(), io::Error> {
-        let (done, waits) = oneshot::channel();
-        self.jobs.send(Job::Apply(work, self.applied.clone(), done)).await.map_err(|_| StorageError::Closed)?;
-        self.applied = waits.await.map_err(|_| StorageError::Closed)?.map_err(|problem| self.noted(problem))?;
+        let (done, result) = oneshot::channel();
+        let job = Job::Apply { work, applied: self.applied.clone(), done };
+        self.jobs.send(job).await.map_err(|_| StorageError::Closed)?;
+        self.applied = result.await.map_err(|_| StorageError::Closed)?.map_err(|problem| self.noted(problem))?;
         Ok(())
     }
 }
 
 impl Applied {
-    /// Loads it with `get`, which looks up single rows.
+    /// Loads the applied position with `get`, which looks up single rows.
     pub(crate) fn load(get: impl Fn(&[u8]) -> Result<Option<Vec<u8>>, StorageError>) -> Result<Self, StorageError> {
         let key = keys::applied();
         let Some(stored) = get(&key)? else { return Ok(Self::default()) };
-        let row: AppliedRow = wire::decode(Kind::Row, &long_rows::join(&key, stored, get)?)?;
+        let bytes = long_rows::join(&key, stored, get)?;
+        let row: AppliedRow = wire::decode(Kind::Row, &bytes)?;
         Ok(Self { log_id: row.log_id.map(LogId::from), membership: row.membership.try_into()?, time_ms: row.time_ms })
     }
 
@@ -228,11 +237,16 @@ impl Applied {
 
 /// The level of a state, from its rows.
 fn stored_level(get: impl Fn(&[u8]) -> Result<Option<Vec<u8>>, StorageError>) -> Result<u32, StorageError> {
-    get(&keys::level())?.map_or(Ok(level::FIRST), |row| wire::decode(Kind::Row, &row))
+    match get(&keys::level())? {
+        Some(row) => wire::decode(Kind::Row, &row),
+        None => Ok(level::FIRST),
+    }
 }
 
 fn progress_of(applied: &Applied, store: &StateRows) -> Result<Progress, StorageError> {
-    Ok(progress_at(applied, &ClusterLayout::load(store)?, stored_level(|key| store.get(key))?))
+    let layout = ClusterLayout::load(store)?;
+    let level = stored_level(|key| store.get(key))?;
+    Ok(progress_at(applied, &layout, level))
 }
 
 fn progress_at(applied: &Applied, layout: &ClusterLayout, level: u32) -> Progress {
@@ -259,7 +273,7 @@ fn progress_at(applied: &Applied, layout: &ClusterLayout, level: u32) -> Progres
 }
 
 /// Copies all rows of a state into a new generation of another store.
-fn copied(from: &StateRows, to: &StateRows) -> Result<Box<dyn Install>, StorageError> {
+fn copy_rows(from: &StateRows, to: &StateRows) -> Result<Box<dyn Install>, StorageError> {
     let mut rows = from.stream()?;
     let mut install = to.begin_install()?;
     while let Some(chunk) = rows.next_chunk(COPY_BYTES)? {
@@ -269,7 +283,7 @@ fn copied(from: &StateRows, to: &StateRows) -> Result<Box<dyn Install>, StorageE
 }
 
 impl RaftStateMachine<TypeConfig> for StateStore {
-    type SnapshotData = Copy;
+    type SnapshotData = SnapshotRows;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
@@ -280,9 +294,10 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut chunks = entries.ready_chunks(CHUNK);
+        let mut chunks = entries.ready_chunks(CHUNK_ENTRIES);
         while let Some(chunk) = chunks.next().await {
-            self.apply_chunk(chunk.into_iter().collect::<Result<_, _>>()?).await?;
+            let work: Vec<Work> = chunk.into_iter().collect::<Result<_, _>>()?;
+            self.apply_chunk(work).await?;
         }
         Ok(())
     }
@@ -294,13 +309,13 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         Builder { store, jobs, meta: self.applied.meta(), counters }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Copy) -> Result<(), io::Error> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotRows) -> Result<(), io::Error> {
         let store = self.store.clone();
         let levels = self.levels;
         let installed = spawn_blocking(move || {
             let install = match snapshot {
-                Copy::Received(received) => received.into_install()?,
-                Copy::State(from) => copied(&from, &store)?,
+                SnapshotRows::Received(received) => received.into_install()?,
+                SnapshotRows::State(from) => copy_rows(&from, &store)?,
             };
             // Checked before these rows replace a state that this release can read.
             levels.check(stored_level(|key| install.get(key))?)?;
@@ -319,12 +334,13 @@ impl RaftStateMachine<TypeConfig> for StateStore {
             }
             .into());
         }
+
         self.applied = applied;
         self.counters.installed.fetch_add(1, Ordering::Relaxed);
         self.promises.replaced(progress.index);
         let store = self.store.clone();
-        let rules = spawn_blocking(move || load_rules(&store));
-        self.rules.send_replace(Arc::new(rules.await.map_err(io::Error::other)??));
+        let rules = spawn_blocking(move || load_rules(&store)).await.map_err(io::Error::other)??;
+        self.rules.send_replace(Arc::new(rules));
         let _ = self.blobs.send(AppliedBlob::Everything);
         self.progress.send_replace(progress);
         tracing::info!(log_index = self.progress.borrow().index, "snapshot installed");
@@ -333,11 +349,17 @@ impl RaftStateMachine<TypeConfig> for StateStore {
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         let store = self.store.clone();
-        let flushed = move || {
-            let exists = store.get(&keys::snapshot_marker())?.is_some();
-            exists.then(|| store.flush()).transpose()
+        let flush_if_marked = move || {
+            let has_snapshot = store.get(&keys::snapshot_marker())?.is_some();
+            if has_snapshot {
+                store.flush()?;
+            }
+            Ok::<_, StorageError>(has_snapshot)
         };
-        let flushed = spawn_blocking(flushed).await.map_err(io::Error::other)??;
-        Ok(flushed.map(|()| Snapshot { meta: self.applied.meta(), snapshot: Copy::State(self.store.clone()) }))
+        let has_snapshot = spawn_blocking(flush_if_marked).await.map_err(io::Error::other)??;
+        if !has_snapshot {
+            return Ok(None);
+        }
+        Ok(Some(Snapshot { meta: self.applied.meta(), snapshot: SnapshotRows::State(self.store.clone()) }))
     }
 }

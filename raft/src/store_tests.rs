@@ -18,7 +18,7 @@ use crate::level::Levels;
 use crate::member::NodeRecord;
 use crate::raft_log::RaftLog;
 use crate::registry::Registry;
-use crate::state_store::snapshot::{Copy, Received};
+use crate::state_store::snapshot::{Received, SnapshotRows};
 use crate::state_store::{Applied, AppliedBlob, StateStore};
 use crate::types::{Entry, LogId, TypeConfig};
 
@@ -155,7 +155,7 @@ async fn a_copy_is_the_state_at_the_log_id_that_it_names_while_applies_go_on() {
     source.try_create_snapshot_builder(true).await.expect("a builder").build_snapshot().await.expect("built");
     let snapshot = source.get_current_snapshot().await.expect("read").expect("there is one");
     assert_eq!(snapshot.meta.last_log_id, Some(log_id(199)));
-    let Copy::State(state) = snapshot.snapshot else { panic!("a state") };
+    let SnapshotRows::State(state) = snapshot.snapshot else { panic!("a state") };
 
     let (mut target, store, watches) = StateStore::open(to.path(), Levels::SUPPORTED).expect("a state");
     apply(&mut target, [founding()]).await;
@@ -170,7 +170,7 @@ async fn a_copy_is_the_state_at_the_log_id_that_it_names_while_applies_go_on() {
     let applied = Applied::load(|key| install.get(key)).expect("read");
     let last = applied.log_id.expect("a log id").index;
     assert!((201..next).contains(&last), "the copy goes to {last}");
-    target.install_snapshot(&applied.meta(), Copy::Received(Received::new(install))).await.expect("installed");
+    target.install_snapshot(&applied.meta(), SnapshotRows::Received(Received::new(install))).await.expect("installed");
     assert_eq!(target.applied_state().await.expect("read").0, Some(log_id(last)));
     assert_eq!(watches.progress.borrow().members.len(), 2);
     let registry = Registry::new(store);
@@ -200,7 +200,8 @@ async fn changes_are_read_without_a_gap_while_applies_go_on() {
                 while next <= LAST {
                     for (at, _) in registry.changes(place, 500).expect("read") {
                         assert_eq!(at.revision, next, "a change was passed over");
-                        (place, next) = (at, next + 1);
+                        place = at;
+                        next += 1;
                     }
                 }
             })

@@ -9,11 +9,11 @@ use crate::network::{CallError, ConnectionFailure, Identity};
 /// Why a member does not take part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Absence {
-    /// What happens at its address, such as `connection refused`.
+    /// What happens at the member's address, such as `connection refused`.
     pub reason: String,
-    /// What to do, without a full stop.
+    /// What the operator should do, as a sentence without its full stop.
     pub remedy: &'static str,
-    /// Whether a node is known to run there or elsewhere, so that nothing suggests a lost disk.
+    /// Whether a node is known to run, at the member's address or elsewhere. If so, nothing suggests a lost disk.
     pub is_running: bool,
 }
 
@@ -27,7 +27,7 @@ impl fmt::Display for Absence {
 #[derive(Clone)]
 pub(super) enum FailedPing {
     Error(CallError),
-    /// This other node has answered.
+    /// Another node, with this identity, has answered at the member's address.
     Stranger(Identity),
 }
 
@@ -45,6 +45,7 @@ impl Consensus {
                 is_running: true,
             });
         }
+
         let own_cluster = self.identity().cluster_id;
         Some(match self.inner.liveness.failed_ping(member.id)? {
             FailedPing::Error(error) => Absence {

@@ -23,19 +23,26 @@ const CALLS_MAX: usize = 4;
 
 type Outcome = Result<ProposeReply, CallError>;
 
-struct Waiting {
+struct WaitingProposal {
     proposal: Arc<Proposal>,
     answer: oneshot::Sender<Outcome>,
+}
+
+/// The proposals of one call, and the channels for their replies in the same order.
+struct ProposalBatch {
+    proposals: Vec<Arc<Proposal>>,
+    answers: Vec<oneshot::Sender<Outcome>>,
 }
 
 /// The queue of proposals for the leader. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Forwarding {
-    queue: mpsc::Sender<Waiting>,
+    queue: mpsc::Sender<WaitingProposal>,
 }
 
 impl Forwarding {
-    /// `call` sends proposals to the leader and returns their replies in the same order.
+    /// Starts the task that serves the queue. `call` sends proposals to the leader and returns their replies in the
+    /// same order.
     pub(crate) fn start<F>(call: impl Fn(Vec<Arc<Proposal>>) -> F + Send + 'static) -> Self
     where
         F: Future<Output = Result<Vec<ProposeReply>, CallError>> + Send + 'static,
@@ -48,14 +55,14 @@ impl Forwarding {
     /// Sends a proposal and returns its reply. [`CallError::Unreachable`] and [`CallError::Refused`] mean that it was
     /// not sent.
     pub(crate) async fn submit(&self, proposal: Arc<Proposal>) -> Outcome {
-        let (answer, waits) = oneshot::channel();
+        let (answer, reply) = oneshot::channel();
         let gone = || CallError::NoAnswer("this node is stopping".into());
-        self.queue.send(Waiting { proposal, answer }).await.map_err(|_| gone())?;
-        waits.await.unwrap_or_else(|_| Err(gone()))
+        self.queue.send(WaitingProposal { proposal, answer }).await.map_err(|_| gone())?;
+        reply.await.unwrap_or_else(|_| Err(gone()))
     }
 }
 
-async fn forward<F>(mut waiting: mpsc::Receiver<Waiting>, call: impl Fn(Vec<Arc<Proposal>>) -> F)
+async fn forward<F>(mut waiting: mpsc::Receiver<WaitingProposal>, call: impl Fn(Vec<Arc<Proposal>>) -> F)
 where
     F: Future<Output = Result<Vec<ProposeReply>, CallError>> + Send + 'static,
 {
@@ -63,7 +70,7 @@ where
     // The semaphore is never closed, so this ends when the queue is closed.
     while let Ok(permit) = calls.clone().acquire_owned().await {
         let Some(first) = waiting.recv().await else { return };
-        let (proposals, answers) = gather(first, &mut waiting);
+        let ProposalBatch { proposals, answers } = gather(first, &mut waiting);
         let replies = call(proposals);
         tokio::spawn(async move {
             let replies = replies.await;
@@ -74,25 +81,22 @@ where
 }
 
 /// Takes the first proposal and those that wait behind it, until the call is full.
-fn gather(
-    first: Waiting,
-    waiting: &mut mpsc::Receiver<Waiting>,
-) -> (Vec<Arc<Proposal>>, Vec<oneshot::Sender<Outcome>>) {
+fn gather(first: WaitingProposal, waiting: &mut mpsc::Receiver<WaitingProposal>) -> ProposalBatch {
     let mut proposals = Vec::new();
     let mut answers = Vec::new();
     let mut bytes = 0;
     let mut next = Some(first);
-    while let Some(Waiting { proposal, answer }) = next {
+    while let Some(WaitingProposal { proposal, answer }) = next {
         bytes += proposal.command.bulk_bytes();
         proposals.push(proposal);
         answers.push(answer);
         let full = proposals.len() >= BATCH_MAX || bytes >= BATCH_MAX_BYTES;
         next = if full { None } else { waiting.try_recv().ok() };
     }
-    (proposals, answers)
+    ProposalBatch { proposals, answers }
 }
 
-/// Passes the replies on. Those to clients that no longer wait are dropped.
+/// Sends each reply to the client that waits for it. A reply is dropped if its client no longer waits.
 fn deliver(answers: Vec<oneshot::Sender<Outcome>>, replies: Result<Vec<ProposeReply>, CallError>) {
     match replies {
         Ok(replies) => {

@@ -26,14 +26,18 @@ const ASK_LIMIT: Duration = Duration::from_secs(2);
 /// How long a new cluster waits for all its nodes to say which levels they support.
 const LEVEL_RAISED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long a leader waits for that at least. Its pings need that time, however long earlier leaders have waited.
+/// The shortest time that a leader waits for the nodes to report their levels. Its pings need that time, however long
+/// earlier leaders have waited.
 const LEVEL_WAIT_MIN: Duration = Duration::from_secs(3);
 
 /// The pause between two checks whether the level is raised, or the cluster has an id.
-const LOOK_EACH: Duration = Duration::from_millis(50);
+const CHECKED_EACH: Duration = Duration::from_millis(50);
 
 /// How often a node checks whether it has to ask again to be added.
 pub(super) const REJOIN_EACH: Duration = Duration::from_secs(2);
+
+/// How many nodes a request to join is sent to in a row, each named as the leader by the one before.
+const JOIN_ATTEMPTS: usize = 3;
 
 /// The UUID version of the ids of new clusters. Releases before 0.13 used version 4.
 const MARKED_VERSION: usize = 8;
@@ -52,7 +56,7 @@ impl Consensus {
     /// the advice to give if this node is not among its own peers.
     ///
     /// # Errors
-    /// What this node is waiting for.
+    /// Returns what this node is waiting for, if it can neither join nor create a cluster yet.
     pub async fn search_cluster(&self, initial: usize, left_out: Option<&str>) -> Result<Search, String> {
         let own = self.identity();
         // The node need not ask itself.
@@ -64,7 +68,9 @@ impl Consensus {
         for (peer, answer) in join_all(asked).await {
             match answer {
                 Ok(identity) => {
-                    if let Some(cluster_id) = identity.cluster_id.filter(|_| identity.id != own.id) {
+                    if let Some(cluster_id) = identity.cluster_id
+                        && identity.id != own.id
+                    {
                         clusters.entry(cluster_id).or_default().push(peer);
                     }
                     known.insert(identity.id, identity);
@@ -72,18 +78,11 @@ impl Consensus {
                 Err(problem) => silent.push((peer.as_str(), problem)),
             }
         }
-        // The address of a node that no longer exists may belong to another cluster by now.
-        if let Some(((one, at), (other, there))) = clusters.iter().zip(clusters.iter().skip(1)).next() {
-            let at = at[0];
-            let there = there[0];
-            return Err(format!(
-                "the peers belong to different clusters ({at} to {one}, {there} to {other}): remove those from \
-                 `peers` that are not in this node's cluster"
-            ));
-        }
+
+        check_single_cluster(&clusters)?;
         if let Some((cluster_id, peers)) = clusters.pop_first() {
             let mut waiting = String::new();
-            // The first one may be out of touch with the leader.
+            // Each peer is tried, because the first one may not reach the leader.
             for peer in peers {
                 match self.join(peer, cluster_id).await {
                     Ok(()) => return Ok(Search::Joined),
@@ -92,24 +91,27 @@ impl Consensus {
             }
             return Err(waiting);
         }
+
         let known: Vec<Identity> = known.into_values().collect();
         self.check_own_address(&known).await?;
-        all_answer(known.len(), &silent, initial, left_out)?;
-        join_all(known.iter().filter(|other| other.id != own.id).map(|other| self.check_address(other)))
-            .await
-            .into_iter()
-            .collect::<Result<(), _>>()?;
+        check_all_answer(known.len(), &silent, initial, left_out)?;
+        let checks = known.iter().filter(|other| other.id != own.id).map(|other| self.check_address(other));
+        for checked in join_all(checks).await {
+            checked?;
+        }
         founders(&known, &own.record.name).map(Search::MayFound)
     }
 
-    /// Checks that the others reach this node at the address that it advertises. It may not reach itself there, behind a NAT.
+    /// Checks that the others reach this node at the address that it advertises. Behind a NAT, the node may be unable
+    /// to reach itself there.
     async fn check_own_address(&self, known: &[Identity]) -> Result<(), String> {
         let own = self.node_id();
         let address = &self.record().peer_address;
         let asked = known.iter().filter(|other| other.id != own).map(async |other| {
             let at = &other.record.peer_address;
             let name = &other.record.name;
-            // Releases before 0.14 refuse this call. Why others do not answer is reported later.
+            // Releases before 0.14 refuse this call. If a node does not answer for another reason, a later check
+            // reports that.
             let found: Result<Identity, String> =
                 self.client().call(at, Some(other.id), Call::Reach, address, ASK_LIMIT).await.ok()?;
             let failure = match found {
@@ -122,7 +124,11 @@ impl Consensus {
                  setting, or check `peer_listen` and the firewall"
             ))
         });
-        join_all(asked).await.into_iter().flatten().next().map_or(Ok(()), Err)
+        let failures = join_all(asked).await;
+        match failures.into_iter().flatten().next() {
+            Some(failure) => Err(failure),
+            None => Ok(()),
+        }
     }
 
     /// Checks that another node answers at the address that it advertises.
@@ -143,7 +149,7 @@ impl Consensus {
     /// names the nodes. [`Consensus::name_cluster`] gives the cluster its id.
     ///
     /// # Errors
-    /// The reason as a text, for example that this node is not empty.
+    /// Fails if openraft refuses, for example because this node is not empty.
     pub async fn found(&self, nodes: BTreeMap<NodeId, NodeRecord>) -> Result<(), String> {
         self.raft().initialize(nodes).await.map_err(|problem| problem.to_string())
     }
@@ -169,18 +175,20 @@ impl Consensus {
                 Ok(None) => {}
                 Err(problem) => return tracing::error!(error = %problem, "cannot read the cluster's id"),
             }
-            tokio::time::sleep(LOOK_EACH).await;
+            tokio::time::sleep(CHECKED_EACH).await;
         }
     }
 
-    /// Raises the level of the state first, so that a new cluster does not begin with an old one.
+    /// Proposes an id for the cluster. First tries for up to `max_wait` to raise the level of the state, so that a new
+    /// cluster does not begin at an old level.
     async fn propose_id(&self, max_wait: Duration) -> Result<(), ProposeError> {
         let began = Instant::now();
         while self.level() < self.options().levels.highest && began.elapsed() < max_wait {
             // There is no quorum until the other nodes have answered the first pings.
             let _ = self.upgrade().await;
-            tokio::time::sleep(LOOK_EACH).await;
+            tokio::time::sleep(CHECKED_EACH).await;
         }
+
         // A recovered cluster is as old as its data.
         let is_old = self.options().former_cluster.is_some_and(|former| former.get_version_num() != MARKED_VERSION);
         let random = Uuid::new_v4();
@@ -188,16 +196,18 @@ impl Consensus {
         self.propose(Uuid::new_v4(), Command::Found { cluster_id }).await.map(drop)
     }
 
-    /// Whether release 0.13 or a later one created this cluster, so that defaults apply which would surprise the operator of an
-    /// upgraded one. The id of the cluster says so, because every member has it, whichever release or level it began with.
+    /// Whether release 0.13 or a later one created this cluster. Only such clusters get the defaults that would
+    /// surprise the operator of an upgraded one. The id of the cluster records this, because every member has the id,
+    /// whichever release or level it began with.
     pub fn was_created_since_0_13(&self) -> bool {
         self.identity().cluster_id.is_some_and(|id| id.get_version_num() == MARKED_VERSION)
     }
 
-    /// The ids and addresses of the other members. A node that has not applied its own membership yet takes them from its
-    /// log, and from the answer to its request to join.
+    /// The ids and addresses of the other members. A node that has not applied its own membership yet takes them from
+    /// its log, and from the answer to its request to join.
     pub(super) fn other_members(&self) -> Vec<(NodeId, String)> {
-        let members = if self.is_member() { self.members().to_vec() } else { self.inner.introduced.lock().clone() };
+        let members =
+            if self.is_member() { self.members().to_vec() } else { self.inner.members_at_join.lock().clone() };
         let mut others: BTreeMap<_, _> =
             members.into_iter().map(|other| (other.id, other.record.peer_address)).collect();
         if !self.is_member() {
@@ -212,25 +222,32 @@ impl Consensus {
         self.members().iter().any(|member| member.id == self.node_id())
     }
 
-    /// Asks again to be added if the first time came to nothing, for example because the leader failed after it had
+    /// Asks again to be added if the first request had no effect, for example because the leader failed after it had
     /// sent its log, but before the entry was committed. The node is no longer empty then, and no leader knows it.
     pub(super) async fn rejoin(self) -> Result<(), String> {
         if self.is_member() {
             return Ok(());
         }
+
         let own = self.node_id();
         let client = self.client();
         let members = self.other_members();
-        // If the members have moved since, only the configuration has their addresses.
         let mut addresses: BTreeSet<&String> = members.iter().map(|(_, address)| address).collect();
-        addresses.extend(self.options().peers.iter().filter(|_| !members.is_empty()));
+        if !members.is_empty() {
+            // If the members have moved since, only the configuration has their addresses.
+            addresses.extend(self.options().peers.iter());
+        }
         let asked = addresses.into_iter().map(async |address| {
             let pong: Pong = client.call(address, None, Call::Ping, &own, ASK_LIMIT).await.ok()?;
             // Only the cluster from which the log came has these ids.
             members.iter().any(|(id, _)| *id == pong.id).then_some((pong, address))
         });
         let newest = join_all(asked).await.into_iter().flatten().max_by_key(|(pong, _)| pong.applied_index);
-        let Some((pong, address)) = newest.filter(|(pong, _)| !pong.knows_caller) else { return Ok(()) };
+        let Some((pong, address)) = newest else { return Ok(()) };
+        if pong.knows_caller {
+            return Ok(());
+        }
+
         match client.call(address, Some(pong.id), Call::Identity, &(), ASK_LIMIT).await {
             Ok(Identity { cluster_id: Some(cluster_id), .. }) if !self.is_member() => {
                 self.join(address, cluster_id).await
@@ -239,6 +256,7 @@ impl Consensus {
         }
     }
 
+    /// Asks `peer`, or the leader that it names, to add this node to the cluster.
     async fn join(&self, peer: &str, cluster_id: Uuid) -> Result<(), String> {
         let id = self.node_id();
         let record = self.record().clone();
@@ -246,11 +264,11 @@ impl Consensus {
         let request = JoinRequest { id, record, cluster_id, levels };
         let mut address = peer.to_owned();
         // A follower names the leader, which may change in the meantime.
-        for _ in 0..3 {
+        for _ in 0..JOIN_ATTEMPTS {
             match self.client().call(&address, None, Call::Join, &request, ASK_LIMIT).await {
                 Ok(JoinReply::Member(members)) => {
                     tracing::info!(%cluster_id, members = members.len(), "joined the cluster");
-                    *self.inner.introduced.lock() = members;
+                    *self.inner.members_at_join.lock() = members;
                     return Ok(());
                 }
                 Ok(JoinReply::NotLeader(Some(leader))) => address = leader.peer_address,
@@ -265,8 +283,22 @@ impl Consensus {
     }
 }
 
-/// Checks that exactly the initial nodes respond.
-fn all_answer(
+/// Checks that the peers, which are listed by the id of their cluster, do not belong to different clusters. The address
+/// of a node that no longer exists may belong to another cluster by now.
+fn check_single_cluster(clusters: &BTreeMap<Uuid, Vec<&String>>) -> Result<(), String> {
+    let mut clusters = clusters.iter();
+    let Some((one, peers_of_one)) = clusters.next() else { return Ok(()) };
+    let Some((other, peers_of_other)) = clusters.next() else { return Ok(()) };
+    let one_peer = peers_of_one[0];
+    let other_peer = peers_of_other[0];
+    Err(format!(
+        "the peers belong to different clusters ({one_peer} to {one}, {other_peer} to {other}): remove those from \
+         `peers` that are not in this node's cluster"
+    ))
+}
+
+/// Checks that exactly the initial nodes respond. `known` is the number of nodes that do, including this one.
+fn check_all_answer(
     known: usize,
     silent: &[(&str, CallError)],
     initial: usize,
@@ -281,7 +313,10 @@ fn all_answer(
             all.join(", "),
             first.remedy()
         );
-        return Err(left_out.map_or(waiting.clone(), |advice| format!("{waiting}. {advice}")));
+        return match left_out {
+            Some(advice) => Err(format!("{waiting}. {advice}")),
+            None => Err(waiting),
+        };
     }
     if known < initial {
         let more = initial - known;
@@ -289,8 +324,10 @@ fn all_answer(
             "waiting for {more} more initial nodes: {known} of {initial} respond; are all of them in `peers`?"
         ));
     }
+    if known == initial {
+        return Ok(());
+    }
     match left_out {
-        _ if known == initial => Ok(()),
         Some(advice) => Err(format!("No cluster yet: {advice}")),
         None => Err(format!(
             "{known} nodes respond, but `initial_cluster_size` is {initial}: waiting for a cluster to join. To create \

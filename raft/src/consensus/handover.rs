@@ -10,25 +10,28 @@ use crate::member::NodeId;
 /// How long each attempt to hand over leadership may take.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
 
-/// How often a leader looks for a voter that has the whole log.
-const SUCCESSOR_LOOKS: usize = 20;
+/// How many times a leader tries to hand over leadership.
+const HAND_OVER_ATTEMPTS: usize = 2;
 
-/// The pause between two of these checks.
-const SUCCESSOR_LOOKED_FOR_EACH: Duration = Duration::from_millis(10);
+/// How many times a leader looks for a voter that has the whole log.
+const SUCCESSOR_CHECKS: usize = 20;
+
+/// The pause between two checks for a voter that has the whole log.
+const SUCCESSOR_CHECKED_EACH: Duration = Duration::from_millis(10);
 
 impl Consensus {
     /// Hands over leadership, if this node leads, to a voter that has the whole log: openraft requires that of the
     /// target, and the leader accepts no proposals in the meantime. Gives up after two attempts; then an election
     /// follows.
     pub async fn hand_over(&self) {
-        for _ in 0..2 {
+        for _ in 0..HAND_OVER_ATTEMPTS {
             let Some(successor) = self.successor().await else { return };
             if self.raft().trigger().transfer_leader(successor).await.is_err() {
                 return;
             }
-            let mut seen = self.raft().metrics();
+            let mut watched = self.raft().metrics();
             let own = self.node_id();
-            let changed = seen.wait_until(|metrics| metrics.current_leader.is_some_and(|leader| leader != own));
+            let changed = watched.wait_until(|metrics| metrics.current_leader.is_some_and(|leader| leader != own));
             if matches!(tokio::time::timeout(HAND_OVER_LIMIT, changed).await, Ok(Ok(_))) {
                 tracing::info!(node_id = format!("{successor:012x}"), "leadership handed over");
                 return;
@@ -40,13 +43,14 @@ impl Consensus {
     /// if this node does not lead or no other voter answers.
     async fn successor(&self) -> Option<NodeId> {
         let mut best = None;
-        for _ in 0..SUCCESSOR_LOOKS {
+        for _ in 0..SUCCESSOR_CHECKS {
             let metrics = self.raft().metrics().borrow_watched().clone();
             if metrics.current_leader != Some(self.node_id()) {
                 return None;
             }
-            let matched = metrics.replication.unwrap_or_default();
-            let matched = |id: &NodeId| matched.get(id).copied().flatten().map(|log_id| log_id.index);
+
+            let replication = metrics.replication.unwrap_or_default();
+            let matched = |id: &NodeId| replication.get(id).copied().flatten().map(|log_id| log_id.index);
             let voters: Vec<NodeId> = metrics.membership_config.membership().voter_ids().collect();
             let others = voters.into_iter().filter(|id| *id != self.node_id() && self.reachable(*id));
             let members = self.members();
@@ -57,7 +61,7 @@ impl Consensus {
             if best.as_ref().is_none_or(|best| matched(best) == metrics.last_log_index) {
                 break;
             }
-            tokio::time::sleep(SUCCESSOR_LOOKED_FOR_EACH).await;
+            tokio::time::sleep(SUCCESSOR_CHECKED_EACH).await;
         }
         best
     }

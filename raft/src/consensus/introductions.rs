@@ -1,8 +1,8 @@
 //! Finds nodes that have a new IP address before DNS does (ADR 0017).
 //!
-//! Every node introduces itself to the others, which see where the call comes from. If the caller's name leads nowhere,
-//! they use that IP address until the name works again. If another process answers under the name, the caller is a copy
-//! of it, and stops.
+//! Every node introduces itself to the others, which see where the call comes from. If the caller does not answer under
+//! its name, they use that IP address until the name works again. If another process answers under the name, the caller
+//! is a copy of that process, and stops.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -29,12 +29,13 @@ const INTRODUCTION_LIMIT: Duration = Duration::from_secs(4);
 /// How long a hint or an introduction counts without being repeated.
 const VALID_FOR: Duration = Duration::from_secs(5);
 
-/// Whether the node `id` may get a hint on its own word. A voter may not if it is a quorum together with the absent
-/// voters: a copy of it could then give a quorum to this side of a partition, while the original serves the other side.
+/// Whether an introduction by the node `id` is enough to give it a hint. It is not enough for a voter that forms a
+/// quorum with the absent voters: a copy of that voter could give a quorum to this side of a partition, while the
+/// original serves the other side.
 fn may_introduce_itself(id: NodeId, members: &[Member], is_present: impl Fn(NodeId) -> bool) -> bool {
-    let voters = || members.iter().filter(|member| member.voter).map(|member| member.id);
-    let other_side = voters().filter(|voter| *voter == id || !is_present(*voter)).count();
-    !voters().any(|voter| voter == id) || other_side <= voters().count() / 2
+    let voters: Vec<NodeId> = members.iter().filter(|member| member.voter).map(|member| member.id).collect();
+    let other_side = voters.iter().filter(|&&voter| voter == id || !is_present(voter)).count();
+    !voters.contains(&id) || other_side <= voters.len() / 2
 }
 
 impl Consensus {
@@ -47,8 +48,8 @@ impl Consensus {
         silent
     }
 
-    /// Suggests the IP address of the node that advertises `address`, from a source that is as trustworthy as DNS. It is
-    /// used if the node answers there, and not where this node looked for it so far.
+    /// Suggests the IP address of the node that advertises `address`, from a source that is as trustworthy as DNS. The
+    /// suggestion is used if the node answers there, but neither under its name nor at its current hint.
     pub async fn suggest_ip(&self, address: &str, ip: IpAddr) {
         let Some(port) = port_of_name(address) else { return };
         if !self.answers(address).await {
@@ -82,15 +83,15 @@ impl Consensus {
         Ok(())
     }
 
-    /// Answers an introduction that came from `ip`, with the report of the process that has the caller's id and answers at
-    /// its address.
+    /// Answers an introduction that came from `ip`, with the report of the process that has the caller's id and answers
+    /// at its address.
     pub(super) async fn introduced(&self, introduction: Introduction, ip: Option<IpAddr>) -> Option<Pong> {
         let Introduction { id, address, process } = introduction;
         let port = port_of_name(&address)?;
         let members = self.members();
         self.note_introduction(id, &members);
         if address == self.record().peer_address {
-            return self.pong_of(id).filter(|_| id == self.node_id());
+            return if id == self.node_id() { self.pong_of(id) } else { None };
         }
         if self.pong_of(id).is_some_and(|pong| pong.process == process) {
             return None;
@@ -98,6 +99,7 @@ impl Consensus {
         if self.answers(&address).await {
             return self.client().call(&address, Some(id), Call::Ping, &self.node_id(), ANSWER_LIMIT).await.ok();
         }
+
         let is_present = |voter| self.reachable(voter) || self.inner.introductions.lock().contains_key(&voter);
         // A hint must not hide that the address of a new node is wrong.
         let is_known = self.other_addresses().contains(&address);
@@ -107,6 +109,7 @@ impl Consensus {
         None
     }
 
+    /// Records that a member has introduced itself, and forgets expired introductions.
     fn note_introduction(&self, id: NodeId, members: &[Member]) {
         let mut introductions = self.inner.introductions.lock();
         introductions.retain(|_, at| at.elapsed() < VALID_FOR);
@@ -115,6 +118,7 @@ impl Consensus {
         }
     }
 
+    /// The addresses of the other members, or of the configured peers if this node has no cluster yet.
     fn other_addresses(&self) -> BTreeSet<String> {
         let mut others: BTreeSet<_> = self.other_members().into_iter().map(|(_, address)| address).collect();
         if others.is_empty() && self.is_empty() {
@@ -131,21 +135,25 @@ impl Consensus {
             let socket = hints.get(address)?;
             self.answers_at(&socket.to_string(), address).await.then_some(socket)
         };
-        match join(self.answers_at(address, address), at_hint).await {
-            (true, _) => hints.remove(address),
-            (false, Some(socket)) => hints.answered(address, socket),
-            (false, None) => return false,
+        let (answers_by_name, working_hint) = join(self.answers_at(address, address), at_hint).await;
+        if answers_by_name {
+            hints.remove(address);
+            return true;
         }
+        let Some(socket) = working_hint else { return false };
+        hints.answered(address, socket);
         true
     }
 
+    /// Makes `socket` the hint for `address`, if the node that advertises `address` answers there.
     async fn try_hint(&self, address: &str, socket: SocketAddr) {
         if self.answers_at(&socket.to_string(), address).await {
             self.client().hints().answered(address, socket);
         }
     }
 
-    /// Whether a node that advertises `address` answers at `target`. An old IP address may belong to another node by now.
+    /// Whether a node that advertises `address` answers at `target`. An old IP address may belong to another node by
+    /// now.
     async fn answers_at(&self, target: &str, address: &str) -> bool {
         let answer = self.client().call_at(target, None, Call::Identity, &(), ANSWER_LIMIT).await;
         answer.is_ok_and(|identity: Identity| identity.record.peer_address == address)

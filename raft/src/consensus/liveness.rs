@@ -1,13 +1,13 @@
 //! Which members answer. Every member is pinged every 250 ms. Without a quorum, writes are refused and tags are read
 //! from the local state at once, not only after an election has timed out.
 //!
-//! The answers also tell a node when it must stop. If a member reports that this node was removed, it was, because the
-//! leader no longer sends it the log. One member is enough: it answers under the id of a member, and it has applied the
-//! same log at least as far. If another process answers at this node's own address and with its id, the data directory
-//! was copied. Any other process at a member's address, such as a node of another cluster, refuses the ping, which
-//! counts as no answer.
+//! The answers also tell a node when it must stop. The leader no longer sends the log to a removed node, so that node
+//! can only learn of its removal from a member's answer. One member is enough: it answers under the id of a member, and
+//! it has applied the same log at least as far. If another process answers at this node's own address and with its id,
+//! the data directory was copied. Any other process at a member's address, such as a node of another cluster, refuses
+//! the ping, which counts as no answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -40,10 +40,11 @@ const OWN_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How long one ping may take.
 const PING_LIMIT: Duration = Duration::from_millis(1000);
 
-/// How long a member must report that this node was removed. A member that lags slightly does not know a new node yet.
+/// How long a member must keep reporting that this node was removed before this node stops. A member that lags slightly
+/// does not know a new node yet.
 const REMOVED_AFTER: Duration = Duration::from_secs(3);
 
-/// The largest difference at which two clocks still agree.
+/// The largest difference at which two clocks still agree, in milliseconds.
 pub(crate) const CLOCK_MAX_MS: u64 = 5000;
 
 /// What this node knows about the other members.
@@ -56,8 +57,8 @@ struct LivenessState {
     own_id: NodeId,
     confirmed: Confirmed,
     started: Instant,
-    seen: Mutex<BTreeMap<NodeId, Contact>>,
-    /// When the next pings are due. Only locked while `seen` is.
+    contacts: Mutex<BTreeMap<NodeId, Contact>>,
+    /// When the next pings are due. Only locked while `contacts` is locked.
     pings_due: Mutex<Instant>,
     quorum: watch::Sender<bool>,
     /// When a majority last answered.
@@ -67,30 +68,52 @@ struct LivenessState {
     was_removed: AtomicBool,
 }
 
+/// What this node knows about one other member.
 #[derive(Clone, Default)]
 struct Contact {
-    /// When it last answered, plus the time for which this process has been paused since.
-    at: Option<Instant>,
-    /// Its last answer, and when that arrived.
-    pong: Option<(Pong, Instant)>,
-    /// Since when it has reported that this node is not a member.
+    /// When the member last answered, plus the time for which this process has been paused since. `None` if it has
+    /// refused a connection since.
+    heard_at: Option<Instant>,
+    last_pong: Option<ReceivedPong>,
+    /// Since when the member has reported that this node was removed.
     removed_since: Option<Instant>,
-    /// The version of its program, and since when it has been the same.
-    version: Option<(String, Instant)>,
-    /// Why it has not answered since.
+    version: Option<SeenVersion>,
+    /// Why the last ping failed; `None` if the member has answered since.
     failure: Option<FailedPing>,
     round_trips: Latency,
 }
 
+/// A member's answer to a ping, and when it arrived.
+#[derive(Clone)]
+struct ReceivedPong {
+    pong: Pong,
+    received_at: Instant,
+}
+
+/// The version of a member's program, and since when the member has reported it.
+#[derive(Clone)]
+struct SeenVersion {
+    version: String,
+    since: Instant,
+}
+
+/// The durations that decide whether a node holds up an upgrade, as far as this process has observed them.
+pub(crate) struct ReleaseTimes {
+    /// How long the node has run the same release.
+    pub(crate) run_for: Duration,
+    /// How long ago the node last answered.
+    pub(crate) silent_for: Duration,
+}
+
 impl Contact {
-    /// The approximate time on its clock now, in milliseconds since the Unix epoch.
+    /// The approximate time on the member's clock now, in milliseconds since the Unix epoch.
     fn clock_ms(&self) -> Option<u64> {
-        let (pong, at) = self.pong.as_ref()?;
-        Some(pong.time_ms.saturating_add(at.elapsed().as_millis() as u64))
+        let ReceivedPong { pong, received_at } = self.last_pong.as_ref()?;
+        Some(pong.time_ms.saturating_add(received_at.elapsed().as_millis() as u64))
     }
 
-    /// How far its clock is from ours, in milliseconds. Computed on each call, because our clock may have been set
-    /// since its last answer.
+    /// How far the member's clock is from ours, in milliseconds. Computed on each call, because our clock may have been
+    /// set since its last answer.
     fn clock_off_ms(&self) -> Option<u64> {
         Some(self.clock_ms()?.abs_diff(now_ms()))
     }
@@ -103,7 +126,7 @@ impl Liveness {
                 own_id,
                 confirmed,
                 started: Instant::now(),
-                seen: Mutex::default(),
+                contacts: Mutex::default(),
                 pings_due: Mutex::new(Instant::now()),
                 quorum: watch::channel(false).0,
                 quorum_at: Mutex::new(Instant::now()),
@@ -143,7 +166,8 @@ impl Liveness {
     pub(crate) async fn dismissed(&self) -> String {
         let mut dismissed = self.shared.dismissed.subscribe();
         // The sender lives as long as `self`.
-        dismissed.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()).unwrap_or_default()
+        let Ok(reason) = dismissed.wait_for(Option::is_some).await else { return String::new() };
+        reason.clone().unwrap_or_default()
     }
 
     /// Whether the node has answered recently and still has its log. Always true for this node.
@@ -151,17 +175,23 @@ impl Liveness {
         self.answered_within(id, SILENCE_MAX)
     }
 
-    /// Whether the node has answered within this time, has not refused a connection since, and still has its log. Always
-    /// true for this node.
+    /// Whether the node has answered within this time, has not refused a connection since, and still has its log.
+    /// Always true for this node.
     pub(crate) fn answered_within(&self, id: NodeId, limit: Duration) -> bool {
         id == self.shared.own_id
             || (self.silence_of(id).is_some_and(|silence| silence < limit) && !self.shared.confirmed.is_lost(id))
     }
 
+    /// How long a member has been silent, without the pauses of this process up to [`OWN_PAUSE_MAX`]. `None` if it has
+    /// never answered, or has refused a connection since.
     fn silence_of(&self, id: NodeId) -> Option<Duration> {
-        let seen = self.shared.seen.lock();
-        let Contact { at: Some(at), pong: Some((_, answered)), .. } = seen.get(&id)? else { return None };
-        Some(at.elapsed().saturating_sub(self.own_pause()).max(answered.elapsed().saturating_sub(OWN_PAUSE_MAX)))
+        let contacts = self.shared.contacts.lock();
+        let contact = contacts.get(&id)?;
+        let heard_at = contact.heard_at?;
+        let received_at = contact.last_pong.as_ref()?.received_at;
+        let without_pauses = heard_at.elapsed().saturating_sub(self.own_pause());
+        let at_least = received_at.elapsed().saturating_sub(OWN_PAUSE_MAX);
+        Some(without_pauses.max(at_least))
     }
 
     /// How long this process has been paused, measured by how overdue the pings are.
@@ -170,59 +200,66 @@ impl Liveness {
     }
 
     /// Records that pings are sent now.
-    fn pinging(&self) {
-        let mut seen = self.shared.seen.lock();
+    fn record_pings_sent(&self) {
+        let mut contacts = self.shared.contacts.lock();
         let pause = self.own_pause();
         let now = Instant::now();
-        for at in seen.values_mut().filter_map(|seen| seen.at.as_mut()) {
-            *at = now.min(*at + pause);
+        for heard_at in contacts.values_mut().filter_map(|contact| contact.heard_at.as_mut()) {
+            *heard_at = now.min(*heard_at + pause);
         }
         *self.shared.pings_due.lock() = now + PING_EACH;
     }
 
-    /// The node's last answer, if it is reachable. Decisions depend on it, so it expires even while this process is paused.
+    /// The node's last answer, if it is reachable. Decisions depend on it, so it expires even while this process is
+    /// paused.
     pub(crate) fn pong(&self, id: NodeId) -> Option<Pong> {
-        let (pong, answered) = self.shared.seen.lock().get(&id)?.pong.clone()?;
-        (answered.elapsed() < SILENCE_MAX && self.reachable(id)).then_some(pong)
+        let ReceivedPong { pong, received_at } = self.shared.contacts.lock().get(&id)?.last_pong.clone()?;
+        (received_at.elapsed() < SILENCE_MAX && self.reachable(id)).then_some(pong)
     }
 
     /// How long a node has run the same release, and how long ago it last answered, as far as this process knows.
-    pub(crate) fn release_of(&self, id: NodeId) -> (Duration, Duration) {
-        let own = self.shared.started.elapsed();
+    pub(crate) fn release_times(&self, id: NodeId) -> ReleaseTimes {
+        let uptime = self.shared.started.elapsed();
         if id == self.shared.own_id {
-            return (own, Duration::ZERO);
+            return ReleaseTimes { run_for: uptime, silent_for: Duration::ZERO };
         }
-        let seen = self.shared.seen.lock();
-        let seen = seen.get(&id);
-        let lasts = seen.and_then(|seen| seen.version.as_ref()).map_or(Duration::ZERO, |(_, since)| since.elapsed());
-        (lasts, seen.and_then(|seen| seen.pong.as_ref()).map_or(own, |(_, at)| at.elapsed()))
+        let contacts = self.shared.contacts.lock();
+        let contact = contacts.get(&id);
+        let version = contact.and_then(|contact| contact.version.as_ref());
+        let last_pong = contact.and_then(|contact| contact.last_pong.as_ref());
+        ReleaseTimes {
+            run_for: version.map_or(Duration::ZERO, |version| version.since.elapsed()),
+            silent_for: last_pong.map_or(uptime, |last| last.received_at.elapsed()),
+        }
     }
 
     /// Whether this node's clock is close to those of a majority of the voters.
     pub(crate) fn clock_agrees(&self, members: &[Member]) -> bool {
-        let seen = self.shared.seen.lock();
-        let off_ms = |voter: &Member| seen.get(&voter.id).and_then(Contact::clock_off_ms);
+        let contacts = self.shared.contacts.lock();
+        let off_ms = |voter: &Member| contacts.get(&voter.id).and_then(Contact::clock_off_ms);
         let agrees = |voter: &Member| {
             voter.id == self.shared.own_id || off_ms(voter).is_some_and(|off_ms| off_ms <= CLOCK_MAX_MS)
         };
         let voters = members.iter().filter(|member| member.voter);
-        let (all, close) = voters.fold((0, 0), |(all, close), voter| (all + 1, close + usize::from(agrees(voter))));
+        let all = voters.clone().count();
+        let close = voters.filter(|voter| agrees(voter)).count();
         close > all / 2
     }
 
     /// The latest time that the clocks of a majority of the voters have reached, in milliseconds since the Unix epoch;
-    /// `None` if fewer clocks are known. If this node's own clock is close to it, that one is used.
+    /// `None` if fewer clocks are known. If this node's own clock is close to that time, its own time is returned.
     pub(crate) fn time_ms(&self, members: &[Member]) -> Option<u64> {
         let own_ms = now_ms();
-        let seen = self.shared.seen.lock();
+        let contacts = self.shared.contacts.lock();
         let voters = members.iter().filter(|member| member.voter);
-        let mut clocks: Vec<u64> = voters
-            .clone()
-            .filter_map(|voter| match voter.id == self.shared.own_id {
-                true => Some(own_ms),
-                false => seen.get(&voter.id).and_then(Contact::clock_ms),
-            })
-            .collect();
+        let clock_ms = |voter: &Member| {
+            if voter.id == self.shared.own_id {
+                Some(own_ms)
+            } else {
+                contacts.get(&voter.id).and_then(Contact::clock_ms)
+            }
+        };
+        let mut clocks: Vec<u64> = voters.clone().filter_map(clock_ms).collect();
         clocks.sort_unstable();
         let reached_ms = *clocks.iter().nth_back(voters.count() / 2)?;
         Some(if reached_ms.abs_diff(own_ms) > CLOCK_MAX_MS { reached_ms } else { own_ms })
@@ -230,18 +267,22 @@ impl Liveness {
 
     /// The approximate difference between the clock of a reachable node and ours, in milliseconds.
     pub(crate) fn clock_off_ms(&self, id: NodeId) -> Option<u64> {
-        self.reachable(id).then(|| self.shared.seen.lock().get(&id).and_then(Contact::clock_off_ms)).flatten()
+        if !self.reachable(id) {
+            return None;
+        }
+        self.shared.contacts.lock().get(&id).and_then(Contact::clock_off_ms)
     }
 
     /// How the last ping to a member has failed, if it has.
     pub(super) fn failed_ping(&self, id: NodeId) -> Option<FailedPing> {
-        self.shared.seen.lock().get(&id)?.failure.clone()
+        self.shared.contacts.lock().get(&id)?.failure.clone()
     }
 
     /// The median time in which a reachable member has answered the last pings.
     pub(super) fn round_trip(&self, id: NodeId) -> Option<Duration> {
-        let round_trips = self.shared.seen.lock().get(&id)?.round_trips.clone();
-        round_trips.recent_median().filter(|_| self.reachable(id))
+        let round_trips = self.shared.contacts.lock().get(&id)?.round_trips.clone();
+        let median = round_trips.recent_median()?;
+        if self.reachable(id) { Some(median) } else { None }
     }
 
     /// Pings a member, and records how long that took or why it failed.
@@ -252,14 +293,17 @@ impl Liveness {
         let failure = match &answer {
             Ok(_) => None,
             Err(error @ CallError::Refused { status, .. }) if *status == StatusCode::MISDIRECTED_REQUEST => {
-                let stranger = client.call(address, None, Call::Identity, &(), PING_LIMIT).await;
-                Some(stranger.map_or_else(|_| FailedPing::Error(error.clone()), FailedPing::Stranger))
+                match client.call(address, None, Call::Identity, &(), PING_LIMIT).await {
+                    Ok(stranger) => Some(FailedPing::Stranger(stranger)),
+                    Err(_) => Some(FailedPing::Error(error.clone())),
+                }
             }
             Err(error) => Some(FailedPing::Error(error.clone())),
         };
+
         if member.id != self.shared.own_id {
-            let mut seen = self.shared.seen.lock();
-            let contact = seen.entry(member.id).or_default();
+            let mut contacts = self.shared.contacts.lock();
+            let contact = contacts.entry(member.id).or_default();
             match failure {
                 None => contact.round_trips.observe(began.elapsed()),
                 failure => contact.failure = failure,
@@ -268,20 +312,23 @@ impl Liveness {
         answer
     }
 
-    /// Takes the answer of a member that was found at another address than its own, if it says that this node was removed.
+    /// Records the answer of a member that was found at an address other than its own, but only if the answer says that
+    /// this node was removed.
     pub(super) fn heard_elsewhere(&self, pong: Pong, own_index: u64) {
         if says_removed(&pong, own_index) {
-            self.heard(pong.id, Ok(pong), own_index);
+            self.record_answer(pong.id, Ok(pong), own_index);
         }
     }
 
-    fn heard(&self, id: NodeId, answer: Result<Pong, CallError>, own_index: u64) {
-        let mut seen = self.shared.seen.lock();
-        let entry = seen.entry(id).or_default();
+    /// Records the outcome of a ping. Stops this node if the member has reported its removal for long enough.
+    fn record_answer(&self, id: NodeId, answer: Result<Pong, CallError>, own_index: u64) {
+        let mut contacts = self.shared.contacts.lock();
+        let contact = contacts.entry(id).or_default();
         match answer {
             Ok(pong) => {
                 let now = Instant::now();
-                let removed_since = says_removed(&pong, own_index).then(|| entry.removed_since.unwrap_or(now));
+                let removed_since =
+                    if says_removed(&pong, own_index) { Some(contact.removed_since.unwrap_or(now)) } else { None };
                 if removed_since.is_some_and(|since| since.elapsed() > REMOVED_AFTER) {
                     self.shared.was_removed.store(true, Ordering::Relaxed);
                     self.shared.dismissed.send_replace(Some(format!(
@@ -291,28 +338,32 @@ impl Liveness {
                         self.shared.own_id
                     )));
                 }
-                let version = entry.version.take().filter(|(version, _)| *version == pong.version);
-                let version = version.or_else(|| Some((pong.version.clone(), now)));
-                let round_trips = entry.round_trips.clone();
-                *entry = Contact {
-                    at: Some(now),
-                    pong: Some((pong, now)),
+
+                let version = match contact.version.take() {
+                    Some(known) if known.version == pong.version => known,
+                    _ => SeenVersion { version: pong.version.clone(), since: now },
+                };
+                let round_trips = contact.round_trips.clone();
+                *contact = Contact {
+                    heard_at: Some(now),
+                    last_pong: Some(ReceivedPong { pong, received_at: now }),
                     removed_since,
-                    version,
+                    version: Some(version),
                     failure: None,
                     round_trips,
                 };
             }
             // The node refuses connections, so it need not time out first.
-            Err(CallError::Unreachable(_)) => entry.at = None,
+            Err(CallError::Unreachable(_)) => contact.heard_at = None,
             Err(_) => {}
         }
     }
 
-    fn judge(&self, members: &[Member]) {
+    /// Determines whether a majority of the voters answers, and publishes the result.
+    fn update_quorum(&self, members: &[Member]) {
         let voters = members.iter().filter(|member| member.voter);
-        let (all, alive) =
-            voters.fold((0, 0), |(all, alive), voter| (all + 1, alive + usize::from(self.reachable(voter.id))));
+        let all = voters.clone().count();
+        let alive = voters.filter(|voter| self.reachable(voter.id)).count();
         let quorum = all > 0 && alive > all / 2;
         if quorum {
             *self.shared.quorum_at.lock() = Instant::now();
@@ -327,7 +378,7 @@ impl Liveness {
         }
     }
 
-    /// Pings the members until the node stops: then the state machine's progress ends. This node advertises `own_address`.
+    /// Pings the members until the node stops, which closes `progress`. This node advertises `own_address`.
     pub(crate) async fn run(
         self,
         client: RaftClient,
@@ -337,19 +388,24 @@ impl Liveness {
     ) {
         let mut ticks = tokio::time::interval(PING_EACH);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let in_flight: Arc<Mutex<BTreeMap<NodeId, ()>>> = Arc::default();
+        let in_flight: Arc<Mutex<BTreeSet<NodeId>>> = Arc::default();
         let own_id = self.shared.own_id;
         while progress.has_changed().is_ok() {
             ticks.tick().await;
             task.succeeded();
-            self.pinging();
+            self.record_pings_sent();
             let members = progress.borrow().members.clone();
             for member in members.iter() {
                 // Only the leader checks what still answers at the old address of this node.
-                let has_left = member.id == own_id && member.record.peer_address != own_address;
-                if has_left || in_flight.lock().insert(member.id, ()).is_some() {
+                let is_old_address = member.id == own_id && member.record.peer_address != own_address;
+                if is_old_address {
                     continue;
                 }
+                let is_already_pinged = !in_flight.lock().insert(member.id);
+                if is_already_pinged {
+                    continue;
+                }
+
                 let liveness = self.clone();
                 let client = client.clone();
                 let member = member.clone();
@@ -360,20 +416,22 @@ impl Liveness {
                     let address = &member.record.peer_address;
                     let answer = liveness.ping(&client, &member).await;
                     match answer.as_ref().ok().and_then(|pong| recognition::twin(own_id, address, pong)) {
-                        Some(reason) => drop(liveness.shared.dismissed.send_replace(Some(reason))),
+                        Some(reason) => liveness.dismiss(reason),
                         None if member.id == own_id => {}
                         None => {
                             let own = progress.borrow();
-                            // A new node is told about its cluster before the entry that adds it is committed.
+                            // A new node learns of its cluster before the entry that adds it is committed. Until then,
+                            // no answer may count as a removal.
                             let is_member = own.members.iter().any(|member| member.id == own_id);
-                            liveness.heard(member.id, answer, if is_member { own.index } else { u64::MAX });
+                            let own_index = if is_member { own.index } else { u64::MAX };
+                            liveness.record_answer(member.id, answer, own_index);
                         }
                     }
                     in_flight.lock().remove(&member.id);
-                    liveness.judge(&members);
+                    liveness.update_quorum(&members);
                 });
             }
-            self.judge(&members);
+            self.update_quorum(&members);
         }
     }
 }
@@ -397,7 +455,7 @@ mod tests {
         let off_by =
             |liveness: &Liveness| Some((liveness.time_ms(&members)? as i64 - now_ms() as i64 + 500).div_euclid(1000));
         let says = |id, time_ms| {
-            liveness.heard(id, Ok(Pong { id, time_ms, ..Pong::default() }), 1);
+            liveness.record_answer(id, Ok(Pong { id, time_ms, ..Pong::default() }), 1);
             (liveness.clock_agrees(&members), off_by(&liveness))
         };
         // No other node has answered, so nothing confirms or contradicts this node's clock.
@@ -412,22 +470,22 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_short_pause_of_this_node_is_not_the_silence_of_another() {
         let liveness = Liveness::new(1, Confirmed::default());
-        let answers = || liveness.heard(2, Ok(Pong::default()), 1);
+        let answers = || liveness.record_answer(2, Ok(Pong::default()), 1);
         answers();
         tokio::time::advance(Duration::from_secs(3)).await;
         assert!(liveness.reachable(2), "before the next pings");
-        liveness.pinging();
+        liveness.record_pings_sent();
         assert!(liveness.reachable(2) && liveness.pong(2).is_none(), "before their answers");
         for _ in 0..SILENCE_MAX.div_duration_f32(PING_EACH) as u32 {
             tokio::time::advance(PING_EACH).await;
-            liveness.pinging();
+            liveness.record_pings_sent();
         }
         assert!(!liveness.reachable(2), "it was asked, and did not answer");
 
         answers();
         for _ in 0..2 {
             tokio::time::advance((OWN_PAUSE_MAX + SILENCE_MAX) / 2).await;
-            liveness.pinging();
+            liveness.record_pings_sent();
         }
         assert!(!liveness.reachable(2), "the pauses are too long together");
     }

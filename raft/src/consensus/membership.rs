@@ -15,12 +15,17 @@ use crate::machine::now_ms;
 use crate::member::{NodeId, NodeRecord};
 use crate::network::{Call, CallError, Identity, JoinReply, JoinRequest};
 
-/// How often a change of the membership is tried if others get in its way, and the pause in between.
+/// How many times a change of the membership is attempted if it conflicts with other changes.
 const CHANGE_ATTEMPTS: u32 = 5;
+
+/// The pause between two attempts to change the membership.
 const CHANGE_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a node that wants to join may take to answer at its own address.
 const DIAL_LIMIT: Duration = Duration::from_secs(2);
+
+/// How long a request to join waits while another node is being added.
+const ADDING_WAIT_LIMIT: Duration = Duration::from_secs(1);
 
 impl Consensus {
     /// Asks a node for its identity.
@@ -29,7 +34,7 @@ impl Consensus {
     }
 
     /// Adds a node as a learner, if this node is the leader.
-    pub(crate) async fn take_in(&self, request: JoinRequest) -> JoinReply {
+    pub(crate) async fn add_learner(&self, request: JoinRequest) -> JoinReply {
         let JoinRequest { id, record, cluster_id, levels } = request;
         match self.identity().cluster_id {
             Some(own) if own == cluster_id => {}
@@ -39,18 +44,17 @@ impl Consensus {
         if levels.check(self.level()).is_err() {
             return JoinReply::Refused(unsupported(self.level(), RELEASE));
         }
+
         let members = self.members();
         if members.iter().any(|member| member.id == id) {
             return JoinReply::Member(members.to_vec());
         }
-        match self.leader() {
-            Some(leader) if leader == self.node_id() => {}
-            leader => {
-                return JoinReply::NotLeader(leader.and_then(|leader| {
-                    members.iter().find(|member| member.id == leader).map(|member| member.record.clone())
-                }));
-            }
+        let leader = self.leader();
+        if leader != Some(self.node_id()) {
+            let leader = members.iter().find(|member| Some(member.id) == leader);
+            return JoinReply::NotLeader(leader.map(|member| member.record.clone()));
         }
+
         let checked = async {
             self.dial_back(id, &record).await?;
             self.name_is_free(&record.name).await
@@ -64,29 +68,33 @@ impl Consensus {
             );
             return JoinReply::Refused(problem);
         }
+
         // The node is added without a vote: if it never appears, it must not raise the quorum.
         let add = if Bug::VoteAtOnce.is_planted() { ChangeMembers::AddVoters } else { ChangeMembers::AddNodes };
         // openraft refuses a second change at the same time, and logs that as an error.
-        let _adding = tokio::time::timeout(DIAL_LIMIT / 2, self.inner.adding.lock()).await;
+        let _adding = tokio::time::timeout(ADDING_WAIT_LIMIT, self.inner.adding.lock()).await;
         if self.members().iter().any(|member| member.id == id) {
             return JoinReply::Member(self.members().to_vec());
         }
         match self.change(add(BTreeMap::from([(id, record)]))).await {
             Ok(()) => JoinReply::Member(self.members().to_vec()),
-            // Without a majority, the node may still be the leader in its own eyes.
+            // Without a majority, this node may still consider itself the leader.
             Err(_) if self.leader() != Some(self.node_id()) || !self.quorum_reachable() => JoinReply::NotLeader(None),
             Err(problem) => JoinReply::Refused(problem),
         }
     }
 
-    /// Verifies that a node can be reached at the address that it reports.
+    /// Verifies that a node can be reached at the address that it reports, and that its clock agrees with this node's.
     pub(super) async fn dial_back(&self, id: NodeId, record: &NodeRecord) -> Result<(), String> {
         let address = &record.peer_address;
         match self.identity_of(address, DIAL_LIMIT).await {
-            Ok(found) if found.id == id => match found.time_ms.abs_diff(now_ms()) {
-                off_ms @ CLOCK_MAX_MS.. => Err(format!("its clock is {} s off: correct it", off_ms / 1000)),
-                _ => Ok(()),
-            },
+            Ok(found) if found.id == id => {
+                let off_ms = found.time_ms.abs_diff(now_ms());
+                if off_ms >= CLOCK_MAX_MS {
+                    return Err(format!("its clock is {} s off: correct it", off_ms / 1000));
+                }
+                Ok(())
+            }
             Ok(found) => Err(format!(
                 "another node answers at its `peer_advertise` {address}: {} ({:012x})",
                 found.record.name, found.id
@@ -101,7 +109,7 @@ impl Consensus {
     /// Verifies that no running member has this name, since operators tell nodes apart by it.
     async fn name_is_free(&self, name: &str) -> Result<(), String> {
         for member in self.members().iter().filter(|member| member.record.name == name) {
-            if self.look_at(member).await.pong.is_some() {
+            if self.probe(member).await.pong.is_some() {
                 return Err(format!(
                     "a node called {name} is already running ({:012x}): give this one another name",
                     member.id
@@ -116,7 +124,7 @@ impl Consensus {
         let mut attempt = 1;
         loop {
             match self.raft().change_membership(change.clone(), true).await {
-                // Another change came between its two steps.
+                // Another change came between the two steps of this one.
                 Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) if attempt < CHANGE_ATTEMPTS => {
                     attempt += 1;
                     tokio::time::sleep(CHANGE_PAUSE).await;

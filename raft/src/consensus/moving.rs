@@ -1,8 +1,8 @@
 //! A member announces its name and addresses if they differ from those that the cluster has (ADR 0019).
 //!
-//! A copy of a data directory at another address looks like a node that has moved. So such a node is held: it neither stands
-//! for election nor answers for its id, until the leader has vouched for it ([`super::vouching`]) or an operator has
-//! confirmed the move.
+//! A copy of a data directory at another address looks like a node that has moved. So such a node is held: it neither
+//! stands for election nor answers for its id, until the leader has vouched for it ([`super::vouching`]) or an operator
+//! has confirmed the move.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -19,8 +19,10 @@ use crate::network::{AnnounceReply, Announcement, Call, Identity, MoveState, Pon
 /// The pause between two announcements.
 pub(super) const ANNOUNCED_EACH: Duration = Duration::from_millis(500);
 
-/// How long the leader may take to decide, and any other call.
+/// How long the leader may take to decide on an announcement.
 const DECISION_LIMIT: Duration = Duration::from_secs(2);
+
+/// How long a node may take to answer any call about a move other than an announcement.
 pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
 /// A node that no leader has called for this long asks whether the cluster looks for it elsewhere.
@@ -29,6 +31,9 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(3);
 /// How long an operator's confirmation counts. The election and the change of the members take a few seconds.
 const CONFIRMED_FOR: Duration = Duration::from_secs(60);
 
+/// The answer to [`Call::Members`]: the index that the called node has applied, and the members as of that index.
+type MembersReply = (u64, Vec<Member>);
+
 /// What a node knows about its own move.
 pub(super) struct OwnMove {
     state: MoveState,
@@ -36,7 +41,7 @@ pub(super) struct OwnMove {
     since: Instant,
     /// When a leader last called.
     called: Option<Instant>,
-    /// Why the leader has not taken the record; `None` if no leader has answered.
+    /// Why the leader has not accepted this node's record; `None` if no leader has answered.
     obstacle: Option<String>,
 }
 
@@ -47,24 +52,25 @@ impl OwnMove {
     }
 }
 
-/// The newest members that the nodes at these addresses have applied, with their revision, if they include `id`.
+/// Asks the nodes at these addresses for their members. Returns the most recent answer that includes the node `id`.
 pub(super) async fn members_with(
     client: &RaftClient,
     id: NodeId,
     addresses: impl IntoIterator<Item = &String>,
-) -> Option<(u64, Vec<Member>)> {
+) -> Option<MembersReply> {
     let asked = addresses.into_iter().map(|address| client.call(address, None, Call::Members, &(), ANSWER_LIMIT));
     // Releases before 0.14 refuse this call.
-    let answers = join_all(asked).await.into_iter().filter_map(Result::<(u64, Vec<Member>), _>::ok);
+    let answers = join_all(asked).await.into_iter().filter_map(Result::<MembersReply, _>::ok);
     answers.filter(|(_, members)| members.iter().any(|member| member.id == id)).max_by_key(|(revision, _)| *revision)
 }
 
+/// The message for a node whose release does not know the calls about moves.
 fn too_old(node: &str) -> String {
     format!("{node} runs a release before 0.14, which cannot follow a move. Upgrade it, or go back to the old address")
 }
 
 impl Consensus {
-    /// Whether this node has another address than its cluster knows, and may not take part yet.
+    /// Whether this node's address differs from the one that its cluster knows, so that it may not take part yet.
     pub fn is_held(&self) -> bool {
         self.inner.own_move.lock().state == MoveState::Held
     }
@@ -77,7 +83,10 @@ impl Consensus {
         let own = &self.record().peer_address;
         let logged = self.inner.routes.logged(self.node_id());
         let former = logged.map(|record| record.peer_address).filter(|former| former != own);
-        let moved = format!("this node has moved{} to {own}", former.map_or(String::new(), |at| format!(" from {at}")));
+        let moved = match former {
+            Some(former) => format!("this node has moved from {former} to {own}"),
+            None => format!("this node has moved to {own}"),
+        };
         Some(match &self.inner.own_move.lock().obstacle {
             Some(obstacle) => Absence {
                 is_running: true,
@@ -93,7 +102,8 @@ impl Consensus {
         })
     }
 
-    /// Whether this node reaches the leader, but gets no calls from it. Its own pings do not show that nobody reaches it.
+    /// Whether this node reaches the leader, but gets no calls from it. The node's own pings cannot reveal that others
+    /// fail to reach it.
     pub fn is_unreached(&self) -> bool {
         let has_leader = self.leader().is_some_and(|leader| leader != self.node_id() && self.reachable(leader));
         let own_move = self.inner.own_move.lock();
@@ -102,21 +112,22 @@ impl Consensus {
             && own_move.called.is_none_or(|at| at.elapsed() > FORGOTTEN_AFTER)
     }
 
-    /// Why the cluster does not take this node's changed name or URL.
+    /// Why the cluster does not accept this node's changed name or URL.
     pub fn why_record_is_refused(&self) -> Option<String> {
         let own_move = self.inner.own_move.lock();
-        own_move.obstacle.clone().filter(|_| own_move.state == MoveState::Settled)
+        if own_move.state == MoveState::Settled { own_move.obstacle.clone() } else { None }
     }
 
     /// Lets the members that have moved take part although no leader can vouch for them. Returns their records.
     ///
     /// # Errors
-    /// What the operator has to do first.
+    /// Returns what the operator has to do first.
     pub async fn confirm_move(&self) -> Result<Vec<NodeRecord>, String> {
         let logged = self.raft().metrics().borrow_watched().membership_config.clone();
         if logged.voter_ids().next().is_none() {
             return Err("this node belongs to no cluster yet, so it has no move to confirm: ask a member".to_owned());
         }
+
         let running = self.running_members().await;
         for (id, former) in logged.nodes() {
             let Some(record) = running.get(id) else { continue };
@@ -127,6 +138,7 @@ impl Consensus {
                 ));
             }
         }
+
         let (present, absent): (Vec<_>, Vec<_>) = logged.voter_ids().partition(|id| running.contains_key(id));
         if present.len() <= absent.len() {
             let names: Vec<_> = absent.iter().filter_map(|id| Some(logged.get_node(id)?.name.as_str())).collect();
@@ -136,18 +148,15 @@ impl Consensus {
                 names.join(", ")
             ));
         }
+
         for record in running.values().filter(|record| *record != self.record()) {
-            let members = self.client().call::<_, (u64, Vec<Member>)>(
-                &record.peer_address,
-                None,
-                Call::Members,
-                &(),
-                ANSWER_LIMIT,
-            );
+            let address = &record.peer_address;
+            let members = self.client().call::<_, MembersReply>(address, None, Call::Members, &(), ANSWER_LIMIT);
             if members.await.is_err_and(|error| error.is_unknown_call()) {
                 return Err(too_old(&record.name));
             }
         }
+
         let confirmed = running.into_iter().map(async |(id, record)| {
             let was_held = if id == self.node_id() {
                 Ok(self.move_confirmed())
@@ -159,12 +168,13 @@ impl Consensus {
         Ok(join_all(confirmed).await.into_iter().flatten().collect())
     }
 
-    /// This node, and the members that answer at the addresses that they advertise.
+    /// The records of this node and of the members that answer at the addresses that they advertise.
     async fn running_members(&self) -> BTreeMap<NodeId, NodeRecord> {
         let mut addresses = self.known_addresses();
         addresses.extend(self.members().iter().filter_map(|member| self.waits_at(member.id)));
         let asked = addresses.into_iter().map(async |address| {
             let Identity { id, record, .. } = self.identity_of(&address, ANSWER_LIMIT).await.ok()?;
+            // Nodes that are not members are left out.
             self.inner.routes.logged(id)?;
             let there = self.identity_of(&record.peer_address, ANSWER_LIMIT).await.ok()?;
             (there.id == id).then_some((id, record))
@@ -182,7 +192,7 @@ impl Consensus {
         found.is_ok_and(|found| found.id == id && found.record.peer_address != moved.peer_address)
     }
 
-    /// Takes an operator's confirmation. Returns whether this node needed it.
+    /// Records that an operator has confirmed the move. Returns whether this node needed the confirmation.
     pub(super) fn move_confirmed(&self) -> bool {
         let is_needed = self.inner.own_move.lock().state != MoveState::Settled;
         if is_needed {
@@ -198,7 +208,9 @@ impl Consensus {
 
     fn set_move_state(&self, state: MoveState) {
         let mut own_move = self.inner.own_move.lock();
-        (own_move.state, own_move.since, own_move.obstacle) = (state, Instant::now(), None);
+        own_move.state = state;
+        own_move.since = Instant::now();
+        own_move.obstacle = None;
         self.raft().runtime_config().elect(state != MoveState::Held);
     }
 
@@ -211,6 +223,7 @@ impl Consensus {
             return Ok(());
         }
         self.ask_whether_removed().await;
+
         let Some(announcement) = self.announcement(state).await else { return Ok(()) };
         let mut replies = self.announce(&announcement, &addresses).await;
         let leaders = replies.iter().filter_map(|reply| match reply {
@@ -221,7 +234,8 @@ impl Consensus {
         if self.leader() == Some(self.node_id()) {
             replies.push(self.announced(announcement).await);
         }
-        // An operator has confirmed the move in the meantime, so the replies concern an earlier log.
+
+        // If an operator has confirmed the move in the meantime, the replies concern an earlier log.
         if self.inner.own_move.lock().state != state {
             return Ok(());
         }
@@ -239,63 +253,76 @@ impl Consensus {
         Ok(())
     }
 
-    /// `None` if there is nothing to announce.
+    /// The state of the move that this node should announce; `None` if there is nothing to announce. Holds the node
+    /// again if an operator's confirmation has expired.
     fn state_to_announce(&self) -> Option<MoveState> {
-        let (state, since, called) = {
-            let own_move = self.inner.own_move.lock();
-            (own_move.state, own_move.since, own_move.called)
-        };
+        let own_move = self.inner.own_move.lock();
+        let OwnMove { state, since, called, .. } = *own_move;
+        drop(own_move);
+
         if state == MoveState::Confirmed && since.elapsed() > CONFIRMED_FOR {
             self.set_move_state(MoveState::Held);
             return Some(MoveState::Held);
         }
-        let differs = self.inner.routes.logged(self.node_id()).is_some_and(|record| record != *self.record());
+
+        let record_differs = self.inner.routes.logged(self.node_id()).is_some_and(|record| record != *self.record());
         let is_forgotten = called.unwrap_or(since).elapsed() > FORGOTTEN_AFTER
             && self.leader() != Some(self.node_id())
             && !self.other_members().is_empty();
-        if state != MoveState::Settled || differs || is_forgotten {
+        if state != MoveState::Settled || record_differs || is_forgotten {
             return Some(state);
         }
         self.inner.own_move.lock().obstacle = None;
         None
     }
 
-    /// Whether no other member could follow both this node and its original. An old copy from before the cluster grew only
-    /// looks like that.
+    /// Whether this node is the only member, so that no other member could follow both it and its original. An old copy
+    /// from before the cluster grew also has itself as the only member, so the peers are asked as well.
     async fn is_only_member(&self, peers: &BTreeSet<String>) -> bool {
         let logged = self.raft().metrics().borrow_watched().membership_config.clone();
         let Some(former) = logged.get_node(&self.node_id()) else { return false };
-        logged.nodes().count() == 1
-            && !self.has_twin_at(self.node_id(), &former.peer_address, self.record()).await
-            && members_with(self.client(), self.node_id(), peers)
-                .await
-                .is_none_or(|(revision, _)| revision <= self.status().log_end.1)
+        if logged.nodes().count() != 1 {
+            return false;
+        }
+        if self.has_twin_at(self.node_id(), &former.peer_address, self.record()).await {
+            return false;
+        }
+        let Some((revision, _)) = members_with(self.client(), self.node_id(), peers).await else { return true };
+        let (_, last_index) = self.status().log_end;
+        revision <= last_index
     }
 
-    /// Pings the configured peers that are not at a member's address. If this node was removed and the members have moved since,
-    /// only they can tell it.
+    /// Pings the configured peers that are not at a member's address. If this node was removed and the members have
+    /// moved since, only these peers can report the removal.
     async fn ask_whether_removed(&self) {
         let own = self.node_id();
         let index = self.applied_index();
         let members = self.members();
-        let is_member = |id| members.iter().any(|member| member.id == id);
+        let is_member = |id: NodeId| members.iter().any(|member| member.id == id);
+        if !is_member(own) {
+            return;
+        }
+
         let is_unknown = |peer: &&String| members.iter().all(|member| member.record.peer_address != **peer);
-        let peers = self.options().peers.iter().filter(is_unknown).filter(|_| is_member(own));
+        let peers = self.options().peers.iter().filter(is_unknown);
         let pongs = peers.map(|peer| self.client().call::<_, Pong>(peer, None, Call::Ping, &own, ANSWER_LIMIT));
         for pong in join_all(pongs).await.into_iter().flatten().filter(|pong| is_member(pong.id)) {
             self.inner.liveness.heard_elsewhere(pong, index);
         }
     }
 
-    /// `None` if openraft has stopped.
+    /// This node's announcement; `None` if openraft has stopped.
     async fn announcement(&self, state: MoveState) -> Option<Announcement> {
         let position = self.raft().with_raft_state(|state| {
-            (state.vote_ref().leader_id.term, state.log_ids.last().map_or(0, |last| last.index))
+            let term = state.vote_ref().leader_id.term;
+            let log_end = state.log_ids.last().map_or(0, |last| last.index);
+            (term, log_end)
         });
         let (term, log_end) = position.await.ok()?;
         Some(Announcement { id: self.node_id(), record: self.record().clone(), state, term, log_end })
     }
 
+    /// Sends an announcement to these addresses, and returns the replies that arrive.
     async fn announce(&self, announcement: &Announcement, addresses: &BTreeSet<String>) -> Vec<AnnounceReply> {
         let call = async |address: &String| {
             self.client().call(address, None, Call::Announce, announcement, DECISION_LIMIT).await
@@ -310,12 +337,14 @@ impl Consensus {
         replies.collect()
     }
 
-    /// Where other members may be, or the original of this node: by the membership, by their own announcements, and by the
-    /// configuration.
+    /// The addresses at which other members, or the original of this node, may be. They come from the membership, from
+    /// the members' announcements and from the configuration.
     fn known_addresses(&self) -> BTreeSet<String> {
         let members = self.other_members().into_iter().map(|(_, address)| address);
         let former = self.inner.routes.logged(self.node_id()).map(|record| record.peer_address);
-        let all = members.chain(former).chain(self.inner.routes.detours()).chain(self.options().peers.iter().cloned());
+        let announced = self.inner.routes.detours();
+        let configured = self.options().peers.iter().cloned();
+        let all = members.chain(former).chain(announced).chain(configured);
         all.filter(|address| *address != self.record().peer_address).collect()
     }
 }

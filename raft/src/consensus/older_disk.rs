@@ -3,11 +3,11 @@
 //! last votes. So its disk counts as lost, and it must not take part under its old id.
 //!
 //! The node cannot see this by itself: its log looks like one that is merely behind. But the other members remember how
-//! far each node had confirmed the log. A node reports this to them every second. Before it takes part after a start, it
-//! asks them. Until it knows, the members that remember more do not count it.
+//! far each node had confirmed the log. A node reports this to them every second. Before it takes part after a start,
+//! it asks them. Until it knows, the members that remember more do not count it.
 //!
-//! They only remember it in memory. Otherwise, a cluster whose volumes were all restored from copies of slightly
-//! different ages could not start again.
+//! The members keep these reports only in memory. Otherwise, a cluster whose volumes were all restored from copies of
+//! slightly different ages could not start again.
 
 use std::time::Duration;
 
@@ -24,17 +24,18 @@ use crate::tasks::{SHORT_ROUND, Task};
 const REPORTED_EACH: Duration = Duration::from_secs(1);
 
 /// How long a member may take to answer. If all nodes start together, none answers, and each waits this long.
-const LIMIT: Duration = Duration::from_millis(500);
+const ANSWER_LIMIT: Duration = Duration::from_millis(500);
 
 /// Reports to the other members, and returns how far this node had confirmed the log, as far as they remember.
 async fn report(client: &RaftClient, others: &[(NodeId, String)], report: LogReport) -> u64 {
-    let asked =
-        others.iter().map(|(id, address)| client.call::<_, u64>(address, Some(*id), Call::LogReport, &report, LIMIT));
+    let asked = others
+        .iter()
+        .map(|(id, address)| client.call::<_, u64>(address, Some(*id), Call::LogReport, &report, ANSWER_LIMIT));
     // Releases before 0.12 refuse this call.
     join_all(asked).await.into_iter().flatten().max().unwrap_or(0)
 }
 
-/// Why a node must stop whose log ends at `last`, although it had confirmed it up to `known`.
+/// The message with which a node stops if its log ends at `last`, although it had confirmed the log up to `known`.
 fn reason(last: u64, known: u64) -> String {
     format!(
         "the disk of this node is an older copy: its log ends at index {last}, but it had confirmed it up to index {known} \
@@ -43,7 +44,7 @@ fn reason(last: u64, known: u64) -> String {
     )
 }
 
-/// Why a node must stop that has less than its id had at this other address.
+/// The message with which a node stops if its data is older than that of the node with the same id at `address`.
 pub(super) fn reason_elsewhere(address: &str) -> String {
     format!(
         "this data directory is older than the one used by the node at {address}. To move that node, stop it, and use its \
@@ -52,17 +53,19 @@ pub(super) fn reason_elsewhere(address: &str) -> String {
     )
 }
 
-/// The address that the cluster has for this node's id, if it is not this node's. Then the log is not lost: it is there.
+/// The address that the cluster has for this node's id, if that differs from this node's address. The confirmed log is
+/// then at that address, and is not lost.
 async fn moved_to(client: &RaftClient, options: &Options, others: &[(NodeId, String)]) -> Option<String> {
     let (_, members) = members_with(client, options.node_id, others.iter().map(|(_, address)| address)).await?;
     let own = members.into_iter().find(|member| member.id == options.node_id)?;
-    Some(own.record.peer_address).filter(|address| *address != options.record.peer_address)
+    let address = own.record.peer_address;
+    if address == options.record.peer_address { None } else { Some(address) }
 }
 
 /// Checks whether a node with data still has the log that it had confirmed. `last` is the index of its last entry.
 ///
 /// # Errors
-/// Why it must not take part, and what the operator can do.
+/// Returns why the node must not take part, and what the operator can do.
 pub(crate) async fn check(
     client: &RaftClient,
     options: &Options,
@@ -77,19 +80,19 @@ pub(crate) async fn check(
     if let Some(address) = moved_to(client, options, others).await {
         return Err(reason_elsewhere(&address));
     }
-    // Also for members that do not remember this.
+    // Reports the loss, because some members may not remember how far this node had confirmed the log.
     report(client, others, LogReport { id, index: 0, is_lost: true }).await;
     Err(reason(last, known))
 }
 
 impl Consensus {
-    /// Whether a member lacks log entries that it had confirmed, because its disk is an older copy. It does not count as
-    /// reachable then.
+    /// Whether a member lacks log entries that it had confirmed, because its disk is an older copy. Such a member does
+    /// not count as reachable.
     pub fn has_lost_log(&self, id: NodeId) -> bool {
         self.inner.confirmed.is_lost(id)
     }
 
-    /// Answers another member's report: how far it had confirmed the log.
+    /// Records another member's report, and returns how far that member had confirmed the log.
     pub(crate) fn log_reported(&self, report: LogReport) -> u64 {
         let LogReport { id, index, is_lost } = report;
         if !self.members().iter().any(|member| member.id == id) {
@@ -102,20 +105,21 @@ impl Consensus {
         confirmed.index(id)
     }
 
-    /// A leader knows at once what its followers have confirmed. An entry that is not committed does not count: the next
-    /// leader may remove it.
+    /// Records what the followers have confirmed, which a leader knows without their reports. An entry that is not
+    /// committed does not count: the next leader may remove it.
     pub(super) fn follow_replication(&self) {
         let progress = self.inner.watches.progress.borrow().clone();
         self.inner.confirmed.follow(&progress.members, progress.members_revision);
         let metrics = self.raft().metrics().borrow_watched().clone();
         let committed = metrics.cluster_committed.map_or(0, |log_id| log_id.index);
         for (id, matched) in metrics.replication.into_iter().flatten() {
-            self.inner.confirmed.advance(id, matched.map_or(0, |log_id| log_id.index).min(committed));
+            let matched_index = matched.map_or(0, |log_id| log_id.index);
+            self.inner.confirmed.advance(id, matched_index.min(committed));
         }
     }
 
-    /// Reports to the other members how far this node has confirmed the log. Returns how far it had, as far as they
-    /// remember.
+    /// Reports to the other members how far this node has confirmed the log. Returns the highest index that they
+    /// remember for this node.
     pub(crate) async fn report_log(&self) -> u64 {
         if self.is_held() {
             return 0;
@@ -128,7 +132,7 @@ impl Consensus {
         report(self.client(), &others, LogReport { id, index, is_lost: self.has_lost_log(id) }).await
     }
 
-    /// Keeps the other members informed until this node stops. Stops it if they remember more than it has.
+    /// Reports to the other members every second. Stops this node if they remember a longer log than it has.
     pub(crate) async fn watch_log(self, task: Task) {
         let mut ticks = tokio::time::interval(REPORTED_EACH);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -137,13 +141,16 @@ impl Consensus {
             task.begin(SHORT_ROUND);
             self.follow_replication();
             let known = self.report_log().await;
-            // Asked only now, because the log may have grown since the report.
+            // Read after the report, because the log may have grown in the meantime.
             let last = self.raft().with_raft_state(|state| state.log_ids.last().map_or(0, |last| last.index)).await;
             let Ok(last) = last else { return };
             task.succeeded();
-            // Until a node has the entry with its new address, what the others report may be about the process at the old one.
+
+            // Until a node has the entry with its new address, what the others report may be about the process at the
+            // old one.
             let logged = self.inner.routes.logged(self.node_id());
-            if known > last && logged.is_none_or(|record| record.peer_address == self.record().peer_address) {
+            let is_at_logged_address = logged.is_none_or(|record| record.peer_address == self.record().peer_address);
+            if known > last && is_at_logged_address {
                 if let Some(address) = moved_to(self.client(), self.options(), &self.other_members()).await {
                     return self.stop_because(reason_elsewhere(&address));
                 }

@@ -20,7 +20,7 @@ pub(crate) struct ReadGate {
 }
 
 impl ReadGate {
-    /// `round` requests a read index for all waiting readers.
+    /// Starts the task that serves the queue. Each call of `round` requests a read index for all waiting readers.
     pub(crate) fn start<F>(round: impl Fn() -> F + Send + 'static) -> Self
     where
         F: Future<Output = Result<u64, ReadError>> + Send,
@@ -41,8 +41,8 @@ impl ReadGate {
 
     /// The index that must be applied before a read that begins now.
     pub(crate) async fn index(&self) -> Result<u64, ReadError> {
-        let (answer, waits) = oneshot::channel();
-        self.queue.send(answer).await.map_err(|_| ReadError::Stopped)?;
-        waits.await.map_err(|_| ReadError::Stopped)?
+        let (waiter, index) = oneshot::channel();
+        self.queue.send(waiter).await.map_err(|_| ReadError::Stopped)?;
+        index.await.map_err(|_| ReadError::Stopped)?
     }
 }

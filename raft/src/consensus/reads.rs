@@ -12,7 +12,7 @@ impl Consensus {
     /// Returns once the local state contains everything that was committed before the call.
     ///
     /// # Errors
-    /// [`ReadError::NoQuorum`]: at once if there is no quorum, or after ten seconds without a leader.
+    /// Returns [`ReadError::NoQuorum`] at once if there is no quorum, or after ten seconds without a leader.
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
         if !self.quorum_reachable() {
             return Err(ReadError::NoQuorum);
@@ -20,6 +20,7 @@ impl Consensus {
         if Bug::ReadWithoutBarrier.is_planted() {
             return Ok(());
         }
+
         let gate = self.inner.queues.read().clone().ok_or(ReadError::Stopped)?.reads;
         let barrier = async {
             let index = gate.index().await?;

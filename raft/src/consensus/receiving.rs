@@ -9,118 +9,137 @@ use super::serve::{ServeError, stopped};
 use crate::machine::{StateRows, spawn_blocking};
 use crate::network::{COPY_SILENCE_MAX, CopyReply};
 use crate::state_store::Applied;
-use crate::state_store::snapshot::{Copy, Received, Snapshot};
+use crate::state_store::snapshot::{Received, Snapshot, SnapshotRows};
 use crate::types::Vote;
 use crate::wire::forms::VoteForm;
 
-/// The current or last copy.
+/// The copy of the state that this node is receiving, or has last received.
 #[derive(Default)]
-pub(crate) struct Receiving(Option<Incoming>);
+pub(crate) struct Receiving {
+    current: Option<Incoming>,
+}
 
 struct Incoming {
     copy: Uuid,
     /// The vote of the leader that sends the copy.
     vote: Vote,
     /// The number of the next chunk.
-    next: u64,
+    next_chunk: u64,
+    /// When the copy was last active.
     touched: Instant,
-    rows: Taken,
+    stage: CopyStage,
 }
 
-enum Taken {
-    Some(Box<dyn Install>),
+enum CopyStage {
+    /// The copy accepts more rows.
+    Open(Box<dyn Install>),
     /// A step is running or has failed.
-    Nothing,
-    /// Everything is installed. This is the answer to the last call, which may be repeated.
-    All(VoteForm),
+    Unavailable,
+    /// All rows are installed. The vote is the answer to the last call, which the leader may repeat.
+    Installed(VoteForm),
 }
 
 impl Receiving {
     /// Abandons a copy if its leader went away, because it uses disk space.
-    pub(crate) fn forget_broken(&mut self) {
-        if self.0.as_ref().is_some_and(|incoming| incoming.touched.elapsed() > 2 * COPY_SILENCE_MAX) {
-            self.forget();
+    pub(crate) fn discard_if_stalled(&mut self) {
+        if self.current.as_ref().is_some_and(|incoming| incoming.touched.elapsed() > 2 * COPY_SILENCE_MAX) {
+            self.discard();
         }
     }
 
     /// Drops the copy on another thread, because that deletes its files.
-    fn forget(&mut self) {
-        if let Some(incoming) = self.0.take() {
+    fn discard(&mut self) {
+        if let Some(incoming) = self.current.take() {
             spawn_blocking(move || drop(incoming));
         }
     }
 
-    fn of(&mut self, copy: Uuid) -> Option<&mut Incoming> {
-        let incoming = self.0.as_mut().filter(|incoming| incoming.copy == copy)?;
+    /// Returns the current copy if it has this id, and records that it is still active.
+    fn touch(&mut self, copy: Uuid) -> Option<&mut Incoming> {
+        let incoming = self.current.as_mut().filter(|incoming| incoming.copy == copy)?;
         incoming.touched = Instant::now();
         Some(incoming)
     }
 }
 
 impl Consensus {
-    pub(super) async fn copy_begins(&self, copy: Uuid, vote: VoteForm) -> Result<CopyReply, ServeError> {
+    /// Prepares to receive the rows of a copy. The leader may repeat this call.
+    pub(super) async fn begin_copy(&self, copy: Uuid, vote: VoteForm) -> Result<CopyReply, ServeError> {
         let vote = Vote::from(vote);
         let mut receiving = self.receiving().lock().await;
-        if receiving.of(copy).is_some() {
+        if receiving.touch(copy).is_some() {
             return Ok(CopyReply::Taken);
         }
-        // A leader may replace its own copy, and a newer leader that of an older one.
-        if receiving.0.as_ref().is_some_and(|current| matches!(current.rows, Taken::Some(_)) && current.vote > vote) {
+        // A leader may replace its own copy or that of an older leader, but not the open copy of a newer leader.
+        if let Some(current) = &receiving.current
+            && matches!(current.stage, CopyStage::Open(_))
+            && current.vote > vote
+        {
             return Ok(CopyReply::Other);
         }
-        receiving.forget();
+
+        receiving.discard();
         let store: StateRows = self.metadata().clone();
         let install = spawn_blocking(move || store.begin_install()).await.map_err(stopped)?.map_err(stopped)?;
-        let rows = Taken::Some(install);
-        receiving.0 = Some(Incoming { copy, vote, next: 0, touched: Instant::now(), rows });
+        let stage = CopyStage::Open(install);
+        receiving.current = Some(Incoming { copy, vote, next_chunk: 0, touched: Instant::now(), stage });
         Ok(CopyReply::Taken)
     }
 
-    pub(super) async fn copy_goes_on(&self, copy: Uuid, number: u64, rows: Rows) -> Result<CopyReply, ServeError> {
+    /// Stores the chunk with this number. A repeated chunk is ignored, and a gap in the numbers ends the copy.
+    pub(super) async fn store_chunk(&self, copy: Uuid, number: u64, rows: Rows) -> Result<CopyReply, ServeError> {
         let mut receiving = self.receiving().lock().await;
-        let Some(incoming) = receiving.of(copy) else { return Ok(CopyReply::Other) };
-        if number < incoming.next {
+        let Some(incoming) = receiving.touch(copy) else { return Ok(CopyReply::Other) };
+        if number < incoming.next_chunk {
             return Ok(CopyReply::Taken);
         }
-        let Taken::Some(mut install) = std::mem::replace(&mut incoming.rows, Taken::Nothing) else {
+        let CopyStage::Open(mut install) = std::mem::replace(&mut incoming.stage, CopyStage::Unavailable) else {
             return Ok(CopyReply::Other);
         };
-        if number > incoming.next {
+        if number > incoming.next_chunk {
             return Ok(CopyReply::Other);
         }
+
         let put = move || {
             install.put(&rows)?;
             Ok::<_, StorageError>(install)
         };
         let install = spawn_blocking(put).await.map_err(stopped)?.map_err(stopped)?;
-        (incoming.rows, incoming.next) = (Taken::Some(install), number + 1);
+        incoming.stage = CopyStage::Open(install);
+        incoming.next_chunk = number + 1;
         Ok(CopyReply::Taken)
     }
 
-    pub(super) async fn copy_ends(&self, copy: Uuid) -> Result<CopyReply, ServeError> {
+    /// Installs the received rows as this node's state.
+    pub(super) async fn finish_copy(&self, copy: Uuid) -> Result<CopyReply, ServeError> {
         let mut receiving = self.receiving().lock().await;
-        let Some(incoming) = receiving.of(copy) else { return Ok(CopyReply::Other) };
-        let install = match std::mem::replace(&mut incoming.rows, Taken::Nothing) {
-            Taken::Some(install) => install,
-            Taken::Nothing => return Ok(CopyReply::Other),
-            Taken::All(vote) => {
-                incoming.rows = Taken::All(vote);
+        let Some(incoming) = receiving.touch(copy) else { return Ok(CopyReply::Other) };
+        let install = match std::mem::replace(&mut incoming.stage, CopyStage::Unavailable) {
+            CopyStage::Open(install) => install,
+            CopyStage::Unavailable => return Ok(CopyReply::Other),
+            CopyStage::Installed(vote) => {
+                incoming.stage = CopyStage::Installed(vote);
                 return Ok(CopyReply::Installed(vote));
             }
         };
+
         let vote = incoming.vote;
-        let applied = move || Ok::<_, StorageError>((Applied::load(|key| install.get(key))?, install));
-        let (applied, install) = spawn_blocking(applied).await.map_err(stopped)?.map_err(stopped)?;
+        let load_applied = move || {
+            let applied = Applied::load(|key| install.get(key))?;
+            Ok::<_, StorageError>((applied, install))
+        };
+        let (applied, install) = spawn_blocking(load_applied).await.map_err(stopped)?.map_err(stopped)?;
         let received = Received::new(install);
-        // The sender has lost its leadership during the copy and continued as a follower. openraft stops if a snapshot
-        // is newer than the vote of its sender.
+        // openraft stops if a snapshot is newer than the vote of its sender. That happens if the sender has lost its
+        // leadership during the copy, and has applied more entries as a follower.
         if applied.log_id.is_some_and(|last| last.committed_leader_id() > vote.leader_id()) {
             return Ok(CopyReply::Other);
         }
-        let snapshot = Snapshot { meta: applied.meta(), snapshot: Copy::Received(received) };
+
+        let snapshot = Snapshot { meta: applied.meta(), snapshot: SnapshotRows::Received(received) };
         let response = self.raft().install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
         let vote = VoteForm::from(response.vote);
-        incoming.rows = Taken::All(vote);
+        incoming.stage = CopyStage::Installed(vote);
         incoming.touched = Instant::now();
         Ok(CopyReply::Installed(vote))
     }

@@ -15,15 +15,15 @@ use crate::network::{Call, Pong, RemoveReply};
 /// How long the leader may take to remove a member.
 const REMOVE_LIMIT: Duration = Duration::from_secs(10);
 
-/// How long a member may take to answer a check.
-const LOOK_LIMIT: Duration = Duration::from_secs(1);
+/// How long a member may take to answer the ping of a probe.
+const PROBE_LIMIT: Duration = Duration::from_secs(1);
 
 /// Under which conditions a member is removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Removal {
-    /// Only if no data is lost.
+    /// The member is only removed if no data is lost.
     Safe,
-    /// Even if the last copies of blobs may be lost.
+    /// The member is removed even if the last copies of blobs may be lost.
     Force,
     /// The member's disk is lost, and a node with the same name takes its place.
     Replaced {
@@ -32,9 +32,11 @@ pub enum Removal {
     },
 }
 
-/// How often the leader is looked for, and the pause before each retry.
-const LEADERS_ASKED: usize = 20;
-const LEADER_ASKED_EACH: Duration = Duration::from_millis(250);
+/// How many times a removal is attempted while no leader answers.
+const REMOVE_ATTEMPTS: usize = 20;
+
+/// The pause between two attempts at a removal.
+const REMOVE_RETRY_EACH: Duration = Duration::from_millis(250);
 
 /// Why a member was not removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -55,11 +57,12 @@ impl Consensus {
     /// removal was forced, returns what may have been lost with it.
     ///
     /// # Errors
-    /// See [`RemoveError`]. A removal after which the cluster could not write is always refused.
+    /// A removal after which the cluster could not write is always refused, even with [`Removal::Force`].
     pub async fn remove(&self, id: NodeId, how: Removal) -> Result<Option<String>, RemoveError> {
         let mut reason = "there is no leader".to_owned();
-        for _ in 0..LEADERS_ASKED {
-            let leader = self.leader().and_then(|leader| self.members().iter().find(|one| one.id == leader).cloned());
+        for _ in 0..REMOVE_ATTEMPTS {
+            let leader =
+                self.leader().and_then(|leader| self.members().iter().find(|member| member.id == leader).cloned());
             let reply = match leader {
                 None => RemoveReply::NotLeader,
                 Some(leader) if leader.id == self.node_id() => self.remove_here(id, how).await,
@@ -77,29 +80,27 @@ impl Consensus {
                 RemoveReply::Removed(lost) => return Ok(lost),
                 RemoveReply::Unknown => return Err(RemoveError::Unknown),
                 RemoveReply::Refused(reason) => return Err(RemoveError::Refused(reason)),
-                RemoveReply::NotLeader => tokio::time::sleep(LEADER_ASKED_EACH).await,
+                RemoveReply::NotLeader => tokio::time::sleep(REMOVE_RETRY_EACH).await,
             }
         }
         Err(RemoveError::NoLeader(reason))
     }
 
-    /// Asks a member now, because one that failed a moment ago may still count as reachable.
-    pub(crate) async fn look_at<'a>(&self, member: &'a Member) -> Seen<'a> {
-        let pong = match member.id == self.node_id() {
-            true => self.pong_of(member.id),
-            false if self.has_lost_log(member.id) => None,
-            false => {
-                let address = &member.record.peer_address;
-                self.client()
-                    .call::<_, Pong>(address, Some(member.id), Call::Ping, &self.node_id(), LOOK_LIMIT)
-                    .await
-                    .ok()
-            }
+    /// Pings a member now, because a member that failed a moment ago may still count as reachable.
+    pub(crate) async fn probe<'a>(&self, member: &'a Member) -> ProbedMember<'a> {
+        let pong = if member.id == self.node_id() {
+            self.pong_of(member.id)
+        } else if self.has_lost_log(member.id) {
+            None
+        } else {
+            let address = &member.record.peer_address;
+            let own_id = self.node_id();
+            self.client().call::<_, Pong>(address, Some(member.id), Call::Ping, &own_id, PROBE_LIMIT).await.ok()
         };
-        let rules = self.rules().revision();
+        let rules_revision = self.rules().revision();
         let has_compared =
-            pong.as_ref().is_some_and(|pong| self.has_compared(pong) && pong.blobs.rules_revision >= rules);
-        Seen { member, pong, has_compared }
+            pong.as_ref().is_some_and(|pong| self.has_compared(pong) && pong.blobs.rules_revision >= rules_revision);
+        ProbedMember { member, pong, has_compared }
     }
 
     /// Removes a member, if this node is the leader. A leader that is to be removed hands over first, and its successor
@@ -108,17 +109,20 @@ impl Consensus {
         if self.leader() != Some(self.node_id()) {
             return RemoveReply::NotLeader;
         }
+
         // Checks made before one removal are not valid after another.
-        let _turn = self.removing().lock().await;
+        let _removing = self.removing().lock().await;
         let members = self.members();
         let Some(member) = members.iter().find(|member| member.id == id) else { return RemoveReply::Unknown };
-        let seen: Vec<Seen> = join_all(members.iter().map(|member| self.look_at(member))).await;
-        let copies_min =
-            self.copies_needed(self.options().replicas, self.fewest_replicas().min(self.options().min_copies));
-        if let Some(refusal) = removal_refused(&seen, id, how, copies_min) {
+        let probed: Vec<ProbedMember> = join_all(members.iter().map(|member| self.probe(member))).await;
+        let min_copies = self.fewest_replicas().min(self.options().min_copies);
+        let copies_min = self.copies_needed(self.options().replicas, min_copies);
+        if let Some(refusal) = removal_refused(&probed, id, how, copies_min) {
             return RemoveReply::Refused(refusal);
         }
-        let lost = (how == Removal::Force).then(|| removal_refused(&seen, id, Removal::Safe, copies_min)).flatten();
+        // The reason why a safe removal would be refused says what a forced one may lose.
+        let lost = if how == Removal::Force { removal_refused(&probed, id, Removal::Safe, copies_min) } else { None };
+
         if id == self.node_id() {
             self.hand_over().await;
             return RemoveReply::NotLeader;
@@ -140,56 +144,62 @@ impl Consensus {
     }
 }
 
-/// A member as the leader sees it.
-pub(crate) struct Seen<'a> {
+/// A member, and what the leader has just learned by pinging it.
+pub(crate) struct ProbedMember<'a> {
     member: &'a Member,
-    /// Its report about itself; `None` if it does not answer.
+    /// The member's report about itself; `None` if it does not answer.
     pub(crate) pong: Option<Pong>,
-    /// Its counts belong to the current layout and settings.
+    /// Whether the member's counts of blobs are valid for the current layout and settings.
     has_compared: bool,
 }
 
-impl Seen<'_> {
-    /// It is fully drained: it has no blobs, and will not get any.
-    fn has_nothing(&self) -> bool {
+impl ProbedMember<'_> {
+    /// Whether the member is fully drained: it has no blobs, and will not get any.
+    fn is_drained(&self) -> bool {
         let blobs = self.pong.as_ref().map(|pong| pong.blobs.held + pong.blobs.surplus);
         self.member.seat.draining && self.has_compared && blobs == Some(0)
     }
 }
 
 /// Why a member must not be removed now. `copies_min` is the lowest number of copies with which a push is acknowledged.
-fn removal_refused(members: &[Seen<'_>], id: NodeId, how: Removal, copies_min: usize) -> Option<String> {
-    let remain: Vec<&Seen<'_>> = members.iter().filter(|seen| seen.member.id != id).collect();
-    let voters = remain.iter().filter(|seen| seen.member.voter);
-    let (all, answer) = voters.fold((0, 0), |(all, answer), seen| (all + 1, answer + usize::from(seen.pong.is_some())));
-    if all == 0 {
+fn removal_refused(members: &[ProbedMember<'_>], id: NodeId, how: Removal, copies_min: usize) -> Option<String> {
+    let remaining: Vec<&ProbedMember<'_>> = members.iter().filter(|probed| probed.member.id != id).collect();
+    let voters = remaining.iter().filter(|probed| probed.member.voter).count();
+    let answering = remaining.iter().filter(|probed| probed.member.voter && probed.pong.is_some()).count();
+    if voters == 0 {
         return Some("it is the last voter: without it, there would be no cluster".into());
     }
-    if answer <= all / 2 && !Bug::RemoveWithoutQuorum.is_planted() {
+    if answering <= voters / 2 && !Bug::RemoveWithoutQuorum.is_planted() {
         return Some(format!(
-            "only {answer} of the {all} remaining voters can be reached: the cluster could not write any more"
+            "only {answering} of the {voters} remaining voters can be reached: the cluster could not write any more"
         ));
     }
-    let leaving = members.iter().find(|seen| seen.member.id == id)?;
-    // If it is given the time, a learner becomes a voter, and the cluster survives a failure again.
-    let next = remain.iter().find(|seen| !seen.member.voter && !seen.member.seat.draining && seen.pong.is_some());
-    let waits_for_voter = next.filter(|_| leaving.member.voter && all == 2).map(|next| {
-        format!(
+
+    let leaving = members.iter().find(|probed| probed.member.id == id)?;
+    // Given time, a learner becomes a voter, and the cluster survives a failure again.
+    let next_voter =
+        remaining.iter().find(|probed| !probed.member.voter && !probed.member.seat.draining && probed.pong.is_some());
+    let waits_for_voter = match next_voter {
+        Some(learner) if leaving.member.voter && voters == 2 => Some(format!(
             "only two voters would remain, and neither could fail: try again in a few seconds, when {} is a voter",
-            next.member.record.name
-        )
-    });
+            learner.member.record.name
+        )),
+        _ => None,
+    };
+
     match (how, &leaving.pong) {
         (Removal::Force, _) => return None,
         (Removal::Replaced { .. }, Some(_)) => {
             return Some("it answers, so its disk is not lost: decommission it instead".into());
         }
         (Removal::Replaced { by }, None) => {
-            let newcomer = remain.iter().find(|seen| seen.member.id == by && seen.pong.is_some());
-            return newcomer.is_none().then(|| format!("{by:012x}, which would replace it, does not answer"));
+            if remaining.iter().any(|probed| probed.member.id == by && probed.pong.is_some()) {
+                return None;
+            }
+            return Some(format!("{by:012x}, which would replace it, does not answer"));
         }
         // During pushes, other members always lack some blobs that are still being copied.
-        (Removal::Safe, Some(_)) if leaving.has_nothing() => return waits_for_voter,
+        (Removal::Safe, Some(_)) if leaving.is_drained() => return waits_for_voter,
         // Members report their counts a little after a push was acknowledged.
         (Removal::Safe, Some(pong)) if copies_min < 2 || pong.blobs.surplus > 0 => {
             return Some(format!(
@@ -205,25 +215,28 @@ fn removal_refused(members: &[Seen<'_>], id: NodeId, how: Removal, copies_min: u
         }
         (Removal::Safe, _) => {}
     }
+
     // Counts for an earlier layout or earlier settings are not valid: blobs that only a removed member had may still be
     // on their way to others.
-    if let Some(late) = members.iter().find(|seen| seen.pong.is_some() && !seen.has_compared) {
+    if let Some(late) = members.iter().find(|probed| probed.pong.is_some() && !probed.has_compared) {
         let name = &late.member.record.name;
         return Some(format!("{name} is still checking which blobs it should have; try again in a few seconds"));
     }
-    let lacks = remain.iter().filter(|seen| !seen.member.seat.draining).find_map(|seen| {
-        let name = &seen.member.record.name;
-        match seen.pong.as_ref().map(|pong| pong.blobs.missing) {
-            Some(0) => None,
-            Some(missing) => Some(format!(
-                "{name} lacks {missing} blobs, and this member may hold the last copies; wait, or use --force"
-            )),
-            None => Some(format!(
+    for probed in remaining.iter().filter(|probed| !probed.member.seat.draining) {
+        let name = &probed.member.record.name;
+        let Some(pong) = &probed.pong else {
+            return Some(format!(
                 "{name} does not answer, and this member may hold the last copies of its blobs; wait, or use --force"
-            )),
+            ));
+        };
+        let missing = pong.blobs.missing;
+        if missing > 0 {
+            return Some(format!(
+                "{name} lacks {missing} blobs, and this member may hold the last copies; wait, or use --force"
+            ));
         }
-    });
-    lacks.or(waits_for_voter)
+    }
+    waits_for_voter
 }
 
 #[cfg(test)]
@@ -246,12 +259,12 @@ mod tests {
             blobs: BlobCounts { missing: missing % 1000, surplus: missing / 1000, ..BlobCounts::default() },
             ..Pong::default()
         };
-        let seen = members.iter().zip(missing).map(|(member, missing)| Seen {
+        let probed = members.iter().zip(missing).map(|(member, missing)| ProbedMember {
             member,
             pong: missing.map(pong),
             has_compared: true,
         });
-        removal_refused(&seen.collect::<Vec<_>>(), id, how, copies_min)
+        removal_refused(&probed.collect::<Vec<_>>(), id, how, copies_min)
     }
 
     #[test]
@@ -265,8 +278,8 @@ mod tests {
                 Some(Pong { blobs, ..Pong::default() })
             };
             let pongs = [pong(0, 0), pong(4, 0), pong(0, surplus)];
-            let seen = members.iter().zip(pongs).map(|(member, pong)| Seen { member, pong, has_compared });
-            removal_refused(&seen.collect::<Vec<_>>(), 3, Removal::Safe, 2).is_some()
+            let probed = members.iter().zip(pongs).map(|(member, pong)| ProbedMember { member, pong, has_compared });
+            removal_refused(&probed.collect::<Vec<_>>(), 3, Removal::Safe, 2).is_some()
         };
         assert!(!refused(0, true));
         assert!(refused(1, true) && refused(0, false));
@@ -282,8 +295,9 @@ mod tests {
         let is_refused = |missing_on_first: Option<u64>| {
             let pong = |missing| Pong { blobs: BlobCounts { missing, ..BlobCounts::default() }, ..Pong::default() };
             let pongs = [missing_on_first.map(pong), Some(pong(0)), Some(pong(0)), None, None];
-            let seen = members.iter().zip(pongs).map(|(member, pong)| Seen { member, pong, has_compared: true });
-            removal_refused(&seen.collect::<Vec<_>>(), 5, Removal::Safe, 1).is_some()
+            let probed =
+                members.iter().zip(pongs).map(|(member, pong)| ProbedMember { member, pong, has_compared: true });
+            removal_refused(&probed.collect::<Vec<_>>(), 5, Removal::Safe, 1).is_some()
         };
         assert!(!is_refused(Some(0)));
         assert!(is_refused(Some(1)) && is_refused(None));
@@ -295,8 +309,9 @@ mod tests {
             .map(|id| Member { id, record: NodeRecord::default(), voter: true, seat: Seat::default() })
             .collect();
         let refused = |has_compared, how| {
-            let seen = members.iter().map(|member| Seen { member, pong: Some(Pong::default()), has_compared });
-            removal_refused(&seen.collect::<Vec<_>>(), 3, how, 2)
+            let probed =
+                members.iter().map(|member| ProbedMember { member, pong: Some(Pong::default()), has_compared });
+            removal_refused(&probed.collect::<Vec<_>>(), 3, how, 2)
         };
         assert_eq!(refused(true, Removal::Safe), None);
         assert!(refused(false, Removal::Safe).is_some_and(|why| why.contains("is still checking")));

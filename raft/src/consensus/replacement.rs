@@ -13,11 +13,18 @@ use crate::member::{Member, NodeId};
 use crate::network::RemoveReply;
 
 /// How long the old id must have been away, and the new one present, before it is replaced.
-const SEEN_FOR: Duration = Duration::from_secs(10);
+const REPLACED_AFTER: Duration = Duration::from_secs(10);
 
-/// For each pair of an old and a new id: since when the old one has been away and the new one present, by the leader's
+/// A member that is away, and the learner with the same name that would take its place.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Replacement {
+    old: NodeId,
+    pub(super) new: NodeId,
+}
+
+/// For each possible replacement: since when the old member has been away and the new one present, by the leader's
 /// clock.
-pub(crate) type Lost = BTreeMap<(NodeId, NodeId), Instant>;
+pub(crate) type PendingReplacements = BTreeMap<Replacement, Instant>;
 
 /// The member that `newcomer` replaces: it has the same name and does not answer, while `newcomer` does.
 pub fn replaced_by<'a>(
@@ -26,35 +33,40 @@ pub fn replaced_by<'a>(
     reachable: impl Fn(NodeId) -> bool,
 ) -> Option<&'a Member> {
     let has_its_name = |old: &&Member| old.id != newcomer.id && old.record.name == newcomer.record.name;
-    let old = members.iter().filter(has_its_name).find(|old| !reachable(old.id));
-    old.filter(|_| reachable(newcomer.id))
+    let old = members.iter().filter(has_its_name).find(|old| !reachable(old.id))?;
+    if reachable(newcomer.id) { Some(old) } else { None }
 }
 
 impl Consensus {
     /// Removes old ids that new nodes replace, if that is allowed. Called on the leader.
-    pub(crate) async fn replace_lost(&self, lost: &mut Lost) {
+    pub(crate) async fn replace_lost(&self, pending: &mut PendingReplacements) {
         if !self.options().replace_lost_nodes && !self.rules().replaces_lost_nodes() {
-            lost.clear();
+            pending.clear();
             return;
         }
+
         let members = self.members();
         let commit_index = self.status().commit_index;
         let keeps_up = |member: &&Member| {
             self.pong_of(member.id).is_some_and(|pong| commit_index.saturating_sub(pong.applied_index) < LAG_MAX)
         };
-        let learners = members.iter().filter(|member| !member.voter).filter(keeps_up);
-        let pairs: Vec<(NodeId, NodeId)> = learners
-            .filter_map(|new| Some((replaced_by(&members, new, |id| self.reachable(id))?.id, new.id)))
-            .collect();
-        lost.retain(|pair, _| pairs.contains(pair));
-        for (old, by) in pairs {
-            let since = *lost.entry((old, by)).or_insert_with(Instant::now);
-            if since.elapsed() < SEEN_FOR {
+        let mut replacements = Vec::new();
+        for learner in members.iter().filter(|member| !member.voter).filter(keeps_up) {
+            if let Some(old) = replaced_by(&members, learner, |id| self.reachable(id)) {
+                replacements.push(Replacement { old: old.id, new: learner.id });
+            }
+        }
+        pending.retain(|replacement, _| replacements.contains(replacement));
+
+        for replacement in replacements {
+            let since = *pending.entry(replacement).or_insert_with(Instant::now);
+            if since.elapsed() < REPLACED_AFTER {
                 continue;
             }
-            match self.remove_here(old, Removal::Replaced { by }).await {
+            let Replacement { old, new } = replacement;
+            match self.remove_here(old, Removal::Replaced { by: new }).await {
                 RemoveReply::Removed(_) => {
-                    tracing::warn!(old = format!("{old:012x}"), new = format!("{by:012x}"), "replaced a lost node");
+                    tracing::warn!(old = format!("{old:012x}"), new = format!("{new:012x}"), "replaced a lost node");
                 }
                 reply => tracing::warn!(?reply, old = format!("{old:012x}"), "could not replace a lost node"),
             }

@@ -36,7 +36,7 @@ pub enum ServeError {
     Held,
 }
 
-fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, ServeError> {
+fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, ServeError> {
     wire::decode(Kind::Request, body).map_err(unreadable)
 }
 
@@ -44,7 +44,7 @@ pub(super) fn unreadable(problem: StorageError) -> ServeError {
     ServeError::Unreadable(problem.to_string())
 }
 
-fn written<T: Serialize>(answer: &T) -> Result<Vec<u8>, ServeError> {
+fn encode<T: Serialize>(answer: &T) -> Result<Vec<u8>, ServeError> {
     wire::encode(Kind::Response, answer).map_err(|problem| ServeError::Stopped(problem.to_string()))
 }
 
@@ -62,67 +62,69 @@ impl Consensus {
         match call {
             Call::Append => {
                 self.called_by_leader();
-                let request = read::<AppendForm>(body)?.try_into().map_err(unreadable)?;
-                written(&AppendedForm::from(raft.append_entries(request).await.map_err(stopped)?))
+                let request = decode::<AppendForm>(body)?.try_into().map_err(unreadable)?;
+                encode(&AppendedForm::from(raft.append_entries(request).await.map_err(stopped)?))
             }
             Call::Vote => {
-                let request = self.election(body)?;
-                written(&ElectedForm::from(raft.vote(request).await.map_err(stopped)?))
+                let request = self.vote_request(body)?;
+                encode(&ElectedForm::from(raft.vote(request).await.map_err(stopped)?))
             }
             Call::PreVote => {
-                let request = self.election(body)?;
-                written(&ElectedForm::from(raft.pre_vote(request).await.map_err(stopped)?))
+                let request = self.vote_request(body)?;
+                encode(&ElectedForm::from(raft.pre_vote(request).await.map_err(stopped)?))
             }
             Call::Transfer => {
-                let request = read::<TransferForm>(body)?.into();
-                written(&TransferredForm::from(raft.handle_transfer_leader(request).await.map_err(stopped)?))
+                let request = decode::<TransferForm>(body)?.into();
+                encode(&TransferredForm::from(raft.handle_transfer_leader(request).await.map_err(stopped)?))
             }
             Call::Propose => {
-                let proposals: Vec<Proposal> = read(body)?;
-                written::<Vec<ProposeReply>>(&join_all(proposals.into_iter().map(|one| self.propose_here(one))).await)
+                let proposals: Vec<Proposal> = decode(body)?;
+                let replies = join_all(proposals.into_iter().map(|proposal| self.propose_here(proposal))).await;
+                encode::<Vec<ProposeReply>>(&replies)
             }
-            Call::ReadIndex => written::<ReadIndexReply>(&self.read_index_here().await),
-            Call::Ping => written(&self.pong(read(body)?)),
-            Call::LogReport => written(&self.log_reported(read(body)?)),
-            Call::Checksums => written(&self.checksums()),
+            Call::ReadIndex => encode::<ReadIndexReply>(&self.read_index_here().await),
+            Call::Ping => encode(&self.pong(decode(body)?)),
+            Call::LogReport => encode(&self.log_reported(decode(body)?)),
+            Call::Checksums => encode(&self.checksums()),
             Call::WaitApplied => {
-                let (index, limit_ms): (u64, u64) = read(body)?;
-                written(&self.wait_applied(index, Duration::from_millis(limit_ms).min(WAIT_APPLIED_MAX)).await)
+                let (index, limit_ms): (u64, u64) = decode(body)?;
+                let limit = Duration::from_millis(limit_ms).min(WAIT_APPLIED_MAX);
+                encode(&self.wait_applied(index, limit).await)
             }
-            Call::Identity => written(&self.identity()),
-            Call::Introduce => written(&self.introduced(read(body)?, from).await),
+            Call::Identity => encode(&self.identity()),
+            Call::Introduce => encode(&self.introduced(decode(body)?, from).await),
             Call::Members => {
                 let progress = self.inner.watches.progress.borrow().clone();
-                written(&(progress.index, progress.members.to_vec()))
+                encode(&(progress.index, progress.members.to_vec()))
             }
             Call::Reach => {
-                let found = self.identity_of(&read::<String>(body)?, ANSWER_LIMIT).await;
-                written(&found.map_err(|error| error.to_string()))
+                let found = self.identity_of(&decode::<String>(body)?, ANSWER_LIMIT).await;
+                encode(&found.map_err(|error| error.to_string()))
             }
-            Call::Announce => written(&self.announced(read(body)?).await),
-            Call::ConfirmMove => written(&self.move_confirmed()),
-            Call::Join => written::<JoinReply>(&self.take_in(read::<JoinRequest>(body)?).await),
+            Call::Announce => encode(&self.announced(decode(body)?).await),
+            Call::ConfirmMove => encode(&self.move_confirmed()),
+            Call::Join => encode::<JoinReply>(&self.add_learner(decode::<JoinRequest>(body)?).await),
             Call::Remove => {
-                let (id, how): (NodeId, Removal) = read(body)?;
-                written::<RemoveReply>(&self.remove_here(id, how).await)
+                let (id, how): (NodeId, Removal) = decode(body)?;
+                encode::<RemoveReply>(&self.remove_here(id, how).await)
             }
             Call::CopyBegin => {
-                let (copy, head) = read(body)?;
-                written(&self.copy_begins(copy, head).await?)
+                let (copy, vote) = decode(body)?;
+                encode(&self.begin_copy(copy, vote).await?)
             }
             Call::CopyRows => {
                 self.called_by_leader();
-                let (copy, number, rows) = read(body)?;
-                written(&self.copy_goes_on(copy, number, rows).await?)
+                let (copy, number, rows) = decode(body)?;
+                encode(&self.store_chunk(copy, number, rows).await?)
             }
-            Call::CopyEnd => written(&self.copy_ends(read(body)?).await?),
+            Call::CopyEnd => encode(&self.finish_copy(decode(body)?).await?),
         }
     }
 
-    /// A request for a vote. A candidate that lacks a part of the log that it had confirmed counts as one without a log, so
-    /// that it cannot win.
-    fn election(&self, body: &[u8]) -> Result<VoteRequest<TypeConfig>, ServeError> {
-        let mut request: ElectionForm = read(body)?;
+    /// Decodes a request for a vote. A candidate that lacks a part of the log that it had confirmed counts as one
+    /// without a log, so that it cannot win.
+    fn vote_request(&self, body: &[u8]) -> Result<VoteRequest<TypeConfig>, ServeError> {
+        let mut request: ElectionForm = decode(body)?;
         let confirmed = self.inner.confirmed.index(request.vote.node);
         request.last = request.last.filter(|last| last.index >= confirmed);
         let own = self.raft().metrics().borrow_watched().vote;

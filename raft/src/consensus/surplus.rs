@@ -1,6 +1,7 @@
 //! Members that the cluster is meant to do without, because it should have fewer nodes (docs/adr/0031).
 //!
-//! Each node is told which they are. That needs no entry in the log, so they also give up their votes during an upgrade.
+//! Each node is told which members are surplus. That needs no entry in the log, so these members also give up their
+//! votes during an upgrade.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ impl Consensus {
         self.inner.surplus.lock().contains(&node)
     }
 
-    /// Whether a surplus member has given up its vote and has stopped. It only waits to be removed.
+    /// Whether a surplus member has given up its vote and has stopped, so that it only waits to be removed.
     pub fn has_left(&self, member: &Member) -> bool {
         self.is_surplus(member.id) && !member.voter && !self.reachable(member.id)
     }

@@ -7,6 +7,7 @@ use flotilla_storage::planted::Bug;
 use uuid::Uuid;
 
 use super::Consensus;
+use super::liveness::ReleaseTimes;
 use crate::command::Command;
 use crate::level::unsupported;
 use crate::member::Member;
@@ -15,54 +16,59 @@ use crate::member::Member;
 const AWAY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// What a member's release supports.
-struct Support {
+struct LevelSupport {
     name: String,
-    /// The highest level; `None` if the member does not answer.
+    /// The highest level that the member supports; `None` if the member does not answer.
     highest: Option<u32>,
-    /// How long its release has supported it.
-    lasts: Duration,
-    /// How long ago it last answered.
+    /// How long the member has run its release.
+    run_for: Duration,
+    /// How long ago the member last answered.
     silent_for: Duration,
 }
 
-/// The level to raise the state to: the highest that all members support. The error says what this waits for. `None` if no
-/// member supports a higher level than the current one.
-fn next(level: u32, members: &[Support], stable_for: Duration) -> Option<Result<u32, String>> {
+/// The level to raise the state to: the highest that all members support. The error says what the upgrade waits for.
+/// `None` if no member supports a higher level than the current one.
+fn next(level: u32, members: &[LevelSupport], stable_for: Duration) -> Option<Result<u32, String>> {
     let members = || members.iter().filter(|member| member.silent_for < AWAY_MAX);
     let highest = members().filter_map(|member| member.highest).max().filter(|highest| *highest > level)?;
     if Bug::RaiseLevelEarly.is_planted() {
         return Some(Ok(highest));
     }
-    let names = |lacks: &dyn Fn(&Support) -> bool| {
-        let mut names: Vec<_> = members().filter(|member| lacks(member)).map(|member| member.name.as_str()).collect();
+
+    let names_where = |condition: &dyn Fn(&LevelSupport) -> bool| {
+        let mut names: Vec<_> =
+            members().filter(|member| condition(member)).map(|member| member.name.as_str()).collect();
         names.sort_unstable();
-        Some(names.join(", ")).filter(|names| !names.is_empty())
+        let list = names.join(", ");
+        if list.is_empty() { None } else { Some(list) }
     };
-    if let Some(older) = names(&|member| member.highest.is_some_and(|highest| highest <= level)) {
+    if let Some(older) = names_where(&|member| member.highest.is_some_and(|highest| highest <= level)) {
         return Some(Err(format!("an older release still runs on {older}")));
     }
-    if let Some(silent) = names(&|member| member.highest.is_none()) {
+    if let Some(silent) = names_where(&|member| member.highest.is_none()) {
         return Some(Err(format!("no answer from {silent}")));
     }
-    if members().any(|member| member.lasts < stable_for) {
-        // Without the time that is left: each node only knows for how long it has seen the others.
+    if members().any(|member| member.run_for < stable_for) {
+        // The message does not say how much time is left: each node only knows for how long it has seen the others.
         return Some(Err("it completes when all nodes have run the new release for 24 hours".into()));
     }
     Some(Ok(members().filter_map(|member| member.highest).min().unwrap_or(highest)))
 }
 
 impl Consensus {
-    /// The level to which the state can be raised, or what this waits for; `None` if no member supports a higher one.
+    /// The level to which the state can be raised, or what the upgrade waits for; `None` if no member supports a higher
+    /// one.
     fn next_level(&self, stable_for: Duration) -> Option<Result<u32, String>> {
         let support = |member: &Member| {
-            let (lasts, silent_for) = self.release_of(member.id);
+            let ReleaseTimes { run_for, silent_for } = self.release_times(member.id);
             let highest = self.pong_of(member.id).map(|pong| pong.levels.highest);
-            Support { name: member.record.name.clone(), highest, lasts, silent_for }
+            LevelSupport { name: member.record.name.clone(), highest, run_for, silent_for }
         };
         next(self.level(), &self.members().iter().map(support).collect::<Vec<_>>(), stable_for)
     }
 
-    /// What the upgrade to a new release waits for, while older releases can still be used; `None` if there is no upgrade.
+    /// What the upgrade to a new release waits for, while older releases can still be used; `None` if there is no
+    /// upgrade.
     pub fn upgrade_waits_for(&self) -> Option<String> {
         let after = self.options().upgrade_after;
         match self.next_level(after.unwrap_or_default())? {
@@ -72,18 +78,18 @@ impl Consensus {
         }
     }
 
-    /// Completes the upgrade to a new release now: older releases can no longer be used afterwards. Does nothing if there is
-    /// no upgrade.
+    /// Completes the upgrade to a new release now: older releases can no longer be used afterwards. Does nothing if
+    /// there is no upgrade.
     ///
     /// # Errors
-    /// What has to be done first, as a text.
+    /// Returns what has to be done first, or why the proposal failed.
     pub async fn upgrade(&self) -> Result<(), String> {
         match self.next_level(Duration::ZERO) {
             None => Ok(()),
             Some(Err(reason)) => Err(reason),
             Some(Ok(level)) => {
                 self.propose(Uuid::new_v4(), Command::RaiseLevel { level }).await.map_err(|error| error.to_string())?;
-                // The leader has applied it, and this node will in a moment.
+                // The leader has applied the command, and this node will in a moment.
                 self.reaches_level(level).await;
                 tracing::info!(
                     level,
@@ -96,7 +102,9 @@ impl Consensus {
 
     /// Completes an upgrade if all members have run the new release for long enough.
     pub(crate) async fn upgrade_if_stable(&self) {
-        if !matches!(self.options().upgrade_after.and_then(|after| self.next_level(after)), Some(Ok(_))) {
+        let Some(stable_for) = self.options().upgrade_after else { return };
+        let is_due = matches!(self.next_level(stable_for), Some(Ok(_)));
+        if !is_due {
             return;
         }
         if let Err(reason) = self.upgrade().await {
@@ -109,7 +117,9 @@ impl Consensus {
     pub(crate) fn follow_level(&self) {
         let members = self.members();
         let newest = members.iter().filter_map(|member| self.pong_of(member.id)).max_by_key(|pong| pong.level);
-        if let Some(newest) = newest.filter(|newest| newest.level > self.options().levels.highest) {
+        if let Some(newest) = newest
+            && newest.level > self.options().levels.highest
+        {
             self.dismiss(StorageError::Incompatible { what: unsupported(newest.level, &newest.version) });
         }
     }
@@ -124,12 +134,13 @@ mod tests {
         const HOUR: Duration = Duration::from_secs(60 * 60);
         // The highest level of each member, or 0 if it does not answer; for how long; and how long it has been silent.
         let next = |members: &[(u32, Duration, Duration)]| {
-            let support = |(number, (highest, lasts, silent_for)): (usize, &(u32, Duration, Duration))| Support {
-                name: format!("n{}", number + 1),
-                highest: Some(*highest).filter(|highest| *highest > 0),
-                lasts: *lasts,
-                silent_for: *silent_for,
-            };
+            let support =
+                |(number, (highest, run_for, silent_for)): (usize, &(u32, Duration, Duration))| LevelSupport {
+                    name: format!("n{}", number + 1),
+                    highest: Some(*highest).filter(|highest| *highest > 0),
+                    run_for: *run_for,
+                    silent_for: *silent_for,
+                };
             next(1, &members.iter().enumerate().map(support).collect::<Vec<_>>(), crate::Options::UPGRADE_AFTER)
         };
         let waits = |reason: &str| Some(Err(reason.to_owned()));

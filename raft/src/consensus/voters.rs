@@ -10,14 +10,14 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use super::LAG_MAX;
-use super::replacement::Lost;
+use super::replacement::PendingReplacements;
 use crate::consensus::Consensus;
 use crate::member::{Member, NodeId};
 use crate::network::{BlobCounts, Pong};
 use crate::tasks::{SHORT_ROUND, Task};
 
 /// How often the leader checks the voters.
-const LOOK_EACH: Duration = Duration::from_secs(1);
+const CHECKED_EACH: Duration = Duration::from_secs(1);
 
 /// How long a learner must have kept up to become a voter.
 const KEPT_UP_FOR: Duration = Duration::from_secs(10);
@@ -25,23 +25,23 @@ const KEPT_UP_FOR: Duration = Duration::from_secs(10);
 /// How often a leader that should not lead tries to hand over.
 const HAND_OVER_EACH: Duration = Duration::from_secs(10);
 
-/// An even number of voters is only reduced if it is higher than this: if two became one, an acknowledged write could be
-/// on a single disk.
+/// An even number of voters is only reduced if it is higher than this: if two voters became one, an acknowledged write
+/// could be on a single disk.
 const VOTERS_KEPT: usize = 3;
 
 /// A member as the leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Standing {
+struct MemberState {
     id: NodeId,
-    votes: bool,
+    is_voter: bool,
     reachable: bool,
-    /// It is being drained and will leave.
-    leaves: bool,
+    /// The member is being drained and will leave.
+    is_draining: bool,
     /// The cluster should have fewer nodes, and this one is about to stop.
     is_surplus: bool,
-    /// It is a learner that has kept up long enough.
+    /// The member is a learner that has kept up long enough.
     may_vote: bool,
-    /// It is a learner that stays and has the log, but perhaps not all of its blobs.
+    /// The member is a learner that stays and has the log, but perhaps not all of its blobs.
     may_stand_in: bool,
 }
 
@@ -52,44 +52,46 @@ enum Step {
     Demote(NodeId),
 }
 
-/// The next change, if any is needed.
-fn next_step(members: &[Standing], leader: NodeId, voters_max: usize) -> Option<Step> {
-    let votes: Vec<&Standing> = members.iter().filter(|member| member.votes).collect();
-    if votes.iter().any(|member| member.is_surplus) {
+/// The next change of the voters, if any is needed.
+fn next_step(members: &[MemberState], leader: NodeId, voters_max: usize) -> Option<Step> {
+    let voters: Vec<&MemberState> = members.iter().filter(|member| member.is_voter).collect();
+    if voters.iter().any(|member| member.is_surplus) {
         return step_without_surplus(members, leader, voters_max);
     }
+
     let ready: Vec<NodeId> = members.iter().filter(|member| member.may_vote).map(|member| member.id).collect();
-    let is_even = votes.len().is_multiple_of(2);
+    let is_even = voters.len().is_multiple_of(2);
     // A voter that leaves is replaced first.
-    let stay = votes.iter().filter(|member| !member.leaves).count();
-    let wanted = if stay.is_multiple_of(2) { 1 } else { 2 };
-    if ready.len() >= wanted && stay + wanted <= voters_max {
+    let staying = voters.iter().filter(|member| !member.is_draining).count();
+    let wanted = if staying.is_multiple_of(2) { 1 } else { 2 };
+    if ready.len() >= wanted && staying + wanted <= voters_max {
         return Some(Step::Promote(ready.into_iter().take(wanted).collect()));
     }
-    if votes.len() > voters_max || (is_even && votes.len() > VOTERS_KEPT) {
+    if voters.len() > voters_max || (is_even && voters.len() > VOTERS_KEPT) {
         // Demote a voter that is leaving or away, if there is one.
-        let others = votes.iter().filter(|member| member.id != leader);
+        let others = voters.iter().filter(|member| member.id != leader);
         return others
-            .min_by_key(|member| (!member.leaves, member.reachable, member.id))
+            .min_by_key(|member| (!member.is_draining, member.reachable, member.id))
             .map(|member| Step::Demote(member.id));
     }
     None
 }
 
-/// The next change while a surplus member votes. It only runs for a minute or two, so learners get their votes without
-/// waiting for their blobs.
-fn step_without_surplus(members: &[Standing], leader: NodeId, voters_max: usize) -> Option<Step> {
-    let votes: Vec<&Standing> = members.iter().filter(|member| member.votes).collect();
-    let room = voters_max.saturating_sub(votes.iter().filter(|member| !member.is_surplus).count());
+/// The next change of the voters while a surplus member votes. Such a member only runs for a minute or two, so learners
+/// get their votes without waiting for their blobs.
+fn step_without_surplus(members: &[MemberState], leader: NodeId, voters_max: usize) -> Option<Step> {
+    let voters: Vec<&MemberState> = members.iter().filter(|member| member.is_voter).collect();
+    let room = voters_max.saturating_sub(voters.iter().filter(|member| !member.is_surplus).count());
     let stand_ins = members.iter().filter(|member| member.may_stand_in).take(room);
     let stand_ins: BTreeSet<NodeId> = stand_ins.map(|member| member.id).collect();
     if !stand_ins.is_empty() {
         return Some(Step::Promote(stand_ins));
     }
-    let surplus = votes.iter().filter(|member| member.is_surplus && member.id != leader);
+
+    let surplus = voters.iter().filter(|member| member.is_surplus && member.id != leader);
     let next = surplus.min_by_key(|member| (member.reachable, member.id))?;
-    let remaining = votes.len() - 1;
-    let reachable = votes.iter().filter(|member| member.reachable && member.id != next.id).count();
+    let remaining = voters.len() - 1;
+    let reachable = voters.iter().filter(|member| member.reachable && member.id != next.id).count();
     if remaining >= VOTERS_KEPT.min(voters_max) && reachable > remaining / 2 {
         Some(Step::Demote(next.id))
     } else {
@@ -98,39 +100,43 @@ fn step_without_surplus(members: &[Standing], leader: NodeId, voters_max: usize)
 }
 
 /// Whether a learner that has kept up still does. During pushes, it always lacks some blobs that are still being
-/// copied. If these counted, two learners would hardly ever keep up at the same time.
-fn still_keeps_up(pong: Option<&Pong>, by: Measure) -> bool {
+/// copied. If these blobs counted, two learners would hardly ever keep up at the same time.
+fn still_keeps_up(pong: Option<&Pong>, target: LearnerTarget) -> bool {
     pong.is_some_and(|pong| {
         let blobs = BlobCounts { missing: pong.blobs.missing.saturating_sub(LAG_MAX), ..pong.blobs };
-        waits_for(Some(&Pong { blobs, ..pong.clone() }), by).is_none()
+        waits_for(Some(&Pong { blobs, ..pong.clone() }), target).is_none()
     })
 }
 
-/// What learners are compared with.
+/// What a learner must have reached to count as keeping up.
 #[derive(Debug, Clone, Copy)]
-struct Measure {
+struct LearnerTarget {
     commit_index: u64,
     layout_revision: u64,
-    /// All members answer: a blob that none of them has will never arrive.
+    /// Whether all members answer. If so, a blob that none of them has will never arrive.
     all_answer: bool,
 }
 
 /// Why a learner is not a voter yet; `None` if it keeps up.
-fn waits_for(pong: Option<&Pong>, by: Measure) -> Option<String> {
+fn waits_for(pong: Option<&Pong>, target: LearnerTarget) -> Option<String> {
     let Some(pong) = pong else { return Some("it does not answer".into()) };
-    let lag = by.commit_index.saturating_sub(pong.applied_index);
-    let never_comes = if by.all_answer { pong.blobs.nowhere } else { 0 };
-    match (lag, pong.blobs.missing.saturating_sub(never_comes)) {
-        (LAG_MAX.., _) => Some(format!("it is {lag} log entries behind")),
-        (_, missing @ 1..) => Some(format!("it lacks {missing} blobs")),
-        // Its count of missing blobs is only valid once it has compared its files with this layout.
-        _ if pong.blobs.layout_revision < by.layout_revision => {
-            Some("it is still checking which blobs it should have".into())
-        }
-        _ => None,
+    let lag = target.commit_index.saturating_sub(pong.applied_index);
+    if lag >= LAG_MAX {
+        return Some(format!("it is {lag} log entries behind"));
     }
+    let unobtainable = if target.all_answer { pong.blobs.nowhere } else { 0 };
+    let missing = pong.blobs.missing.saturating_sub(unobtainable);
+    if missing > 0 {
+        return Some(format!("it lacks {missing} blobs"));
+    }
+    // The count of missing blobs is only valid once the learner has compared its files with this layout.
+    if pong.blobs.layout_revision < target.layout_revision {
+        return Some("it is still checking which blobs it should have".into());
+    }
+    None
 }
 
+/// Whether the last attempt to hand over leadership was long enough ago for another one.
 fn may_hand_over(last: Option<Instant>) -> bool {
     last.is_none_or(|at| at.elapsed() > HAND_OVER_EACH)
 }
@@ -145,7 +151,7 @@ impl Consensus {
         if self.is_surplus(self.node_id()) && self.members().iter().any(is_successor) {
             return Some("the cluster should have fewer nodes");
         }
-        // Its timestamps would advance the time of the state, and everything that depends on it.
+        // Timestamps from a wrong clock would advance the time of the state, and everything that depends on it.
         (!self.clock_agrees()).then_some("this node's clock differs too much from the others")
     }
 
@@ -154,23 +160,23 @@ impl Consensus {
         if member.voter {
             return None;
         }
-        let waits = waits_for(self.pong_of(member.id).as_ref(), self.measure());
+        let waits = waits_for(self.pong_of(member.id).as_ref(), self.learner_target());
         Some(waits.unwrap_or_else(|| {
             "it is up to date, and gets a vote as soon as that makes an odd number of voters".into()
         }))
     }
 
-    fn measure(&self) -> Measure {
+    fn learner_target(&self) -> LearnerTarget {
         let all_answer = self.members().iter().all(|member| self.reachable(member.id));
-        Measure { commit_index: self.status().commit_index, layout_revision: self.layout_revision(), all_answer }
+        LearnerTarget { commit_index: self.status().commit_index, layout_revision: self.layout_revision(), all_answer }
     }
 
     /// Keeps the set of voters right while this node leads. Runs until the node stops.
     pub(crate) async fn keep_voters(self, task: Task) {
         let mut kept_up: BTreeMap<NodeId, Instant> = BTreeMap::new();
-        let mut lost = Lost::default();
+        let mut replacements = PendingReplacements::default();
         let mut handed_over = None;
-        let mut ticks = tokio::time::interval(LOOK_EACH);
+        let mut ticks = tokio::time::interval(CHECKED_EACH);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
@@ -180,41 +186,51 @@ impl Consensus {
             self.follow_level();
             if self.leader() != Some(self.node_id()) || !self.quorum_reachable() {
                 kept_up.clear();
-                lost.clear();
+                replacements.clear();
                 task.succeeded();
                 continue;
             }
-            if let Some(reason) = self.should_not_lead().filter(|_| may_hand_over(handed_over)) {
+            if let Some(reason) = self.should_not_lead()
+                && may_hand_over(handed_over)
+            {
                 tracing::warn!("handing over leadership: {reason}");
                 handed_over = Some(Instant::now());
                 self.hand_over().await;
                 continue;
             }
+
             task.begin(10 * SHORT_ROUND);
-            self.replace_lost(&mut lost).await;
+            self.replace_lost(&mut replacements).await;
             self.upgrade_if_stable().await;
-            task.report(self.look_at_voters(&mut kept_up, &lost).await);
+            task.report(self.adjust_voters(&mut kept_up, &replacements).await);
         }
     }
 
-    async fn look_at_voters(&self, kept_up: &mut BTreeMap<NodeId, Instant>, lost: &Lost) -> Result<(), String> {
+    /// Makes at most one change of the voters. `kept_up` records since when each learner has kept up.
+    async fn adjust_voters(
+        &self,
+        kept_up: &mut BTreeMap<NodeId, Instant>,
+        replacements: &PendingReplacements,
+    ) -> Result<(), String> {
         let is_joint = {
             let metrics = self.raft().metrics();
             let metrics = metrics.borrow_watched();
             metrics.membership_config.membership().get_joint_config().len() > 1
         };
         if is_joint {
-            // The leader of a joint change failed between its two steps.
+            // The leader of a joint change failed between its two steps. An empty change completes it.
             return self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await;
         }
+
         let members = self.members();
-        let by = self.measure();
+        let target = self.learner_target();
         let now = Instant::now();
         let keeps_up = |member: &&Member| {
             let pong = self.pong_of(member.id);
-            match kept_up.contains_key(&member.id) {
-                true => still_keeps_up(pong.as_ref(), by),
-                false => waits_for(pong.as_ref(), by).is_none(),
+            if kept_up.contains_key(&member.id) {
+                still_keeps_up(pong.as_ref(), target)
+            } else {
+                waits_for(pong.as_ref(), target).is_none()
             }
         };
         let learners: BTreeSet<NodeId> =
@@ -223,24 +239,26 @@ impl Consensus {
         for id in learners {
             kept_up.entry(id).or_insert(now);
         }
-        let standing = |member: &Member| {
+
+        let state_of = |member: &Member| {
             let is_surplus = self.is_surplus(member.id);
             // Only learners replace a lost node.
-            let replaces = lost.keys().any(|(_, by)| *by == member.id);
+            let replaces = replacements.keys().any(|replacement| replacement.new == member.id);
             let is_candidate = !member.voter && !member.seat.draining && !is_surplus && !replaces;
-            let lag = self.pong_of(member.id).map(|pong| by.commit_index.saturating_sub(pong.applied_index));
-            Standing {
+            let lag = self.pong_of(member.id).map(|pong| target.commit_index.saturating_sub(pong.applied_index));
+            MemberState {
                 id: member.id,
-                votes: member.voter,
+                is_voter: member.voter,
                 reachable: self.reachable(member.id),
-                leaves: member.seat.draining,
+                is_draining: member.seat.draining,
                 is_surplus,
                 may_vote: is_candidate && kept_up.get(&member.id).is_some_and(|since| now - *since >= KEPT_UP_FOR),
                 may_stand_in: is_candidate && lag.is_some_and(|lag| lag < LAG_MAX),
             }
         };
-        let standings: Vec<Standing> = members.iter().map(standing).collect();
-        let Some(step) = next_step(&standings, self.node_id(), self.options().voters_max) else { return Ok(()) };
+        let states: Vec<MemberState> = members.iter().map(state_of).collect();
+        let Some(step) = next_step(&states, self.node_id(), self.options().voters_max) else { return Ok(()) };
+
         let (verb, ids) = match &step {
             Step::Promote(ids) => ("adding", ids.clone()),
             Step::Demote(id) => ("removing", BTreeSet::from([*id])),
@@ -259,13 +277,13 @@ impl Consensus {
 mod tests {
     use super::*;
 
-    fn members(text: &str) -> Vec<Standing> {
+    fn members(text: &str) -> Vec<MemberState> {
         let kinds = text.chars().zip(1..);
         kinds
-            .map(|(kind, id)| Standing {
+            .map(|(kind, id)| MemberState {
                 id,
-                votes: "vVdsS".contains(kind),
-                leaves: kind == 'd',
+                is_voter: "vVdsS".contains(kind),
+                is_draining: kind == 'd',
                 is_surplus: "sS".contains(kind),
                 reachable: !"vls".contains(kind),
                 may_vote: kind == 'R',
@@ -356,22 +374,22 @@ mod tests {
             blobs: BlobCounts { missing, layout_revision: 7, ..BlobCounts::default() },
             ..Pong::default()
         };
-        let by = Measure { commit_index: 10_000, layout_revision: 7, all_answer: true };
-        let later = Measure { layout_revision: 8, ..by };
-        assert_eq!(waits_for(Some(&pong(9_500, 0)), by), None);
+        let target = LearnerTarget { commit_index: 10_000, layout_revision: 7, all_answer: true };
+        let later = LearnerTarget { layout_revision: 8, ..target };
+        assert_eq!(waits_for(Some(&pong(9_500, 0)), target), None);
         assert!(waits_for(Some(&pong(9_500, 0)), later).is_some_and(|why| why.contains("still checking")));
-        assert!(waits_for(Some(&pong(9_000, 0)), by).is_some_and(|why| why.contains("1000 log entries")));
-        assert!(waits_for(Some(&pong(10_000, 2)), by).is_some_and(|why| why.contains("2 blobs")));
-        assert!(waits_for(None, by).is_some_and(|why| why.contains("not answer")));
+        assert!(waits_for(Some(&pong(9_000, 0)), target).is_some_and(|why| why.contains("1000 log entries")));
+        assert!(waits_for(Some(&pong(10_000, 2)), target).is_some_and(|why| why.contains("2 blobs")));
+        assert!(waits_for(None, target).is_some_and(|why| why.contains("not answer")));
         // It had all blobs once: the missing ones were pushed since and are being copied.
-        assert!(still_keeps_up(Some(&pong(9_500, 20)), by));
-        assert!(!still_keeps_up(Some(&pong(9_500, 1_001)), by));
-        assert!(!still_keeps_up(Some(&pong(9_000, 20)), by) && !still_keeps_up(None, by));
+        assert!(still_keeps_up(Some(&pong(9_500, 20)), target));
+        assert!(!still_keeps_up(Some(&pong(9_500, 1_001)), target));
+        assert!(!still_keeps_up(Some(&pong(9_000, 20)), target) && !still_keeps_up(None, target));
         assert!(!still_keeps_up(Some(&pong(9_500, 20)), later));
         // Blobs that no node has will never arrive. But while a member is away, it may have them.
         let mut lost = pong(10_000, 2);
         lost.blobs.nowhere = 2;
-        assert_eq!(waits_for(Some(&lost), by), None);
-        assert!(waits_for(Some(&lost), Measure { all_answer: false, ..by }).is_some());
+        assert_eq!(waits_for(Some(&lost), target), None);
+        assert!(waits_for(Some(&lost), LearnerTarget { all_answer: false, ..target }).is_some());
     }
 }

@@ -1,4 +1,4 @@
-//! Changes: proposes them to the leader, and waits until they are applied.
+//! Proposes changes to the leader, and waits until they are applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,8 @@ impl Consensus {
         answer.ok_or(if sent { ProposeError::OutcomeUnknown } else { ProposeError::NoQuorum })
     }
 
-    /// One attempt; `None` means retry. Sets `sent` once the proposal may have reached a leader.
+    /// Makes one attempt to propose a command. `None` means that the caller should retry. Sets `sent` once the proposal
+    /// may have reached a leader.
     async fn attempt(&self, proposal: &Arc<Proposal>, sent: &mut bool) -> Option<Answer> {
         let leader = self.leader()?;
         if leader == self.node_id() {
@@ -65,8 +66,11 @@ impl Consensus {
                 ProposeReply::NotLeader(_) | ProposeReply::Unknown => None,
             };
         }
+
         let proposals = self.inner.queues.read().clone()?.proposals;
-        let was_sent = std::mem::replace(sent, true);
+        // Set before the call, because this future may be dropped while the proposal is on its way.
+        let was_sent = *sent;
+        *sent = true;
         match proposals.submit(proposal.clone()).await {
             Ok(ProposeReply::Answered(answer)) => Some(answer),
             Ok(ProposeReply::NotLeader(_) | ProposeReply::Unknown)
@@ -125,10 +129,11 @@ impl Consensus {
         self.members().iter().find(|member| member.id == id).map(|member| member.record.peer_address.clone())
     }
 
-    /// Waits until this node has applied an index. `false` if it has not within the limit.
+    /// Waits until this node has applied an index. Returns `false` if that takes longer than `limit`.
     pub async fn wait_applied(&self, index: u64, limit: Duration) -> bool {
         let mut progress = self.inner.watches.progress.clone();
-        matches!(tokio::time::timeout(limit, progress.wait_for(|progress| progress.index >= index)).await, Ok(Ok(_)))
+        let applied = progress.wait_for(|progress| progress.index >= index);
+        matches!(tokio::time::timeout(limit, applied).await, Ok(Ok(_)))
     }
 
     /// Waits until the state has at least this level. Returns `false` if some members do not support it.
@@ -138,9 +143,11 @@ impl Consensus {
         matches!(tokio::time::timeout(LEVEL_LIMIT, reached).await, Ok(Ok(_)))
     }
 
-    /// Waits up to two seconds until every reachable member has applied an index. After a delete, no node may still
-    /// find the content, and a lookup by digest that succeeds locally asks no other node. The same is true for
-    /// permissions. Returns the names of the members that did not confirm it.
+    /// Waits up to two seconds until every reachable member has applied an index. Returns the names of the members that
+    /// did not confirm it.
+    ///
+    /// Deletes need this: no node may still find the content afterwards, and a lookup by digest that succeeds locally
+    /// asks no other node. Changes of permissions need it for the same reason.
     pub async fn wait_applied_everywhere(&self, index: u64) -> Vec<String> {
         let members = self.members();
         let limit_ms = APPLIED_EVERYWHERE_LIMIT.as_millis() as u64;
@@ -151,26 +158,21 @@ impl Consensus {
             if !self.reachable(member.id) {
                 return self.has_left(member);
             }
+            let address = &member.record.peer_address;
             let request = (index, limit_ms);
-            let reply = self
-                .inner
-                .client
-                .call::<_, bool>(
-                    &member.record.peer_address,
-                    Some(member.id),
-                    Call::WaitApplied,
-                    &request,
-                    APPLIED_EVERYWHERE_LIMIT,
-                )
+            let reply: Result<bool, CallError> = self
+                .client()
+                .call(address, Some(member.id), Call::WaitApplied, &request, APPLIED_EVERYWHERE_LIMIT)
                 .await;
-            if !matches!(reply, Ok(true)) {
+            let has_applied = matches!(reply, Ok(true));
+            if !has_applied {
                 tracing::warn!(
                     node_id = format!("{:012x}", member.id),
                     log_index = index,
                     "a node did not apply a change in time"
                 );
             }
-            matches!(reply, Ok(true))
+            has_applied
         });
         let confirmed = futures::future::join_all(asked).await;
         let silent = members.iter().zip(confirmed).filter(|(_, has_confirmed)| !has_confirmed);

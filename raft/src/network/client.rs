@@ -19,6 +19,12 @@ use crate::wire::{self, Kind};
 /// How long connecting may take.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How long an idle connection stays in the pool.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a connection is idle before TCP sends keepalive probes.
+const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
+
 /// How long a node with another peer protocol is remembered after it last refused a call. Pings are far more frequent.
 const INCOMPATIBLE_FOR: Duration = Duration::from_secs(10);
 
@@ -75,14 +81,20 @@ pub trait Carrier: Send + Sync {
 #[derive(Clone)]
 pub struct Dialer {
     builder: Arc<dyn Fn() -> reqwest::ClientBuilder + Send + Sync>,
-    /// The last refusal by a node with another peer protocol, and its time.
-    incompatible: Arc<Mutex<Option<(String, Instant)>>>,
+    /// The last refusal by a node with another peer protocol.
+    incompatible: Arc<Mutex<Option<ProtocolRefusal>>>,
     carrier: Option<Arc<dyn Carrier>>,
     hints: Hints,
 }
 
+/// Why and when a node with another peer protocol refused a call.
+struct ProtocolRefusal {
+    reason: String,
+    at: Instant,
+}
+
 impl Dialer {
-    /// `builder` returns the basis for each client.
+    /// Creates a dialer. Each of its clients is built from a new result of `builder`.
     pub fn new(builder: impl Fn() -> reqwest::ClientBuilder + Send + Sync + 'static) -> Self {
         Self { builder: Arc::new(builder), incompatible: Arc::default(), carrier: None, hints: Hints::default() }
     }
@@ -95,7 +107,8 @@ impl Dialer {
     /// Why another node refuses this one, if it uses another peer protocol.
     pub(crate) fn incompatible(&self) -> Option<String> {
         let last = self.incompatible.lock();
-        last.as_ref().filter(|(_, at)| at.elapsed() < INCOMPATIBLE_FOR).map(|(reason, _)| reason.clone())
+        let recent = last.as_ref().filter(|refusal| refusal.at.elapsed() < INCOMPATIBLE_FOR)?;
+        Some(recent.reason.clone())
     }
 
     fn refused_by(&self, address: &str, reason: &str) {
@@ -104,10 +117,11 @@ impl Dialer {
         if self.incompatible().is_none() {
             tracing::error!("{reason}");
         }
-        *self.incompatible.lock() = Some((reason, Instant::now()));
+        *self.incompatible.lock() = Some(ProtocolRefusal { reason, at: Instant::now() });
     }
 
-    /// Where to connect to reach the node that advertises `address`: there, or at its IP address while DNS lacks it.
+    /// Where to connect to reach the node that advertises `address`: that address, or the node's IP address while DNS
+    /// lacks it.
     ///
     /// A resolver could not do this, because clients would keep using their idle connections to the old IP address.
     pub fn locate(&self, address: &str) -> String {
@@ -145,12 +159,12 @@ impl RaftClient {
         if let Some(carrier) = dialer.carrier.clone() {
             return Ok(Self { route: Route::Carried(carrier), dialer: dialer.clone() });
         }
-        let builder = dialer.builder().connect_timeout(CONNECT_TIMEOUT).pool_idle_timeout(Duration::from_secs(30));
-        let client = builder.tcp_nodelay(true).tcp_keepalive(Duration::from_secs(15)).build()?;
+        let builder = dialer.builder().connect_timeout(CONNECT_TIMEOUT).pool_idle_timeout(POOL_IDLE_TIMEOUT);
+        let client = builder.tcp_nodelay(true).tcp_keepalive(TCP_KEEPALIVE).build()?;
         Ok(Self { route: Route::Http(client), dialer: dialer.clone() })
     }
 
-    /// See [`Dialer::incompatible`].
+    /// Why another node refuses this one, if it uses another peer protocol.
     pub(crate) fn incompatible(&self) -> Option<String> {
         self.dialer.incompatible()
     }
@@ -171,7 +185,7 @@ impl RaftClient {
         self.call_at(&self.dialer.locate(address), to, call, request, limit).await
     }
 
-    /// As [`RaftClient::call`], without regard to hints.
+    /// Makes one call to exactly this address. Unlike [`RaftClient::call`], it ignores hints.
     pub(crate) async fn call_at<Q: Serialize, A: DeserializeOwned>(
         &self,
         address: &str,
@@ -189,7 +203,8 @@ impl RaftClient {
             }
             Route::Carried(carrier) => {
                 let answer = tokio::time::timeout(limit, carrier.carry(address, to, call, body)).await;
-                answer.map_err(|_| CallError::NoAnswer(ConnectionFailure::NoAnswer))??.into()
+                let answer = answer.map_err(|_| CallError::NoAnswer(ConnectionFailure::NoAnswer))?;
+                Bytes::from(answer?)
             }
         };
         wire::decode(Kind::Response, &bytes).map_err(|problem| CallError::Unreadable(problem.to_string()))
@@ -204,9 +219,9 @@ impl RaftClient {
         if let Some(to) = to {
             post = post.header(TO_HEADER, format!("{to:012x}"));
         }
-        let answer = post.send().await.map_err(|problem| failure(&problem))?;
-        let status = answer.status().as_u16();
-        let bytes = answer.bytes().await.map_err(|problem| failure(&problem))?;
+        let response = post.send().await.map_err(|problem| failure(&problem))?;
+        let status = response.status().as_u16();
+        let bytes = response.bytes().await.map_err(|problem| failure(&problem))?;
         if status != 200 {
             let reason = String::from_utf8_lossy(&bytes).into_owned();
             if status == OTHER_PROTOCOL {

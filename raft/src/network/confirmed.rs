@@ -1,4 +1,4 @@
-//! How far each member had confirmed the log. Votes and answers of a node that has less do not count.
+//! How far each member had confirmed the log. Votes and answers of a node whose log is shorter than that do not count.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,14 +15,23 @@ pub(crate) struct Confirmed(Arc<Mutex<BTreeMap<NodeId, ConfirmedLog>>>);
 struct ConfirmedLog {
     /// The node's address, once that is known.
     address: Option<String>,
-    /// A revision since which that has not changed. Reports of less may come from the process at the old address.
+    /// A revision since which the address has not changed. Reports of a lower index may come from the process at the
+    /// old address.
     moved_at: u64,
     /// The highest index that was committed and that the node had on its disk.
     index: u64,
-    /// The last term in which this node was its leader, and how far their logs matched then, committed or not.
-    matched: (u64, u64),
-    /// The node no longer has the log up to there.
+    matched: MatchedLog,
+    /// Whether the node lacks a part of the log that it had confirmed.
     is_lost: bool,
+}
+
+/// How far a follower's log matched this node's, committed or not. Ordered by term, then by index.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct MatchedLog {
+    /// The last term in which this node was the follower's leader.
+    term: u64,
+    /// The index up to which the logs matched in that term.
+    index: u64,
 }
 
 impl Confirmed {
@@ -36,7 +45,7 @@ impl Confirmed {
         self.0.lock().get(&id).is_some_and(|known| known.is_lost)
     }
 
-    /// The node has the log up to this index, which is committed.
+    /// Records that the node has the log up to this index, which is committed.
     pub(crate) fn advance(&self, id: NodeId, index: u64) {
         let mut nodes = self.0.lock();
         let known = nodes.entry(id).or_default();
@@ -45,8 +54,8 @@ impl Confirmed {
         }
     }
 
-    /// Follows the members as of a revision. It forgets former members, and what a node had confirmed before its move:
-    /// a majority has all of that (ADR 0019).
+    /// Updates the addresses from the members as of a revision. Forgets former members, and what a node had confirmed
+    /// before its move: a majority has all of that (ADR 0019).
     pub(crate) fn follow(&self, members: &[Member], revision: u64) {
         let mut nodes = self.0.lock();
         nodes.retain(|id, _| members.iter().any(|member| member.id == *id));
@@ -56,7 +65,11 @@ impl Confirmed {
                 // After a restart, it is not known when the node last moved.
                 None => known.moved_at = revision,
                 Some(former) if former == record.peer_address => {}
-                Some(_) => (known.index, known.moved_at, known.is_lost) = (0, revision, false),
+                Some(_) => {
+                    known.index = 0;
+                    known.moved_at = revision;
+                    known.is_lost = false;
+                }
             }
         }
     }
@@ -65,18 +78,18 @@ impl Confirmed {
     pub(crate) fn matched(&self, id: NodeId, term: u64, index: u64) {
         let mut nodes = self.0.lock();
         let known = nodes.entry(id).or_default();
-        known.matched = known.matched.max((term, index));
+        known.matched = known.matched.max(MatchedLog { term, index });
     }
 
     /// The index up to which the follower's log must match, while this node leads in `term`.
     pub(crate) fn expected(&self, id: NodeId, term: u64) -> u64 {
         let Some(ConfirmedLog { index, matched, .. }) = self.0.lock().get(&id).cloned() else { return 0 };
-        if matched.0 == term { index.max(matched.1) } else { index }
+        if matched.term == term { index.max(matched.index) } else { index }
     }
 
     /// The last term in which the node has followed this one.
     pub(crate) fn term(&self, id: NodeId) -> u64 {
-        self.0.lock().get(&id).map_or(0, |known| known.matched.0)
+        self.0.lock().get(&id).map_or(0, |known| known.matched.term)
     }
 
     /// Sets whether the node lacks a part of the log that it had confirmed.

@@ -18,7 +18,7 @@ pub enum ConnectionFailure {
     /// This machine cannot reach that network or machine.
     #[error("no route to the host")]
     NoRoute,
-    /// The time is up.
+    /// The request has timed out.
     #[error("no answer")]
     NoAnswer,
     /// The other side has closed the connection.
@@ -33,7 +33,7 @@ pub enum ConnectionFailure {
     /// The port answers plain HTTP with something else.
     #[error("it does not use plain HTTP")]
     NotHttp,
-    /// The two sides have no form of TLS in common, or the other one refuses this one.
+    /// The two sides have no TLS version or cipher in common, or the server refuses this client.
     #[error("the TLS handshake failed ({0})")]
     Handshake(String),
     /// No trusted authority has signed the certificate.
@@ -51,7 +51,7 @@ pub enum ConnectionFailure {
     /// The port is not a peer port.
     #[error("something answers there, but not a peer port")]
     NotPeerPort,
-    /// Anything else, in the words of its source.
+    /// Any other failure, with the message of its innermost cause.
     #[error("{0}")]
     Other(String),
 }
@@ -59,10 +59,7 @@ pub enum ConnectionFailure {
 impl ConnectionFailure {
     /// Classifies an error by the types of its causes.
     pub fn of(error: &reqwest::Error) -> Self {
-        let typed = causes(error).find_map(|cause| {
-            let tls = cause.downcast_ref().map(of_tls);
-            tls.or_else(|| of_system(cause.downcast_ref()?)).or_else(|| of_http(cause.downcast_ref()?))
-        });
+        let typed = causes(error).find_map(of_cause);
         match typed {
             Some(Self::TooManyConnections) => Self::TooManyConnections,
             // A resolver of our own may refuse a name for other reasons.
@@ -74,7 +71,8 @@ impl ConnectionFailure {
         }
     }
 
-    /// As [`ConnectionFailure::of`] for a peer port, where keys from the cluster secret take the place of certificates.
+    /// Classifies an error of a request to a peer port, where keys from the cluster secret take the place of
+    /// certificates.
     pub fn of_peer(error: &reqwest::Error) -> Self {
         match Self::of(error) {
             Self::UnknownAuthority => Self::OtherSecret,
@@ -117,9 +115,20 @@ fn causes(error: &reqwest::Error) -> impl Iterator<Item = &(dyn Error + 'static)
     })
 }
 
-/// Whether the other side has refused the key of this one.
+/// Whether the other side has refused this node's key.
 fn is_unknown_key(cause: &(dyn Error + 'static)) -> bool {
     matches!(cause.downcast_ref(), Some(rustls::Error::AlertReceived(AlertDescription::UnknownCA)))
+}
+
+/// Classifies one cause of an error, if it comes from TLS, the operating system or HTTP.
+fn of_cause(cause: &(dyn Error + 'static)) -> Option<ConnectionFailure> {
+    if let Some(error) = cause.downcast_ref::<rustls::Error>() {
+        return Some(of_tls(error));
+    }
+    if let Some(error) = cause.downcast_ref::<io::Error>() {
+        return of_system(error);
+    }
+    of_http(cause.downcast_ref::<hyper::Error>()?)
 }
 
 fn of_tls(error: &rustls::Error) -> ConnectionFailure {

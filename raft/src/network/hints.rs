@@ -1,4 +1,4 @@
-//! The IP addresses of nodes whose names lead nowhere, because DNS still has an old address or none.
+//! The IP addresses of nodes that do not answer under their names, because DNS still has an old address or none.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,7 +14,9 @@ pub(crate) struct Hints(Arc<Mutex<BTreeMap<String, Hint>>>);
 
 struct Hint {
     socket: SocketAddr,
+    /// Since when the hint has been used.
     since: Instant,
+    /// When the node last answered at `socket`.
     answered: Instant,
 }
 
@@ -43,14 +45,14 @@ impl Hints {
         tracing::info!(address, %socket, "a node does not answer under its name; using its IP address until it does");
     }
 
-    /// Returns to the name, which works again.
+    /// Removes the hint for `address`, because the name works again.
     pub(crate) fn remove(&self, address: &str) {
         if self.0.lock().remove(address).is_some() {
             tracing::info!(address, "a node answers under its name again");
         }
     }
 
-    /// Returns to the name wherever a hint has not answered for this long.
+    /// Removes each hint at which the node has not answered for this long.
     pub(crate) fn expire(&self, silence: Duration) {
         self.0.lock().retain(|_, hint| hint.answered.elapsed() < silence);
     }
@@ -61,7 +63,8 @@ pub(crate) fn port_of_name(address: &str) -> Option<u16> {
     if address.parse::<SocketAddr>().is_ok() {
         return None;
     }
-    address.rsplit_once(':')?.1.parse().ok()
+    let (_host, port) = address.rsplit_once(':')?;
+    port.parse().ok()
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ pub fn other_protocol(value: Option<&str>) -> Option<String> {
     ))
 }
 
-/// The path of the calls below: `POST {PREFIX}/{name of the call}`.
+/// The common path of each [`Call`]: `POST {PREFIX}/{name of the call}`.
 pub const PREFIX: &str = "/peer/v1/raft";
 
 /// The calls of the peer port that this crate serves.
@@ -66,13 +66,14 @@ pub enum Call {
     PreVote,
     /// openraft's TransferLeader.
     Transfer,
-    /// Proposals from a follower. The replies are in the same order.
+    /// Forwards proposals from a follower to the leader. The replies are in the same order.
     Propose,
-    /// The leader's read index.
+    /// Asks for the leader's read index.
     ReadIndex,
     /// Asks whether the node runs, how far it has applied the log, and whether the caller is a member.
     Ping,
-    /// Reports how far the caller has confirmed the log, and asks how far it had. Since 0.12.0.
+    /// Reports how far the caller has confirmed the log, and asks for the highest index that the called node remembers
+    /// for the caller. Since 0.12.0.
     LogReport,
     /// Asks for the last checksums of the state.
     Checksums,
@@ -86,15 +87,15 @@ pub enum Call {
     Remove,
     /// Starts a copy of the leader's state.
     CopyBegin,
-    /// Sends some of its rows.
+    /// Sends a chunk of rows of a copy of the state.
     CopyRows,
-    /// Ends the copy: the follower installs the rows.
+    /// Ends a copy of the state: the follower installs the rows.
     CopyEnd,
     /// Shows the caller's IP address, and asks who answers at the address that it advertises. Since 0.14.0.
     Introduce,
     /// Asks for the applied members, and their revision. Since 0.14.0.
     Members,
-    /// Asks for the identity of the node that the called one reaches at an address. Since 0.14.0.
+    /// Asks for the identity of the node that the called node reaches at an address. Since 0.14.0.
     Reach,
     /// Announces the caller's name and addresses, which the cluster may not have. Since 0.14.0.
     Announce,
@@ -127,7 +128,7 @@ impl Call {
         Self::ConfirmMove,
     ];
 
-    /// The last segment of its path.
+    /// The last segment of the call's path.
     pub fn name(self) -> &'static str {
         match self {
             Self::Append => "append",
@@ -154,7 +155,8 @@ impl Call {
         }
     }
 
-    /// Whether a node that is held after a move answers it. It answers nothing that would make it count as the member.
+    /// Whether a node that is held after a move answers this call. Such a node answers nothing that would make it count
+    /// as the member.
     pub(crate) fn is_answered_while_held(self) -> bool {
         matches!(self, Self::Identity | Self::Members | Self::Reach | Self::Announce | Self::ConfirmMove)
     }
@@ -165,10 +167,10 @@ impl Call {
     }
 }
 
-/// The outcome of a forwarded proposal. The answer to [`Call::Propose`] has one for each.
+/// The outcome of a forwarded proposal. The answer to [`Call::Propose`] has one for each proposal.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ProposeReply {
-    /// It was applied.
+    /// The proposal was applied.
     Answered(Answer),
     /// The called node is not the leader. The proposal may or may not be in the log.
     NotLeader(Option<NodeId>),
@@ -192,98 +194,99 @@ pub(crate) enum ReadIndexReply {
 pub struct BlobCounts {
     /// The revision of the layout used for the last complete comparison; 0 before the first one.
     pub layout_revision: u64,
-    /// The revision of the settings used for it.
+    /// The revision of the settings used for the last complete comparison.
     pub rules_revision: u64,
-    /// Blobs that belong on this node and that it has.
+    /// The number of blobs that belong on the node and that it has.
     pub held: u64,
-    /// Their size in bytes.
+    /// The size of the `held` blobs in bytes.
     pub held_bytes: u64,
-    /// Blobs that belong on this node and that it still lacks.
+    /// The number of blobs that belong on the node and that it still lacks.
     pub missing: u64,
-    /// Their size in bytes.
+    /// The size of the `missing` blobs in bytes.
     pub missing_bytes: u64,
-    /// The missing blobs that no reachable node has.
+    /// The number of missing blobs that no reachable node has.
     pub nowhere: u64,
-    /// Their size in bytes.
+    /// The size of the `nowhere` blobs in bytes.
     pub nowhere_bytes: u64,
-    /// Blobs that it has, but that belong on other nodes, which may not all have them yet.
+    /// The number of blobs that the node has, but that belong on other nodes, which may not all have them yet.
     pub surplus: u64,
-    /// How fast it may fetch missing blobs, in bytes per second.
+    /// How fast the node may fetch missing blobs, in bytes per second.
     pub repair_rate: u64,
 }
 
 /// A node's report about itself: the answer to a ping.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pong {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// The last log index that it has applied.
+    /// The last log index that the node has applied.
     pub applied_index: u64,
-    /// The version of its program.
+    /// The version of the node's program.
     pub version: String,
-    /// Its blobs.
+    /// The counts of the node's blobs.
     pub blobs: BlobCounts,
-    /// Its clock, in milliseconds since the Unix epoch.
+    /// The node's clock, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// Whether the caller is a member as of `applied_index`.
     pub knows_caller: bool,
-    /// The fingerprint of the secrets that it uses.
+    /// The fingerprint of the secrets that the node uses.
     pub secret: u32,
-    /// Distinguishes its process from another with the same id.
+    /// Distinguishes the node's process from another with the same id.
     pub process: Uuid,
-    /// The level of its state.
+    /// The level of the node's state.
     pub level: u32,
-    /// The levels of the state that its release supports.
+    /// The levels of the state that the node's release supports.
     pub levels: Levels,
 }
 
-/// A member's report about its log. The answer is the highest index that it had confirmed, as far as the called node
-/// remembers.
+/// A member's report about its log. The answer is the highest index that the member had confirmed, as far as the called
+/// node remembers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LogReport {
-    /// Its id.
+    /// The node's id.
     pub(crate) id: NodeId,
-    /// The highest committed index that it has on its disk; 0 if it does not know this yet.
+    /// The highest committed index that the node has on its disk; 0 if it does not know this yet.
     pub(crate) index: u64,
-    /// Whether it lacks entries that it had confirmed.
+    /// Whether the node lacks entries that it had confirmed.
     pub(crate) is_lost: bool,
 }
 
-/// What a node says about itself, so that others can reach it before DNS has its IP address. The answer is the [`Pong`] of
-/// a process that has the same id and answers at the same address, unless that is known to be the caller.
+/// What a node says about itself, so that others can reach it before DNS has its IP address. The answer is the [`Pong`]
+/// of a process that has the same id and answers at the same address, unless that is known to be the caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Introduction {
-    /// Its id.
+    /// The node's id.
     pub(crate) id: NodeId,
-    /// The address that it advertises.
+    /// The address that the node advertises.
     pub(crate) address: String,
-    /// See [`Pong::process`].
+    /// Distinguishes the node's process from another with the same id, like [`Pong::process`].
     pub(crate) process: Uuid,
 }
 
 /// Whether a node may take part at the address that it advertises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum MoveState {
-    /// It takes part, as far as it knows at the address that the cluster has.
+    /// The node takes part. As far as it knows, the cluster has its current address.
     Settled,
-    /// It has another address, and does not take part.
+    /// The node has a new address, and does not take part.
     Held,
-    /// It has another address, and takes part because an operator has confirmed the move.
+    /// The node has a new address, and takes part because an operator has confirmed the move.
     Confirmed,
 }
 
-/// A member's name and addresses, and what shows whether it has the member's current data.
+/// A member's name and addresses, with the term and the log index that show whether the caller has the member's current
+/// data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Announcement {
-    /// Its id.
+    /// The node's id.
     pub(crate) id: NodeId,
-    /// What it is configured with.
+    /// The name and addresses in the node's configuration.
     pub(crate) record: NodeRecord,
-    /// Whether it takes part.
+    /// Whether the node takes part.
     pub(crate) state: MoveState,
-    /// The term of its vote.
+    /// The term of the node's vote.
     pub(crate) term: u64,
-    /// The index of its last log entry.
+    /// The index of the node's last log entry.
     pub(crate) log_end: u64,
 }
 
@@ -305,28 +308,28 @@ pub(crate) enum AnnounceReply {
 /// The identity of a node, which need not be a member yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// Its name and addresses.
+    /// The node's name and addresses.
     pub record: NodeRecord,
-    /// The id of its cluster; `None` if it does not know one.
+    /// The id of the node's cluster; `None` if it does not know one.
     pub cluster_id: Option<Uuid>,
-    /// Whether its log is empty. A node with a log does not take part in creating a cluster.
+    /// Whether the node's log is empty. A node with a log does not take part in creating a cluster.
     pub empty: bool,
-    /// Its clock, in milliseconds since the Unix epoch.
+    /// The node's clock, in milliseconds since the Unix epoch.
     pub time_ms: u64,
 }
 
 /// A node's request to become a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JoinRequest {
-    /// Its id.
+    /// The node's id.
     pub(crate) id: NodeId,
-    /// Its name and addresses.
+    /// The node's name and addresses.
     pub(crate) record: NodeRecord,
-    /// The cluster that it wants to join.
+    /// The cluster that the node wants to join.
     pub(crate) cluster_id: Uuid,
-    /// The levels of the state that its release supports.
+    /// The levels of the state that the node's release supports.
     pub(crate) levels: Levels,
 }
 
@@ -344,11 +347,11 @@ pub(crate) enum JoinReply {
 /// The answer to a request to remove a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RemoveReply {
-    /// It was removed. If that was forced, says what may have been lost.
+    /// The member was removed. After a forced removal, the text says what may have been lost.
     Removed(Option<String>),
     /// There is no such member.
     Unknown,
-    /// The called node is not the leader, or no longer.
+    /// The called node is not the leader, or has just lost its leadership.
     NotLeader,
     /// The request was refused, for this reason.
     Refused(String),

@@ -1,4 +1,5 @@
-//! Where openraft's calls go. It keeps the record with which it has opened a connection, although the member may have moved.
+//! Decides where openraft's calls go. openraft itself keeps the record with which it has opened a connection, although
+//! the member may have moved since.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -23,11 +24,24 @@ type LoggedMembers = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
 #[derive(Clone, Default)]
 pub(crate) struct Routes {
     logged: Arc<OnceLock<LoggedMembers>>,
-    detours: Arc<Mutex<BTreeMap<NodeId, (String, Instant)>>>,
+    detours: Arc<Mutex<BTreeMap<NodeId, Detour>>>,
+}
+
+/// An address of a member that the log does not have yet.
+struct Detour {
+    address: String,
+    since: Instant,
+}
+
+impl Detour {
+    fn is_valid(&self) -> bool {
+        self.since.elapsed() < DETOUR_FOR
+    }
 }
 
 impl Routes {
-    /// Follows the membership of the Raft group, which only exists after its network.
+    /// Follows the membership of the Raft group. This is a separate step, because the group is created after its
+    /// network.
     pub(crate) fn follow(&self, logged: LoggedMembers) {
         self.logged.get_or_init(|| logged);
     }
@@ -40,20 +54,29 @@ impl Routes {
     /// Sends the calls for a member to an address that the log does not have yet.
     pub(crate) fn detour(&self, id: NodeId, address: &str) {
         let mut detours = self.detours.lock();
-        detours.retain(|_, (_, since)| since.elapsed() < DETOUR_FOR);
-        detours.insert(id, (address.to_owned(), Instant::now()));
+        detours.retain(|_, detour| detour.is_valid());
+        detours.insert(id, Detour { address: address.to_owned(), since: Instant::now() });
     }
 
     /// The addresses of all detours.
     pub(crate) fn detours(&self) -> Vec<String> {
         let detours = self.detours.lock();
-        detours.values().filter(|(_, since)| since.elapsed() < DETOUR_FOR).map(|(address, _)| address.clone()).collect()
+        detours.values().filter(|detour| detour.is_valid()).map(|detour| detour.address.clone()).collect()
     }
 
-    /// Where to call a member that had the record `known`.
+    /// Where to call a member: at its detour, or else at its address in the log, or else at the address in `known`.
     pub(crate) fn address(&self, id: NodeId, known: &NodeRecord) -> String {
-        let detour = self.detours.lock().get(&id).filter(|(_, since)| since.elapsed() < DETOUR_FOR).cloned();
-        let logged = || self.logged(id).map_or_else(|| known.peer_address.clone(), |record| record.peer_address);
-        detour.map_or_else(logged, |(address, _)| address)
+        if let Some(address) = self.detour_of(id) {
+            return address;
+        }
+        match self.logged(id) {
+            Some(record) => record.peer_address,
+            None => known.peer_address.clone(),
+        }
+    }
+
+    fn detour_of(&self, id: NodeId) -> Option<String> {
+        let detours = self.detours.lock();
+        detours.get(&id).filter(|detour| detour.is_valid()).map(|detour| detour.address.clone())
     }
 }

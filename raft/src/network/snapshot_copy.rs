@@ -33,19 +33,19 @@ const INSTALL_LIMIT: Duration = Duration::from_secs(600);
 pub(crate) const COPY_SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The pause before a failed call is repeated.
-const AGAIN_EACH: Duration = Duration::from_millis(200);
+const RETRY_EACH: Duration = Duration::from_millis(200);
 
 /// The interval at which a node that did not accept a copy is pinged.
-const ASKED_EACH: Duration = Duration::from_secs(1);
+const PING_EACH: Duration = Duration::from_secs(1);
 
 /// The follower's answer to a call.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum CopyReply {
-    /// It has stored what was sent.
+    /// The follower has stored what was sent.
     Taken,
-    /// All rows are installed as its state.
+    /// All rows are installed as the follower's state.
     Installed(VoteForm),
-    /// It is receiving, or has received, a copy from another leader.
+    /// The follower is receiving, or has received, a copy from another leader.
     Other,
 }
 
@@ -69,36 +69,36 @@ impl Sender<'_> {
             self.wait_until_it_answers().await;
             return Err(begun.err().unwrap_or_else(other_copy));
         }
+
         tracing::info!(node_id = format!("{:012x}", self.to), "sending a snapshot");
         let unreadable =
             |problem: &dyn Display| CallError::NoAnswer(format!("the state cannot be read: {problem}").as_str().into());
         let mut rows = state.stream().map_err(|problem| unreadable(&problem))?;
         for number in 0_u64.. {
             let read = spawn_blocking(move || (rows.next_chunk(CHUNK_BYTES), rows));
-            let (chunk, same) = read.await.map_err(|problem| unreadable(&problem))?;
-            rows = same;
+            let (chunk, remaining_rows) = read.await.map_err(|problem| unreadable(&problem))?;
+            rows = remaining_rows;
             let Some(mut chunk) = chunk.map_err(|problem| unreadable(&problem))? else { break };
             if Bug::SkipRow.is_planted() {
                 chunk.pop();
             }
             self.call(Call::CopyRows, &(copy, number, chunk), CALL_LIMIT).await?;
         }
+
         match self.call(Call::CopyEnd, &copy, INSTALL_LIMIT).await? {
             CopyReply::Installed(vote) => Ok(SnapshotResponse::new(vote.into())),
             CopyReply::Taken | CopyReply::Other => Err(CallError::NoAnswer("the copy was not installed".into())),
         }
     }
 
-    /// Waits until the node answers a ping: at least [`ASKED_EACH`], at most [`COPY_SILENCE_MAX`].
+    /// Waits until the node answers a ping: at least [`PING_EACH`], at most [`COPY_SILENCE_MAX`].
     async fn wait_until_it_answers(&self) {
         let answers = async {
             loop {
-                tokio::time::sleep(ASKED_EACH).await;
-                let address = self.address;
-                let pong = self
-                    .client
-                    .call::<_, Pong>(address, Some(self.to), Call::Ping, &NodeId::default(), ASKED_EACH)
-                    .await;
+                tokio::time::sleep(PING_EACH).await;
+                let caller = NodeId::default();
+                let pong: Result<Pong, CallError> =
+                    self.client.call(self.address, Some(self.to), Call::Ping, &caller, PING_EACH).await;
                 if pong.is_ok() {
                     return;
                 }
@@ -107,8 +107,9 @@ impl Sender<'_> {
         let _ = tokio::time::timeout(COPY_SILENCE_MAX, answers).await;
     }
 
+    /// Makes one call of the copy. Retries connection failures for up to [`COPY_SILENCE_MAX`].
     async fn call<Q: Serialize>(&self, call: Call, request: &Q, limit: Duration) -> Result<CopyReply, CallError> {
-        let mut broken_since = None;
+        let mut failing_since = None;
         loop {
             let reply = self.client.call(self.address, Some(self.to), call, request, limit).await;
             match reply {
@@ -116,12 +117,12 @@ impl Sender<'_> {
                 Ok(reply) => return Ok(reply),
                 Err(problem @ (CallError::Refused { .. } | CallError::Unreadable(_))) => return Err(problem),
                 Err(problem) => {
-                    let broken_for = broken_since.get_or_insert_with(Instant::now).elapsed();
-                    if broken_for > COPY_SILENCE_MAX {
+                    let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
+                    if failing_for > COPY_SILENCE_MAX {
                         return Err(problem);
                     }
                     tracing::debug!(error = %problem, "a copy of the state was interrupted; resuming it");
-                    tokio::time::sleep(AGAIN_EACH).await;
+                    tokio::time::sleep(RETRY_EACH).await;
                 }
             }
         }

@@ -1,5 +1,7 @@
 //! Implements openraft's network with calls to the peer port.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -14,15 +16,16 @@ use serde::de::DeserializeOwned;
 use super::snapshot_copy::Sender;
 use super::{Call, CallError, Confirmed, RaftClient, Routes};
 use crate::member::{NodeId, NodeRecord};
-use crate::state_store::snapshot::{Copy, Snapshot};
+use crate::state_store::Counters;
+use crate::state_store::snapshot::{Snapshot, SnapshotRows};
 use crate::types::{TypeConfig, Vote};
 use crate::wire::forms::{AppendForm, AppendedForm, ElectedForm, ElectionForm, TransferForm, TransferredForm};
 
-/// A batch of entries may have to wait for the follower's sync. openraft's own limit is the heartbeat interval: one
-/// slow sync would cause everything to be sent again.
+/// How long a call with entries may take. It may have to wait for the follower's sync. openraft's own limit is the
+/// heartbeat interval: one slow sync would cause everything to be sent again.
 const APPEND_LIMIT: Duration = Duration::from_secs(5);
 
-/// A vote waits for one sync on the other node.
+/// How long a request for a vote or a handover may take. A vote waits for one sync on the other node.
 const VOTE_LIMIT: Duration = Duration::from_secs(2);
 
 /// How long openraft waits before it retries an unreachable node.
@@ -31,7 +34,7 @@ const RETRY_EACH: Duration = Duration::from_millis(200);
 /// Creates connections for openraft.
 pub(crate) struct Network {
     pub(crate) client: RaftClient,
-    pub(crate) counters: std::sync::Arc<crate::state_store::Counters>,
+    pub(crate) counters: Arc<Counters>,
     pub(crate) confirmed: Confirmed,
     pub(crate) routes: Routes,
 }
@@ -39,7 +42,7 @@ pub(crate) struct Network {
 /// The connection to one node.
 pub(crate) struct Connection {
     client: RaftClient,
-    counters: std::sync::Arc<crate::state_store::Counters>,
+    counters: Arc<Counters>,
     confirmed: Confirmed,
     routes: Routes,
     target: NodeId,
@@ -81,10 +84,11 @@ impl Connection {
         self.routes.address(self.target, &self.record)
     }
 
-    /// What to tell openraft about the vote with which the target has answered this node's own, `sent`.
+    /// The vote to pass to openraft after the target has answered this node's vote `sent` with `answered`.
     ///
-    /// If it names this node, a copy that has taken its place may have won it. openraft would go on leading in the copy's term, with
-    /// its own log. So it gets a vote for another node in that term instead, and steps down.
+    /// If `answered` is a different vote that names this node, a copy that has taken this node's place may have won it.
+    /// openraft would go on leading in the copy's term, with its own log. So it gets a vote for another node in that
+    /// term instead, and steps down.
     fn newer_vote(&self, sent: Vote, answered: Vote) -> Vote {
         if answered == sent || answered.leader_id.node_id != sent.leader_id.node_id {
             return answered;
@@ -92,8 +96,8 @@ impl Connection {
         Vote::new(answered.leader_id.term, self.target)
     }
 
-    /// Asks for a vote. That of a node that lacks a part of the log that it had confirmed does not count: its log no longer
-    /// shows which candidates have everything.
+    /// Asks for a vote. The vote of a node that lacks a part of the log that it had confirmed does not count: its log
+    /// no longer shows which candidates have everything.
     async fn ask_for_vote(
         &self,
         call: Call,
@@ -110,8 +114,8 @@ impl Connection {
     }
 }
 
-/// If the node does not answer, or is not the intended one, openraft is told «unreachable», so that it retries with
-/// pauses.
+/// Converts the error of a call for openraft. A node that cannot be reached or refuses the call, for example because it
+/// is not the intended one, counts as unreachable, so that openraft retries with pauses.
 fn rpc_error(problem: CallError) -> RPCError<TypeConfig> {
     match problem {
         CallError::Unreachable(_) | CallError::Refused { .. } => RPCError::Unreachable(Unreachable::new(&problem)),
@@ -120,7 +124,7 @@ fn rpc_error(problem: CallError) -> RPCError<TypeConfig> {
 }
 
 impl RaftNetworkV2<TypeConfig> for Connection {
-    type SnapshotData = Copy;
+    type SnapshotData = SnapshotRows;
 
     async fn append_entries(
         &mut self,
@@ -131,15 +135,18 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let confirmed = self.confirmed.expected(self.target, term);
         let appended = self.call::<_, AppendedForm>(Call::Append, &AppendForm::from(&rpc), APPEND_LIMIT).await?;
         let previous = rpc.prev_log_id.map_or(0, |previous| previous.index);
-        // Nothing is known of a node with an empty log.
+
+        // The range begins at 1, because 0 means that nothing is known about the node's log.
         if appended == AppendedForm::Conflict && (1..=confirmed).contains(&previous) {
-            // openraft would send the same again at once, for ever.
+            // openraft would repeat the same request at once, forever.
             self.confirmed.set_lost(self.target, true);
             return Err(RPCError::Unreachable(Unreachable::from_string("it lacks log entries that it had confirmed")));
         }
         if appended == AppendedForm::All {
-            self.confirmed.matched(self.target, term, rpc.entries.last().map_or(previous, |last| last.log_id.index));
+            let last_index = rpc.entries.last().map_or(previous, |last| last.log_id.index);
+            self.confirmed.matched(self.target, term, last_index);
         }
+
         match appended.into_result(&rpc) {
             Some(Err(AppendError::HigherVote(vote))) => {
                 Ok(Err(AppendError::HigherVote(self.newer_vote(rpc.vote, vote))))
@@ -180,11 +187,11 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + openraft::OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let Copy::State(state) = snapshot.snapshot else {
+        let SnapshotRows::State(state) = snapshot.snapshot else {
             return Err(StreamingError::Network(NetworkError::from_string("this snapshot has no rows to send")));
         };
         let address = self.address();
-        // Otherwise, the copy would wait a minute for the old address.
+        // Ends the copy if the member moves. Otherwise, the copy would wait a minute for the old address.
         let moved = async {
             while self.address() == address {
                 tokio::time::sleep(RETRY_EACH).await;
@@ -196,9 +203,12 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             () = moved => Err(StreamingError::Unreachable(Unreachable::from_string("it has moved during the copy"))),
             sent = sender.send(vote, &state) => {
                 let response = sent.map_err(|problem| StreamingError::from(rpc_error(problem)))?;
-                let index = snapshot.meta.last_log_id.filter(|_| response.vote == vote).map_or(0, |last| last.index);
+                let index = match snapshot.meta.last_log_id {
+                    Some(last) if response.vote == vote => last.index,
+                    _ => 0,
+                };
                 self.confirmed.matched(self.target, vote.leader_id.term, index);
-                self.counters.sent.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+                self.counters.sent.fetch_add(1, Ordering::Relaxed);
                 Ok(SnapshotResponse::new(self.newer_vote(vote, response.vote)))
             }
         }

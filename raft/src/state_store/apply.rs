@@ -27,9 +27,9 @@ use crate::wire::{self, Kind};
 const CHUNK_ROWS: usize = 20_000;
 
 /// The state is synced in the background when this many bytes of it are not on disk.
-const FLUSH_EACH: u64 = 8 << 20;
+const FLUSH_EACH_BYTES: u64 = 8 << 20;
 
-/// The apply thread.
+/// The state of the apply thread.
 pub(super) struct Worker {
     pub(super) store: StateRows,
     pub(super) levels: Levels,
@@ -68,13 +68,14 @@ impl Derived {
 impl Worker {
     pub(super) fn run(&mut self, job: Job) {
         match job {
-            Job::Apply(work, applied, done) => {
+            Job::Apply { work, applied, done } => {
                 // The receiver is only dropped when the node stops.
                 let _ = done.send(self.apply_all(work, applied));
-                self.flush_beside();
+                self.flush_in_background();
             }
-            Job::Mark(done) => {
-                let _ = done.send(self.store.write(&vec![(keys::snapshot_marker(), Some(vec![1]))]));
+            Job::MarkSnapshot { done } => {
+                let marker = vec![(keys::snapshot_marker(), Some(vec![1]))];
+                let _ = done.send(self.store.write(&marker));
             }
         }
     }
@@ -88,6 +89,7 @@ impl Worker {
         Ok(applied)
     }
 
+    /// Applies entries from `work` until their rows fill a batch, stores the batch, and publishes the results.
     fn apply(&mut self, work: &mut IntoIter<Work>, mut applied: Applied) -> Result<Applied, StorageError> {
         if self.derived.generation != self.store.generation() {
             self.derived = Derived::of(&self.store, &self.checksums)?;
@@ -103,8 +105,9 @@ impl Worker {
             ClusterLayout::load(&reader)?,
             requests,
         );
+
         let mut answers = Vec::new();
-        let mut named = Vec::new();
+        let mut applied_blobs = Vec::new();
         let mut files = Vec::new();
         let mut are_same_members = true;
         for (entry, responder) in work {
@@ -125,20 +128,26 @@ impl Worker {
                     let answer = state_machine::apply(&mut state, &proposal)?;
                     let collected = state.take_collected().into_iter();
                     files.extend(collected.map(|(index, digest)| File::Collected { index, digest }));
-                    let content = proposal.command.content().filter(|_| answer.result.is_ok());
-                    if let Some(Content { repository, digest, size, body: Body::File { .. } }) = content {
+                    if answer.result.is_ok()
+                        && let Some(Content { repository, digest, size, body: Body::File { .. } }) =
+                            proposal.command.content()
+                    {
                         files.push(File::Named { digest });
-                        named.push(AppliedBlob::Linked { digest, size, replicas: state.rules().replicas(repository) });
+                        let replicas = state.rules().replicas(repository);
+                        applied_blobs.push(AppliedBlob::Linked { digest, size, replicas });
                     }
                     answer
                 }
             };
             applied.log_id = Some(log_id);
-            answers.extend(responder.map(|responder| (responder, answer)));
+            if let Some(responder) = responder {
+                answers.push((responder, answer));
+            }
             if state.rows() >= CHUNK_ROWS {
                 break;
             }
         }
+
         // Checked before anything is stored: if these entries raised the level too far, everything computed here is
         // discarded.
         let level = state.level()?;
@@ -147,15 +156,17 @@ impl Worker {
         let rules = state.current_rules();
         let layout = state.layout().clone();
         if files.iter().any(|file| matches!(file, File::Collected { .. })) {
-            named.push(AppliedBlob::Collected);
+            applied_blobs.push(AppliedBlob::Collected);
         }
+
+        // One batch stores the changed rows, the applied position and the checksum.
         let mut rows = Vec::new();
-        let mut changed = *checksum;
+        let mut new_checksum = *checksum;
         for (key, value) in state.into_rows() {
             let former = reader.get(&key)?;
             // Putting a manifest again, for example under another tag, writes the row with its content again.
             if former != value {
-                changed.replace(&key, former.as_deref(), value.as_deref());
+                new_checksum.replace(&key, former.as_deref(), value.as_deref());
                 rows.push((key, value));
             }
         }
@@ -167,32 +178,43 @@ impl Worker {
         let applied_rows = long_rows::split(keys::applied(), wire::encode(Kind::Row, &row)?)?;
         rows.extend(applied_rows.into_iter().map(|(key, value)| (key, Some(value))));
         let index = applied.log_id.map_or(0, |log_id| log_id.index);
-        let (key, value) = changed.row(index)?;
+        let (key, value) = new_checksum.row(index)?;
         rows.push((key, Some(value)));
         self.store.write(&rows)?;
-        *checksum = changed;
-        changed.publish(index, &self.checksums);
+
+        *checksum = new_checksum;
+        new_checksum.publish(index, &self.checksums);
         cache.written(&rows);
         *stored_rules = rules.clone();
+
         let former = self.progress.borrow().clone();
-        let progress = match are_same_members && former.layout_revision == layout.revision {
-            true => Progress { index, level, ..former },
-            false => progress_at(&applied, &layout, level),
+        let progress = if are_same_members && former.layout_revision == layout.revision {
+            Progress { index, level, ..former }
+        } else {
+            progress_at(&applied, &layout, level)
         };
-        // Before these entries count as applied: a promise with their index must take them into account.
+        // This comes before the entries count as applied, because a promise with their index must take them into
+        // account.
         self.promises.applied(progress.index, files);
-        self.rules.send_if_modified(|former| !Arc::ptr_eq(&std::mem::replace(former, rules.clone()), &rules));
-        for blob in named {
-            // There is no receiver until the node has started. It then compares all blobs.
+        self.rules.send_if_modified(|published| {
+            let is_modified = !Arc::ptr_eq(published, &rules);
+            *published = rules.clone();
+            is_modified
+        });
+        for blob in applied_blobs {
+            // There is no receiver until the node has started. The node then compares all blobs.
             let _ = self.blobs.send(blob);
         }
         self.progress.send_replace(progress);
-        answers.into_iter().for_each(|(responder, answer)| responder.send(answer));
+        for (responder, answer) in answers {
+            responder.send(answer);
+        }
         Ok(applied)
     }
 
-    fn flush_beside(&self) {
-        if self.store.unflushed_bytes() < FLUSH_EACH || self.flushing.swap(true, Ordering::AcqRel) {
+    /// Starts a thread that syncs the state, if enough bytes are unsynced and no such thread is running.
+    fn flush_in_background(&self) {
+        if self.store.unflushed_bytes() < FLUSH_EACH_BYTES || self.flushing.swap(true, Ordering::AcqRel) {
             return;
         }
         let store = self.store.clone();
@@ -209,6 +231,7 @@ impl Worker {
     }
 }
 
+/// The answer to an entry without a command.
 fn done_at(revision: u64) -> Answer {
     Answer { revision, result: Ok(Outcome::Done) }
 }

@@ -14,18 +14,18 @@ use crate::machine::{StateRows, spawn_blocking, spawn_thread};
 use crate::types::{SnapshotMeta, TypeConfig};
 
 /// A snapshot as openraft passes it on.
-pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Copy>;
+pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotRows>;
 
 /// The data of a snapshot.
-pub(crate) enum Copy {
+pub(crate) enum SnapshotRows {
     /// This node's state, at the snapshot's log id or a later one.
     State(StateRows),
     /// Rows from the leader that are to be installed.
     Received(Received),
 }
 
-/// Rows from the leader that are not installed yet. If openraft drops them, it does so on its own task, so a separate
-/// thread deletes them, because that takes time.
+/// Rows from the leader that are not installed yet. Deleting them takes time, and openraft may drop them on its own
+/// task, so a separate thread deletes them.
 pub(crate) struct Received(Option<Box<dyn Install>>);
 
 impl Received {
@@ -41,7 +41,7 @@ impl Received {
 impl Drop for Received {
     fn drop(&mut self) {
         if let Some(install) = self.0.take() {
-            // If no thread can be started, it is dropped here.
+            // If no thread can be started, the rows are deleted on this one.
             let _ = spawn_thread("copy-given-up", move || drop(install));
         }
     }
@@ -56,16 +56,16 @@ pub(crate) struct Builder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    type SnapshotData = Copy;
+    type SnapshotData = SnapshotRows;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let (done, waits) = oneshot::channel();
-        self.jobs.send(Job::Mark(done)).await.map_err(|_| StorageError::Closed)?;
-        waits.await.map_err(|_| StorageError::Closed)??;
+        let (done, marked) = oneshot::channel();
+        self.jobs.send(Job::MarkSnapshot { done }).await.map_err(|_| StorageError::Closed)?;
+        marked.await.map_err(|_| StorageError::Closed)??;
         // After the flush, the disk has everything up to `meta`, and the marker. It may also have later entries.
         let store = self.store.clone();
         spawn_blocking(move || store.flush()).await.map_err(io::Error::other)??;
         self.counters.built.fetch_add(1, Ordering::Relaxed);
-        Ok(Snapshot { meta: self.meta.clone(), snapshot: Copy::State(self.store.clone()) })
+        Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotRows::State(self.store.clone()) })
     }
 }
