@@ -1,5 +1,5 @@
-//! Which account has which password or token, and what has ended (invariant I41). These rows count towards no limit of
-//! documents, and no time deletes them.
+//! Records which account has which password or token, and which of these secrets have ended (invariant I41). The rows
+//! do not count towards any limit on documents, and never expire.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +18,9 @@ use crate::secrets::{
 /// How many rows one scan reads.
 const PAGE: usize = 500;
 
-/// Records what the documents of earlier levels say, unless that is complete already. `held` completes it. Until then, no
-/// command changes an account, so all nodes that propose this have read the same documents.
+/// Records the secrets from the documents of earlier levels, unless their adoption is already complete. A command with
+/// `held` completes the adoption. Until then, no command changes an account, so all nodes that propose the adoption
+/// have read the same documents.
 pub(super) fn adopt(state: &mut State<'_>, ended: &EndedRecords, held: Option<&[HeldSecrets]>) -> Applied {
     if state.exists(&keys::accounts_adopted())? {
         return Ok(Ok(Outcome::Done));
@@ -34,7 +35,7 @@ pub(super) fn adopt(state: &mut State<'_>, ended: &EndedRecords, held: Option<&[
     Ok(Ok(Outcome::Done))
 }
 
-/// Changes documents, unless an account would get a secret that it cannot have. Whatever an account loses has ended.
+/// Changes documents, unless an account would get a secret that it may not have. The secrets that accounts lose end.
 pub(super) fn change(state: &mut State<'_>, change: &AccountsChange) -> Applied {
     if !state.exists(&keys::accounts_adopted())?
         || !describes_all_accounts(change)
@@ -45,72 +46,83 @@ pub(super) fn change(state: &mut State<'_>, change: &AccountsChange) -> Applied 
     if let Err(refusal) = documents::change_batch(state, &change.documents)? {
         return Ok(Err(refusal));
     }
+
     let disabled: BTreeSet<Fingerprint> = state.get(&keys::disabled_secrets())?.unwrap_or_default();
-    let is_mirrored =
-        change.terms.origin == AccountOrigin::Mirrored && !(change.held.is_empty() && change.ended.is_empty());
-    // Earlier releases and backups have left accounts with ended secrets that work. Operators are only warned of those.
-    let tolerated = if is_mirrored { &ended_among_held(state)? - &disabled } else { BTreeSet::new() };
+    let has_secrets = !change.held.is_empty() || !change.ended.is_empty();
+    let is_mirrored = change.terms.origin == AccountOrigin::Mirrored && has_secrets;
+    // Earlier releases and backups have left accounts with secrets that work although they have ended. These secrets
+    // are not disabled, and operators only get a warning.
+    let mut tolerated = BTreeSet::new();
+    if is_mirrored {
+        tolerated = ended_among_held(state)?;
+        tolerated.retain(|secret| !disabled.contains(secret));
+    }
+
     replace_secrets(state, change, &disabled)?;
     merge(state, &change.ended)?;
     end_held(state, &change.disabled)?;
     for account in &change.revoked {
         revoke(state, account, change.now_ms)?;
     }
+
     if is_mirrored || !disabled.is_empty() || !change.disabled.is_empty() {
-        let mut now = ended_among_held(state)?;
-        now.retain(|secret| {
-            disabled.contains(secret)
-                || change.disabled.contains(secret)
-                || (is_mirrored && !tolerated.contains(secret))
+        let mut disabled_after = ended_among_held(state)?;
+        disabled_after.retain(|secret| {
+            let has_ended_at_source = is_mirrored && !tolerated.contains(secret);
+            disabled.contains(secret) || change.disabled.contains(secret) || has_ended_at_source
         });
-        if now != disabled {
+        if disabled_after != disabled {
             state.put(keys::kind_revision(DocumentKind::Revocations), &state.index())?;
-            state.replace(keys::disabled_secrets(), &now)?;
+            state.replace(keys::disabled_secrets(), &disabled_after)?;
         }
     }
     Ok(Ok(Outcome::Done))
 }
 
-/// The secrets that have ended although an account has them, as the fingerprints with the names.
+/// The [named](AccountSecret::named) fingerprints of the secrets that have ended although an account still has them.
 fn ended_among_held(state: &State<'_>) -> Result<BTreeSet<Fingerprint>, StorageError> {
     let prefix = keys::all_held_secrets();
     let mut found = BTreeSet::new();
-    let mut after = None;
-    loop {
-        for (key, _) in state.scan_some(&prefix, after.take().as_deref(), PAGE)? {
-            let account = keys::text_after(&key, prefix.len())?;
-            for secret in state.held_by(&account)? {
-                if state.has_ended_for(&account, secret)? {
-                    found.insert(secret.named);
-                }
+    for row in state.scan_all(&prefix, PAGE) {
+        let (key, _) = row?;
+        let account: DocumentName = keys::text_after(&key, prefix.len())?;
+        for secret in state.held_by(&account)? {
+            if state.has_ended_for(&account, secret)? {
+                found.insert(secret.named);
             }
-            after = Some(key);
-        }
-        if after.is_none() {
-            return Ok(found);
         }
     }
+    Ok(found)
 }
 
-/// Ends secrets that their accounts keep.
+/// Ends the secrets with these [named](AccountSecret::named) fingerprints, although their accounts keep them.
 fn end_held(state: &mut State<'_>, named: &[Fingerprint]) -> Result<(), StorageError> {
     for &fingerprint in named {
         for account in state.holders(fingerprint, 1)? {
-            for secret in state.held_by(&account)?.into_iter().filter(|secret| secret.named == fingerprint) {
-                end(state, &account, secret)?;
+            for secret in state.held_by(&account)? {
+                if secret.named == fingerprint {
+                    end(state, &account, secret)?;
+                }
             }
         }
     }
     Ok(())
 }
 
+/// Whether a change states the secrets of exactly the users and robots whose documents it changes.
 fn describes_all_accounts(change: &AccountsChange) -> bool {
-    let names = change.documents.changes.iter().map(|DocumentChange { name, .. }| name);
-    let accounts =
-        BTreeSet::from_iter(names.filter(|name| matches!(name.kind(), DocumentKind::User | DocumentKind::Robot)));
-    accounts == change.held.iter().map(|held| &held.account).collect()
+    let mut changed = BTreeSet::new();
+    for DocumentChange { name, .. } in &change.documents.changes {
+        if matches!(name.kind(), DocumentKind::User | DocumentKind::Robot) {
+            changed.insert(name);
+        }
+    }
+    let described: BTreeSet<&DocumentName> = change.held.iter().map(|held| &held.account).collect();
+    changed == described
 }
 
+/// Gives the accounts of a change their new secrets, and ends the secrets that they lose. A token that moves to another
+/// robot does not end.
 fn replace_secrets(
     state: &mut State<'_>,
     change: &AccountsChange,
@@ -121,15 +133,22 @@ fn replace_secrets(
     for HeldSecrets { account, secrets } in &change.held {
         let former = state.held_by(account)?;
         for &secret in secrets {
-            if !former.contains(&secret) || (change.terms.revives && disabled.contains(&secret.named)) {
+            let is_revived = change.terms.revives && disabled.contains(&secret.named);
+            if !former.contains(&secret) || is_revived {
                 gained.insert(secret.plain);
                 gain(state, change, account, secret)?;
             }
         }
-        lost.extend(former.into_iter().filter(|secret| !secrets.contains(secret)).map(|secret| (account, secret)));
+        for secret in former {
+            if !secrets.contains(&secret) {
+                lost.push((account, secret));
+            }
+        }
         hold(state, account, secrets)?;
     }
-    // The other site says what has ended. A copy may lose a token in one entry, and get it under another name in the next.
+
+    // For mirrored accounts, the other site says which secrets have ended. A copied account may lose a token in one
+    // entry, and the token may return under another name in the next entry.
     if change.terms.origin == AccountOrigin::Mirrored {
         return Ok(());
     }
@@ -142,7 +161,7 @@ fn replace_secrets(
     Ok(())
 }
 
-/// Makes a secret valid that an account is about to get.
+/// Revives a secret that an account is about to get, if the secret has ended.
 fn gain(
     state: &mut State<'_>,
     change: &AccountsChange,
@@ -153,11 +172,12 @@ fn gain(
     for fingerprint in fingerprints {
         match change.terms.origin {
             AccountOrigin::Mirrored => {}
-            // Nobody has asked for it, so this leaves no mark that would revive the secret at other sites.
+            // Nobody has asked for the revival, so it must not add a mark that would revive the secret at other sites.
             AccountOrigin::Copied => forget(state, fingerprint)?,
             AccountOrigin::Applied | AccountOrigin::Restored => {
-                if set_ended(state, account, fingerprint, false)? && !has_tokens(account) {
-                    // Personal tokens are tied to the hash, and nobody has asked for them.
+                let was_revived = set_ended(state, account, fingerprint, false)?;
+                if was_revived && !has_tokens(account) {
+                    // Personal tokens are tied to the password's hash, and nobody has asked to revive them.
                     revoke(state, account.as_str(), change.now_ms)?;
                 }
             }
@@ -166,12 +186,14 @@ fn gain(
     Ok(())
 }
 
+/// Ends a secret under both of its fingerprints.
 fn end(state: &mut State<'_>, account: &DocumentName, secret: AccountSecret) -> Result<(), StorageError> {
     set_ended(state, account, secret.plain, true)?;
-    set_ended(state, account, secret.named, true).map(drop)
+    set_ended(state, account, secret.named, true)?;
+    Ok(())
 }
 
-/// Adds marks until a secret has ended, or is valid. Returns whether that was necessary.
+/// Adds marks until a secret has ended or is valid, as `has_ended` demands. Returns whether any mark was added.
 fn set_ended(
     state: &mut State<'_>,
     account: &DocumentName,
@@ -179,13 +201,13 @@ fn set_ended(
     has_ended: bool,
 ) -> Result<bool, StorageError> {
     let mut is_changed = false;
-    // It takes more than one if an earlier mark was dropped, and later ones are still there.
+    // Several marks are needed if an earlier mark was dropped while later marks are still recorded.
     for _ in 0..ENDED_MAX {
         if state.has_ended(fingerprint)? == has_ended {
             break;
         }
-        let fingerprints = vec![fingerprint.mark(state.marks(fingerprint)?)];
-        add(state, account.as_str(), &EndedRecord { revoked_ms: 0, fingerprints })?;
+        let next_mark = fingerprint.mark(state.marks(fingerprint)?);
+        add(state, account.as_str(), &EndedRecord { revoked_ms: 0, fingerprints: vec![next_mark] })?;
         is_changed = true;
     }
     Ok(is_changed)
@@ -193,11 +215,13 @@ fn set_ended(
 
 /// Replaces the secrets that an account has.
 fn hold(state: &mut State<'_>, account: &DocumentName, secrets: &[AccountSecret]) -> Result<(), StorageError> {
-    for fingerprint in state.held_by(account)?.iter().flat_map(|secret| [secret.plain, secret.named]) {
-        state.delete(keys::secret_holder(fingerprint, account));
+    for secret in state.held_by(account)? {
+        state.delete(keys::secret_holder(secret.plain, account));
+        state.delete(keys::secret_holder(secret.named, account));
     }
-    for fingerprint in secrets.iter().flat_map(|secret| [secret.plain, secret.named]) {
-        state.put(keys::secret_holder(fingerprint, account), &())?;
+    for secret in secrets {
+        state.put(keys::secret_holder(secret.plain, account), &())?;
+        state.put(keys::secret_holder(secret.named, account), &())?;
     }
     if secrets.is_empty() {
         state.delete(keys::held_secrets(account));
@@ -206,20 +230,27 @@ fn hold(state: &mut State<'_>, account: &DocumentName, secrets: &[AccountSecret]
     state.put(keys::held_secrets(account), &secrets)
 }
 
+/// Merges records into the stored records. A fingerprint of [`UNKNOWN_ACCOUNT`] is skipped if it is already recorded,
+/// or if an account has that secret.
 fn merge(state: &mut State<'_>, ended: &EndedRecords) -> Result<(), StorageError> {
-    for (account, record) in ended.iter().filter(|(account, _)| *account != UNKNOWN_ACCOUNT) {
-        add(state, account, record)?;
+    for (account, record) in ended {
+        if account != UNKNOWN_ACCOUNT {
+            add(state, account, record)?;
+        }
     }
+
     let mut unknown = EndedRecord::default();
-    for &fingerprint in ended.get(UNKNOWN_ACCOUNT).iter().flat_map(|record| &record.fingerprints) {
-        if !state.is_recorded(fingerprint)? && state.holders(fingerprint, 1)?.is_empty() {
-            unknown.fingerprints.push(fingerprint);
+    if let Some(record) = ended.get(UNKNOWN_ACCOUNT) {
+        for &fingerprint in &record.fingerprints {
+            if !state.is_recorded(fingerprint)? && state.holders(fingerprint, 1)?.is_empty() {
+                unknown.fingerprints.push(fingerprint);
+            }
         }
     }
     add(state, UNKNOWN_ACCOUNT, &unknown)
 }
 
-/// Adds to the record of an account.
+/// Adds marks and a revocation to the record of an account. Beyond [`ENDED_MAX`] marks, the oldest are dropped.
 fn add(state: &mut State<'_>, account: &str, added: &EndedRecord) -> Result<(), StorageError> {
     let mut record = record_of(state, account)?;
     let mut is_changed = added.revoked_ms > record.revoked_ms;
@@ -244,35 +275,43 @@ fn forget(state: &mut State<'_>, secret: Fingerprint) -> Result<(), StorageError
     if !state.has_ended(secret)? {
         return Ok(());
     }
-    let fingerprint = secret.mark(state.marks(secret)? - 1);
-    let prefix = keys::ended_secret(fingerprint);
+    let last_mark = secret.mark(state.marks(secret)? - 1);
+    let prefix = keys::ended_secret(last_mark);
     let rows = state.scan_some(&prefix, None, PAGE)?;
     for (key, _) in &rows {
         let account: String = keys::text_after(key, prefix.len())?;
         let mut record = record_of(state, &account)?;
-        record.fingerprints.retain(|other| *other != fingerprint);
+        record.fingerprints.retain(|other| *other != last_mark);
         store(state, &account, &record)?;
         state.delete(key.clone());
     }
     Ok(())
 }
 
-/// A token contains the last revocation that its node knew, and ends when there is a later one. So the new time is later than
-/// each that such a token can contain, whatever the clock says.
+/// Revokes the personal tokens and sessions of a user, or of all users of an issuer.
+///
+/// A token contains the time of the last revocation that its node knew, and ends when there is a later revocation. So
+/// the new time must be later than every time that such a token can contain, whatever the clock says.
 fn revoke(state: &mut State<'_>, account: &str, now_ms: u64) -> Result<(), StorageError> {
     let mut last_ms = record_of(state, account)?.revoked_ms;
-    if let Some((issuer, _)) = account.strip_prefix("user/").and_then(|name| name.split_once('/')) {
-        last_ms = last_ms.max(record_of(state, &format!("issuer/{issuer}"))?.revoked_ms);
+    if let Some(user) = account.strip_prefix("user/")
+        && let Some((issuer, _)) = user.split_once('/')
+    {
+        let issuer_record = record_of(state, &format!("issuer/{issuer}"))?;
+        last_ms = last_ms.max(issuer_record.revoked_ms);
     }
     if let Some(issuer) = account.strip_prefix("issuer/") {
         let users = keys::ended_record(&format!("user/{issuer}/"));
         let mut after = None;
         while let Some((key, _)) = state.first_after(&users, after.as_deref())? {
-            last_ms = last_ms.max(state.get::<EndedRecord>(&key)?.unwrap_or_default().revoked_ms);
+            let user_record: EndedRecord = state.get(&key)?.unwrap_or_default();
+            last_ms = last_ms.max(user_record.revoked_ms);
             after = Some(key);
         }
     }
-    add(state, account, &EndedRecord { revoked_ms: now_ms.max(last_ms.saturating_add(1)), fingerprints: Vec::new() })
+
+    let revoked_ms = now_ms.max(last_ms.saturating_add(1));
+    add(state, account, &EndedRecord { revoked_ms, fingerprints: Vec::new() })
 }
 
 fn record_of(state: &State<'_>, account: &str) -> Result<EndedRecord, StorageError> {
@@ -293,10 +332,11 @@ impl SecretIndex for State<'_> {
 
     fn holders(&self, fingerprint: Fingerprint, limit: usize) -> Result<Vec<DocumentName>, StorageError> {
         let prefix = keys::secret_holders(fingerprint);
-        self.scan_some(&prefix, None, limit)?.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
+        let rows = self.scan_some(&prefix, None, limit)?;
+        rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
     }
 
     fn is_recorded(&self, mark: Fingerprint) -> Result<bool, StorageError> {
-        Ok(self.first_after(&keys::ended_secret(mark), None)?.is_some())
+        self.has_rows(&keys::ended_secret(mark))
     }
 }

@@ -27,16 +27,18 @@ pub(super) fn link(
     if let Some(refusal) = over_quota(state, repository, digest, size)? {
         return Ok(Err(refusal));
     }
+
     let mut blob = record_body(state, digest, size, body)?;
     let inline = matches!(body, Body::Inline(_));
-    if put_link(state, repository, digest, &mut blob, inline)? {
+    let is_new = put_link(state, repository, digest, &mut blob, inline)?;
+    if is_new {
         note_if_late(state, repository, digest)?;
     }
     uses::put_blob(state, digest, blob, state.time_ms())?;
     Ok(Ok(Outcome::Done))
 }
 
-/// Makes a blob of another repository part of this one. `from` is the source; `None` allows any.
+/// Adds a blob of another repository to `repository`. `from` is the source repository; `None` allows any.
 pub(super) fn mount(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -60,22 +62,31 @@ pub(super) fn mount(
     if let Some(refusal) = over_quota(state, repository, digest, size)? {
         return Ok(Err(refusal));
     }
-    if put_link(state, repository, digest, &mut blob, inline)? {
+
+    let is_new = put_link(state, repository, digest, &mut blob, inline)?;
+    if is_new {
         state.put(keys::blob(digest), &blob)?;
         note_if_late(state, repository, digest)?;
     }
     Ok(Ok(Outcome::Mounted { size }))
 }
 
-/// Tells followers of a new blob if they have copied a manifest without it.
+/// Records a change for followers if a present manifest already names a new blob: they may have copied that manifest
+/// without the blob.
 fn note_if_late(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
     if state.rules().missing_content(repository) != MissingContent::All || state.level()? < level::SITES {
         return Ok(());
     }
-    if state.get::<LinkRecord>(&keys::link(repository, digest))?.is_some_and(|link| link.uses > link.former_uses) {
+    let link: Option<LinkRecord> = state.get(&keys::link(repository, digest))?;
+    if link.as_ref().is_some_and(has_present_uses) {
         history::manifest_changed(state, Changed::LateBlob, repository, digest)?;
     }
     Ok(())
+}
+
+/// Whether a manifest that has not been deleted names the blob.
+fn has_present_uses(link: &LinkRecord) -> bool {
+    link.uses > link.former_uses
 }
 
 /// The refusal if a repository does not hold the blob yet, and has no room for it.
@@ -86,37 +97,45 @@ fn over_quota(
     size: u64,
 ) -> Result<Option<Refusal>, StorageError> {
     // Only the manifest that follows shows whether a blob belongs to a signature.
-    let refusal = sizes::over_quota(state, repository, size, true)?;
-    Ok(if refusal.is_some() && state.exists(&keys::link(repository, digest))? { None } else { refusal })
+    let may_be_signature = true;
+    let refusal = sizes::over_quota(state, repository, size, may_be_signature)?;
+    if refusal.is_some() && state.exists(&keys::link(repository, digest))? {
+        return Ok(None);
+    }
+    Ok(refusal)
 }
 
 /// Removes a blob from a repository. Its bytes stay until they are collected.
 pub(super) fn unlink(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Applied {
     let link: Option<LinkRecord> = state.get(&keys::link(repository, digest))?;
-    let is_used = link.as_ref().is_some_and(|link| link.uses > link.former_uses);
+    let is_used = link.as_ref().is_some_and(has_present_uses);
     if is_used
         && state.level()? >= level::WHOLE_IMAGES
         && state.rules().missing_content(repository) != MissingContent::All
     {
         return Ok(Err(Refusal::BlobInUse));
     }
-    if let Some(link) = link.filter(|_| !is_used)
+
+    if let Some(link) = link
+        && !is_used
         && state.level()? >= level::UNDO
     {
         shelf::put(state, repository, digest, &link)?;
     }
-    match remove_link(state, repository, digest, state.time_ms())? {
-        true => Ok(Ok(Outcome::Done)),
-        false => Ok(Err(state.unknown(repository, Refusal::BlobUnknown)?)),
+    let was_linked = remove_link(state, repository, digest, state.time_ms())?;
+    if !was_linked {
+        return Ok(Err(state.unknown(repository, Refusal::BlobUnknown)?));
     }
+    Ok(Ok(Outcome::Done))
 }
 
-/// Removes a blob that no present manifest names from its repository, and keeps it for the deleted ones that do.
+/// Removes a blob that no present manifest names from its repository, and shelves it if deleted manifests name it.
 pub(super) fn shelve(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
     if let Some(link) = state.get(&keys::link(repository, digest))? {
         shelf::put(state, repository, digest, &link)?;
     }
-    remove_link(state, repository, digest, state.time_ms()).map(drop)
+    remove_link(state, repository, digest, state.time_ms())?;
+    Ok(())
 }
 
 /// Makes a blob on the shelf part of its repository again. That needs no new space, so no quota prevents it.
@@ -134,14 +153,15 @@ pub(super) fn unshelve(
     Ok(())
 }
 
-/// Removes the blobs that no push can still need, without the rest of their grace time.
+/// Removes those of the given blobs that no push can still need, without waiting for the end of their grace time.
 pub(super) fn release(state: &mut State<'_>, blobs: &[(RepositoryName, Digest)]) -> Applied {
     let now_ms = state.time_ms();
-    // The bytes do not wait either, or a team could fill the disks with many times its quota.
+    // The bytes skip their grace time too. Otherwise a team could fill the disks with many times its quota.
     let since_ms = now_ms.saturating_sub(state.rules().garbage_grace_ms());
     for (repository, digest) in blobs {
-        let link: Option<LinkRecord> = state.get(&keys::link(repository, digest))?;
-        if link.is_some_and(|link| link.uses == 0 && link.unused_since_ms.saturating_add(PUSH_MS) <= now_ms) {
+        let Some(link) = state.get::<LinkRecord>(&keys::link(repository, digest))? else { continue };
+        let is_abandoned = link.uses == 0 && link.unused_since_ms.saturating_add(PUSH_MS) <= now_ms;
+        if is_abandoned {
             remove_link(state, repository, digest, since_ms)?;
         }
     }
@@ -165,11 +185,11 @@ pub(super) fn remove_link(
         uses::put_blob(state, digest, blob, since_ms)?;
     }
     state.delete(key);
-    state.count(repository, -1, 0)?;
+    state.count_blobs(repository, -1)?;
     Ok(true)
 }
 
-/// Why the command may not rely on the bytes, if it may not (invariants I3 and I22).
+/// The refusal if a command cannot rely on the bytes being stored (invariants I3 and I22).
 pub(super) fn bytes_missing(state: &State<'_>, digest: &Digest, body: &Body) -> Result<Option<Refusal>, StorageError> {
     if !holders_remain(state, body) {
         return Ok(Some(Refusal::HoldersGone));
@@ -182,7 +202,8 @@ fn holders_remain(state: &State<'_>, body: &Body) -> bool {
     match body {
         Body::Inline(_) => true,
         Body::File { holders, min_copies, .. } => {
-            holders.iter().filter(|holder| state.may_hold(**holder)).count() >= *min_copies as usize
+            let copies = holders.iter().filter(|holder| state.may_hold(**holder)).count();
+            copies >= *min_copies as usize
         }
     }
 }
@@ -207,8 +228,8 @@ pub(super) fn record_body(
     Ok(blob)
 }
 
-/// Creates a link, counts it in the blob's record, and returns `true`. If it already exists, it is only touched: its
-/// revision stays the one at which the blob was added. The caller stores the record.
+/// Creates a link, counts it in the blob's record, and returns `true`. An existing link is only touched, and keeps the
+/// revision at which the blob was added. The caller stores the blob's record.
 fn put_link(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -217,12 +238,13 @@ fn put_link(
     inline: bool,
 ) -> Result<bool, StorageError> {
     let key = keys::link(repository, digest);
-    // If no repository holds the digest, neither does this one, so the lookup can be skipped.
+    // If no repository holds the digest, this repository has no link to it, so the lookup can be skipped.
     if blob.links > 0 && state.exists(&key)? {
         // `touch` only refuses if there is no link.
         let _touched = uses::touch(state, repository, digest)?;
         return Ok(false);
     }
+
     let uses = uses::link_begins(state, repository, digest)?;
     let revision = state.index();
     let unused_since_ms = state.time_ms();
@@ -231,6 +253,6 @@ fn put_link(
     let former_uses = shelf::take(state, repository, digest, blob)?.map_or(0, |shelved| shelved.uses);
     let link = LinkRecord { size: blob.size, inline, revision, uses, unused_since_ms, former_uses };
     state.put(key, &link)?;
-    state.count(repository, 1, 0)?;
+    state.count_blobs(repository, 1)?;
     Ok(true)
 }

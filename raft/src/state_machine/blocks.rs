@@ -8,7 +8,7 @@ use super::{State, keys};
 use crate::answer::Refusal;
 use crate::level;
 use crate::names::{DocumentName, RepositoryName};
-use crate::records::{FormerManifest, ManifestRecord, Parents};
+use crate::records::{FormerManifest, ManifestRecord};
 
 /// How many blocked digests one scan reads.
 const PAGE: usize = 500;
@@ -18,13 +18,14 @@ const BELOW_MAX: usize = 1000;
 
 /// Replaces the digests of a block.
 pub(super) fn set(state: &mut State<'_>, block: &DocumentName, digests: &[Digest]) -> Result<(), StorageError> {
-    for digest in state.get::<Vec<Digest>>(&keys::block(block))?.unwrap_or_default() {
-        let mut blocks = of(state, &digest)?;
+    let old_digests: Vec<Digest> = state.get(&keys::block(block))?.unwrap_or_default();
+    for digest in old_digests {
+        let mut blocks = blocks_of(state, &digest)?;
         blocks.retain(|other| other != block);
         replace(state, keys::blocked(&digest), &blocks)?;
     }
     for digest in digests {
-        let mut blocks = of(state, digest)?;
+        let mut blocks = blocks_of(state, digest)?;
         blocks.push(block.clone());
         replace(state, keys::blocked(digest), &blocks)?;
     }
@@ -33,23 +34,26 @@ pub(super) fn set(state: &mut State<'_>, block: &DocumentName, digests: &[Digest
 
 /// The refusal to delete a manifest, if it is blocked.
 pub(super) fn refusal(state: &State<'_>, digest: &Digest) -> Result<Option<Refusal>, StorageError> {
-    Ok(of(state, digest)?.into_iter().next().map(|block| Refusal::Blocked { block }))
+    let first_block = blocks_of(state, digest)?.into_iter().next();
+    Ok(first_block.map(|block| Refusal::Blocked { block }))
 }
 
-/// The refusal to delete a manifest of a repository. From [`level::FORMER_TAGS`] on, that includes an index with a blocked
-/// manifest below it: without the index, nodes would not know that its digest and its tags lead there.
+/// The refusal to delete a manifest of a repository, if it is blocked. From [`level::FORMER_TAGS`] on, an index with a
+/// blocked manifest below it cannot be deleted either: without the index, nodes would not know that its digest and its
+/// tags lead to the blocked manifest.
 pub(super) fn refusal_below(
     state: &State<'_>,
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<Option<Refusal>, StorageError> {
-    if state.level()? < level::FORMER_TAGS || state.first_after(&keys::all_blocked(), None)?.is_none() {
+    if state.level()? < level::FORMER_TAGS || !state.has_rows(&keys::all_blocked())? {
         return refusal(state, digest);
     }
-    let mut left = vec![*digest];
+
+    let mut pending = vec![*digest];
     let mut seen = BTreeSet::new();
     while seen.len() < BELOW_MAX
-        && let Some(next) = left.pop()
+        && let Some(next) = pending.pop()
     {
         if !seen.insert(next) {
             continue;
@@ -57,47 +61,46 @@ pub(super) fn refusal_below(
         if let Some(refusal) = refusal(state, &next)? {
             return Ok(Some(refusal));
         }
-        let record = match state.get::<ManifestRecord>(&keys::manifest(repository, &next))? {
-            None => state.get::<FormerManifest>(&keys::former(repository, &next))?.map(|former| former.record),
-            present => present,
-        };
-        left.extend(record.into_iter().flat_map(|record| record.children()));
+        if let Some(record) = state.get::<ManifestRecord>(&keys::manifest(repository, &next))? {
+            pending.extend(record.children());
+        } else if let Some(former) = state.get::<FormerManifest>(&keys::former(repository, &next))? {
+            pending.extend(former.record.children());
+        }
     }
     Ok(None)
 }
 
 /// The refusal to delete a repository, if it holds a blocked manifest or keeps one for history. From
-/// [`level::FORMER_TAGS`] on, also if one of its indexes only lists it.
+/// [`level::FORMER_TAGS`] on, it is enough that an index of the repository lists a blocked manifest.
 pub(super) fn refusal_in(state: &State<'_>, repository: &RepositoryName) -> Result<Option<Refusal>, StorageError> {
     let prefix = keys::all_blocked();
-    let mut after = None::<Vec<u8>>;
-    loop {
-        for (key, _) in state.scan_some(&prefix, after.take().as_deref(), PAGE)? {
-            let digest = key.get(prefix.len()..).and_then(Digest::from_key);
-            let digest = digest.ok_or_else(|| StorageError::Corrupt { what: "key of a blocked digest".into() })?;
-            if state.exists(&keys::manifest(repository, &digest))?
-                || state.exists(&keys::former(repository, &digest))?
-                || (state.level()? >= level::FORMER_TAGS && is_listed(state, repository, &digest)?)
-            {
-                return refusal(state, &digest);
-            }
-            after = Some(key);
-        }
-        if after.is_none() {
-            return Ok(None);
+    for row in state.scan_all(&prefix, PAGE) {
+        let (key, _) = row?;
+        let Some(digest) = key.get(prefix.len()..).and_then(Digest::from_key) else {
+            return Err(StorageError::Corrupt { what: "key of a blocked digest".into() });
+        };
+        if state.exists(&keys::manifest(repository, &digest))?
+            || state.exists(&keys::former(repository, &digest))?
+            || (state.level()? >= level::FORMER_TAGS && is_listed(state, repository, &digest)?)
+        {
+            return refusal(state, &digest);
         }
     }
+    Ok(None)
 }
 
+/// Whether a present or deleted index of a repository lists a manifest.
 fn is_listed(state: &State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
-    let parents: Parents = state.get(&keys::child(repository, digest))?.unwrap_or_default();
+    let parents = state.parents(repository, digest)?;
     Ok(parents.present > 0 || parents.former > 0)
 }
 
-fn of(state: &State<'_>, digest: &Digest) -> Result<Vec<DocumentName>, StorageError> {
+/// The blocks that stop a manifest.
+fn blocks_of(state: &State<'_>, digest: &Digest) -> Result<Vec<DocumentName>, StorageError> {
     Ok(state.get(&keys::blocked(digest))?.unwrap_or_default())
 }
 
+/// Replaces the list in a row. An empty list has no row.
 fn replace<T: serde::Serialize>(state: &mut State<'_>, key: Vec<u8>, list: &[T]) -> Result<(), StorageError> {
     state.delete_long(key.clone())?;
     if list.is_empty() { Ok(()) } else { state.put(key, &list) }

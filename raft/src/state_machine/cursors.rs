@@ -1,4 +1,4 @@
-//! How far the documents that follow the changes of the registry have got.
+//! The cursors of hooks: how far each hook has got in the changes of the registry.
 
 use flotilla_storage::StorageError;
 
@@ -8,7 +8,7 @@ use crate::cursor::{Cursor, Place};
 use crate::document_kind::DocumentKind;
 use crate::names::DocumentName;
 
-/// Gives a new hook a cursor behind the entry that creates it, and removes that of a deleted one.
+/// Gives a new hook a cursor just after the entry that creates the hook, and removes the cursor of a deleted hook.
 pub(super) fn on_document_change(state: &mut State<'_>, name: &DocumentName, exists: bool) -> Result<(), StorageError> {
     if name.kind() != DocumentKind::Hook {
         return Ok(());
@@ -22,10 +22,13 @@ pub(super) fn on_document_change(state: &mut State<'_>, name: &DocumentName, exi
     Ok(())
 }
 
-/// Replaces a cursor, unless it is further already: a former leader may be late, and a person may have skipped changes.
+/// Replaces a cursor, unless the stored cursor is further ahead: a former leader may be late, and a person may have
+/// skipped changes.
 pub(super) fn advance(state: &mut State<'_>, name: &DocumentName, cursor: &Cursor) -> Applied {
     let key = keys::cursor(name);
-    if let Some(stored) = state.get::<Cursor>(&key)?.filter(|stored| stored.place <= cursor.place) {
+    if let Some(stored) = state.get::<Cursor>(&key)?
+        && stored.place <= cursor.place
+    {
         state.put(key, &Cursor { gap: cursor.gap.or(stored.gap), ..cursor.clone() })?;
     }
     Ok(Ok(Outcome::Done))

@@ -18,12 +18,13 @@ use crate::rules::{RuleSet, Rules, SpaceRules};
 use crate::secrets::affects_secrets;
 use crate::wire::{self, Kind};
 
-/// The largest number of documents. From [`level::BLOCK_ROOM`] on, blocks do not count, and from [`level::ENDED_SECRETS`] on,
-/// neither does the document `revocations`. The history of deleted documents is kept until new ones need their room.
+/// The largest number of documents. Blocks do not count from [`level::BLOCK_ROOM`] on, and the document `revocations`
+/// does not count from [`level::ENDED_SECRETS`] on. The history of a deleted document is kept until a new document
+/// needs its room.
 pub const DOCUMENTS_MAX: usize = 1000;
 
-/// The largest number of blocks, from [`level::BLOCK_ROOM`] on. They are written in an emergency, so no other document may take
-/// their room.
+/// The largest number of blocks, from [`level::BLOCK_ROOM`] on. Blocks are written in an emergency, so no other
+/// document may take their room.
 pub const BLOCKS_MAX: usize = 1000;
 
 /// The largest number of versions that are kept of a document.
@@ -47,8 +48,8 @@ pub(super) fn change(
 /// Puts and deletes documents of any kind. The caller has applied the rule for passwords and tokens.
 pub(super) fn change_batch(state: &mut State<'_>, batch: &DocumentBatch) -> Applied {
     let DocumentBatch { changes, condition, rules, space, blocks, retention_revision } = batch;
-    if let Some(known) = retention_revision
-        && let Some(refusal) = stale_retention(state, changes, *known)?
+    if let Some(expected_revision) = retention_revision
+        && let Some(refusal) = stale_retention(state, changes, *expected_revision)?
     {
         return Ok(Err(refusal));
     }
@@ -77,35 +78,55 @@ fn write(
             Some(DocumentCondition::FirstOfKind) if state.exists(&keys::kind_revision_of(name))? => {
                 return Ok(Ok(Outcome::Done));
             }
-            _ if current == 0 && text.is_none() => return Ok(Err(Refusal::DocumentUnknown { name: name.clone() })),
-            _ if current == 0 => drop(created.insert(name)),
             _ => {}
+        }
+        let exists = current != 0;
+        if !exists {
+            if text.is_none() {
+                return Ok(Err(Refusal::DocumentUnknown { name: name.clone() }));
+            }
+            created.insert(name);
         }
     }
     if let Err(refusal) = make_room(state, &created)? {
         return Ok(Err(refusal));
     }
-    for DocumentChange { name, text } in changes {
-        state.put(keys::document_version(name, state.index()), &new_version(state, name, text.clone()))?;
-        state.put(keys::kind_revision_of(name), &state.index())?;
-        forget_versions(state, name, VERSIONS_MAX)?;
-        cursors::on_document_change(state, name, text.is_some())?;
-        if text.is_none() {
-            read_only::release(state, name)?;
-        }
-        other_clusters::on_document_change(state, name, text.is_some())?;
+
+    for change in changes {
+        write_version(state, change)?;
     }
     for (block, digests) in blocked {
         blocks::set(state, block, digests)?;
     }
+    write_rules(state, rules, space)?;
+    Ok(Ok(Outcome::Done))
+}
+
+/// Writes the new version of a document, and updates the rows that depend on whether the document exists.
+fn write_version(state: &mut State<'_>, change: &DocumentChange) -> Result<(), StorageError> {
+    let DocumentChange { name, text } = change;
+    let version = new_version(state, name, text.clone());
+    state.put(keys::document_version(name, state.index()), &version)?;
+    state.put(keys::kind_revision_of(name), &state.index())?;
+    forget_versions(state, name, VERSIONS_MAX)?;
+
+    let exists = text.is_some();
+    cursors::on_document_change(state, name, exists)?;
+    if !exists {
+        read_only::release(state, name)?;
+    }
+    other_clusters::on_document_change(state, name, exists)
+}
+
+/// Stores the rules that a command carries, if any, and puts them in force.
+fn write_rules(state: &mut State<'_>, rules: Option<&RuleSet>, space: Option<&SpaceRules>) -> Result<(), StorageError> {
     if let Some(rules) = rules {
         let record = RulesRecord { rules: rules.clone(), revision: state.index(), time_ms: state.time_ms() };
-        state.delete_long(keys::rules())?;
-        state.put(keys::rules(), &record)?;
+        state.replace(keys::rules(), &record)?;
     }
     if let Some(space) = space {
-        state.delete_long(keys::space_rules())?;
-        state.put(keys::space_rules(), &SpaceRecord { rules: space.clone(), time_ms: state.time_ms() })?;
+        let record = SpaceRecord { rules: space.clone(), time_ms: state.time_ms() };
+        state.replace(keys::space_rules(), &record)?;
     }
     if rules.is_some() || space.is_some() {
         let rules = state.get(&keys::rules())?;
@@ -113,7 +134,7 @@ fn write(
         state.set_rules(compiled(rules, space)?);
         garbage::begin_shortening(state)?;
     }
-    Ok(Ok(Outcome::Done))
+    Ok(())
 }
 
 fn new_version(state: &State<'_>, name: &DocumentName, text: Option<String>) -> DocumentVersion {
@@ -126,30 +147,37 @@ fn new_version(state: &State<'_>, name: &DocumentName, text: Option<String>) -> 
     DocumentVersion { text, time_ms: state.time_ms(), actor, provenance }
 }
 
-/// The refusal of rules about space that were made from other documents about retention than those in force.
+/// The refusal if a retention document has changed since `expected_revision`, from which the command's rules about
+/// space were computed. The refusal names the first document of the command.
 pub(super) fn stale_retention(
     state: &State<'_>,
     changes: &[DocumentChange],
-    known: u64,
+    expected_revision: u64,
 ) -> Result<Option<Refusal>, StorageError> {
-    let is_stale = state.get(&keys::kind_revision(DocumentKind::Retention))?.unwrap_or(0) != known;
-    let Some(DocumentChange { name, .. }) = changes.first().filter(|_| is_stale) else { return Ok(None) };
+    let retention_revision: u64 = state.get(&keys::kind_revision(DocumentKind::Retention))?.unwrap_or(0);
+    if retention_revision == expected_revision {
+        return Ok(None);
+    }
+    let Some(DocumentChange { name, .. }) = changes.first() else { return Ok(None) };
     Ok(Some(Refusal::DocumentChanged { name: name.clone(), current: revision(state, name)? }))
 }
 
 /// Loads and compiles the stored rules.
 pub(crate) fn load_rules(reader: &dyn Reader) -> Result<Rules, StorageError> {
-    compiled(stored(reader, &keys::rules())?, stored(reader, &keys::space_rules())?)
+    let rules = stored(reader, &keys::rules())?;
+    let space = stored(reader, &keys::space_rules())?;
+    compiled(rules, space)
 }
 
 fn stored<T: DeserializeOwned>(reader: &dyn Reader, key: &[u8]) -> Result<Option<T>, StorageError> {
     let Some(stored) = reader.get(key)? else { return Ok(None) };
-    wire::decode(Kind::Row, &long_rows::join(key, stored, |part| reader.get(part))?).map(Some)
+    let whole = long_rows::join(key, stored, |part| reader.get(part))?;
+    wire::decode(Kind::Row, &whole).map(Some)
 }
 
 fn compiled(rules: Option<RulesRecord>, space: Option<SpaceRecord>) -> Result<Rules, StorageError> {
-    // The node that proposed the rules has compiled them too. A node that cannot must stop, as it would apply commands
-    // differently from the others.
+    // The node that proposed the rules was able to compile them. A node that cannot compile them must stop, as it would
+    // apply commands differently from the other nodes.
     let damaged = |invalid| StorageError::Corrupt { what: format!("rules: {invalid}") };
     let rules = match rules {
         Some(record) => Rules::new(&record.rules).map_err(damaged)?.in_force_since(record.revision, record.time_ms),
@@ -161,7 +189,7 @@ fn compiled(rules: Option<RulesRecord>, space: Option<SpaceRecord>) -> Result<Ru
     }
 }
 
-/// The revision of the current version; 0 if there is no such document.
+/// The revision of a document's current version; 0 if there is no such document.
 fn revision(state: &State<'_>, name: &DocumentName) -> Result<u64, StorageError> {
     match state.first_after(&keys::document(name), None)? {
         Some((key, row)) if !is_deleted(&row)? => keys::revision_of_version(&key),
@@ -171,10 +199,13 @@ fn revision(state: &State<'_>, name: &DocumentName) -> Result<u64, StorageError>
 
 /// The revision at which a document was last put or deleted; 0 if it never was.
 fn last_change(state: &State<'_>, name: &DocumentName) -> Result<u64, StorageError> {
-    state.first_after(&keys::document(name), None)?.map_or(Ok(0), |(key, _)| keys::revision_of_version(&key))
+    match state.first_after(&keys::document(name), None)? {
+        Some((key, _)) => keys::revision_of_version(&key),
+        None => Ok(0),
+    }
 }
 
-/// Whether a stored row says that the document was deleted. Such a row is never a long one.
+/// Whether a stored version says that the document was deleted. Such a version is never a long row.
 fn is_deleted(row: &[u8]) -> Result<bool, StorageError> {
     if wire::is_kind(Kind::LongRow, row) {
         return Ok(false);
@@ -182,16 +213,19 @@ fn is_deleted(row: &[u8]) -> Result<bool, StorageError> {
     Ok(wire::decode::<DocumentVersion>(Kind::Row, row)?.text.is_none())
 }
 
-/// Makes room for new documents by forgetting the ones that were deleted first. Changes nothing if that is not enough.
+/// Makes room for new documents by forgetting deleted documents, oldest deletion first. Changes nothing if that would
+/// not free enough room.
 fn make_room(state: &mut State<'_>, created: &BTreeSet<&DocumentName>) -> Result<Result<(), Refusal>, StorageError> {
     let has_block_room = state.level()? >= level::BLOCK_ROOM;
-    let is_apart = |name: &DocumentName| has_block_room && name.kind() == DocumentKind::Block;
+    let counts_as_block = |name: &DocumentName| has_block_room && name.kind() == DocumentKind::Block;
     let has_revocation_room = state.level()? >= level::ENDED_SECRETS;
-    let is_free = |name: &DocumentName| has_revocation_room && name.kind() == DocumentKind::Revocations;
-    let Some(documents) = displaced(state, created, DOCUMENTS_MAX, |name| !is_apart(name) && !is_free(name))? else {
+    let is_exempt = |name: &DocumentName| has_revocation_room && name.kind() == DocumentKind::Revocations;
+    let counts_as_document = |name: &DocumentName| !counts_as_block(name) && !is_exempt(name);
+
+    let Some(documents) = displaced(state, created, DOCUMENTS_MAX, counts_as_document)? else {
         return Ok(Err(Refusal::DocumentsFull { limit: DOCUMENTS_MAX as u32 }));
     };
-    let Some(blocks) = displaced(state, created, BLOCKS_MAX, is_apart)? else {
+    let Some(blocks) = displaced(state, created, BLOCKS_MAX, counts_as_block)? else {
         return Ok(Err(Refusal::BlocksFull { limit: BLOCKS_MAX as u32 }));
     };
     for name in documents.iter().chain(&blocks) {
@@ -200,7 +234,8 @@ fn make_room(state: &mut State<'_>, created: &BTreeSet<&DocumentName>) -> Result
     Ok(Ok(()))
 }
 
-/// The deleted documents to forget so that at most `limit` remain of those that count; `None` if there are too few.
+/// The deleted documents that must be forgotten to stay within `limit`; `None` if there are too few of them. `counts`
+/// says which documents count towards the limit.
 fn displaced(
     state: &State<'_>,
     created: &BTreeSet<&DocumentName>,
@@ -211,6 +246,7 @@ fn displaced(
     if total == 0 {
         return Ok(Some(Vec::new()));
     }
+
     let prefix = keys::documents();
     let mut deleted = Vec::new();
     let mut after = None;
@@ -225,17 +261,24 @@ fn displaced(
             deleted.push((keys::revision_of_version(&key)?, name));
         }
     }
+
+    let excess = total.saturating_sub(limit);
+    if deleted.len() < excess {
+        return Ok(None);
+    }
     deleted.sort();
-    let oldest = deleted.get(..total.saturating_sub(limit));
-    Ok(oldest.map(|oldest| oldest.iter().map(|(_, name)| name.clone()).collect()))
+    let oldest = deleted.into_iter().take(excess).map(|(_, name)| name).collect();
+    Ok(Some(oldest))
 }
 
 /// Forgets all but the newest `kept` versions of a document.
 fn forget_versions(state: &mut State<'_>, name: &DocumentName, kept: usize) -> Result<(), StorageError> {
-    for (key, _) in state.scan_some(&keys::document(name), None, VERSIONS_MAX + 1)?.into_iter().skip(kept) {
+    let newest_first = state.scan_some(&keys::document(name), None, VERSIONS_MAX + 1)?;
+    for (key, _) in newest_first.into_iter().skip(kept) {
         if name.kind() == DocumentKind::Block && state.level()? >= level::BLOCKS_FLOOR {
             let floor: u64 = state.get(&keys::blocks_floor())?.unwrap_or(0);
-            state.put(keys::blocks_floor(), &floor.max(keys::revision_of_version(&key)?))?;
+            let forgotten_revision = keys::revision_of_version(&key)?;
+            state.put(keys::blocks_floor(), &floor.max(forgotten_revision))?;
         }
         state.delete_long(key)?;
     }

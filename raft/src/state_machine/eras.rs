@@ -1,5 +1,6 @@
-//! Tells this history from one that continues an older copy of the disks (docs/adr/0030). Such a copy begins with an election, so
-//! the entries of each leader get a random id, which is kept long after the changes themselves.
+//! Eras distinguish this history from a history that continues an older copy of the disks (docs/adr/0030). Such a copy
+//! begins with an election, so the entries of each leader form an era with a random id. The id is kept for much longer
+//! than the changes themselves.
 
 use flotilla_storage::StorageError;
 
@@ -8,7 +9,7 @@ use crate::command::Proposal;
 use crate::level;
 use crate::second_site::{ERAS_MAX, Era};
 
-/// Lets the next proposal begin a new era.
+/// Ends the current era, so that the next proposal begins a new era.
 pub(crate) fn end(state: &mut State<'_>) -> Result<(), StorageError> {
     if state.level()? >= level::SITES {
         state.put(keys::era_ended(), &())?;
@@ -16,15 +17,20 @@ pub(crate) fn end(state: &mut State<'_>) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Begins an era with this proposal, if the last one has ended. The clock of the state must not have moved yet.
+/// Begins an era with this proposal, if the last era has ended. The clock of the state must not have advanced to the
+/// time of the proposal yet.
 pub(super) fn begin_if_due(state: &mut State<'_>, proposal: &Proposal) -> Result<(), StorageError> {
     if !state.exists(&keys::era_ended())? {
         return Ok(());
     }
     state.delete(keys::era_ended());
-    let mut eras: Vec<Era> = state.get(&keys::eras())?.unwrap_or_default();
+
+    // The id of the request is random, and the same on every node.
     let (high, low) = proposal.request_id.as_u64_pair();
-    eras.push(Era { began: state.index(), id: (high ^ low).max(1), previous_ms: state.time_ms() });
-    eras.drain(..eras.len().saturating_sub(ERAS_MAX));
+    let id = (high ^ low).max(1);
+    let mut eras: Vec<Era> = state.get(&keys::eras())?.unwrap_or_default();
+    eras.push(Era { began: state.index(), id, previous_ms: state.time_ms() });
+    let excess = eras.len().saturating_sub(ERAS_MAX);
+    eras.drain(..excess);
     state.replace(keys::eras(), &eras)
 }

@@ -1,11 +1,11 @@
-//! Deletes unused content, which only an entry of the log does (invariants I21 to I23; docs/adr/0006).
+//! Deletes unused content. Only an entry of the log does that (invariants I21 to I23; docs/adr/0006).
 //!
-//! The queue contains exactly what is unused, so the cost of a collection depends on what it deletes, not on the size
+//! The queues contain exactly what is unused, so the cost of a collection depends on what it deletes, not on the size
 //! of the registry.
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::uses::{drop_former, queue, queued_ms, touch};
+use super::uses::{drop_former, enqueue, queued_ms, touch};
 use super::{Applied, State, blobs, blocks, history, keys, listings, read_only, sizes};
 use crate::answer::{Collected, Outcome};
 use crate::level;
@@ -18,45 +18,32 @@ const FORGET_MAX: usize = 512;
 /// How many deleted manifests one step compares with new rules.
 const SHORTENED_MAX: usize = 500;
 
-/// Deletes what has been unused for long enough, and the given files that the state does not name.
+/// Deletes up to `limit` candidates that have been unused for long enough. Also deletes the files of the `orphans` that
+/// the state does not name.
 pub(super) fn collect(state: &mut State<'_>, orphans: &[Digest], limit: u32) -> Applied {
     let mut collected = Collected::default();
     if limit > 0 && state.level()? >= level::SIZES {
-        collected.more = !sizes::measure(state)?;
-        collected.more |= !listings::fill(state)?;
-        collected.more |= !shorten_history(state)?;
+        let is_measured = sizes::measure(state)?;
+        let is_listed = listings::fill(state)?;
+        let is_shortened = shorten_history(state)?;
+        collected.more = !(is_measured && is_listed && is_shortened);
     }
+
     let mut left = limit as usize;
     for (queue, age_ms) in keys::Queue::aged(state.rules()) {
-        let due = due(state, queue, age_ms, left)?;
+        let due = due_candidates(state, queue, age_ms, left)?;
         left -= due.len();
-        collected.more |= left == 0 && limit > 0;
+        if left == 0 && limit > 0 {
+            collected.more = true;
+        }
         for (since_ms, candidate) in due {
             if state.is_full() {
                 collected.more = true;
                 break;
             }
             match candidate {
-                Candidate::Former(repository, digest) => {
-                    let is_blocked = blocks::refusal_below(state, &repository, &digest)?.is_some();
-                    if is_kept_longer(state, &repository, &digest, is_blocked)? {
-                        // Its new time may be over as well.
-                        collected.more |= !is_blocked && state.level()? >= level::REQUEUED_HISTORY;
-                        continue;
-                    }
-                    if !history::forget_pairs(state, &repository, &digest)? {
-                        collected.more = true;
-                        continue;
-                    }
-                    if let Some(former) = drop_former(state, &repository, &digest)? {
-                        // Where history is kept for less time, that must not shorten it elsewhere.
-                        if former.in_queue_ms() == former.deleted_ms {
-                            history::raise_floor(state, former.deleted_at)?;
-                        }
-                        collected.manifests += 1;
-                    }
-                }
-                // On a slow link, the other blobs of its image may take longer than any push.
+                Candidate::Former(repository, digest) => collect_former(state, &repository, &digest, &mut collected)?,
+                // A follower on a slow connection may need longer than any push for the other blobs of the image.
                 Candidate::Link(repository, digest) if read_only::is_behind(state, &repository)? => {
                     let _touched = touch(state, &repository, &digest)?;
                 }
@@ -71,6 +58,7 @@ pub(super) fn collect(state: &mut State<'_>, orphans: &[Digest], limit: u32) -> 
             }
         }
     }
+
     for digest in orphans {
         if !state.exists(&keys::file(digest))? {
             collect_file(state, digest)?;
@@ -80,9 +68,39 @@ pub(super) fn collect(state: &mut State<'_>, orphans: &[Digest], limit: u32) -> 
     Ok(Ok(Outcome::Collected(collected)))
 }
 
-/// Whether a deleted manifest is kept for longer, because it is blocked or the rules have changed. Then it is put back into
-/// the queue.
-fn is_kept_longer(
+/// Forgets a deleted manifest whose time in the queue is over, unless it must be kept for longer.
+fn collect_former(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    digest: &Digest,
+    collected: &mut Collected,
+) -> Result<(), StorageError> {
+    let is_blocked = blocks::refusal_below(state, repository, digest)?.is_some();
+    if requeue_if_kept_longer(state, repository, digest, is_blocked)? {
+        // The manifest may be due at its new time as well.
+        if !is_blocked && state.level()? >= level::REQUEUED_HISTORY {
+            collected.more = true;
+        }
+        return Ok(());
+    }
+    if !history::forget_pairs(state, repository, digest)? {
+        collected.more = true;
+        return Ok(());
+    }
+
+    if let Some(former) = drop_former(state, repository, digest)? {
+        // A repository with a shorter history must not shorten the history of other repositories.
+        if former.in_queue_ms() == former.deleted_ms {
+            history::raise_floor(state, former.deleted_at)?;
+        }
+        collected.manifests += 1;
+    }
+    Ok(())
+}
+
+/// Moves a deleted manifest back in the queue if it is blocked, or if the current rules keep it for longer. Returns
+/// whether the manifest was moved.
+fn requeue_if_kept_longer(
     state: &mut State<'_>,
     repository: &RepositoryName,
     digest: &Digest,
@@ -97,16 +115,17 @@ fn is_kept_longer(
     Ok(true)
 }
 
-/// Lets the next collections compare the deleted manifests with the rules, which have changed.
+/// Makes the next collections compare the deleted manifests with the rules, after the rules have changed.
 pub(super) fn begin_shortening(state: &mut State<'_>) -> Result<(), StorageError> {
     let queue = keys::garbage(keys::Queue::Former);
-    if state.level()? >= level::REQUEUED_HISTORY && state.first_after(&queue, None)?.is_some() {
+    if state.level()? >= level::REQUEUED_HISTORY && state.has_rows(&queue)? {
         state.put(keys::requeued(), &queue)?;
     }
     Ok(())
 }
 
-/// Moves some deleted manifests forward in the queue, because their history is shorter now. Returns `false` if there may be more.
+/// Moves some deleted manifests forward in the queue if the current rules keep them for less time. Returns `false` if
+/// there may be more to compare.
 fn shorten_history(state: &mut State<'_>) -> Result<bool, StorageError> {
     let Some(last) = state.get::<Vec<u8>>(&keys::requeued())? else { return Ok(true) };
     let rows = state.scan_some(&keys::garbage(keys::Queue::Former), Some(&last), SHORTENED_MAX)?;
@@ -128,6 +147,7 @@ fn shorten_history(state: &mut State<'_>) -> Result<bool, StorageError> {
     Ok(true)
 }
 
+/// Gives a deleted manifest a new time in the queue.
 fn requeue(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -138,28 +158,32 @@ fn requeue(
     let key = keys::former(repository, digest);
     let candidate = Candidate::Former(repository.clone(), *digest);
     state.delete(keys::candidate(former.in_queue_ms(), &candidate));
-    queue(state, queued_ms, &candidate);
-    match former.queued_ms {
-        // This also says that its uses were not counted, so it has to stay 0.
-        0 => former.deleted_ms = queued_ms,
-        _ => former.queued_ms = queued_ms,
+    enqueue(state, queued_ms, &candidate);
+    if former.queued_ms == 0 {
+        // A `queued_ms` of 0 also means that the manifest's uses were not counted as former uses, so it must stay 0.
+        former.deleted_ms = queued_ms;
+    } else {
+        former.queued_ms = queued_ms;
     }
-    state.delete_long(key.clone())?;
-    state.put(key, &former)
+    state.replace(key, &former)
 }
 
-fn due(
+/// Up to `limit` candidates of a queue that are at least `age_ms` old, each with the time since when it is unused.
+fn due_candidates(
     state: &State<'_>,
     queue: keys::Queue,
     age_ms: u64,
     limit: usize,
 ) -> Result<Vec<(u64, Candidate)>, StorageError> {
-    let Some(until) = state.time_ms().checked_sub(age_ms) else { return Ok(Vec::new()) };
-    let rows = state.scan_some(&keys::garbage(queue), None, limit)?;
-    let parsed: Result<Vec<_>, _> = rows.iter().map(|(key, _)| keys::parse_candidate(key)).collect();
-    Ok(parsed?.into_iter().take_while(|(since_ms, _)| *since_ms <= until).collect())
+    let Some(until_ms) = state.time_ms().checked_sub(age_ms) else { return Ok(Vec::new()) };
+    let mut candidates = Vec::new();
+    for (key, _) in state.scan_some(&keys::garbage(queue), None, limit)? {
+        candidates.push(keys::parse_candidate(&key)?);
+    }
+    Ok(candidates.into_iter().take_while(|(since_ms, _)| *since_ms <= until_ms).collect())
 }
 
+/// Deletes the record of a digest that no repository holds, and its file if it has a file.
 fn collect_bytes(state: &mut State<'_>, digest: &Digest, collected: &mut Collected) -> Result<(), StorageError> {
     let key = keys::blob(digest);
     let Some(blob) = state.get::<BlobRecord>(&key)? else { return Ok(()) };

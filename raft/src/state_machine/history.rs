@@ -1,4 +1,5 @@
-//! The history of tags and manifests: all changes in order, and the versions of each tag. Also forgets both.
+//! The history of tags and manifests: all changes in order, and the versions of each tag. This module records both, and
+//! forgets them when they are old enough.
 
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
@@ -11,12 +12,12 @@ use crate::names::{RepositoryName, Tag};
 use crate::records::{Change, Changed, Lineage, TagRecord, TagVersion};
 use crate::wire::{self, Kind};
 
-/// Entries with few changes only forget history if their index is a multiple of this, so that most entries do not pay
-/// for it.
+/// An entry with few changes only forgets history if its index is a multiple of this number, so that most entries do
+/// not pay for it.
 const STEP: u64 = 64;
 
-/// The largest number of changes that counts as few.
-const FEW: u64 = 8;
+/// The most changes that an entry can make and still count as an entry with few changes.
+const FEW_CHANGES: u64 = 8;
 
 /// How many pairs of a tag and a manifest are forgotten at a time.
 const PAIRS_MAX: usize = 1000;
@@ -38,7 +39,7 @@ pub(super) fn tag_changed(
     record(state, what, repository, Some(tag), digest, previous)
 }
 
-/// Records that a tag has a new place in the order of pushes.
+/// Records that a tag was pushed again with the same manifest, which gives it a new place in the order of pushes.
 pub(super) fn tag_renewed(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -51,7 +52,8 @@ pub(super) fn tag_renewed(
     record(state, Changed::TagRenew, repository, Some(tag), Some(digest), Some(digest))
 }
 
-/// Adds to the version that ends when the tag was last pushed. Pushing the same image again makes no new version.
+/// Records the last push of a tag in the version that is ending. Pushing the same image again creates no new version,
+/// so the version may not know of that push yet.
 pub(super) fn keep_push(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -69,8 +71,8 @@ pub(super) fn keep_push(
     Ok(())
 }
 
-/// Records since which revision a tag pointed at a manifest. This is kept as long as the manifest, even when that
-/// version of the tag has been forgotten.
+/// Records the first revision at which a tag pointed at a manifest. The row is kept as long as the manifest, even after
+/// that version of the tag has been forgotten.
 pub(super) fn keep_pair(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -98,12 +100,15 @@ pub(super) fn forget_pairs(
     digest: &Digest,
 ) -> Result<bool, StorageError> {
     let pairs = state.scan_some(&keys::pairs(repository, digest), None, PAIRS_MAX)?;
-    let are_all = pairs.len() < PAIRS_MAX;
-    pairs.into_iter().for_each(|(key, _)| state.delete(key));
-    Ok(are_all)
+    let is_last_page = pairs.len() < PAIRS_MAX;
+    for (key, _) in pairs {
+        state.delete(key);
+    }
+    Ok(is_last_page)
 }
 
-/// Records that a manifest was added to a repository or removed from it, or that a blob has come late.
+/// Records that a manifest was added to a repository or removed from it, or that a blob has arrived after a manifest
+/// that names it.
 pub(super) fn manifest_changed(
     state: &mut State<'_>,
     what: Changed,
@@ -113,12 +118,13 @@ pub(super) fn manifest_changed(
     record(state, what, repository, None, Some(*digest), None)
 }
 
-/// History before this revision is no longer complete.
+/// Records that the history before this revision is no longer complete.
 pub(super) fn raise_floor(state: &mut State<'_>, revision: u64) -> Result<(), StorageError> {
     let floor: u64 = state.get(&keys::history_floor())?.unwrap_or(0);
     if revision > floor { state.put(keys::history_floor(), &revision) } else { Ok(()) }
 }
 
+/// Appends a change to the journal of changes.
 fn record(
     state: &mut State<'_>,
     what: Changed,
@@ -141,32 +147,37 @@ fn record(
     CHANGES.append(state, &wire::encode(Kind::Row, &(place, change))?)
 }
 
-/// Forgets changes that are older than the settings allow, and the versions of tags that they ended. Forgets up to
-/// twice as many as are made, so that history stays within its time even with large transactions.
+/// Forgets changes that are older than the settings allow, and the versions of tags that these changes ended.
+///
+/// Up to twice as many changes are forgotten as are made, so that forgetting keeps up even with large transactions.
 pub(super) fn forget(state: &mut State<'_>) -> Result<(), StorageError> {
-    let made = u64::from(state.changes());
-    if made <= FEW && !state.index().is_multiple_of(STEP) {
+    let changes_made = u64::from(state.changes());
+    if changes_made <= FEW_CHANGES && !state.index().is_multiple_of(STEP) {
         return Ok(());
     }
-    let Some(limit) = state.time_ms().checked_sub(state.rules().history_ms()) else { return Ok(()) };
-    let mut left = 2 * made.max(STEP * FEW) as usize;
+    let Some(kept_since_ms) = state.time_ms().checked_sub(state.rules().history_ms()) else { return Ok(()) };
+
+    // The entries since the last step may have made this many changes without forgetting any.
+    let changes_per_step = STEP * FEW_CHANGES;
+    let mut left = 2 * changes_made.max(changes_per_step) as usize;
     let mut floor = None;
     let mut last = None;
     while left > 0 {
         let Some((key, row)) = state.first_after(&CHANGES.rows(), last.as_deref())? else { break };
-        // Entries are still appended to this block, and its rows must begin with the first.
+        // Entries still append to this block, and its rows must stay numbered from 0.
         if CHANGES.end_of(&key)? > state.index() {
             break;
         }
-        let changes: Result<Vec<(Place, Change)>, _> =
-            envelopes(&row).map(|envelope| wire::decode(Kind::Row, envelope?)).collect();
-        let changes = changes?;
-        if changes.last().is_some_and(|(_, newest)| newest.time_ms >= limit) {
+        let changes = decode_changes(&row)?;
+        if changes.last().is_some_and(|(_, newest)| newest.time_ms >= kept_since_ms) {
             break;
         }
+
         left = left.saturating_sub(changes.len());
         for (Place { revision, .. }, change) in changes {
-            if let Some(tag) = change.tag.as_ref().filter(|_| change.what != Changed::TagRenew) {
+            if let Some(tag) = &change.tag
+                && change.what != Changed::TagRenew
+            {
                 forget_versions_before(state, &change, tag, revision)?;
             }
             floor = Some(revision);
@@ -174,15 +185,23 @@ pub(super) fn forget(state: &mut State<'_>) -> Result<(), StorageError> {
         state.delete(key.clone());
         last = Some(key);
     }
+
     let Some(floor) = floor else { return Ok(()) };
-    // The floor of the history also rises when a deleted manifest is collected, which costs a hook no event.
+    // Hooks have a floor of their own: the floor of the history also rises when a deleted manifest is collected, and a
+    // hook misses no event because of that.
     if state.level()? >= level::HOOKS {
         state.put(keys::changes_floor(), &floor)?;
     }
     raise_floor(state, floor)
 }
 
-/// The version that began with this change is kept as long as the tag exists, for reads in the past.
+/// The changes in a row of the journal, in order.
+fn decode_changes(row: &[u8]) -> Result<Vec<(Place, Change)>, StorageError> {
+    envelopes(row).map(|envelope| wire::decode(Kind::Row, envelope?)).collect()
+}
+
+/// Forgets the version of a tag that a change ended. The version that began with the change is kept for reads in the
+/// past, unless the change deleted the tag.
 fn forget_versions_before(
     state: &mut State<'_>,
     change: &Change,

@@ -1,7 +1,7 @@
 //! The keys of the rows in the state.
 //!
-//! A name in a key ends with a zero byte, which no name contains. So the rows of one repository are never among those
-//! of another.
+//! A name in a key ends with a zero byte, which no name contains. So the prefix of one repository never matches the
+//! rows of another repository.
 
 use flotilla_storage::{Digest, Keyspace, StorageError};
 
@@ -13,14 +13,43 @@ use crate::secrets::Fingerprint;
 
 const KIND_REVISIONS: &[u8] = b"documents/";
 
-/// The largest value, or part of a value, in bytes. sled moves larger ones into files that it never syncs.
+/// The zero byte that ends a name in a key.
+const NAME_END: &[u8] = &[0];
+
+/// The length of a revision in a key.
+const REVISION_BYTES: usize = 8;
+
+/// The largest value, or part of a value, in bytes. sled moves larger values into files that it never syncs.
 pub(crate) const ROW_PART: usize = 4000;
 
 fn key(space: Keyspace, parts: &[&[u8]]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(1 + parts.iter().map(|part| part.len()).sum::<usize>());
+    let parts_bytes: usize = parts.iter().map(|part| part.len()).sum();
+    let mut key = Vec::with_capacity(1 + parts_bytes);
     key.push(space.prefix());
-    parts.iter().for_each(|part| key.extend_from_slice(part));
+    for part in parts {
+        key.extend_from_slice(part);
+    }
     key
+}
+
+/// The prefix of a repository's rows in a keyspace.
+fn repository_prefix(space: Keyspace, repository: &RepositoryName) -> Vec<u8> {
+    key(space, &[repository.as_str().as_bytes(), NAME_END])
+}
+
+/// The key for a digest of a repository in a keyspace.
+fn digest_key(space: Keyspace, repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    key(space, &[repository.as_str().as_bytes(), NAME_END, &digest.to_key()])
+}
+
+/// Splits a part of a key into the name at its start and the bytes after [`NAME_END`].
+fn split_name(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let end = bytes.iter().position(|byte| *byte == 0)?;
+    Some((&bytes[..end], &bytes[end + 1..]))
+}
+
+fn parse_repository(name: &[u8]) -> Option<RepositoryName> {
+    std::str::from_utf8(name).ok()?.parse().ok()
 }
 
 /// The row with the last applied log id, the membership and the clock.
@@ -78,24 +107,25 @@ pub(crate) fn kind_revision_of(document: &DocumentName) -> Vec<u8> {
     key(Keyspace::Meta, &[KIND_REVISIONS, document.kind_text().as_bytes()])
 }
 
-/// The prefix of the versions of all documents. The rest of such a key has the same form as for a version of a tag.
+/// The prefix of the versions of all documents. As for a version of a tag, the rest of such a key is the name, a zero
+/// byte and the inverted revision.
 pub(crate) fn documents() -> Vec<u8> {
     key(Keyspace::Document, &[])
 }
 
 /// The prefix of a document's versions.
 pub(crate) fn document(name: &DocumentName) -> Vec<u8> {
-    key(Keyspace::Document, &[name.as_str().as_bytes(), &[0]])
+    key(Keyspace::Document, &[name.as_str().as_bytes(), NAME_END])
 }
 
-/// The version of a document that began at this revision. Newer ones come first.
+/// The row with the version of a document that began at this revision. Newer versions sort first.
 pub(crate) fn document_version(name: &DocumentName, revision: u64) -> Vec<u8> {
     [document(name), (!revision).to_be_bytes().to_vec()].concat()
 }
 
-/// The prefix of the tags that used to point at a manifest.
+/// The prefix of the rows of the tags that have pointed at a manifest and left it.
 pub(crate) fn pairs(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    key(Keyspace::Pair, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
+    digest_key(Keyspace::Pair, repository, digest)
 }
 
 /// The row with the first revision at which a tag pointed at a manifest, written when the tag leaves it.
@@ -105,7 +135,7 @@ pub(crate) fn pair(repository: &RepositoryName, digest: &Digest, tag: &Tag) -> V
 
 /// The prefix of the tags that point at a manifest.
 pub(crate) fn tags_of(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    key(Keyspace::Tagged, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
+    digest_key(Keyspace::Tagged, repository, digest)
 }
 
 /// The row that exists if a tag points at a manifest.
@@ -115,15 +145,15 @@ pub(crate) fn tag_of(repository: &RepositoryName, digest: &Digest, tag: &Tag) ->
 
 /// The row with the time at which a manifest last lost a tag.
 pub(crate) fn untagged(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    key(Keyspace::Untagged, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
+    digest_key(Keyspace::Untagged, repository, digest)
 }
 
 /// The row with the time at which a manifest was last pulled.
 pub(crate) fn pulled(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    key(Keyspace::Pulled, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
+    digest_key(Keyspace::Pulled, repository, digest)
 }
 
-/// The row with the time since when pulls are recorded.
+/// The row with the time at which the recording of pulls began.
 pub(crate) fn pulls_recorded() -> Vec<u8> {
     key(Keyspace::Meta, &[b"pulls"])
 }
@@ -175,7 +205,7 @@ pub(crate) fn all_earlier_deletions() -> Vec<u8> {
 
 /// The prefix of the deletions of a repository before its last one, oldest first.
 pub(crate) fn earlier_deletions(repository: &RepositoryName) -> Vec<u8> {
-    [&all_earlier_deletions()[..], repository.as_str().as_bytes(), &[0]].concat()
+    [&all_earlier_deletions()[..], repository.as_str().as_bytes(), NAME_END].concat()
 }
 
 /// The row with an earlier deletion of a repository, which began at this revision.
@@ -183,19 +213,20 @@ pub(crate) fn earlier_deletion(repository: &RepositoryName, began: u64) -> Vec<u
     [earlier_deletions(repository), began.to_be_bytes().to_vec()].concat()
 }
 
-/// The row with the size of the shelved blobs and deleted manifests of a repository, or of a path with `/**`.
+/// The row with the size of the shelved blobs and deleted manifests of `repositories`, which is a repository or a path
+/// that ends with `/**`.
 pub(crate) fn deleted_size(repositories: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"deleted-size/", repositories.as_bytes()])
 }
 
 /// The prefix of a repository's [`shelved`] blobs.
 pub(crate) fn shelf(repository: &RepositoryName) -> Vec<u8> {
-    key(Keyspace::Shelf, &[repository.as_str().as_bytes(), &[0]])
+    repository_prefix(Keyspace::Shelf, repository)
 }
 
 /// The row of a blob that is only kept for deleted manifests.
 pub(crate) fn shelved(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    key(Keyspace::Shelf, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
+    digest_key(Keyspace::Shelf, repository, digest)
 }
 
 /// The prefix of all [`report_head`] rows.
@@ -208,9 +239,9 @@ pub(crate) fn report_head(cluster: &DocumentName) -> Vec<u8> {
     [report_heads(), cluster.as_str().as_bytes().to_vec()].concat()
 }
 
-/// One of the rows with the images of a cluster.
+/// The row with one bucket of the images that a cluster has reported.
 pub(crate) fn reported(cluster: &DocumentName, bucket: u8) -> Vec<u8> {
-    key(Keyspace::Reported, &[cluster.name().as_bytes(), &[0, bucket]])
+    key(Keyspace::Reported, &[cluster.name().as_bytes(), NAME_END, &[bucket]])
 }
 
 /// The row with the revision at which all clusters were last asked for a report.
@@ -228,17 +259,17 @@ pub(crate) fn follow_lag(name: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"follow-lag/", name.as_bytes()])
 }
 
-/// The row with the images that are on their way for it.
+/// The row with the images that the `follow` document with this name has yet to copy.
 pub(crate) fn follow_coming(name: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"follow-coming/", name.as_bytes()])
 }
 
-/// The row with the documents that its source has.
+/// The row with the documents that the source of the `follow` document with this name has.
 pub(crate) fn follow_copied(name: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"follow-copied/", name.as_bytes()])
 }
 
-/// The row with the tags that are on their way for it.
+/// The row with the tags that the `follow` document with this name has yet to copy.
 pub(crate) fn follow_missing(name: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"follow-missing/", name.as_bytes()])
 }
@@ -258,9 +289,10 @@ pub(crate) fn follower(follower: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"follower/", follower.as_bytes()])
 }
 
-/// One of the rows with the images of that report. The name of a cluster has no slash.
+/// The row with one bucket of the images that a follower has reported. The key cannot collide with a [`reported`] row,
+/// because the name of a cluster has no slash.
 pub(crate) fn follower_images(follower: &str, bucket: u8) -> Vec<u8> {
-    key(Keyspace::Reported, &[b"follower/", follower.as_bytes(), &[0, bucket]])
+    key(Keyspace::Reported, &[b"follower/", follower.as_bytes(), NAME_END, &[bucket]])
 }
 
 /// The row with the revision at which all followers were last asked for a report.
@@ -270,12 +302,12 @@ pub(crate) fn followers_asked() -> Vec<u8> {
 
 /// The row with the revision at which a follower learned that its source has deleted a manifest.
 pub(crate) fn postponed(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    key(Keyspace::Postponed, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
+    digest_key(Keyspace::Postponed, repository, digest)
 }
 
 /// The prefix of a repository's [`fetched`] manifests.
 pub(crate) fn all_fetched(repository: &RepositoryName) -> Vec<u8> {
-    key(Keyspace::Fetched, &[repository.as_str().as_bytes(), &[0]])
+    repository_prefix(Keyspace::Fetched, repository)
 }
 
 /// The prefix of the rows of all blocks.
@@ -313,7 +345,7 @@ pub(crate) fn held_secrets(account: &DocumentName) -> Vec<u8> {
     [all_held_secrets(), account.as_str().as_bytes().to_vec()].concat()
 }
 
-/// The row with the secrets that accounts have, but that do not work.
+/// The row with the secrets that do not work although accounts still have them.
 pub(crate) fn disabled_secrets() -> Vec<u8> {
     key(Keyspace::Meta, &[b"secrets-disabled"])
 }
@@ -328,7 +360,7 @@ pub(crate) fn secret_holder(fingerprint: Fingerprint, account: &DocumentName) ->
     [secret_holders(fingerprint), account.as_str().as_bytes().to_vec()].concat()
 }
 
-/// The row with what has ended for an account.
+/// The row with the ended secrets and the last revocation of an account.
 pub(crate) fn ended_record(account: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"ended/", account.as_bytes()])
 }
@@ -363,7 +395,7 @@ pub(crate) fn space_rules() -> Vec<u8> {
     key(Keyspace::Meta, &[b"space"])
 }
 
-/// The row with the checksum of the others, and the log index of that checksum.
+/// The row with the checksum of all other rows, and the log index of that checksum.
 pub(crate) fn checksum() -> Vec<u8> {
     key(Keyspace::Meta, &[b"checksum"])
 }
@@ -373,48 +405,54 @@ pub(crate) fn snapshot_marker() -> Vec<u8> {
     key(Keyspace::Meta, &[b"snapshot"])
 }
 
+/// The row with the counts and the size of a repository.
 pub(crate) fn repository(repository: &RepositoryName) -> Vec<u8> {
     key(Keyspace::Repository, &[repository.as_str().as_bytes()])
 }
 
+/// The prefix of a repository's tags.
 pub(crate) fn tags(repository: &RepositoryName) -> Vec<u8> {
-    key(Keyspace::Tag, &[repository.as_str().as_bytes(), &[0]])
+    repository_prefix(Keyspace::Tag, repository)
 }
 
+/// The row with the current value of a tag.
 pub(crate) fn tag(repository: &RepositoryName, tag: &Tag) -> Vec<u8> {
-    key(Keyspace::Tag, &[repository.as_str().as_bytes(), &[0], tag.as_str().as_bytes()])
+    key(Keyspace::Tag, &[repository.as_str().as_bytes(), NAME_END, tag.as_str().as_bytes()])
 }
 
+/// The row of a manifest in a repository.
 pub(crate) fn manifest(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    key(Keyspace::Manifest, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
+    digest_key(Keyspace::Manifest, repository, digest)
 }
 
 /// The prefix of a repository's manifests.
 pub(crate) fn manifests(repository: &RepositoryName) -> Vec<u8> {
-    key(Keyspace::Manifest, &[repository.as_str().as_bytes(), &[0]])
+    repository_prefix(Keyspace::Manifest, repository)
 }
 
 /// The prefix of a repository's blobs.
 pub(crate) fn links(repository: &RepositoryName) -> Vec<u8> {
-    key(Keyspace::Link, &[repository.as_str().as_bytes(), &[0]])
+    repository_prefix(Keyspace::Link, repository)
 }
 
 /// The prefix of a repository's deleted manifests that are kept for history.
 pub(crate) fn formers(repository: &RepositoryName) -> Vec<u8> {
-    key(Keyspace::Former, &[repository.as_str().as_bytes(), &[0]])
+    repository_prefix(Keyspace::Former, repository)
 }
 
+/// The row of a blob in a repository.
 pub(crate) fn link(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    key(Keyspace::Link, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
+    digest_key(Keyspace::Link, repository, digest)
 }
 
+/// The row with the number of indexes that list a manifest.
 pub(crate) fn child(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    key(Keyspace::Child, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
+    digest_key(Keyspace::Child, repository, digest)
 }
 
 /// The prefix of the indexes that list a manifest.
 pub(crate) fn listings(repository: &RepositoryName, child: &Digest) -> Vec<u8> {
-    key(Keyspace::Listing, &[repository.as_str().as_bytes(), &[0], &child.to_key()])
+    digest_key(Keyspace::Listing, repository, child)
 }
 
 /// The row that exists if an index lists a manifest.
@@ -422,7 +460,8 @@ pub(crate) fn listing(repository: &RepositoryName, child: &Digest, index: &Diges
     [listings(repository, child), index.to_key()].concat()
 }
 
-/// The row that exists while deleted manifests are compared with new rules, and holds the last key that was compared.
+/// The row that exists while deleted manifests are being compared with new rules. It holds the last key that was
+/// compared.
 pub(crate) fn requeued() -> Vec<u8> {
     key(Keyspace::Meta, &[b"requeued"])
 }
@@ -432,41 +471,47 @@ pub(crate) fn listed() -> Vec<u8> {
     key(Keyspace::Meta, &[b"listed"])
 }
 
-/// The row with the number of all [`uses`].
+/// The row with the number of [`uses`] rows.
 pub(crate) fn use_count() -> Vec<u8> {
     key(Keyspace::Meta, &[b"uses"])
 }
 
+/// The row with the number of manifests that name a digest that their repository has no link to.
 pub(crate) fn uses(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    key(Keyspace::Use, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
+    digest_key(Keyspace::Use, repository, digest)
 }
 
+/// The row of a deleted manifest that is kept for history.
 pub(crate) fn former(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    key(Keyspace::Former, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
+    digest_key(Keyspace::Former, repository, digest)
 }
 
-/// The kinds of unused things. Each has its own age limit, and therefore its own queue.
+/// The queues of candidates for garbage collection. Each kind of candidate has its own age limit, and therefore its own
+/// queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Queue {
+    /// Deleted manifests that are kept for history.
     Former = b'f',
+    /// Blobs of a repository that no manifest names.
     Link = b'l',
+    /// Bytes that no repository holds.
     Bytes = b'b',
 }
 
 impl Queue {
-    /// All queues with the age in milliseconds at which their candidates are deleted, in the order of collection: each
-    /// may add candidates to a later one.
+    /// All queues, each with the age in milliseconds at which its candidates are deleted. They are in the order of
+    /// collection, because collecting from one queue may add candidates to a later queue.
     pub(crate) fn aged(rules: &Rules) -> [(Self, u64); 3] {
-        let kept = rules.history_ms();
-        let grace = rules.garbage_grace_ms();
-        [(Self::Former, kept), (Self::Link, grace), (Self::Bytes, grace)]
+        let history_ms = rules.history_ms();
+        let grace_ms = rules.garbage_grace_ms();
+        [(Self::Former, history_ms), (Self::Link, grace_ms), (Self::Bytes, grace_ms)]
     }
 }
 
 /// The mark of a manifest that came from another registry.
 pub(crate) fn fetched(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    key(Keyspace::Fetched, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
+    digest_key(Keyspace::Fetched, repository, digest)
 }
 
 /// The prefix of the candidates in a queue.
@@ -474,47 +519,43 @@ pub(crate) fn garbage(queue: Queue) -> Vec<u8> {
     key(Keyspace::Garbage, &[&[queue as u8]])
 }
 
-/// The row of something that has been unused since `since_ms`.
+/// The row of a candidate for garbage collection that has been unused since `since_ms`.
 pub(crate) fn candidate(since_ms: u64, what: &Candidate) -> Vec<u8> {
-    let (queue, repository, last) = match what {
+    let (queue, repository, digest) = match what {
         Candidate::Former(repository, digest) => (Queue::Former, repository.as_str(), digest.to_key()),
         Candidate::Link(repository, digest) => (Queue::Link, repository.as_str(), digest.to_key()),
         Candidate::Bytes(digest) => (Queue::Bytes, "", digest.to_key()),
     };
-    let parts: [&[u8]; 5] = [&[queue as u8], &since_ms.to_be_bytes(), repository.as_bytes(), &[0], &last];
+    let parts: [&[u8]; 5] = [&[queue as u8], &since_ms.to_be_bytes(), repository.as_bytes(), NAME_END, &digest];
     key(Keyspace::Garbage, &parts)
 }
 
 /// Parses the key of a [`link`] or a [`manifest`].
 pub(crate) fn parse_held(key: &[u8]) -> Result<(RepositoryName, Digest), StorageError> {
     let parse = || {
-        let rest = key.get(1..)?;
-        let end = rest.iter().position(|byte| *byte == 0)?;
-        let repository = std::str::from_utf8(&rest[..end]).ok()?.parse().ok()?;
-        Some((repository, Digest::from_key(&rest[end + 1..])?))
+        let (_keyspace, rest) = key.split_first()?;
+        let (repository, digest) = split_name(rest)?;
+        Some((parse_repository(repository)?, Digest::from_key(digest)?))
     };
     parse().ok_or_else(|| StorageError::Corrupt { what: "key of a blob or manifest in a repository".into() })
 }
 
-/// Parses the key of a candidate.
+/// Parses the key of a [`candidate`] into the time since when it has been unused, and the candidate itself.
 pub(crate) fn parse_candidate(key: &[u8]) -> Result<(u64, Candidate), StorageError> {
-    let damaged = || StorageError::Corrupt { what: "key of a candidate for collection".into() };
     let parse = || {
-        let (queue, rest) = key.get(1..)?.split_first()?;
+        let (_keyspace, rest) = key.split_first()?;
+        let (queue, rest) = rest.split_first()?;
         let (since_ms, rest) = rest.split_first_chunk::<8>()?;
-        let end = rest.iter().position(|byte| *byte == 0)?;
-        let last = rest.get(end + 1..)?;
-        let repository = || std::str::from_utf8(&rest[..end]).ok()?.parse().ok();
-        let digest = || Digest::from_key(last);
+        let (repository, digest) = split_name(rest)?;
         let candidate = match queue {
-            b'f' => Candidate::Former(repository()?, digest()?),
-            b'l' => Candidate::Link(repository()?, digest()?),
-            b'b' => Candidate::Bytes(digest()?),
+            b'f' => Candidate::Former(parse_repository(repository)?, Digest::from_key(digest)?),
+            b'l' => Candidate::Link(parse_repository(repository)?, Digest::from_key(digest)?),
+            b'b' => Candidate::Bytes(Digest::from_key(digest)?),
             _ => return None,
         };
         Some((u64::from_be_bytes(*since_ms), candidate))
     };
-    parse().ok_or_else(damaged)
+    parse().ok_or_else(|| StorageError::Corrupt { what: "key of a candidate for collection".into() })
 }
 
 /// The row with the index at which a digest's file was last collected.
@@ -522,7 +563,7 @@ pub(crate) fn collected(digest: &Digest) -> Vec<u8> {
     key(Keyspace::Collected, &[b"d", &digest.to_key()])
 }
 
-/// The row that finds [`collected`] by index, to forget it.
+/// The row that orders a [`collected`] row by its log index, so that old rows can be found and forgotten.
 pub(crate) fn collected_at(index: u64, digest: &Digest) -> Vec<u8> {
     key(Keyspace::Collected, &[b"i", &index.to_be_bytes(), &digest.to_key()])
 }
@@ -532,15 +573,17 @@ pub(crate) fn collections() -> Vec<u8> {
     key(Keyspace::Collected, &[b"i"])
 }
 
-/// Parses the key of a [`collected_at`] row.
+/// Parses the key of a [`collected_at`] row into the log index and the digest.
 pub(crate) fn parse_collected_at(key: &[u8]) -> Result<(u64, Digest), StorageError> {
     let parse = || {
-        let (index, digest) = key.get(2..)?.split_first_chunk::<8>()?;
+        let rest = key.get(collections().len()..)?;
+        let (index, digest) = rest.split_first_chunk::<8>()?;
         Some((u64::from_be_bytes(*index), Digest::from_key(digest)?))
     };
     parse().ok_or_else(|| StorageError::Corrupt { what: "key of a collected digest".into() })
 }
 
+/// The row with what the state knows about a digest, across all repositories.
 pub(crate) fn blob(digest: &Digest) -> Vec<u8> {
     key(Keyspace::Blob, &[&digest.to_key()])
 }
@@ -557,35 +600,35 @@ pub(crate) fn files() -> Vec<u8> {
 
 /// The prefix of the versions of all tags of a repository.
 pub(crate) fn histories(repository: &RepositoryName) -> Vec<u8> {
-    key(Keyspace::History, &[repository.as_str().as_bytes(), &[0]])
+    repository_prefix(Keyspace::History, repository)
 }
 
 /// The prefix of a tag's versions.
 pub(crate) fn history(repository: &RepositoryName, tag: &Tag) -> Vec<u8> {
-    key(Keyspace::History, &[repository.as_str().as_bytes(), &[0], tag.as_str().as_bytes(), &[0]])
+    key(Keyspace::History, &[repository.as_str().as_bytes(), NAME_END, tag.as_str().as_bytes(), NAME_END])
 }
 
-/// The version of a tag that began at this revision. Newer ones come first, so the first key from `revision` on is the
-/// version at that revision.
+/// The row with the version of a tag that began at this revision. Newer versions sort first, so the first key from
+/// `revision` on is the version at that revision.
 pub(crate) fn version(repository: &RepositoryName, tag: &Tag, revision: u64) -> Vec<u8> {
     [history(repository, tag), (!revision).to_be_bytes().to_vec()].concat()
 }
 
 /// The revision at which a version began, from its key.
 pub(crate) fn revision_of_version(key: &[u8]) -> Result<u64, StorageError> {
-    let revision = key.last_chunk::<8>().map(|inverted| !u64::from_be_bytes(*inverted));
+    let revision = key.last_chunk::<REVISION_BYTES>().map(|inverted| !u64::from_be_bytes(*inverted));
     revision.ok_or_else(|| StorageError::Corrupt { what: "key of a tag's version".into() })
 }
 
 /// The name in the key of a version. `prefix` is the length of [`documents`].
 pub(crate) fn name_of_version<T: std::str::FromStr>(key: &[u8], prefix: usize) -> Result<T, StorageError> {
-    // The key ends with a zero byte and the revision.
-    text_after(key.get(..key.len().saturating_sub(9)).unwrap_or_default(), prefix)
+    let name_end = key.len().saturating_sub(NAME_END.len() + REVISION_BYTES);
+    text_after(&key[..name_end], prefix)
 }
 
-/// The position after all versions of a name, and before those of the next one. `prefix` is [`documents`].
+/// The position after all versions of a name, and before the versions of the next name. `prefix` is [`documents`].
 pub(crate) fn after_versions(prefix: &[u8], name: &str) -> Vec<u8> {
-    [prefix, name.as_bytes(), &[0], &[0xff; 9]].concat()
+    [prefix, name.as_bytes(), NAME_END, &[0xff; REVISION_BYTES + 1]].concat()
 }
 
 /// The prefix of the rows of a journal.
@@ -605,14 +648,15 @@ pub(crate) fn history_floor() -> Vec<u8> {
 
 /// The prefix of the manifests that refer to `subject`.
 pub(crate) fn referrers(repository: &RepositoryName, subject: &Digest) -> Vec<u8> {
-    key(Keyspace::Referrer, &[repository.as_str().as_bytes(), &[0], &subject.to_key()])
+    digest_key(Keyspace::Referrer, repository, subject)
 }
 
+/// The row that lists the manifest `digest` among the referrers of `subject`.
 pub(crate) fn referrer(repository: &RepositoryName, subject: &Digest, digest: &Digest) -> Vec<u8> {
     [referrers(repository, subject), digest.to_key()].concat()
 }
 
-/// Parses the name that makes up the rest of a key.
+/// Parses the name that makes up the rest of a key after its first `prefix` bytes.
 pub(crate) fn text_after<T: std::str::FromStr>(key: &[u8], prefix: usize) -> Result<T, StorageError> {
     let damaged = || StorageError::Corrupt { what: "a name in a key".into() };
     let text = key.get(prefix..).and_then(|rest| std::str::from_utf8(rest).ok()).ok_or_else(damaged)?;

@@ -9,7 +9,7 @@ use super::{Reader, keys, long_rows};
 use crate::member::{NodeId, Seat};
 use crate::wire::{self, Kind};
 
-/// The row with the layout. Members that are not in it have the default seat.
+/// The stored layout. A member without an entry in `seats` has the default seat.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterLayout {
     /// The log index at which the layout or the membership last changed.
@@ -23,7 +23,8 @@ impl ClusterLayout {
     pub(crate) fn load(reader: &dyn Reader) -> Result<Self, StorageError> {
         let key = keys::layout();
         let Some(stored) = reader.get(&key)? else { return Ok(Self::default()) };
-        wire::decode(Kind::Row, &long_rows::join(&key, stored, |part| reader.get(part))?)
+        let whole = long_rows::join(&key, stored, |part| reader.get(part))?;
+        wire::decode(Kind::Row, &whole)
     }
 
     /// A member's seat.

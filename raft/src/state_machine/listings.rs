@@ -1,4 +1,5 @@
-//! Which indexes list a manifest. Indexes that were stored before [`level::LISTINGS`] get their rows step by step.
+//! Records which indexes list a manifest. Indexes that were stored before [`level::LISTINGS`] get their rows step by
+//! step.
 
 use flotilla_storage::{Digest, Keyspace, StorageError};
 
@@ -7,10 +8,10 @@ use crate::level;
 use crate::names::RepositoryName;
 use crate::records::ManifestRecord;
 
-/// The position after all manifests.
+/// The position after all manifests. [`fill`] stores it when every index has its rows.
 pub(crate) const ALL_LISTED: &[u8] = &[u8::MAX];
 
-/// The most manifests that one entry looks at.
+/// The most manifests that one call of [`fill`] examines.
 const FILLED_MAX: usize = 500;
 
 /// Records what a new manifest lists.
@@ -20,7 +21,7 @@ pub(super) fn add(
     index: &Digest,
     record: &ManifestRecord,
 ) -> Result<(), StorageError> {
-    for key in rows(state, repository, index, record)? {
+    for key in listing_keys(state, repository, index, record)? {
         state.put_raw(key, Vec::new());
     }
     Ok(())
@@ -33,13 +34,14 @@ pub(super) fn remove(
     index: &Digest,
     record: &ManifestRecord,
 ) -> Result<(), StorageError> {
-    for key in rows(state, repository, index, record)? {
+    for key in listing_keys(state, repository, index, record)? {
         state.delete(key);
     }
     Ok(())
 }
 
-fn rows(
+/// The keys of the rows that record what an index lists. There are none below [`level::LISTINGS`].
+fn listing_keys(
     state: &State<'_>,
     repository: &RepositoryName,
     index: &Digest,
@@ -52,7 +54,7 @@ fn rows(
     Ok(children.iter().map(|child| keys::listing(repository, child, index)).collect())
 }
 
-/// Adds the rows of some older indexes. Returns `false` if there are more.
+/// Adds the rows of some indexes that were stored before [`level::LISTINGS`]. Returns `false` if there may be more.
 pub(super) fn fill(state: &mut State<'_>) -> Result<bool, StorageError> {
     let last = state.get::<Vec<u8>>(&keys::listed())?;
     if state.level()? < level::LISTINGS || last.as_deref() == Some(ALL_LISTED) {

@@ -17,7 +17,7 @@ pub(crate) struct Head {
     pub(crate) parts: u32,
 }
 
-/// The prefix of the parts of a row, including any that a former, longer value has left.
+/// The prefix of the parts of a row, including any parts that an earlier, longer value has left behind.
 pub(crate) fn parts_of(key: &[u8]) -> Vec<u8> {
     [&[Keyspace::Part.prefix()], key, &[0]].concat()
 }
@@ -26,19 +26,21 @@ fn part_key(key: &[u8], part: u32) -> Vec<u8> {
     [parts_of(key), part.to_be_bytes().to_vec()].concat()
 }
 
-/// The rows to write for a value: a single one if it is short enough, otherwise a head and parts.
+/// The rows to write for a value: a single row if the value is short enough, otherwise its parts and a head.
 pub(crate) fn split(key: Vec<u8>, value: Vec<u8>) -> Result<PresentRows, StorageError> {
     if value.len() <= ROW_PART {
         return Ok(vec![(key, value)]);
     }
-    let mut rows: Vec<_> =
-        (0u32..).zip(value.chunks(ROW_PART)).map(|(part, bytes)| (part_key(&key, part), bytes.to_vec())).collect();
+    let mut rows = PresentRows::new();
+    for (part, bytes) in (0u32..).zip(value.chunks(ROW_PART)) {
+        rows.push((part_key(&key, part), bytes.to_vec()));
+    }
     let head = Head { parts: u32::try_from(rows.len()).unwrap_or(u32::MAX) };
     rows.push((key, wire::encode(Kind::LongRow, &head)?));
     Ok(rows)
 }
 
-/// The complete value of a row, whose value in the store is `stored`.
+/// The complete value of a row. `stored` is the value at the row's key, and `get` reads a part.
 pub(crate) fn join<V: AsRef<[u8]> + Into<Vec<u8>>>(
     key: &[u8],
     stored: V,
@@ -51,12 +53,13 @@ pub(crate) fn join<V: AsRef<[u8]> + Into<Vec<u8>>>(
     let mut value = Vec::with_capacity(head.parts as usize * ROW_PART);
     for part in 0..head.parts {
         let missing = || StorageError::Corrupt { what: format!("a long row lacks part {part} of {}", head.parts) };
-        value.extend_from_slice(&get(&part_key(key, part))?.ok_or_else(missing)?);
+        let bytes = get(&part_key(key, part))?.ok_or_else(missing)?;
+        value.extend_from_slice(&bytes);
     }
     Ok(value)
 }
 
-/// The keys of the parts of a row, whose value in the store is `stored`. Empty for a short row.
+/// The keys of the parts of a row; empty for a short row. `stored` is the value at the row's key.
 pub(crate) fn part_keys(key: &[u8], stored: &[u8]) -> Result<Vec<Vec<u8>>, StorageError> {
     if !wire::is_kind(Kind::LongRow, stored) {
         return Ok(Vec::new());

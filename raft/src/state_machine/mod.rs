@@ -56,7 +56,7 @@ pub(crate) use undo::revival_refusal;
 use crate::answer::{Answer, Outcome, Refusal};
 use crate::command::{Command, Proposal};
 
-/// The result of a command: an outcome, or why nothing was changed.
+/// The result of a command: its outcome, or the refusal that says why nothing was changed.
 pub(crate) type Applied = Result<Result<Outcome, Refusal>, StorageError>;
 
 /// Applies one entry of the log. The caller stores the writes and the applied log id in one batch.
@@ -64,6 +64,7 @@ pub(crate) fn apply(state: &mut State<'_>, proposal: &Proposal) -> Result<Answer
     if let Some(answer) = requests::remembered(state, proposal)? {
         return Ok(answer);
     }
+
     eras::begin_if_due(state, proposal)?;
     state.begin(proposal);
     let answer = Answer { revision: state.index(), result: decide(state, proposal)? };
@@ -72,6 +73,7 @@ pub(crate) fn apply(state: &mut State<'_>, proposal: &Proposal) -> Result<Answer
     Ok(answer)
 }
 
+/// Executes or refuses the command of a proposal.
 fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
     if let Some(refusal) = read_only::refusal(state, &proposal.command)? {
         return Ok(Err(refusal));
@@ -134,17 +136,20 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
             state.put(keys::declared(), digest)?;
             Ok(Ok(Outcome::Done))
         }
-        Command::RaiseLevel { level } => {
-            // Two leaders may have proposed it, and the level is never lowered.
-            if *level > state.level()? {
-                state.put(keys::level(), level)?;
-                // The state of a new cluster is measured and listed completely by this. Others go on when they collect.
-                sizes::measure(state)?;
-                listings::fill(state)?;
-                eras::end(state)?;
-            }
-            Ok(Ok(Outcome::Done))
-        }
+        Command::RaiseLevel { level } => raise_level(state, *level),
         Command::Collect { orphans, limit } => garbage::collect(state, orphans, *limit),
     }
+}
+
+/// Raises the level of the state, unless the state has reached that level already.
+fn raise_level(state: &mut State<'_>, level: u32) -> Applied {
+    // Two leaders may have proposed the command, and the level is never lowered.
+    if level > state.level()? {
+        state.put(keys::level(), &level)?;
+        // One step measures and lists the whole state of a new cluster. Garbage collections continue in a larger state.
+        sizes::measure(state)?;
+        listings::fill(state)?;
+        eras::end(state)?;
+    }
+    Ok(Ok(Outcome::Done))
 }

@@ -6,23 +6,36 @@ use super::manifests::Keep;
 use super::{Applied, State, blobs, blocks, history, keys, manifests, tags, uses};
 use crate::answer::{Outcome, Refusal};
 use crate::level;
-use crate::names::{RepositoryName, Tag};
+use crate::names::RepositoryName;
 use crate::records::{ManifestRecord, RepositoryDeletion};
 
-/// How many tags, manifests or blobs one entry removes. Others wait while it is applied.
+/// How many tags, manifests or blobs one entry removes. Other entries wait while that entry is applied.
 const REMOVED_MAX: usize = 100;
 
-/// How many deletions of a repository are remembered besides its last one. Each also hides what was deleted before it.
+/// How many deletions of a repository are remembered besides the last. Each deletion also hides what was deleted before
+/// it.
 pub(crate) const EARLIER_DELETIONS_MAX: usize = 16;
 
-/// The number of a deletion that keeps no record, from which it could get one.
+/// The deletion number of an erasure, which keeps no record that it could take a number from.
 const ERASURE: u64 = 0;
+
+/// The value of [`RepositoryDeletion::ended`] while the deletion is in progress.
+const NOT_ENDED: u64 = u64::MAX;
+
+/// What happens to the content of a repository that is being removed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DeletionMode {
+    /// The content is removed with its history.
+    Erase,
+    /// The content is kept for history, so that the repository can be restored.
+    Shelve,
+}
 
 /// Begins or continues to remove a repository with its history.
 pub(super) fn erase(state: &mut State<'_>, repository: &RepositoryName) -> Applied {
     let is_shelved = state.exists(&keys::deleted(repository))?;
     if !state.exists(&keys::deleting(repository))? {
-        if !is_shelved && !has_rest(state, repository, Keep::ForTags)? {
+        if !is_shelved && !has_content(state, repository, DeletionMode::Erase)? {
             return Ok(Err(Refusal::RepositoryUnknown));
         }
         if let Some(refusal) = blocks::refusal_in(state, repository)? {
@@ -30,16 +43,17 @@ pub(super) fn erase(state: &mut State<'_>, repository: &RepositoryName) -> Appli
         }
     }
     state.delete_repository_as(ERASURE)?;
-    let result = advance(state, repository, Keep::ForTags)?;
+    let result = continue_removal(state, repository, DeletionMode::Erase)?;
     if is_shelved && result.is_ok() {
         forget_deletions(state, repository)?;
     }
     Ok(result)
 }
 
-/// Erases some of the deleted manifests of a repository, and leaves its present ones alone. Without any, the answer is `otherwise`.
+/// Erases some of the deleted manifests of a repository, and leaves its present manifests alone. If there are no
+/// deleted manifests, the command is refused with `otherwise`.
 pub(super) fn erase_history(state: &mut State<'_>, repository: &RepositoryName, otherwise: Refusal) -> Applied {
-    let digests = some(state, &keys::formers(repository))?;
+    let digests = first_digests(state, &keys::formers(repository))?;
     if digests.is_empty() {
         return Ok(Err(otherwise));
     }
@@ -54,13 +68,15 @@ pub(super) fn erase_history(state: &mut State<'_>, repository: &RepositoryName, 
         }
         uses::drop_former(state, repository, digest)?;
     }
-    if state.first_after(&keys::formers(repository), None)?.is_some() {
+
+    if state.has_rows(&keys::formers(repository))? {
         return Ok(Ok(Outcome::Unfinished));
     }
     forget_deletions(state, repository)?;
     Ok(Ok(Outcome::Done))
 }
 
+/// Forgets the last deletion of a repository and all earlier deletions.
 fn forget_deletions(state: &mut State<'_>, repository: &RepositoryName) -> Result<(), StorageError> {
     state.delete(keys::deleted(repository));
     for key in earlier_deletions(state, repository)? {
@@ -69,8 +85,8 @@ fn forget_deletions(state: &mut State<'_>, repository: &RepositoryName) -> Resul
     Ok(())
 }
 
-/// Records that a follower has repeated a part of the deletion of a repository, so that it is hidden and can be restored as at the
-/// source. `at_source` is the number of that deletion.
+/// Records that a follower has repeated a part of the deletion of a repository, so that the repository is hidden and
+/// can be restored as at the source. `at_source` is the number of the deletion there.
 pub(super) fn copy_deletion(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -86,9 +102,10 @@ pub(super) fn copy_deletion(
         }
     };
     state.put(keys::deleted(repository), &RepositoryDeletion { ended: state.index(), ..deletion })?;
-    if state.first_after(&keys::manifests(repository), None)?.is_none() {
-        // These belong to images that never arrived completely.
-        for digest in some(state, &keys::links(repository))? {
+
+    if !state.has_rows(&keys::manifests(repository))? {
+        // The remaining blobs belong to images that never arrived completely.
+        for digest in first_digests(state, &keys::links(repository))? {
             blobs::shelve(state, repository, &digest)?;
         }
     }
@@ -97,9 +114,10 @@ pub(super) fn copy_deletion(
 
 fn new_deletion(state: &State<'_>) -> RepositoryDeletion {
     let actor = state.actor().to_owned();
-    RepositoryDeletion { began: state.index(), ended: u64::MAX, time_ms: state.time_ms(), actor, at_source: None }
+    RepositoryDeletion { began: state.index(), ended: NOT_ENDED, time_ms: state.time_ms(), actor, at_source: None }
 }
 
+/// Adds a deletion to the earlier deletions of a repository. At the limit, the oldest is forgotten.
 fn keep_earlier(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -117,12 +135,13 @@ pub(super) fn shelve(state: &mut State<'_>, repository: &RepositoryName) -> Appl
     if state.exists(&keys::deleting(repository))? {
         return resume(state, repository);
     }
-    if !has_rest(state, repository, Keep::Always)? {
+    if !has_content(state, repository, DeletionMode::Shelve)? {
         return Ok(Err(Refusal::RepositoryUnknown));
     }
     if let Some(refusal) = blocks::refusal_in(state, repository)? {
         return Ok(Err(refusal));
     }
+
     let earlier: Option<RepositoryDeletion> = state.get(&keys::deleted(repository))?;
     let result = shelve_some(state, repository, new_deletion(state))?;
     if let Some(earlier) = earlier
@@ -134,7 +153,8 @@ pub(super) fn shelve(state: &mut State<'_>, repository: &RepositoryName) -> Appl
     Ok(result)
 }
 
-/// Forgets the last deletion of a repository, if it began at this revision. The one before it counts again.
+/// Forgets the last deletion of a repository, if it began at this revision. The previous deletion then becomes the
+/// last.
 pub(super) fn forget_deletion(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -154,7 +174,8 @@ pub(super) fn forget_deletion(
     Ok(())
 }
 
-/// The keys of the deletions before the last one, oldest first. There are none below [`level::EARLIER_DELETIONS`].
+/// The keys of a repository's deletions before the last, oldest first. There are none below
+/// [`level::EARLIER_DELETIONS`].
 fn earlier_deletions(state: &State<'_>, repository: &RepositoryName) -> Result<Vec<Vec<u8>>, StorageError> {
     let rows = state.scan_some(&keys::earlier_deletions(repository), None, EARLIER_DELETIONS_MAX)?;
     Ok(rows.into_iter().map(|(key, _)| key).collect())
@@ -169,28 +190,31 @@ pub(super) fn resume(state: &mut State<'_>, repository: &RepositoryName) -> Appl
         Some(deletion) => shelve_some(state, repository, deletion),
         None => {
             state.delete_repository_as(ERASURE)?;
-            advance(state, repository, Keep::ForTags)
+            continue_removal(state, repository, DeletionMode::Erase)
         }
     }
 }
 
+/// Removes a part of a repository so that it can be restored, and records the progress of the deletion.
 fn shelve_some(state: &mut State<'_>, repository: &RepositoryName, deletion: RepositoryDeletion) -> Applied {
-    // An undo must also find the part that the leader has deleted.
+    // The leader may continue the deletion. An undo of the original actor's changes must find those parts as well.
     state.act_as(&deletion.actor);
     state.delete_repository_as(deletion.began)?;
-    let result = advance(state, repository, Keep::Always)?;
-    if result.is_ok() || deletion.began < state.index() {
-        let ended = if result == Ok(Outcome::Unfinished) { u64::MAX } else { state.index() };
+    let result = continue_removal(state, repository, DeletionMode::Shelve)?;
+    // A deletion that is refused in its first entry leaves no record.
+    let is_resumed = deletion.began < state.index();
+    if result.is_ok() || is_resumed {
+        let ended = if result == Ok(Outcome::Unfinished) { NOT_ENDED } else { state.index() };
         state.put(keys::deleted(repository), &RepositoryDeletion { ended, ..deletion })?;
     }
     Ok(result)
 }
 
-/// Removes a part of a repository: its tags first, then its manifests, and its blobs last. Until all of it is gone, nothing can be
-/// pushed to it. So no image is left that lacks a part.
-fn advance(state: &mut State<'_>, repository: &RepositoryName, keep: Keep) -> Applied {
-    let result = remove_some(state, repository, keep)?;
-    if result.is_ok() && has_rest(state, repository, keep)? {
+/// Removes a part of a repository, and marks the repository as being deleted while more is left. Nothing can be pushed
+/// to a marked repository.
+fn continue_removal(state: &mut State<'_>, repository: &RepositoryName, mode: DeletionMode) -> Applied {
+    let result = remove_some(state, repository, mode)?;
+    if result.is_ok() && has_content(state, repository, mode)? {
         state.put_raw(keys::deleting(repository), Vec::new());
         return Ok(Ok(Outcome::Unfinished));
     }
@@ -198,28 +222,36 @@ fn advance(state: &mut State<'_>, repository: &RepositoryName, keep: Keep) -> Ap
     Ok(result.map(|()| Outcome::Done))
 }
 
-fn has_rest(state: &State<'_>, repository: &RepositoryName, keep: Keep) -> Result<bool, StorageError> {
-    let counts_history = keep != Keep::Always && state.level()? >= level::UNDO;
-    Ok(state.exists(&keys::repository(repository))?
-        || (counts_history && state.first_after(&keys::formers(repository), None)?.is_some()))
+/// Whether a repository has anything left that a deletion in this mode removes.
+fn has_content(state: &State<'_>, repository: &RepositoryName, mode: DeletionMode) -> Result<bool, StorageError> {
+    let counts_history = mode == DeletionMode::Erase && state.level()? >= level::UNDO;
+    if state.exists(&keys::repository(repository))? {
+        return Ok(true);
+    }
+    Ok(counts_history && state.has_rows(&keys::formers(repository))?)
 }
 
+/// Removes a part of a repository: its tags first, then its manifests, and its blobs last. In this order, no remaining
+/// image lacks a blob.
 fn remove_some(
     state: &mut State<'_>,
     repository: &RepositoryName,
-    keep: Keep,
+    mode: DeletionMode,
 ) -> Result<Result<(), Refusal>, StorageError> {
-    let prefix = keys::tags(repository);
-    let rows = state.scan_some(&prefix, None, REMOVED_MAX)?;
-    if !rows.is_empty() {
-        let found = rows.iter().map(|(key, _)| keys::text_after(key, prefix.len()));
-        return tags::remove_all(state, repository, &found.collect::<Result<Vec<Tag>, _>>()?);
+    let first_tags = tags::first_tags(state, &keys::tags(repository), REMOVED_MAX)?;
+    if !first_tags.is_empty() {
+        return tags::remove_all(state, repository, &first_tags);
     }
-    for digest in some(state, &keys::manifests(repository))? {
+
+    let keep = match mode {
+        DeletionMode::Erase => Keep::ForTags,
+        DeletionMode::Shelve => Keep::Always,
+    };
+    for digest in first_digests(state, &keys::manifests(repository))? {
         if state.is_full() {
             return Ok(Ok(()));
         }
-        // It may have been blocked since the deletion began.
+        // The manifest may have been blocked since the deletion began.
         if let Some(refusal) = blocks::refusal_below(state, repository, &digest)? {
             return Ok(Err(refusal));
         }
@@ -227,35 +259,43 @@ fn remove_some(
             manifests::remove(state, repository, &digest, record, keep)?;
         }
     }
-    let is_erased = keep != Keep::Always;
-    for digest in if is_erased { some(state, &keys::formers(repository))? } else { Vec::new() } {
-        if let Some(refusal) = blocks::refusal_below(state, repository, &digest)? {
-            return Ok(Err(refusal));
-        }
-        if state.is_full() || !history::forget_pairs(state, repository, &digest)? {
-            return Ok(Ok(()));
-        }
-        uses::drop_former(state, repository, &digest)?;
-    }
-    if state.first_after(&keys::manifests(repository), None)?.is_none()
-        && (!is_erased || state.first_after(&keys::formers(repository), None)?.is_none())
-    {
-        for digest in some(state, &keys::links(repository))? {
-            if is_erased {
-                blobs::remove_link(state, repository, &digest, state.time_ms())?;
-            } else {
-                blobs::shelve(state, repository, &digest)?;
+
+    if mode == DeletionMode::Erase {
+        for digest in first_digests(state, &keys::formers(repository))? {
+            if let Some(refusal) = blocks::refusal_below(state, repository, &digest)? {
+                return Ok(Err(refusal));
             }
+            if state.is_full() || !history::forget_pairs(state, repository, &digest)? {
+                return Ok(Ok(()));
+            }
+            uses::drop_former(state, repository, &digest)?;
+        }
+    }
+
+    let has_manifests_left = state.has_rows(&keys::manifests(repository))?
+        || (mode == DeletionMode::Erase && state.has_rows(&keys::formers(repository))?);
+    if has_manifests_left {
+        return Ok(Ok(()));
+    }
+    for digest in first_digests(state, &keys::links(repository))? {
+        match mode {
+            DeletionMode::Erase => {
+                blobs::remove_link(state, repository, &digest, state.time_ms())?;
+            }
+            DeletionMode::Shelve => blobs::shelve(state, repository, &digest)?,
         }
     }
     Ok(Ok(()))
 }
 
-/// The first digests with this prefix.
-fn some(state: &State<'_>, prefix: &[u8]) -> Result<Vec<Digest>, StorageError> {
-    let digest = |(key, _): &(Vec<u8>, Vec<u8>)| {
-        let digest = key.get(prefix.len()..).and_then(Digest::from_key);
-        digest.ok_or_else(|| StorageError::Corrupt { what: "key of a digest in a repository".into() })
-    };
-    state.scan_some(prefix, None, REMOVED_MAX)?.iter().map(digest).collect()
+/// The digests in the first [`REMOVED_MAX`] keys with the prefix.
+fn first_digests(state: &State<'_>, prefix: &[u8]) -> Result<Vec<Digest>, StorageError> {
+    let mut digests = Vec::new();
+    for (key, _) in state.scan_some(prefix, None, REMOVED_MAX)? {
+        let Some(digest) = key.get(prefix.len()..).and_then(Digest::from_key) else {
+            return Err(StorageError::Corrupt { what: "key of a digest in a repository".into() });
+        };
+        digests.push(digest);
+    }
+    Ok(digests)
 }

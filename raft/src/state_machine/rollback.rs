@@ -1,5 +1,5 @@
-//! Points a tag at an image that may have been deleted. Everything is checked before the first write, so that a refused rollback
-//! brings nothing back.
+//! Points a tag at an image that may have been deleted. Everything is checked before the first write, so that a refused
+//! rollback brings nothing back.
 
 use std::collections::BTreeSet;
 
@@ -24,6 +24,7 @@ pub(super) fn roll_back(state: &mut State<'_>, rollback: &TagRollback) -> Applie
     Ok(Ok(Outcome::Done))
 }
 
+/// The refusal if any part of a rollback is not possible.
 fn refusal(state: &State<'_>, rollback: &TagRollback) -> Result<Option<Refusal>, StorageError> {
     let TagRollback { repository, tag, digest, condition, deleted, .. } = rollback;
     if let Some(refusal) = state.being_deleted(repository)? {
@@ -32,10 +33,11 @@ fn refusal(state: &State<'_>, rollback: &TagRollback) -> Result<Option<Refusal>,
     if let Some(refusal) = tags::check(state, repository, tag, Some(digest), *condition)? {
         return Ok(Some(refusal));
     }
-    if is_of_deleted_repository(state, rollback)? {
+    if was_deleted_with_repository(state, rollback)? {
         return Ok(Some(Refusal::ManifestUnknown));
     }
-    // The keys of the manifests that would be back.
+
+    // The keys of the manifests that the rollback would revive.
     let mut revived = BTreeSet::new();
     // The manifests and blobs that would count towards quotas again.
     let mut returning = BTreeSet::new();
@@ -58,6 +60,7 @@ fn refusal(state: &State<'_>, rollback: &TagRollback) -> Result<Option<Refusal>,
             }
         }
     }
+
     let key = keys::manifest(repository, digest);
     if !revived.contains(&key) && !state.exists(&key)? {
         return Ok(Some(Refusal::ManifestUnknown));
@@ -65,10 +68,12 @@ fn refusal(state: &State<'_>, rollback: &TagRollback) -> Result<Option<Refusal>,
     if returning.is_empty() {
         return Ok(None);
     }
-    sizes::over_quota_after_revival(state, repository, size_bytes(state, &returning)?, tag.companion_of().is_some())
+    let returning_bytes = size_bytes(state, &returning)?;
+    let may_be_signature = tag.companion_of().is_some();
+    sizes::over_quota_after_revival(state, repository, returning_bytes, may_be_signature)
 }
 
-/// A deleted manifest, with its entry among the referrers if only the command has that.
+/// The record of a deleted manifest. If the record lacks the entry among the referrers, that is taken from the command.
 fn former(state: &State<'_>, rollback: &TagRollback, digest: &Digest) -> Result<Option<FormerManifest>, StorageError> {
     let Some(mut former) = state.get::<FormerManifest>(&keys::former(&rollback.repository, digest))? else {
         return Ok(None);
@@ -81,8 +86,8 @@ fn former(state: &State<'_>, rollback: &TagRollback, digest: &Digest) -> Result<
     Ok(Some(former))
 }
 
-/// Whether the image was deleted with its whole repository. Only the restore of the repository brings that back.
-fn is_of_deleted_repository(state: &State<'_>, rollback: &TagRollback) -> Result<bool, StorageError> {
+/// Whether the image was deleted with its whole repository. Only restoring the repository brings such an image back.
+fn was_deleted_with_repository(state: &State<'_>, rollback: &TagRollback) -> Result<bool, StorageError> {
     let Some(deletion) = state.get::<RepositoryDeletion>(&keys::deleted(&rollback.repository))? else {
         return Ok(false);
     };

@@ -23,16 +23,17 @@ pub(super) fn drain(state: &mut State<'_>, node: NodeId, draining: bool) -> Appl
     }
     let mut surplus = surplus_records(state)?;
     if draining {
-        let seats = state.layout().seats.keys();
-        let other = seats.copied().find(|other| *other != node && is_drained_by_hand(state, &surplus, *other));
-        if let Some(other) = other {
-            return Ok(Err(Refusal::OtherDraining { node: other }));
+        for &other in state.layout().seats.keys() {
+            if other != node && is_drained_by_hand(state, &surplus, other) {
+                return Ok(Err(Refusal::OtherDraining { node: other }));
+            }
         }
-        if !remains_besides(state, |member| member == node || surplus.contains_key(&member)) {
+        if !any_member_remains(state, |member| member == node || surplus.contains_key(&member)) {
             return Ok(Err(Refusal::NobodyRemains));
         }
     }
-    // A surplus member is drained either way. This decides what happens once it is wanted again.
+
+    // A surplus member is drained either way. The flag decides whether it stays drained once it is no longer surplus.
     if let Some(record) = surplus.get_mut(&node) {
         record.is_drained_by_hand = draining;
         state.replace(keys::surplus(), &surplus)?;
@@ -42,12 +43,14 @@ pub(super) fn drain(state: &mut State<'_>, node: NodeId, draining: bool) -> Appl
     Ok(Ok(Outcome::Done))
 }
 
-/// Drains the surplus members, and lets those that are wanted again store blobs.
+/// Makes `nodes` the surplus members and drains them. Members that are no longer surplus store blobs again, unless they
+/// were drained by hand.
 pub(super) fn set_surplus(state: &mut State<'_>, nodes: &[NodeId]) -> Applied {
     let before = surplus_records(state)?;
-    if !remains_besides(state, |member| nodes.contains(&member) || is_drained_by_hand(state, &before, member)) {
+    if !any_member_remains(state, |member| nodes.contains(&member) || is_drained_by_hand(state, &before, member)) {
         return Ok(Err(Refusal::NobodyRemains));
     }
+
     let mut after = SurplusRecords::new();
     for member in state.members().clone() {
         let is_drained_by_hand = is_drained_by_hand(state, &before, member);
@@ -66,6 +69,7 @@ fn surplus_records(state: &State<'_>) -> Result<SurplusRecords, StorageError> {
     Ok(state.get(&keys::surplus())?.unwrap_or_default())
 }
 
+/// Whether a member is drained on request, and not only because it is surplus.
 fn is_drained_by_hand(state: &State<'_>, surplus: &SurplusRecords, node: NodeId) -> bool {
     match surplus.get(&node) {
         Some(record) => record.is_drained_by_hand,
@@ -73,8 +77,8 @@ fn is_drained_by_hand(state: &State<'_>, surplus: &SurplusRecords, node: NodeId)
     }
 }
 
-/// Whether a member is left to store blobs.
-fn remains_besides(state: &State<'_>, is_drained: impl Fn(NodeId) -> bool) -> bool {
+/// Whether any member that is not drained is left to store blobs.
+fn any_member_remains(state: &State<'_>, is_drained: impl Fn(NodeId) -> bool) -> bool {
     state.members().iter().any(|member| !is_drained(*member))
 }
 

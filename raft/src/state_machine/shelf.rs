@@ -1,5 +1,6 @@
-//! Blobs that were deleted from a repository, but that its deleted manifests name (docs/adr/0025). Without a link, nothing serves,
-//! mounts or lists them. They leave the shelf with the last of these manifests, or when the repository holds them again.
+//! The shelf holds blobs that were deleted from a repository, but that its deleted manifests still name
+//! (docs/adr/0025). A shelved blob has no link, so nothing serves, mounts or lists it. It leaves the shelf with the
+//! last deleted manifest that names it, or when the repository holds it again.
 
 use flotilla_storage::{Digest, StorageError};
 
@@ -7,14 +8,17 @@ use super::{State, keys, sizes};
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, LinkRecord, ShelvedBlob};
 
-/// Keeps a blob whose link is about to be removed. Only deleted manifests may name it.
+/// Shelves a blob whose link is about to be removed, if any manifest names it. All such manifests must be deleted ones.
 pub(super) fn put(
     state: &mut State<'_>,
     repository: &RepositoryName,
     digest: &Digest,
     link: &LinkRecord,
 ) -> Result<(), StorageError> {
-    let Some(mut blob) = state.get::<BlobRecord>(&keys::blob(digest))?.filter(|_| link.uses > 0) else { return Ok(()) };
+    let Some(mut blob) = state.get::<BlobRecord>(&keys::blob(digest))? else { return Ok(()) };
+    if link.uses == 0 {
+        return Ok(());
+    }
     blob.holders.shelved += 1;
     sizes::count_deleted(state, repository, |bytes| bytes.saturating_add(blob.size))?;
     state.put(keys::blob(digest), &blob)?;
@@ -39,7 +43,8 @@ pub(super) fn take(
     Ok(Some(shelved))
 }
 
-/// Changes how many deleted manifests name a blob, if it is on the shelf. After the last, returns its record for the caller to store.
+/// Changes how many deleted manifests name a blob, if the blob is on the shelf. When none is left, takes the blob off
+/// the shelf and returns its record, which the caller stores.
 pub(super) fn count(
     state: &mut State<'_>,
     repository: &RepositoryName,

@@ -1,11 +1,11 @@
-//! The sizes of repositories, kept current as they change: nothing ever walks the state to add them up.
+//! The sizes of repositories. Each change updates them, so nothing ever walks the state to add them up.
 //!
-//! A digest counts in full in each repository that holds it, and also as shared if there is another one. When a second
-//! repository begins to hold it, or the last but one stops, the size of the other one changes as well. [`Holders`]
-//! finds it.
+//! A digest counts in full in each repository that holds it, and also counts as shared if several repositories hold it.
+//! When the number of holders goes from one to two, or from two to one, the shared size of the other repository changes
+//! as well. [`Holders`] finds that repository.
 //!
-//! States from before level 2 have no sizes. There, collections go through all links and manifests once, some in each
-//! entry. Whatever lies before that position is included and kept current.
+//! States from before level 2 have no sizes. In such a state, collections go through all links and manifests once, some
+//! in each entry. Everything up to the position that they have reached is included in the sizes and kept up to date.
 
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Keyspace, StorageError};
@@ -18,30 +18,45 @@ use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Holders, RepositoryRecord, TotalSize};
 use crate::rules::{QUOTA_DEPTH, Quota, Rules};
 
-/// How many links and manifests one entry measures. Few in tests, so that they see states that are measured in part.
+/// How many links and manifests one entry measures. The number is small in tests, so that they see partly measured
+/// states.
 const MEASURED_MAX: usize = if cfg!(test) { 5 } else { 200 };
 
-/// What is measured, in the order of the keys.
-const HELD: [Keyspace; 2] = [Keyspace::Manifest, Keyspace::Link];
+/// The keyspaces that are measured, in key order.
+const MEASURED_KEYSPACES: [Keyspace; 2] = [Keyspace::Manifest, Keyspace::Link];
 
-/// By how much signatures may exceed a quota, and the largest part of one that may do so, in bytes.
+/// By how many bytes signatures may exceed a quota.
 const SIGNATURES_ROOM: u64 = 16 << 20;
+
+/// The largest blob or manifest that may exceed a quota as a part of a signature, in bytes.
 const SIGNATURE_MAX: u64 = 256 << 10;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// The time of the last push is this exact, so that a tag that moves all the time does not write one more row each time.
+/// The resolution of a repository's time of the last push. It saves a write for most pushes of a tag that moves often.
 const PUSHED_STEP_MS: u64 = 60 * 1000;
 
+/// How many bytes are added to a size and to its shared part. Negative numbers are subtracted.
+#[derive(Clone, Copy)]
+struct SizeDelta {
+    bytes: i64,
+    shared_bytes: i64,
+}
+
 impl Holders {
-    /// Adds or removes a name.
+    /// Adds the name of a repository to the combined names, or removes it if it is among them.
     fn toggle(&mut self, repository: &RepositoryName) {
         let name = repository.as_str().as_bytes();
-        self.names.resize(self.names.len().max(name.len()), 0);
-        self.names.iter_mut().zip(name).for_each(|(all, one)| *all ^= one);
-        // Names contain no zero bytes.
-        let end = self.names.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        self.names.truncate(end);
+        if self.names.len() < name.len() {
+            self.names.resize(name.len(), 0);
+        }
+        for (combined, byte) in self.names.iter_mut().zip(name) {
+            *combined ^= byte;
+        }
+        // Names contain no zero bytes, so zeros at the end are only padding.
+        while self.names.last() == Some(&0) {
+            self.names.pop();
+        }
     }
 
     /// The name of the only holder.
@@ -51,7 +66,8 @@ impl Holders {
     }
 }
 
-/// A repository begins to hold a digest. `key` is that of the link or the manifest. The caller stores the blob's record.
+/// Adds a digest to the size of a repository that begins to hold it. `key` is the key of the link or the manifest. The
+/// caller stores the blob's record.
 pub(super) fn begin(
     state: &mut State<'_>,
     key: &[u8],
@@ -65,24 +81,28 @@ pub(super) fn begin(
     add(state, repository, blob)
 }
 
+/// Makes a repository a holder of a digest, and updates all sizes that this affects.
 fn add(state: &mut State<'_>, repository: &RepositoryName, blob: &mut BlobRecord) -> Result<(), StorageError> {
     let size = size_of(blob);
     match blob.holders.count {
-        0 => resize_total(state, size, 0)?,
+        0 => resize_total(state, SizeDelta { bytes: size, shared_bytes: 0 })?,
         1 => {
-            resize_total(state, 0, size)?;
-            resize(state, &blob.holders.only()?, 0, size)?;
+            let becomes_shared = SizeDelta { bytes: 0, shared_bytes: size };
+            resize_total(state, becomes_shared)?;
+            resize(state, &blob.holders.only()?, becomes_shared)?;
         }
         _ => {}
     }
-    resize(state, repository, size, if blob.holders.count > 0 { size } else { 0 })?;
+
+    let shared_bytes = if blob.holders.count > 0 { size } else { 0 };
+    resize(state, repository, SizeDelta { bytes: size, shared_bytes })?;
     blob.holders.toggle(repository);
     blob.holders.count += 1;
     Ok(())
 }
 
-/// A repository no longer holds a digest. `key` is that of the former link or manifest. The caller stores the blob's
-/// record.
+/// Subtracts a digest from the size of a repository that no longer holds it. `key` is the key of the removed link or
+/// manifest. The caller stores the blob's record.
 pub(super) fn end(
     state: &mut State<'_>,
     key: &[u8],
@@ -96,12 +116,15 @@ pub(super) fn end(
     grow(state, repository, -size)?;
     blob.holders.toggle(repository);
     blob.holders.count -= 1;
-    resize(state, repository, -size, if blob.holders.count > 0 { -size } else { 0 })?;
+    let shared_bytes = if blob.holders.count > 0 { -size } else { 0 };
+    resize(state, repository, SizeDelta { bytes: -size, shared_bytes })?;
+
     match blob.holders.count {
-        0 => resize_total(state, -size, 0),
+        0 => resize_total(state, SizeDelta { bytes: -size, shared_bytes: 0 }),
         1 => {
-            resize_total(state, 0, -size)?;
-            resize(state, &blob.holders.only()?, 0, -size)
+            let no_longer_shared = SizeDelta { bytes: 0, shared_bytes: -size };
+            resize_total(state, no_longer_shared)?;
+            resize(state, &blob.holders.only()?, no_longer_shared)
         }
         _ => Ok(()),
     }
@@ -111,7 +134,7 @@ fn size_of(blob: &BlobRecord) -> i64 {
     i64::try_from(blob.size).unwrap_or(i64::MAX)
 }
 
-/// An image was pushed to a repository.
+/// Records the time at which an image was pushed to a repository.
 pub(super) fn pushed(state: &mut State<'_>, repository: &RepositoryName) -> Result<(), StorageError> {
     if state.level()? < level::PUSH_TIMES {
         return Ok(());
@@ -125,14 +148,15 @@ pub(super) fn pushed(state: &mut State<'_>, repository: &RepositoryName) -> Resu
     state.put(key, &record)
 }
 
-fn resize_total(state: &mut State<'_>, bytes: i64, shared: i64) -> Result<(), StorageError> {
+/// Changes the total size of all repositories.
+fn resize_total(state: &mut State<'_>, delta: SizeDelta) -> Result<(), StorageError> {
     let mut total: TotalSize = state.get(&keys::total_size())?.unwrap_or_default();
-    total.bytes = total.bytes.saturating_add_signed(bytes);
-    total.shared_bytes = total.shared_bytes.saturating_add_signed(shared);
+    total.bytes = total.bytes.saturating_add_signed(delta.bytes);
+    total.shared_bytes = total.shared_bytes.saturating_add_signed(delta.shared_bytes);
     state.put(keys::total_size(), &total)
 }
 
-/// Adds to the growth of the current day.
+/// Adds to a repository's growth on the current day.
 fn grow(state: &mut State<'_>, repository: &RepositoryName, bytes: i64) -> Result<(), StorageError> {
     let key = keys::repository(repository);
     let day = state.time_ms() / DAY_MS;
@@ -140,23 +164,26 @@ fn grow(state: &mut State<'_>, repository: &RepositoryName, bytes: i64) -> Resul
     let size = &mut record.size;
     if size.day != day {
         size.earlier_growth_bytes = if size.day + 1 == day { size.growth_bytes } else { 0 };
-        (size.day, size.growth_bytes) = (day, 0);
+        size.day = day;
+        size.growth_bytes = 0;
     }
     size.growth_bytes = size.growth_bytes.saturating_add(bytes);
     state.put(key, &record)
 }
 
-fn resize(state: &mut State<'_>, repository: &RepositoryName, bytes: i64, shared: i64) -> Result<(), StorageError> {
+/// Changes the size of a repository, and the sizes of the folders above it.
+fn resize(state: &mut State<'_>, repository: &RepositoryName, delta: SizeDelta) -> Result<(), StorageError> {
     let key = keys::repository(repository);
     let mut record: RepositoryRecord = state.get(&key)?.unwrap_or_default();
-    record.size.bytes = record.size.bytes.saturating_add_signed(bytes);
-    record.size.shared_bytes = record.size.shared_bytes.saturating_add_signed(shared);
+    record.size.bytes = record.size.bytes.saturating_add_signed(delta.bytes);
+    record.size.shared_bytes = record.size.shared_bytes.saturating_add_signed(delta.shared_bytes);
     state.put(key, &record)?;
-    if bytes != 0 {
+
+    if delta.bytes != 0 {
         for path in folders(repository) {
             let key = keys::folder(path);
             let size: u64 = state.get(&key)?.unwrap_or(0);
-            match size.saturating_add_signed(bytes) {
+            match size.saturating_add_signed(delta.bytes) {
                 0 => state.delete(key),
                 size => state.put(key, &size)?,
             }
@@ -165,15 +192,19 @@ fn resize(state: &mut State<'_>, repository: &RepositoryName, bytes: i64, shared
     Ok(())
 }
 
-/// Changes the size of what a repository keeps beside its own size: shelved blobs and deleted manifests.
+/// Changes the size of a repository's shelved blobs and deleted manifests, which is counted apart from its own size.
+/// Also changes that size for the folders above the repository.
 pub(super) fn count_deleted(
     state: &mut State<'_>,
     repository: &RepositoryName,
     change: impl Fn(u64) -> u64,
 ) -> Result<(), StorageError> {
-    for repositories in folders(repository).map(|path| format!("{path}/**")).chain([repository.to_string()]) {
-        let key = keys::deleted_size(&repositories);
-        match change(state.get(&key)?.unwrap_or(0)) {
+    let mut scopes: Vec<String> = folders(repository).map(|path| format!("{path}/**")).collect();
+    scopes.push(repository.to_string());
+    for scope in scopes {
+        let key = keys::deleted_size(&scope);
+        let old_bytes: u64 = state.get(&key)?.unwrap_or(0);
+        match change(old_bytes) {
             0 => state.delete(key),
             bytes => state.put(key, &bytes)?,
         }
@@ -187,7 +218,8 @@ fn folders(repository: &RepositoryName) -> impl Iterator<Item = &str> {
     name.match_indices('/').take(QUOTA_DEPTH).map(|(end, _)| &name[..end])
 }
 
-/// The refusal if a repository may not hold `bytes` more. The source of a follower has decided that for its copies.
+/// The refusal if a quota does not let a repository hold `bytes` more. A follower's copies are exempt, because their
+/// source has already applied its quotas.
 pub(super) fn over_quota(
     state: &State<'_>,
     repository: &RepositoryName,
@@ -202,39 +234,45 @@ pub(super) fn over_quota(
     Ok(refusal)
 }
 
-/// The refusal if a repository has no room for `bytes` that it keeps as deleted, and that would no longer count as such.
+/// The refusal if a quota does not let a repository bring back `bytes` of its deleted content. These bytes then no
+/// longer count as deleted.
 pub(super) fn over_quota_after_revival(
     state: &State<'_>,
     repository: &RepositoryName,
     bytes: u64,
     may_be_signature: bool,
 ) -> Result<Option<Refusal>, StorageError> {
-    let number = |key: &[u8]| {
+    let read_number = |key: &[u8]| {
         let stored: Option<u64> = state.get(key)?;
         if key.starts_with(&keys::deleted_size("")) {
             return Ok(stored.map(|deleted| deleted.saturating_sub(bytes)));
         }
         Ok(stored)
     };
-    exceeded(state.rules(), repository, bytes, may_be_signature, number, |key| state.get(key))
+    exceeded(state.rules(), repository, bytes, may_be_signature, read_number, |key| state.get(key))
 }
 
-/// The refusal if a repository may not hold `bytes` more. `number` and `record` read a row.
+/// The refusal if a quota does not let a repository hold `bytes` more. `read_number` and `read_record` each read a row.
 ///
-/// Once the cluster has had a signer, signatures may exceed a quota a little: an image that just fits could not run otherwise.
+/// Once the cluster has had a signer, signatures may exceed a quota a little. Otherwise an image that just fits could
+/// not be signed, and so could not run.
 pub(crate) fn exceeded(
     rules: &Rules,
     repository: &RepositoryName,
     bytes: u64,
     may_be_signature: bool,
-    number: impl Fn(&[u8]) -> Result<Option<u64>, StorageError>,
-    record: impl Fn(&[u8]) -> Result<Option<RepositoryRecord>, StorageError>,
+    read_number: impl Fn(&[u8]) -> Result<Option<u64>, StorageError>,
+    read_record: impl Fn(&[u8]) -> Result<Option<RepositoryRecord>, StorageError>,
 ) -> Result<Option<Refusal>, StorageError> {
     for quota in rules.quotas(repository) {
-        let used_bytes = used(quota, repository, &number, &record)?;
+        let used_bytes = used(quota, repository, &read_number, &read_record)?;
         let excess = used_bytes.saturating_add(bytes).saturating_sub(quota.bytes);
-        let is_small = may_be_signature && bytes <= SIGNATURE_MAX && excess <= SIGNATURES_ROOM;
-        if excess > 0 && !(is_small && number(&keys::kind_revision(DocumentKind::Signer))?.is_some()) {
+        if excess == 0 {
+            continue;
+        }
+        let is_small_signature = may_be_signature && bytes <= SIGNATURE_MAX && excess <= SIGNATURES_ROOM;
+        let is_tolerated = is_small_signature && read_number(&keys::kind_revision(DocumentKind::Signer))?.is_some();
+        if !is_tolerated {
             return Ok(Some(Refusal::QuotaExceeded {
                 repositories: quota.repositories.clone(),
                 limit_bytes: quota.bytes,
@@ -246,25 +284,26 @@ pub(crate) fn exceeded(
     Ok(None)
 }
 
-/// The size of what a quota covers, in bytes. `repository` is one of these. What was deleted only counts as far as it exceeds
-/// the quota by itself.
+/// The size of the repositories that a quota covers, in bytes. `repository` must be one of them. Deleted content only
+/// counts as far as it exceeds the quota by itself.
 pub(crate) fn used(
     quota: &Quota,
     repository: &RepositoryName,
-    number: impl Fn(&[u8]) -> Result<Option<u64>, StorageError>,
-    record: impl Fn(&[u8]) -> Result<Option<RepositoryRecord>, StorageError>,
+    read_number: impl Fn(&[u8]) -> Result<Option<u64>, StorageError>,
+    read_record: impl Fn(&[u8]) -> Result<Option<RepositoryRecord>, StorageError>,
 ) -> Result<u64, StorageError> {
     let held = match quota.folder() {
-        Some(path) => number(&keys::folder(path))?.unwrap_or(0),
-        None => record(&keys::repository(repository))?.unwrap_or_default().size.bytes,
+        Some(path) => read_number(&keys::folder(path))?.unwrap_or(0),
+        None => read_record(&keys::repository(repository))?.unwrap_or_default().size.bytes,
     };
-    let deleted = number(&keys::deleted_size(&quota.repositories))?.unwrap_or(0);
+    let deleted = read_number(&keys::deleted_size(&quota.repositories))?.unwrap_or(0);
     Ok(held.saturating_add(deleted.saturating_sub(quota.bytes)))
 }
 
 /// Whether a link or a manifest is included in the size of its repository.
 fn is_measured(state: &State<'_>, key: &[u8]) -> Result<bool, StorageError> {
-    Ok(state.get::<Vec<u8>>(&keys::measured())?.is_some_and(|last| key <= last.as_slice()))
+    let last_measured: Option<Vec<u8>> = state.get(&keys::measured())?;
+    Ok(last_measured.is_some_and(|last| key <= last.as_slice()))
 }
 
 /// The position after all links and manifests.
@@ -272,26 +311,28 @@ pub(crate) fn all_measured() -> Vec<u8> {
     vec![u8::MAX]
 }
 
-/// Measures some links and manifests that are not included yet. Returns `false` if there are more.
+/// Adds some links and manifests to the sizes that do not include them yet. Returns `false` if there may be more.
 pub(super) fn measure(state: &mut State<'_>) -> Result<bool, StorageError> {
     let mut last = state.get::<Vec<u8>>(&keys::measured())?.unwrap_or_default();
     if last == all_measured() {
         return Ok(true);
     }
     let mut left = MEASURED_MAX;
-    for space in HELD {
+    for space in MEASURED_KEYSPACES {
         let prefix = [space.prefix()];
         if last.first().is_some_and(|reached| *reached > space.prefix()) {
             continue;
         }
-        let after = last.starts_with(&prefix).then(|| last.clone());
-        for (key, _) in state.scan_some(&prefix, after.as_deref(), left)? {
+        let after = if last.starts_with(&prefix) { Some(last.as_slice()) } else { None };
+        let rows = state.scan_some(&prefix, after, left)?;
+        for (key, _) in rows {
             let (repository, digest) = keys::parse_held(&key)?;
             if let Some(mut blob) = state.get::<BlobRecord>(&keys::blob(&digest))? {
                 add(state, &repository, &mut blob)?;
                 state.put(keys::blob(&digest), &blob)?;
             }
-            (last, left) = (key, left - 1);
+            last = key;
+            left -= 1;
         }
         if left == 0 {
             state.put(keys::measured(), &last)?;

@@ -1,4 +1,5 @@
-//! The state as a command sees it: the stored rows, with the writes of this chunk on top.
+//! The state as a command sees it: the stored rows, with the writes of the current chunk on top. A chunk is a run of
+//! log entries whose writes are stored in one batch.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,33 +18,38 @@ use crate::command::Proposal;
 use crate::level;
 use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName};
+use crate::paging;
 use crate::provenance::{ChangeNotes, CopyOrigin};
-use crate::records::RepositoryRecord;
+use crate::records::{Parents, RepositoryRecord};
 use crate::rules::Rules;
 use crate::wire::{self, Kind};
 
-/// After this many rows, an entry deletes nothing more that it finds by itself. So the work for one entry depends on
-/// its command, not on the size of the state.
+/// Once an entry has written this many rows, it deletes nothing more that its command does not name. So the work for
+/// one entry depends on its command, not on the size of the state.
 const ENTRY_ROWS: usize = 10_000;
 
 /// A key and its stored value.
 pub(super) type Row = (Vec<u8>, Vec<u8>);
 
-/// The requests that the rows remember. Kept in memory, because almost every lookup finds nothing.
+/// The requests that the state remembers. They are also kept in memory, because almost every lookup finds nothing.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Requests {
     /// The index at which each request was applied.
     pub(super) applied: BTreeMap<Uuid, u64>,
+    /// The lowest base index for which requests are remembered.
     pub(super) floor: u64,
 }
 
 /// The stored rows, and the writes of the commands in one chunk.
 pub(crate) struct State<'a> {
     reader: &'a dyn Reader,
+    /// The rows that this chunk has written. `None` marks a deleted row.
     writes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     members: BTreeSet<NodeId>,
     index: u64,
+    /// How many changes of tags and manifests the current entry has made.
     changes: u32,
+    /// How many times the current entry has put or deleted a row.
     written: usize,
     time_ms: u64,
     actor: String,
@@ -53,12 +59,13 @@ pub(crate) struct State<'a> {
     rules: Arc<Rules>,
     layout: ClusterLayout,
     requests: &'a mut Requests,
+    /// The files that this chunk has collected, each with the log index of its collection.
     collected: Vec<(u64, Digest)>,
 }
 
 impl<'a> State<'a> {
-    /// `members` are the current members, `time_ms` is the clock of the state, `rules` and `layout` are the stored
-    /// ones, and `requests` are those that the rows remember.
+    /// Starts a chunk. `members` are the current members, and `time_ms` is the clock of the state. `rules`, `layout`
+    /// and `requests` must match the stored rows.
     pub(crate) fn new(
         reader: &'a dyn Reader,
         members: BTreeSet<NodeId>,
@@ -90,6 +97,7 @@ impl<'a> State<'a> {
         self.index
     }
 
+    /// Moves on to the entry with this log index.
     pub(crate) fn set_index(&mut self, index: u64) {
         self.index = index;
         self.changes = 0;
@@ -101,19 +109,19 @@ impl<'a> State<'a> {
         self.changes
     }
 
-    /// Whether the current entry has written so much that it must leave the rest to another one.
+    /// Whether the current entry has written so much that it must leave the remaining work to a later entry.
     pub(super) fn is_full(&self) -> bool {
         self.written >= ENTRY_ROWS
     }
 
-    /// The number of the next change at this index, from 0.
+    /// Assigns a number to the next change of the current entry, starting at 0.
     pub(super) fn next_change(&mut self) -> u32 {
         let number = self.changes;
         self.changes += 1;
         number
     }
 
-    /// The membership has changed. Nodes that are no longer members lose their seats.
+    /// Records a change of the membership. Nodes that are no longer members lose their seats.
     pub(crate) fn set_members(&mut self, members: BTreeSet<NodeId>) -> Result<(), StorageError> {
         if self.members == members {
             return Ok(());
@@ -142,7 +150,7 @@ impl<'a> State<'a> {
         Ok(())
     }
 
-    /// Whether a copy on this node counts.
+    /// Whether a copy of a blob on this node counts: the node is a member and is not being drained.
     pub(super) fn may_hold(&self, node: NodeId) -> bool {
         self.is_member(node) && !self.layout.is_draining(node)
     }
@@ -174,17 +182,17 @@ impl<'a> State<'a> {
         self.rules = Arc::new(rules);
     }
 
-    /// Who made the change that is being applied.
+    /// The actor who made the change that is being applied.
     pub(super) fn actor(&self) -> &str {
         &self.actor
     }
 
-    /// Records the rest of this entry's changes under another name.
+    /// Attributes the remaining changes of this entry to another actor.
     pub(super) fn act_as(&mut self, actor: &str) {
         actor.clone_into(&mut self.actor);
     }
 
-    /// The notes for the changes that are made now.
+    /// The notes that are recorded with the next changes.
     pub(super) fn notes(&self) -> ChangeNotes {
         self.notes
     }
@@ -199,7 +207,7 @@ impl<'a> State<'a> {
         self.notes = origin.notes;
     }
 
-    /// Records the rest of this entry's changes as parts of the deletion of a repository.
+    /// Records the remaining changes of this entry as parts of the repository deletion with this number.
     pub(super) fn delete_repository_as(&mut self, number: u64) -> Result<(), StorageError> {
         if self.level()? >= level::SITES {
             self.notes.deletion = Some(number);
@@ -211,7 +219,7 @@ impl<'a> State<'a> {
         self.document_origins = origins.to_vec();
     }
 
-    /// Where the change of a document in this entry was first made; `None` if here, or if that is not known.
+    /// Where this entry's change of a document was first made; `None` if it was made here or its origin is unknown.
     pub(super) fn document_origin(&self, document: &DocumentName) -> Option<&CopyOrigin> {
         self.document_origins.iter().find(|(name, _)| name == document).map(|(_, origin)| origin)
     }
@@ -235,12 +243,14 @@ impl<'a> State<'a> {
         }
     }
 
+    /// Reads and decodes a row, which may be a long row.
     pub(super) fn get<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
         let Some(stored) = self.stored(key)? else { return Ok(None) };
         let whole = long_rows::join(key, stored, |part| Ok(self.stored(part)?.map(Cow::into_owned)))?;
         wire::decode(Kind::Row, &whole).map(Some)
     }
 
+    /// The bytes at a key, including the writes of this chunk. For a long row, these are only the head.
     fn stored(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, StorageError> {
         match self.writes.get(key) {
             Some(value) => Ok(value.as_deref().map(Cow::Borrowed)),
@@ -261,21 +271,23 @@ impl<'a> State<'a> {
         loop {
             let page = self.reader.scan(prefix, after.as_deref(), limit)?;
             let is_last = page.len() < limit;
-            // Writes beyond the end of this page are merged with the next one.
-            let end = page.last().filter(|_| !is_last).map(|(key, _)| key.clone());
+            // Writes beyond the end of this page are merged with the next page.
+            let end = if is_last { None } else { page.last().map(|(key, _)| key.clone()) };
+
             let mut rows: BTreeMap<_, _> = page.into_iter().collect();
             let begin = match &after {
                 Some(after) => Bound::Excluded(after.clone()),
                 None => Bound::Included(prefix.to_vec()),
             };
             let written = self.writes.range((begin, Bound::Unbounded));
-            let is_here = |key: &[u8]| key.starts_with(prefix) && end.as_deref().is_none_or(|end| key <= end);
-            for (key, value) in written.take_while(|(key, _)| is_here(key)) {
+            let is_in_page = |key: &[u8]| key.starts_with(prefix) && end.as_deref().is_none_or(|end| key <= end);
+            for (key, value) in written.take_while(|(key, _)| is_in_page(key)) {
                 match value {
                     Some(value) => rows.insert(key.clone(), value.clone()),
                     None => rows.remove(key),
                 };
             }
+
             found.extend(rows);
             if is_last || found.len() >= limit {
                 found.truncate(limit);
@@ -285,19 +297,33 @@ impl<'a> State<'a> {
         }
     }
 
-    /// The first row with the prefix after `after`. Used to forget rows in order, one by one: usually the first is not
-    /// old enough, and rows that have not been read for a long time must be read from disk.
+    /// All rows with the prefix, in key order. Reads `page_rows` rows at a time.
+    pub(super) fn scan_all(&self, prefix: &[u8], page_rows: usize) -> impl Iterator<Item = Result<Row, StorageError>> {
+        paging::rows(move |last: Option<&Row>| self.scan_some(prefix, last.map(|(key, _)| key.as_slice()), page_rows))
+    }
+
+    /// Whether any row has the prefix.
+    pub(super) fn has_rows(&self, prefix: &[u8]) -> Result<bool, StorageError> {
+        Ok(self.first_after(prefix, None)?.is_some())
+    }
+
+    /// The first row with the prefix after `after`. Callers that forget old rows read them one by one with this:
+    /// usually the first row is not old enough, and rows that have not been read for a long time must be read from
+    /// disk.
     pub(super) fn first_after(&self, prefix: &[u8], after: Option<&[u8]>) -> Result<Option<Row>, StorageError> {
         Ok(self.scan_some(prefix, after, 1)?.pop())
     }
 
+    /// Encodes and puts a row. A value that is too long for one row is split into parts.
     pub(super) fn put<T: Serialize>(&mut self, key: Vec<u8>, value: &T) -> Result<(), StorageError> {
-        let rows = long_rows::split(key, wire::encode(Kind::Row, value)?)?;
-        rows.into_iter().for_each(|(key, value)| self.put_raw(key, value));
+        let encoded = wire::encode(Kind::Row, value)?;
+        for (key, value) in long_rows::split(key, encoded)? {
+            self.put_raw(key, value);
+        }
         Ok(())
     }
 
-    /// Puts a row that may have been a long one.
+    /// Puts a row, after deleting the parts of its previous value if that was a long row.
     pub(super) fn replace<T: Serialize>(&mut self, key: Vec<u8>, value: &T) -> Result<(), StorageError> {
         self.delete_long(key.clone())?;
         self.put(key, value)
@@ -318,36 +344,65 @@ impl<'a> State<'a> {
         self.writes.insert(key, None);
     }
 
-    /// Deletes a row, and its parts if it is a long one.
+    /// Deletes a row, and its parts if it is a long row.
     pub(super) fn delete_long(&mut self, key: Vec<u8>) -> Result<(), StorageError> {
         let parts = match self.stored(&key)? {
             Some(stored) => long_rows::part_keys(&key, &stored)?,
             None => Vec::new(),
         };
-        parts.into_iter().for_each(|part| self.delete(part));
-        self.delete(key);
-        Ok(())
-    }
-
-    /// Changes the counts of a repository. Deletes the row when both are zero.
-    pub(super) fn count(
-        &mut self,
-        repository: &RepositoryName,
-        blobs: i64,
-        manifests: i64,
-    ) -> Result<(), StorageError> {
-        let key = keys::repository(repository);
-        let mut record: RepositoryRecord = self.get(&key)?.unwrap_or_default();
-        record.blobs = record.blobs.saturating_add_signed(blobs);
-        record.manifests = record.manifests.saturating_add_signed(manifests);
-        if record.blobs > 0 || record.manifests > 0 {
-            return self.put(key, &record);
+        for part in parts {
+            self.delete(part);
         }
         self.delete(key);
         Ok(())
     }
 
-    /// The refusal for something that a repository lacks. This is `what`, or that the repository itself does not exist.
+    /// Changes the number of blobs in a repository.
+    pub(super) fn count_blobs(&mut self, repository: &RepositoryName, change: i64) -> Result<(), StorageError> {
+        let mut record = self.repository(repository)?;
+        record.blobs = record.blobs.saturating_add_signed(change);
+        self.store_counts(repository, &record)
+    }
+
+    /// Changes the number of manifests in a repository.
+    pub(super) fn count_manifests(&mut self, repository: &RepositoryName, change: i64) -> Result<(), StorageError> {
+        let mut record = self.repository(repository)?;
+        record.manifests = record.manifests.saturating_add_signed(change);
+        self.store_counts(repository, &record)
+    }
+
+    /// The record of a repository, which is empty if the repository does not exist.
+    fn repository(&self, repository: &RepositoryName) -> Result<RepositoryRecord, StorageError> {
+        Ok(self.get(&keys::repository(repository))?.unwrap_or_default())
+    }
+
+    /// Stores the record of a repository, or deletes it if the repository has neither blobs nor manifests.
+    fn store_counts(&mut self, repository: &RepositoryName, record: &RepositoryRecord) -> Result<(), StorageError> {
+        let key = keys::repository(repository);
+        if record.blobs > 0 || record.manifests > 0 {
+            return self.put(key, record);
+        }
+        self.delete(key);
+        Ok(())
+    }
+
+    /// How many indexes of a repository list a manifest.
+    pub(super) fn parents(&self, repository: &RepositoryName, digest: &Digest) -> Result<Parents, StorageError> {
+        Ok(self.get(&keys::child(repository, digest))?.unwrap_or_default())
+    }
+
+    /// Whether an index that has not been deleted lists a manifest.
+    pub(super) fn is_in_index(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
+        Ok(self.parents(repository, digest)?.present > 0)
+    }
+
+    /// Whether any tag points at a manifest.
+    pub(super) fn is_tagged(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
+        self.has_rows(&keys::tags_of(repository, digest))
+    }
+
+    /// The refusal for something that a repository lacks: `what`, or `RepositoryUnknown` if the repository itself does
+    /// not exist.
     pub(super) fn unknown(&self, repository: &RepositoryName, what: Refusal) -> Result<Refusal, StorageError> {
         Ok(if self.exists(&keys::repository(repository))? { what } else { Refusal::RepositoryUnknown })
     }
@@ -357,7 +412,7 @@ impl<'a> State<'a> {
         Ok(self.exists(&keys::deleting(repository))?.then_some(Refusal::RepositoryDeleting))
     }
 
-    /// The current entry collects the file of this digest.
+    /// Records that the current entry collects the file of this digest.
     pub(super) fn file_collected(&mut self, digest: Digest) {
         self.collected.push((self.index, digest));
     }
@@ -367,7 +422,7 @@ impl<'a> State<'a> {
         self.rules.clone()
     }
 
-    /// The files that were collected so far, with the log indexes.
+    /// Takes the files that were collected so far, each with the log index of its collection.
     pub(crate) fn take_collected(&mut self) -> Vec<(u64, Digest)> {
         std::mem::take(&mut self.collected)
     }

@@ -9,7 +9,8 @@ use crate::level;
 use crate::names::{RepositoryName, Tag};
 use crate::records::{Lineage, TagRecord};
 
-/// Why a tag may not be pointed at `digest`, if it may not. `None` for `digest` means removing the tag.
+/// The refusal if a condition or a rule forbids pointing a tag at `digest`. If `digest` is `None`, this checks the
+/// removal of the tag.
 pub(super) fn check(
     state: &State<'_>,
     repository: &RepositoryName,
@@ -24,21 +25,26 @@ pub(super) fn check(
     if condition.is_none() && rule.is_none() {
         return Ok(None);
     }
+
     let current = state.get::<TagRecord>(&keys::tag(repository, tag))?.map(|record| record.digest);
     if condition.is_some_and(|condition| !condition.is_met_by(current)) {
         return Ok(Some(Refusal::ConditionFailed { repository: repository.clone(), tag: tag.clone(), current }));
     }
-    let moves = current.is_some() && current.as_ref() != digest;
-    let immutable =
-        |rule: &str| Refusal::TagImmutable { repository: repository.clone(), tag: tag.clone(), rule: rule.to_owned() };
-    Ok(rule.filter(|_| moves).map(immutable))
+    let leaves_manifest = current.is_some() && current.as_ref() != digest;
+    if leaves_manifest && let Some(rule) = rule {
+        let rule = rule.to_owned();
+        return Ok(Some(Refusal::TagImmutable { repository: repository.clone(), tag: tag.clone(), rule }));
+    }
+    Ok(None)
 }
 
-/// How long ago a tag must have been put, so that putting it again writes a row.
-const AGAIN_MS: u64 = 60 * 1000;
+/// Putting a tag again with the same manifest only updates its time if that time is at least this old.
+const RENEWAL_INTERVAL_MS: u64 = 60 * 1000;
 
-/// Points a tag at a manifest. The caller has verified that the repository holds it. If the tag already points at it,
-/// only its time changes, so that retention rules keep it. The revision stays the same.
+/// Points a tag at a manifest. The caller has verified that the repository holds the manifest.
+///
+/// If the tag already points at the manifest, only its time changes, so that retention rules keep the tag. Its revision
+/// stays the same.
 pub(super) fn put(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -47,8 +53,11 @@ pub(super) fn put(
 ) -> Result<(), StorageError> {
     let key = keys::tag(repository, tag);
     let former = state.get::<TagRecord>(&key)?;
-    if let Some(former) = former.as_ref().filter(|former| former.digest == *digest) {
-        if state.level()? >= level::PUSH_TIMES && state.time_ms() >= former.time_ms.saturating_add(AGAIN_MS) {
+    if let Some(former) = &former
+        && former.digest == *digest
+    {
+        let is_renewal_due = state.time_ms() >= former.time_ms.saturating_add(RENEWAL_INTERVAL_MS);
+        if state.level()? >= level::PUSH_TIMES && is_renewal_due {
             state.put(key, &TagRecord { time_ms: state.time_ms(), ..former.clone() })?;
             history::tag_renewed(state, repository, tag, *digest)?;
         }
@@ -64,7 +73,7 @@ pub(super) fn put(
     replace(state, repository, tag, former.as_ref(), Some(&record), Lineage::default())
 }
 
-/// Ends the `former` version of a tag, and begins a new one. Without a `record`, the tag is removed.
+/// Ends the `former` version of a tag, and begins a new version. Without a `record`, the tag is removed.
 pub(super) fn replace(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -83,11 +92,12 @@ pub(super) fn replace(
         }
         None => state.delete(keys::tag(repository, tag)),
     }
-    let [digest, previous] = [record, former].map(|record| record.map(|record| record.digest));
+    let digest = record.map(|record| record.digest);
+    let previous = former.map(|former| former.digest);
     history::tag_changed(state, repository, tag, digest, previous, lineage)
 }
 
-/// A tag no longer points at its previous manifest.
+/// Records that a tag no longer points at its previous manifest.
 fn leave(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -97,10 +107,10 @@ fn leave(
     state.delete(keys::tag_of(repository, &former.digest, tag));
     history::keep_pair(state, repository, &former.digest, tag, former.revision)?;
     history::keep_push(state, repository, tag, former)?;
-    let now = state.time_ms();
-    // The time is only needed by a rule.
-    if state.rules().untagged_due_ms(repository, now).is_some() {
-        state.put(keys::untagged(repository, &former.digest), &now)?;
+    let now_ms = state.time_ms();
+    // The time is only needed if a rule collects the untagged manifests of this repository.
+    if state.rules().untagged_due_ms(repository, now_ms).is_some() {
+        state.put(keys::untagged(repository, &former.digest), &now_ms)?;
     }
     Ok(())
 }
@@ -134,8 +144,8 @@ fn remove(
     replace(state, repository, tag, Some(former), None, Lineage::default())
 }
 
-/// Removes up to `limit` tags that point at a manifest, and returns how many. If a rule makes one of them immutable,
-/// removes none.
+/// Removes up to `limit` tags that point at a manifest, and returns their number. Removes no tag if a rule makes one of
+/// them immutable.
 pub(super) fn remove_of(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -143,9 +153,15 @@ pub(super) fn remove_of(
     limit: usize,
 ) -> Result<Result<usize, Refusal>, StorageError> {
     let prefix = keys::tags_of(repository, digest);
-    let rows = state.scan_some(&prefix, None, limit)?;
-    let tags: Vec<Tag> = rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect::<Result<_, _>>()?;
-    Ok(remove_all(state, repository, &tags)?.map(|()| tags.len()))
+    let tags = first_tags(state, &prefix, limit)?;
+    let result = remove_all(state, repository, &tags)?;
+    Ok(result.map(|()| tags.len()))
+}
+
+/// The tags in the first `limit` keys with the prefix. The rest of each key must be a tag.
+pub(super) fn first_tags(state: &State<'_>, prefix: &[u8], limit: usize) -> Result<Vec<Tag>, StorageError> {
+    let rows = state.scan_some(prefix, None, limit)?;
+    rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
 }
 
 /// Removes tags, or none if a rule makes one of them immutable.
@@ -187,6 +203,7 @@ pub(super) fn change_all(state: &mut State<'_>, changes: &[TagChange]) -> Applie
     Ok(Ok(Outcome::Done))
 }
 
+/// The refusal of one change, if the change is not possible.
 fn refusal_of(state: &State<'_>, change: &TagChange) -> Result<Option<Refusal>, StorageError> {
     let TagChange { repository, tag, digest, condition } = change;
     if digest.is_some()
@@ -197,11 +214,13 @@ fn refusal_of(state: &State<'_>, change: &TagChange) -> Result<Option<Refusal>, 
     if let Some(refusal) = check(state, repository, tag, digest.as_ref(), *condition)? {
         return Ok(Some(refusal));
     }
-    Ok(match digest {
+    match digest {
         Some(digest) if !state.exists(&keys::manifest(repository, digest))? => {
-            Some(state.unknown(repository, Refusal::ManifestUnknown)?)
+            Ok(Some(state.unknown(repository, Refusal::ManifestUnknown)?))
         }
-        None if !state.exists(&keys::tag(repository, tag))? => Some(state.unknown(repository, Refusal::TagUnknown)?),
-        _ => None,
-    })
+        None if !state.exists(&keys::tag(repository, tag))? => {
+            Ok(Some(state.unknown(repository, Refusal::TagUnknown)?))
+        }
+        _ => Ok(None),
+    }
 }

@@ -1,4 +1,4 @@
-//! Takes changes back. The plan was made from an earlier state, so each step checks again that it is still right.
+//! Undoes changes. The plan was made from an earlier state, so each step checks again that it still applies.
 
 use flotilla_storage::{Digest, StorageError};
 
@@ -7,10 +7,10 @@ use super::{Applied, State, blobs, blocks, keys, manifests, repositories, sizes,
 use crate::answer::{Outcome, Refusal};
 use crate::command::{UndoAction, UndoStep};
 use crate::names::{RepositoryName, Tag};
-use crate::records::{BlobRecord, FormerManifest, Lineage, ManifestRecord, Parents, TagPush, TagRecord, TagVersion};
+use crate::records::{BlobRecord, FormerManifest, Lineage, ManifestRecord, TagPush, TagRecord, TagVersion};
 use crate::rules::{MissingContent, Rules};
 
-/// Takes the steps that are possible.
+/// Takes the steps of an undo in order, and skips any step that is no longer possible.
 pub(super) fn take(state: &mut State<'_>, steps: &[UndoStep]) -> Applied {
     for UndoStep { repository, action } in steps {
         if state.is_full() {
@@ -43,6 +43,7 @@ pub(super) fn revive(
     if revival_refusal(state.rules(), repository, digest, &former, |key| state.exists(key))?.is_some() {
         return Ok(());
     }
+
     let record = former.record;
     let remains = former.remains.unwrap_or_default();
     let Some(mut blob) = state.get::<BlobRecord>(&keys::blob(digest))? else { return Ok(()) };
@@ -52,9 +53,11 @@ pub(super) fn revive(
     for blob in record.named() {
         blobs::unshelve(state, repository, &blob)?;
     }
-    // It keeps its time, which policies take for its age.
-    manifests::add(state, repository, digest, &ManifestRecord { revision: state.index(), ..record }, remains.referrer)?;
-    // So it would be collected before its tag is back.
+
+    // The manifest keeps its original time, from which policies compute its age.
+    let record = ManifestRecord { revision: state.index(), ..record };
+    manifests::add(state, repository, digest, &record, remains.referrer)?;
+    // Without this row, it would count as untagged since that time, and could be collected before its tag is back.
     state.put(keys::untagged(repository, digest), &state.time_ms())?;
     if let Some(pulled_ms) = remains.pulled_ms {
         state.put(keys::pulled(repository, digest), &pulled_ms)?;
@@ -65,8 +68,8 @@ pub(super) fn revive(
     sizes::pushed(state, repository)
 }
 
-/// Why a deleted manifest cannot return. It needs everything that its push would need (invariant I3), unless it was incomplete
-/// before. `exists` says whether there is a row with a key.
+/// The refusal if a deleted manifest cannot be brought back. The manifest needs everything that a push would need
+/// (invariant I3), unless it was already incomplete when it was deleted. `exists` says whether a key has a row.
 pub(crate) fn revival_refusal(
     rules: &Rules,
     repository: &RepositoryName,
@@ -82,12 +85,14 @@ pub(crate) fn revival_refusal(
         return Ok(Some(Refusal::ReferrerNotKept));
     }
     let allowed = rules.missing_content(repository);
-    if allowed == MissingContent::All || former.remains.as_ref().is_some_and(|remains| remains.is_partial) {
+    let was_partial = former.remains.as_ref().is_some_and(|remains| remains.is_partial);
+    if allowed == MissingContent::All || was_partial {
         return Ok(None);
     }
+
     let has_manifest = |digest: &Digest| exists(&keys::manifest(repository, digest));
-    let has_blob = |digest: &Digest| {
-        Ok::<_, StorageError>(exists(&keys::link(repository, digest))? || exists(&keys::shelved(repository, digest))?)
+    let has_blob = |digest: &Digest| -> Result<bool, StorageError> {
+        Ok(exists(&keys::link(repository, digest))? || exists(&keys::shelved(repository, digest))?)
     };
     let mut missing = Vec::new();
     for blob in &record.blobs {
@@ -110,6 +115,8 @@ pub(crate) fn revival_refusal(
     Ok(if missing.is_empty() { None } else { Some(Refusal::ContentMissing(missing)) })
 }
 
+/// Returns a tag to its version of revision `to`, if its newest version is still that of revision `from`. A `to` of 0
+/// removes the tag.
 fn revert(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -119,26 +126,31 @@ fn revert(
 ) -> Result<(), StorageError> {
     let newest = state.first_after(&keys::history(repository, tag), None)?;
     let version: Option<TagVersion> = state.get(&keys::version(repository, tag, to))?;
-    if newest.is_none_or(|(key, _)| key != keys::version(repository, tag, from)) || (to > 0 && version.is_none()) {
+    let has_changed = newest.is_none_or(|(key, _)| key != keys::version(repository, tag, from));
+    let is_forgotten = to > 0 && version.is_none();
+    if has_changed || is_forgotten {
         return Ok(());
     }
-    let record = version.and_then(|version| {
+
+    let record = if let Some(version) = version
+        && let Some(digest) = version.digest
+    {
         let TagPush { time_ms, revision, actor } = version.push(to);
-        Some(TagRecord {
-            digest: version.digest?,
-            revision: state.index(),
-            time_ms,
-            actor,
-            restored_from: Some(revision),
-        })
-    });
+        Some(TagRecord { digest, revision: state.index(), time_ms, actor, restored_from: Some(revision) })
+    } else {
+        None
+    };
+
     let current: Option<TagRecord> = state.get(&keys::tag(repository, tag))?;
     let digest = record.as_ref().map(|record| &record.digest);
-    let is_possible =
-        digest.map_or(Ok(current.is_some()), |digest| state.exists(&keys::manifest(repository, digest)))?;
+    let is_possible = match digest {
+        Some(digest) => state.exists(&keys::manifest(repository, digest))?,
+        None => current.is_some(),
+    };
     if !is_possible || tags::check(state, repository, tag, digest, None)?.is_some() {
         return Ok(());
     }
+
     let lineage = Lineage { push: record.as_ref().map(TagRecord::push), repeats: Some(to), ..Lineage::default() };
     tags::replace(state, repository, tag, current.as_ref(), record.as_ref(), lineage)
 }
@@ -162,7 +174,7 @@ pub(super) fn withdraw(
 
 /// Whether a tag, an index or a block needs a manifest.
 pub(super) fn is_needed(state: &State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
-    Ok(state.first_after(&keys::tags_of(repository, digest), None)?.is_some()
-        || state.get::<Parents>(&keys::child(repository, digest))?.is_some_and(|parents| parents.present > 0)
+    Ok(state.is_tagged(repository, digest)?
+        || state.is_in_index(repository, digest)?
         || blocks::refusal_below(state, repository, digest)?.is_some())
 }

@@ -1,5 +1,5 @@
-//! Counts uses as commands add and remove them. Whatever becomes unused enters a queue with the time, from which
-//! `garbage.rs` deletes it.
+//! Counts the uses of digests as commands add and remove them. Whatever becomes unused enters a queue, ordered by time,
+//! from which `garbage.rs` deletes it.
 
 use flotilla_storage::{Digest, StorageError};
 
@@ -10,7 +10,7 @@ use crate::level;
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Candidate, FormerManifest, LinkRecord, ManifestRecord, Parents, Remains};
 
-/// A manifest was added to the repository: counts the uses of the digests that it names.
+/// Counts the uses of the digests that a manifest names, when the manifest is added to a repository.
 pub(super) fn begin_uses(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -31,10 +31,10 @@ pub(super) fn begin_uses(
             None => unlinked.push(digest),
         }
     }
-    count_uses(state, repository, &unlinked, 1)
+    count_unlinked_uses(state, repository, &unlinked, 1)
 }
 
-/// A manifest of the repository is no longer needed: its uses end.
+/// Ends the uses of the digests that a manifest names, when the manifest is no longer needed.
 fn end_uses(state: &mut State<'_>, repository: &RepositoryName, manifest: &ManifestRecord) -> Result<(), StorageError> {
     let mut unlinked = Vec::new();
     for digest in manifest.named() {
@@ -44,70 +44,73 @@ fn end_uses(state: &mut State<'_>, repository: &RepositoryName, manifest: &Manif
                 link.uses = link.uses.saturating_sub(1);
                 if link.uses == 0 {
                     link.unused_since_ms = state.time_ms();
-                    queue(state, link.unused_since_ms, &Candidate::Link(repository.clone(), digest));
+                    enqueue(state, link.unused_since_ms, &Candidate::Link(repository.clone(), digest));
                 }
                 state.put(key, &link)?;
             }
             None => unlinked.push(digest),
         }
     }
-    count_uses(state, repository, &unlinked, -1)
+    count_unlinked_uses(state, repository, &unlinked, -1)
 }
 
-/// A link to a digest is created. Returns how many manifests of the repository already name the digest.
+/// Hands the uses of a digest over to a new link, and returns how many manifests of the repository already name the
+/// digest. A link without uses enters the queue.
 pub(super) fn link_begins(
     state: &mut State<'_>,
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<u64, StorageError> {
-    let uses = uses(state, repository, digest)?;
-    match uses {
-        0 => queue(state, state.time_ms(), &Candidate::Link(repository.clone(), *digest)),
-        _ => count_uses(state, repository, &[*digest], -(uses as i64))?,
+    let uses = unlinked_uses(state, repository, digest)?;
+    if uses == 0 {
+        enqueue(state, state.time_ms(), &Candidate::Link(repository.clone(), *digest));
+    } else {
+        count_unlinked_uses(state, repository, &[*digest], -(uses as i64))?;
     }
     Ok(uses)
 }
 
-/// How many manifests of a repository name a digest that it has no link to.
-fn uses(state: &State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<u64, StorageError> {
-    // Usually there is none in any repository, so the lookup can be skipped.
-    match state.get::<u64>(&keys::use_count())?.unwrap_or(0) {
-        0 => Ok(0),
-        _ => Ok(state.get(&keys::uses(repository, digest))?.unwrap_or(0)),
+/// How many manifests of a repository name a digest that the repository has no link to.
+fn unlinked_uses(state: &State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<u64, StorageError> {
+    // Usually no repository has such a digest, so the lookup can be skipped.
+    let rows: u64 = state.get(&keys::use_count())?.unwrap_or(0);
+    if rows == 0 {
+        return Ok(0);
     }
+    Ok(state.get(&keys::uses(repository, digest))?.unwrap_or(0))
 }
 
-/// Changes the number of manifests that name digests which their repository has no link to.
-fn count_uses(
+/// Changes how many manifests name each of these digests, which the repository has no links to.
+fn count_unlinked_uses(
     state: &mut State<'_>,
     repository: &RepositoryName,
     digests: &[Digest],
     change: i64,
 ) -> Result<(), StorageError> {
-    let before: u64 = state.get(&keys::use_count())?.unwrap_or(0);
-    let mut count = before;
+    let rows_before: u64 = state.get(&keys::use_count())?.unwrap_or(0);
+    let mut rows = rows_before;
     for digest in digests {
         let key = keys::uses(repository, digest);
-        let uses: u64 = if count == 0 { 0 } else { state.get(&key)?.unwrap_or(0) };
-        match (uses, uses.saturating_add_signed(change)) {
-            (0, 0) => {}
-            (_, 0) => {
-                state.delete(key);
-                count -= 1;
+        let old_uses: u64 = if rows == 0 { 0 } else { state.get(&key)?.unwrap_or(0) };
+        let new_uses = old_uses.saturating_add_signed(change);
+        if new_uses > 0 {
+            state.put(key, &new_uses)?;
+            if old_uses == 0 {
+                rows += 1;
             }
-            (_, now) => {
-                state.put(key, &now)?;
-                count += u64::from(uses == 0);
-            }
+        } else if old_uses > 0 {
+            state.delete(key);
+            rows -= 1;
         }
     }
-    if count != before {
-        state.put(keys::use_count(), &count)?;
+    if rows != rows_before {
+        state.put(keys::use_count(), &rows)?;
     }
     Ok(())
 }
 
-/// A link to a digest is removed, even if manifests name it.
+/// Prepares the removal of a link. An unused link leaves the queue. If manifests still name the digest, their uses are
+/// kept without the link.
 pub(super) fn link_ends(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -116,7 +119,7 @@ pub(super) fn link_ends(
 ) -> Result<(), StorageError> {
     match link.uses {
         0 => state.delete(keys::candidate(link.unused_since_ms, &Candidate::Link(repository.clone(), *digest))),
-        uses => count_uses(state, repository, &[*digest], uses as i64)?,
+        uses => count_unlinked_uses(state, repository, &[*digest], uses as i64)?,
     }
     Ok(())
 }
@@ -127,19 +130,19 @@ pub(super) fn touch(state: &mut State<'_>, repository: &RepositoryName, digest: 
     let Some(mut link) = state.get::<LinkRecord>(&key)? else {
         return Ok(Err(state.unknown(repository, Refusal::BlobUnknown)?));
     };
-    let now = state.time_ms();
-    if link.uses == 0 && link.unused_since_ms != now {
+    let now_ms = state.time_ms();
+    if link.uses == 0 && link.unused_since_ms != now_ms {
         let queued = Candidate::Link(repository.clone(), *digest);
         state.delete(keys::candidate(link.unused_since_ms, &queued));
-        queue(state, now, &queued);
-        link.unused_since_ms = now;
+        enqueue(state, now_ms, &queued);
+        link.unused_since_ms = now_ms;
         state.put(key, &link)?;
     }
     Ok(Ok(Outcome::Done))
 }
 
-/// Stores the record of a digest after its counts changed. If it is now unused, it enters the queue with the time
-/// `since_ms`.
+/// Stores the record of a digest after its counts have changed. If the digest is unused, it enters the queue with the
+/// time `since_ms`.
 pub(super) fn put_blob(
     state: &mut State<'_>,
     digest: &Digest,
@@ -148,12 +151,13 @@ pub(super) fn put_blob(
 ) -> Result<(), StorageError> {
     if blob.is_unused() {
         blob.unused_since_ms = since_ms;
-        queue(state, since_ms, &Candidate::Bytes(*digest));
+        enqueue(state, since_ms, &Candidate::Bytes(*digest));
     }
     state.put(keys::blob(digest), &blob)
 }
 
-/// The record of a digest that a repository is about to hold, removed from the queue; `None` if the digest is new.
+/// Returns the record of a digest that a repository is about to hold, and removes the digest from the queue. Returns
+/// `None` if the digest is new.
 pub(super) fn take_blob(state: &mut State<'_>, digest: &Digest) -> Result<Option<BlobRecord>, StorageError> {
     let Some(blob) = state.get::<BlobRecord>(&keys::blob(digest))? else { return Ok(None) };
     if blob.is_unused() {
@@ -168,7 +172,7 @@ pub(super) fn has_history(
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<bool, StorageError> {
-    let parents: Parents = state.get(&keys::child(repository, digest))?.unwrap_or_default();
+    let parents = state.parents(repository, digest)?;
     Ok(parents.former > 0 || history::was_tagged(state, repository, digest)?)
 }
 
@@ -191,17 +195,17 @@ pub(super) fn keep_former(
         count_former_uses(state, repository, &former.record, 1)?;
         count_children(state, repository, &former.record, |parents| parents.former += 1)?;
     }
-    queue(state, former.in_queue_ms(), &Candidate::Former(repository.clone(), *digest));
+    enqueue(state, former.in_queue_ms(), &Candidate::Former(repository.clone(), *digest));
     state.put(keys::former(repository, digest), &former)
 }
 
-/// The time in the queue for a manifest that was deleted at this time. Where history is kept for less time, it is
-/// earlier.
+/// The time in the queue for a manifest that was deleted at `deleted_ms`. It is earlier than the deletion in a
+/// repository with a shorter history. It is never 0, which has a special meaning in [`FormerManifest::queued_ms`].
 pub(super) fn queued_ms(state: &State<'_>, repository: &RepositoryName, deleted_ms: u64) -> u64 {
     deleted_ms.saturating_sub(state.rules().history_reduction_ms(repository)).max(1)
 }
 
-/// Changes how many deleted manifests name the blobs that this one names.
+/// Changes the number of uses by deleted manifests for each linked blob that `manifest` names.
 fn count_former_uses(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -218,7 +222,7 @@ fn count_former_uses(
     Ok(())
 }
 
-/// As [`count_former_uses`], for the blobs on the shelf.
+/// Changes the number of uses by deleted manifests for each shelved blob that `manifest` names.
 fn count_shelved_uses(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -248,8 +252,7 @@ pub(super) fn drop_former(
     count_shelved_uses(state, repository, &former.record, -1)?;
     if former.queued_ms > 0 {
         count_former_uses(state, repository, &former.record, -1)?;
-        let ends = |parents: &mut Parents| parents.former = parents.former.saturating_sub(1);
-        count_children(state, repository, &former.record, ends)?;
+        count_children(state, repository, &former.record, |parents| parents.former = parents.former.saturating_sub(1))?;
     }
     state.delete(keys::candidate(former.in_queue_ms(), &Candidate::Former(repository.clone(), *digest)));
     state.delete_long(key)?;
@@ -257,7 +260,7 @@ pub(super) fn drop_former(
     Ok(Some(former))
 }
 
-/// A manifest of the repository is no longer needed by anything.
+/// Releases the bytes of a manifest and the digests that it names, when nothing needs the manifest any more.
 pub(super) fn release(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -272,7 +275,7 @@ pub(super) fn release(
     Ok(())
 }
 
-/// Changes how many indexes have each manifest that an index names.
+/// Applies `change` to the counts of parents of each manifest that an index lists.
 pub(super) fn count_children(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -283,24 +286,27 @@ pub(super) fn count_children(
         let key = keys::child(repository, &digest);
         let mut parents: Parents = state.get(&key)?.unwrap_or_default();
         change(&mut parents);
-        match parents == Parents::default() {
-            true => state.delete(key),
-            false => state.put(key, &parents)?,
+        if parents == Parents::default() {
+            state.delete(key);
+        } else {
+            state.put(key, &parents)?;
         }
     }
     Ok(())
 }
 
-/// Whether the holders' promise to keep these bytes is void (invariant I22): the bytes were collected after it, or it
-/// is so old that collections since then may have been forgotten.
+/// Whether the holders' promise to keep the bytes is void (invariant I22): the bytes were collected after the promise,
+/// or the promise is so old that later collections may have been forgotten.
 pub(super) fn promise_expired(state: &State<'_>, digest: &Digest, body: &Body) -> Result<bool, StorageError> {
     let Body::File { promised, .. } = body else { return Ok(false) };
     if *promised < state.requests().floor() {
         return Ok(true);
     }
-    Ok(state.get::<u64>(&keys::collected(digest))?.is_some_and(|collected| *promised < collected))
+    let collected_at: Option<u64> = state.get(&keys::collected(digest))?;
+    Ok(collected_at.is_some_and(|collected_at| *promised < collected_at))
 }
 
-pub(super) fn queue(state: &mut State<'_>, since_ms: u64, candidate: &Candidate) {
+/// Adds a candidate for garbage collection to its queue, as unused since `since_ms`.
+pub(super) fn enqueue(state: &mut State<'_>, since_ms: u64, candidate: &Candidate) {
     state.put_raw(keys::candidate(since_ms, candidate), Vec::new());
 }

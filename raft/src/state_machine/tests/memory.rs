@@ -66,7 +66,9 @@ impl Memory {
         if let ([proposal], [Answer { result: Err(_), .. }]) = (proposals, &answers[..]) {
             self.check_refusal(proposal, &mut requests);
         }
-        (self.index, self.time_ms, self.requests) = (index, time_ms, requests);
+        self.index = index;
+        self.time_ms = time_ms;
+        self.requests = requests;
         for (key, value) in rows {
             match value {
                 Some(value) if value.len() > 4096 => panic!("the store takes no value of {} bytes", value.len()),
