@@ -7,7 +7,7 @@ tokio::task_local! {
     static CURRENT: Arc<str>;
 }
 
-/// Runs `work` for an actor. Tasks that it spawns must be given [`current`] again.
+/// Runs `work` on behalf of an actor. Tasks that `work` spawns do not inherit the actor: pass [`current`] on to them.
 pub async fn on_behalf_of<T>(actor: Arc<str>, work: impl Future<Output = T>) -> T {
     CURRENT.scope(actor, work).await
 }
@@ -17,19 +17,20 @@ pub fn current() -> Arc<str> {
     CURRENT.try_with(Arc::clone).unwrap_or_default()
 }
 
-/// What stands between the account at the source and the follower in the actor of a copied change. No account has a space in its
+/// Separates the account at the source from the follower in the actor of a copied change. No account has a space in its
 /// name.
 const VIA: &str = " via ";
 
-/// The name of a client without a login within such an actor.
+/// Stands for a client without a login in the actor of a copied change.
 const ANONYMOUS: &str = "anonymous";
 
 /// The actor of a change that `follower` has copied, such as `robot:ci via follow:main`.
 pub(crate) fn copied(original: &str, follower: &str) -> String {
-    format!("{}{VIA}{follower}", if original.is_empty() { ANONYMOUS } else { original })
+    let account = if original.is_empty() { ANONYMOUS } else { original };
+    format!("{account}{VIA}{follower}")
 }
 
-/// Who first made a change, at whichever site. Empty for a client without a login.
+/// The actor who first made a change, at whichever site. Empty for a client without a login.
 pub fn original(actor: &str) -> &str {
     match actor.rsplit_once(VIA) {
         Some((ANONYMOUS, _)) => "",
@@ -38,7 +39,7 @@ pub fn original(actor: &str) -> &str {
     }
 }
 
-/// Who made a change at this site. For a copied one, that is `follow:NAME`.
+/// The actor who made a change at this site. For a copied change, that is `follow:NAME`.
 pub fn local(actor: &str) -> &str {
     actor.rsplit_once(VIA).map_or(actor, |(_, follower)| follower)
 }

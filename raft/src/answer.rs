@@ -1,4 +1,4 @@
-//! The answers to commands: what an accepted one did, and why another was refused.
+//! The answers to commands: what an accepted command did, or why a command was refused.
 //!
 //! Encoded by position (bincode): variants and fields are appended, never inserted (`testdata/` pins the bytes).
 
@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName, Tag};
 
-/// The answer to an applied command. Every node computes the same one.
+/// The answer to an applied command. Every node computes the same answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// The revision: the log index at which the command was applied. If it was proposed more than once, this is the
-    /// first.
+    /// The revision: the log index at which the command was applied. If the command was proposed more than once, this
+    /// is the index of the first proposal.
     pub revision: u64,
     /// The result.
     pub result: Result<Outcome, Refusal>,
@@ -21,16 +21,16 @@ pub struct Answer {
 /// The result of an accepted command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// There is nothing to add.
+    /// The command is done, and has nothing more to report.
     Done,
     /// The blob was mounted.
     Mounted {
-        /// Its size in bytes.
+        /// The size of the blob in bytes.
         size: u64,
     },
     /// The result of a garbage collection.
     Collected(Collected),
-    /// Only a part is done. Propose the command again to continue.
+    /// Only a part of the work is done. Propose the command again to continue.
     Unfinished,
 }
 
@@ -45,7 +45,7 @@ pub struct Collected {
     pub links: u64,
     /// Digests whose bytes are deleted on every node.
     pub blobs: u64,
-    /// The size of one copy of these in bytes, without orphans.
+    /// The size of one copy of the deleted `blobs` in bytes. Orphans are not included.
     pub bytes: u64,
     /// Files that the state did not name.
     pub orphans: u64,
@@ -53,8 +53,8 @@ pub struct Collected {
     pub more: bool,
 }
 
-/// Where a document is; 0 is the revision of a document that does not exist.
-fn is_at(revision: u64) -> String {
+/// Describes the revision of a document for a message. Revision 0 means that the document does not exist.
+fn describe_revision(revision: u64) -> String {
     if revision == 0 { "does not exist yet".to_owned() } else { format!("is at revision {revision}") }
 }
 
@@ -70,10 +70,10 @@ pub enum Refusal {
     /// The repository has no such tag.
     #[error("tag not found in the repository")]
     TagUnknown,
-    /// The repository has no such blob. For a mount, this is the source repository.
+    /// The repository has no such blob. For a mount, the source repository lacks the blob.
     #[error("blob not found in the repository")]
     BlobUnknown,
-    /// The manifest names content that the repository does not hold. Lists all of it.
+    /// The manifest names content that the repository does not hold. The list has all missing digests.
     #[error("the manifest names content that the repository does not hold")]
     ContentMissing(Vec<Digest>),
     /// Fewer than `min_copies` of the holders are members that are not draining: copy the blob again, then retry.
@@ -108,18 +108,18 @@ pub enum Refusal {
         /// The rule's name.
         rule: String,
     },
-    /// No such document.
+    /// The document does not exist.
     #[error("there is no document {name}")]
     DocumentUnknown {
-        /// Its name.
+        /// The name of the document.
         name: DocumentName,
     },
     /// The document does not have the revision that the condition requires.
-    #[error("you expected another revision of {name}, which {}: get the current version and try again", is_at(*.current))]
+    #[error("you expected another revision of {name}, which {}: get the current version and try again", describe_revision(*.current))]
     DocumentChanged {
-        /// Its name.
+        /// The name of the document.
         name: DocumentName,
-        /// Its current revision; 0 if it does not exist.
+        /// The current revision of the document; 0 if it does not exist.
         current: u64,
     },
     /// The limit on the number of documents is reached.
@@ -131,15 +131,15 @@ pub enum Refusal {
     /// One of several changes was refused, so none was made.
     #[error("changes[{number}]: {refusal}")]
     InChange {
-        /// The position of that change, from 0.
+        /// The position of the refused change, from 0.
         number: u32,
-        /// Why it was refused.
+        /// Why the change was refused.
         refusal: Box<Refusal>,
     },
     /// The repository holds the manifest under another media type.
     #[error("the repository holds this manifest as {media_type}; to change the type, delete it first")]
     MediaTypeDiffers {
-        /// The media type that it has.
+        /// The media type of the stored manifest.
         media_type: String,
     },
     /// No member has this id.
@@ -151,7 +151,7 @@ pub enum Refusal {
         /// The member that is being drained.
         node: NodeId,
     },
-    /// Draining this member would leave no other to take its blobs.
+    /// Draining this member would leave no other member to take its blobs.
     #[error("there is no other member to take its blobs")]
     NobodyRemains,
     /// The repository is being deleted.
@@ -170,17 +170,17 @@ pub enum Refusal {
     QuotaExceeded {
         /// The repositories of the quota.
         repositories: String,
-        /// The largest size that they may have, in bytes.
+        /// The largest size that the quota allows, in bytes.
         limit_bytes: u64,
-        /// Their present size in bytes.
+        /// The current size of the repositories, in bytes.
         used_bytes: u64,
-        /// The size of what was refused, in bytes.
+        /// The size of the refused content, in bytes.
         needed_bytes: u64,
     },
     /// A blocked manifest is kept as evidence.
     #[error("{block} keeps a manifest in the repository as evidence: lift it with `flotilla unblock` first")]
     Blocked {
-        /// The document that blocks it.
+        /// The document that blocks the manifest.
         block: DocumentName,
     },
     /// The limit on the number of blocks is reached. From level 6 on.
@@ -191,40 +191,40 @@ pub enum Refusal {
         /// The limit.
         limit: u32,
     },
-    /// The repository follows another site. From level 7 on, as are the next two.
+    /// The repository follows another site. From level 7 on.
     #[error("{repository} is read-only here, because it follows another site ({follow}): change it there")]
     Followed {
         /// The repository.
         repository: RepositoryName,
-        /// The document.
+        /// The `follow` document that covers the repository.
         follow: DocumentName,
     },
-    /// The repository is being handed over to another site.
+    /// The repository is being handed over to another site. From level 7 on.
     #[error("the repository is being handed over to another site: try again in a moment")]
     HandingOver,
-    /// The command does not fit the state of a `follow` document.
+    /// The command conflicts with the state of a `follow` document. From level 7 on.
     #[error("{0}")]
     FollowConflict(String),
-    /// The change would bring back a password or token that has ended, give a token to a second robot, or does not say which
-    /// secrets its accounts have. The proposing node prevents this, unless another change or an upgrade comes in between. From
-    /// level 8 on.
+    /// The change would bring back a password or token that has ended, would give a token to a second robot, or does
+    /// not say which secrets its accounts have. The proposing node prevents this, unless another change or an upgrade
+    /// comes in between. From level 8 on.
     #[error("passwords or tokens have changed in the meantime: try again")]
     SecretsChanged,
-    /// A manifest does not meet the conditions for its deletion. From level 8 on, as is the next one.
+    /// A manifest does not meet the conditions for its deletion. From level 8 on.
     #[error("the manifest is still needed, or the retention rules have changed")]
     ManifestNeeded,
-    /// A deleted referrer cannot be revived, because its entry in the list of referrers was not kept.
+    /// A deleted referrer cannot be revived, because its entry in the list of referrers was not kept. From level 8 on.
     #[error("this attachment was deleted before the upgrade to 0.14: push it again")]
     ReferrerNotKept,
-    /// The document is a copy of the one at another site. From level 8 on.
+    /// The document is a copy of a document at another site. From level 8 on.
     #[error(
         "{name} is a copy, because this site follows another one ({follow}): change it there. To end the password or the tokens \
          of an account here, delete it"
     )]
     DocumentCopied {
-        /// The document.
+        /// The copied document.
         name: DocumentName,
-        /// The document that copies it.
+        /// The `follow` document that makes the copy.
         follow: DocumentName,
     },
 }

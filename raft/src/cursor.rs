@@ -1,5 +1,5 @@
-//! The position of something that passes the changes of the registry on, such as a hook. It is part of the state, so the next
-//! leader continues there, and every node can show it.
+//! Cursors: how far a hook has got in passing on the changes of the registry. A cursor is part of the state, so the
+//! next leader continues from it, and every node can show it.
 
 use std::fmt;
 
@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 /// The position of a change in the order of all changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Place {
-    /// The log index at which it was made.
+    /// The log index at which the change was made.
     pub revision: u64,
-    /// Its number among the changes of that revision, from 0.
+    /// The number of the change within its revision, from 0.
     pub number: u32,
 }
 
@@ -21,7 +21,7 @@ impl Place {
     }
 }
 
-/// `REVISION.NUMBER`. The revision alone means after all its changes.
+/// Writes `REVISION.NUMBER`, or only the revision for the position after all its changes.
 impl fmt::Display for Place {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.number {
@@ -34,13 +34,13 @@ impl fmt::Display for Place {
 /// How far the changes have been passed on. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
-    /// All changes up to here are done.
+    /// The position up to which all changes have been passed on.
     pub place: Place,
-    /// When the next change to pass on was made; `None` if none is waiting.
+    /// When the next change to pass on was made; `None` if no change is waiting.
     pub waiting_since_ms: Option<u64>,
     /// Why the next change has not been passed on.
     pub stall: Option<Stall>,
-    /// The last changes that were forgotten before they were passed on.
+    /// The most recent range of changes that were forgotten before they were passed on.
     pub gap: Option<RevisionGap>,
 }
 
@@ -49,25 +49,25 @@ pub struct Cursor {
 pub struct Stall {
     /// The place of the change.
     pub place: Place,
-    /// When the first attempt failed.
+    /// When the first attempt failed, in milliseconds since the Unix epoch.
     pub since_ms: u64,
     /// Why the last attempt failed, in at most a few hundred characters.
     pub reason: String,
 }
 
-/// Revisions whose changes were forgotten too early.
+/// A range of revisions whose changes were forgotten before they were passed on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevisionGap {
-    /// The first of them.
+    /// The first revision of the gap.
     pub first: u64,
-    /// The last of them.
+    /// The last revision of the gap.
     pub last: u64,
-    /// When this was noticed.
+    /// When the gap was noticed, in milliseconds since the Unix epoch.
     pub time_ms: u64,
 }
 
 impl Cursor {
-    /// A cursor with nothing to report.
+    /// A cursor at this place, with no waiting change, no stall and no gap.
     pub fn at(place: Place) -> Self {
         Self { place, waiting_since_ms: None, stall: None, gap: None }
     }

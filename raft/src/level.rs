@@ -1,6 +1,6 @@
-//! The level of the state decides by which rules entries are applied. It is a number in the state, and a command in the
-//! log raises it once every member supports the next one. So all nodes apply an entry in the same way, whichever
-//! release each of them runs (docs/adr/0010).
+//! The level of the state decides by which rules entries are applied. The level is a number in the state, and a command
+//! in the log raises it once every member supports the next level. So all nodes apply an entry in the same way,
+//! whichever release each of them runs (docs/adr/0010).
 //!
 //! Each constant is the first level at which a behaviour applies.
 
@@ -10,7 +10,7 @@ use flotilla_storage::StorageError;
 use flotilla_storage::format::RELEASE;
 use serde::{Deserialize, Serialize};
 
-/// The level of a state without a row for it.
+/// The level of a state that has no row with a level.
 pub const FIRST: u32 = 1;
 
 /// Retention rules, recorded pulls, and the deletion of repositories.
@@ -37,7 +37,7 @@ pub const BLOCKS: u32 = 5;
 /// An upstream can have `login_url`.
 pub const LOGIN_URLS: u32 = 5;
 
-/// Documents can have empty lists, and further spellings of times and sizes.
+/// Documents can have empty lists, and can write times and sizes in more ways.
 pub const SPELLINGS: u32 = 5;
 
 /// A change of documents can require that they are unchanged since a revision.
@@ -52,21 +52,21 @@ pub const RELEASED_BLOBS: u32 = 5;
 /// Blocks have room of their own, [`crate::BLOCKS_MAX`], and no longer count towards [`crate::DOCUMENTS_MAX`].
 pub const BLOCK_ROOM: u32 = 6;
 
-/// A manifest of a backup can be restored without everything that it names.
+/// A manifest of a backup can be restored even if some of the content that it names is missing.
 pub const PARTIAL_RESTORE: u32 = 6;
 
 /// The state records which indexes list each manifest.
 pub const LISTINGS: u32 = 7;
 
-/// A block with digests can also stop its tag, whatever that points at.
+/// A block with digests can also stop its tag, whichever manifest the tag points at.
 pub const UNRESOLVED_BLOCKS: u32 = 7;
 
-/// The webhooks of all nodes pin or deny a tag that has named a blocked image. A block can list such tags, and keeps the
-/// indexes that contain its manifests.
+/// The webhooks of all nodes pin or deny a tag that has named a blocked image. A block can list such tags, and keeps
+/// the indexes that contain its manifests.
 pub const FORMER_TAGS: u32 = 7;
 
-/// A shorter history also applies to manifests that were deleted before. A collection goes on after it has given one a longer
-/// history, which may be over already.
+/// A shorter history also applies to manifests that were deleted before the rules changed. A collection continues after
+/// it has extended the history of a manifest, because the longer history may be over as well.
 pub const REQUEUED_HISTORY: u32 = 7;
 
 /// A signer can have an Ed25519 key.
@@ -112,10 +112,12 @@ pub const ENDED_SECRETS: u32 = 8;
 /// A rollback revives an image and moves its tag in one command, and the deletion of a manifest can have conditions.
 pub const PRECONDITIONS: u32 = 8;
 
-/// The state records up to which revision it has forgotten versions of blocks, so that a hook can report the events it missed.
+/// The state records up to which revision it has forgotten versions of blocks, so that a hook can report the events
+/// that it has missed.
 pub const BLOCKS_FLOOR: u32 = 8;
 
-/// A repository that is deleted again remembers its earlier deletions, so that restoring the last one reveals nothing of them.
+/// A repository that is deleted again remembers its earlier deletions, so that undoing the last deletion does not
+/// reveal what the earlier ones removed.
 pub const EARLIER_DELETIONS: u32 = 8;
 
 /// Sites know which of them led last, accounts and blocks are copied in order, and copied changes keep their origin.
@@ -149,8 +151,7 @@ impl Levels {
     /// The levels that this release supports.
     pub const SUPPORTED: Self = Self { lowest: FIRST, highest: ENDED_SECRETS };
 
-    /// # Errors
-    /// `Incompatible` if a state of this level is not supported. The text says what to do.
+    /// Returns an `Incompatible` error if a state of this level is not supported. Its text says what to do.
     pub(crate) fn check(self, level: u32) -> Result<(), StorageError> {
         let Self { lowest, highest } = self;
         if (lowest..=highest).contains(&level) {
@@ -165,15 +166,16 @@ impl Levels {
     }
 }
 
-/// What to do with a node whose release does not support the level of the cluster's state. `release` does.
+/// The message for a node whose release does not support the level of the cluster's state. `release` is a release that
+/// supports the level.
 pub(crate) fn unsupported(level: u32, release: &str) -> String {
     format!(
         "the cluster's state is at level {level}, which the release on this node does not support: install Flotilla {release}"
     )
 }
 
-/// Why this release cannot use its data directory, once that is known. openraft only passes errors on as texts, but a
-/// node with the wrong release must behave differently from one with a failed disk.
+/// Why this release cannot use its data directory, once that is known. openraft only passes errors on as text, but a
+/// node with the wrong release must behave differently from a node with a failed disk.
 #[derive(Clone, Default)]
 pub(crate) struct Incompatibility(Arc<OnceLock<StorageError>>);
 

@@ -57,21 +57,24 @@ impl FromStr for RepositoryName {
     type Err = InvalidName;
 
     fn from_str(text: &str) -> Result<Self, InvalidName> {
-        let valid = text.len() <= REPOSITORY_NAME_MAX && text.split('/').all(is_path_component);
-        valid.then(|| Self(text.into())).ok_or(InvalidName::Repository)
+        let is_valid = text.len() <= REPOSITORY_NAME_MAX && text.split('/').all(is_path_component);
+        if is_valid { Ok(Self(text.into())) } else { Err(InvalidName::Repository) }
     }
 }
 
-/// `[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*`
+/// Whether the text matches `[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*`.
 fn is_path_component(text: &str) -> bool {
     let alphanumeric = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let bytes = text.as_bytes();
     if !bytes.first().is_some_and(alphanumeric) || !bytes.last().is_some_and(alphanumeric) {
         return false;
     }
-    bytes
-        .split(alphanumeric)
-        .all(|separator| matches!(separator, b"" | b"." | b"_" | b"__") || separator.iter().all(|byte| *byte == b'-'))
+    bytes.split(alphanumeric).all(is_separator)
+}
+
+/// Whether these bytes may stand between two letters or digits of a path component.
+fn is_separator(bytes: &[u8]) -> bool {
+    matches!(bytes, b"" | b"." | b"_" | b"__") || bytes.iter().all(|byte| *byte == b'-')
 }
 
 impl TryFrom<String> for RepositoryName {
@@ -121,7 +124,8 @@ impl Tag {
 
     /// The tag of a manifest's companion with this suffix; `None` if the digest is too long for a tag.
     pub fn companion(subject: &Digest, suffix: &str) -> Option<Self> {
-        format!("{}{suffix}", subject.to_string().replace(':', "-")).parse().ok()
+        let prefix = subject.to_string().replace(':', "-");
+        format!("{prefix}{suffix}").parse().ok()
     }
 }
 
@@ -131,10 +135,10 @@ impl FromStr for Tag {
     fn from_str(text: &str) -> Result<Self, InvalidName> {
         let bytes = text.as_bytes();
         let word = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
-        let valid = bytes.len() <= TAG_MAX
+        let is_valid = bytes.len() <= TAG_MAX
             && bytes.first().is_some_and(word)
             && bytes.iter().all(|byte| word(byte) || matches!(byte, b'.' | b'-'));
-        valid.then(|| Self(text.into())).ok_or(InvalidName::Tag)
+        if is_valid { Ok(Self(text.into())) } else { Err(InvalidName::Tag) }
     }
 }
 
@@ -192,7 +196,7 @@ impl DocumentName {
         DocumentKind::from_text(self.kind_text())
     }
 
-    /// The first part of the name, also if it is not a kind that this release knows.
+    /// The first part of the name, even if it is not a kind that this release knows.
     pub fn kind_text(&self) -> &str {
         self.0.split_once('/').map_or(&*self.0, |(kind, _)| kind)
     }
@@ -212,13 +216,14 @@ impl FromStr for DocumentName {
             None if DocumentKind::from_text(text).has_default() => (text, "default"),
             None => return Err(InvalidName::Document),
         };
-        match is_subdomain(kind) && is_subdomain(name) {
-            true => Ok(Self(format!("{kind}/{name}").into())),
-            false => Err(InvalidName::Document),
+        if !is_subdomain(kind) || !is_subdomain(name) {
+            return Err(InvalidName::Document);
         }
+        Ok(Self(format!("{kind}/{name}").into()))
     }
 }
 
+/// Whether the text is a DNS subdomain, as Kubernetes defines it.
 fn is_subdomain(text: &str) -> bool {
     let alphanumeric = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let is_label = |label: &str| {

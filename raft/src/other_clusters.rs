@@ -1,36 +1,38 @@
-//! What other Kubernetes clusters run, as commands and rows have it. Encoded by position.
+//! The reports of what other Kubernetes clusters run, in the form that commands and rows contain. Encoded by position.
 
 use flotilla_storage::{Algorithm, Digest};
 use serde::{Deserialize, Serialize};
 
 use crate::names::DocumentName;
 
-/// One use of an image in a cluster. A report is a set of these.
+/// One use of an image in a cluster. A report is a set of such entries.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReportedImage {
-    /// Its name, as a pod or workload writes it.
+    /// The name of the image, as a pod or workload writes it.
     pub image: String,
-    /// Where it runs or can start; `None` if it is only mentioned, as by the old ReplicaSets of a Deployment.
+    /// The namespace in which the image runs or can start; `None` if the image is only mentioned, as by the old
+    /// ReplicaSets of a Deployment.
     pub namespace: Option<String>,
     /// A manifest that pods run under this name.
     pub digest: Option<Digest>,
 }
 
 impl ReportedImage {
-    /// The row of a report that it belongs in.
+    /// The number of the report's row that this entry belongs in: the last byte of a hash of the image's name.
     pub fn bucket(&self) -> u8 {
-        Digest::of(Algorithm::Sha256, self.image.as_bytes()).to_key().last().copied().unwrap_or_default()
+        let hash = Digest::of(Algorithm::Sha256, self.image.as_bytes()).to_key();
+        hash.last().copied().unwrap_or_default()
     }
 }
 
 /// What a report says about the cluster itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterFacts {
-    /// Tells it from another cluster that reports under the same name.
+    /// Distinguishes the cluster from another cluster that reports under the same name.
     pub identity: String,
-    /// The platforms of its machines, such as `linux/amd64`.
+    /// The platforms of the cluster's machines, such as `linux/amd64`.
     pub platforms: Vec<String>,
-    /// The namespaces that its webhooks leave out.
+    /// The namespaces that the cluster's webhooks do not check.
     pub unchecked_namespaces: Vec<String>,
 }
 
@@ -39,29 +41,29 @@ pub struct ClusterFacts {
 pub struct ReportHead {
     /// The revision at which the report last changed, or at which the cluster was declared.
     pub revision: u64,
-    /// The time of that revision, in milliseconds since the Unix epoch.
+    /// The time of `revision`, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// The revision at which the cluster was declared.
     pub declared: u64,
-    /// The number of its entries.
+    /// The number of entries in the report.
     pub entries: u64,
-    /// The number of different names among those that have a namespace.
+    /// The number of different image names among the entries that have a namespace.
     pub images: u64,
-    /// `None` until the first report.
+    /// What the report says about the cluster; `None` until the first report.
     pub facts: Option<ClusterFacts>,
 }
 
-/// A part of the difference between the stored report of a cluster and a new one.
+/// A part of the difference between the stored report of a cluster and a new report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportChange {
     /// The document of the cluster.
     pub cluster: DocumentName,
-    /// Applied only if this is still [`ReportHead::revision`].
+    /// The change is only applied if this is still the [`ReportHead::revision`] of the stored report.
     pub base: u64,
     /// What the new report says about the cluster.
     pub facts: ClusterFacts,
     /// Entries that only the new report has.
     pub added: Vec<ReportedImage>,
-    /// Entries that only the stored one has.
+    /// Entries that only the stored report has.
     pub removed: Vec<ReportedImage>,
 }

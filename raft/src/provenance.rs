@@ -8,14 +8,15 @@ use crate::cursor::Place;
 /// How a change came to this site.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Provenance {
-    /// It was made here.
+    /// The change was made at this site.
     #[default]
     Own,
-    /// It repeats this change of another site.
+    /// The change repeats a change of another site.
     Copied(OriginalChange),
-    /// A follower made it to become like its source, which has not said how it got there.
+    /// A follower made the change after comparing itself with its source, which has not reported the original change.
     Compared,
-    /// As `Compared`, when the follower began to copy these repositories. Nobody has just pushed anything.
+    /// A follower made the change in its first comparison with the source, when it began to copy these repositories. So
+    /// the change does not stand for a recent push.
     FirstComparison,
 }
 
@@ -32,28 +33,29 @@ impl Provenance {
 /// A change at the site where it was first made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OriginalChange {
-    /// The id of that cluster.
+    /// The id of the cluster that made the change.
     pub site: Uuid,
-    /// Its place among the changes there.
+    /// The place of the change among the changes of that site.
     pub place: Place,
-    /// Its time there, in milliseconds since the Unix epoch.
+    /// When the change was made at that site, in milliseconds since the Unix epoch.
     pub time_ms: u64,
 }
 
 /// What is known about a change from [`crate::level::SITES`] on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeNotes {
-    /// How it came to this site.
+    /// How the change came to this site.
     pub provenance: Provenance,
-    /// If it is part of the deletion of its repository: a number that all parts share. It is 0 if the repository is erased.
+    /// If the change is part of the deletion of its repository: a number that all parts of the deletion share. The
+    /// number is 0 if the repository is erased.
     pub deletion: Option<u64>,
 }
 
-/// Who made a change that a follower repeats, and where.
+/// The actor and the origin of a change that a follower repeats.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyOrigin {
-    /// The account at the source, which is empty without a login; `None` if it is not known.
+    /// The account at the source, which is empty for a client without a login; `None` if the account is not known.
     pub actor: Option<String>,
-    /// The notes for the change here.
+    /// The notes to record with the change at this site.
     pub notes: ChangeNotes,
 }

@@ -21,17 +21,17 @@ pub struct TagRecord {
     pub digest: Digest,
     /// The log index at which the tag last moved.
     pub revision: u64,
-    /// When it moved, by the leader's clock, in milliseconds since the Unix epoch.
+    /// When the tag was last pushed, by the leader's clock, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Who moved it.
+    /// The actor who moved the tag.
     pub actor: String,
-    /// If an undo has put it back: the revision of the push that `time_ms` and `actor` belong to.
+    /// If an undo has restored the tag: the revision of the push that `time_ms` and `actor` belong to.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub restored_from: Option<u64>,
 }
 
 impl TagRecord {
-    /// The push that gives it its place among the tags of its repository.
+    /// The push that determines the place of the tag among the tags of its repository.
     pub fn push(&self) -> TagPush {
         TagPush { time_ms: self.time_ms, revision: self.pushed_revision(), actor: self.actor.clone() }
     }
@@ -45,13 +45,13 @@ impl TagRecord {
 /// A manifest in a repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManifestRecord {
-    /// The media type that it was pushed with.
+    /// The media type that the manifest was pushed with.
     pub media_type: String,
-    /// Its size in bytes.
+    /// The size of the manifest in bytes.
     pub size: u64,
-    /// Whether its bytes are stored in the state. Otherwise they are a file.
+    /// Whether the bytes of the manifest are stored in the state. Otherwise they are a file.
     pub inline: bool,
-    /// The log index at which it was added to the repository.
+    /// The log index at which the manifest was added to the repository.
     pub revision: u64,
     /// The config and the layers.
     pub blobs: Vec<Digest>,
@@ -59,22 +59,22 @@ pub struct ManifestRecord {
     pub manifests: Vec<Digest>,
     /// Entries of an index that may be blobs or manifests.
     pub either: Vec<Digest>,
-    /// The manifest that it refers to.
+    /// The manifest that this manifest refers to.
     pub subject: Option<Digest>,
-    /// When it was added to the repository, by the leader's clock, in milliseconds since the Unix epoch.
+    /// When the manifest was added to the repository, by the leader's clock, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// Digests that appear in a document of an unknown type.
     pub mentions: Vec<Digest>,
 }
 
 impl ManifestRecord {
-    /// The blobs that it keeps from being collected in its repository, each digest once. Children of an index are not
-    /// included: they are manifests, which are kept by other rules.
+    /// The blobs that the manifest keeps from being collected in its repository, each digest once. Children of an index
+    /// are not included: they are manifests, which are kept by other rules.
     pub(crate) fn named(&self) -> BTreeSet<Digest> {
         [&self.blobs, &self.either, &self.mentions].into_iter().flatten().copied().collect()
     }
 
-    /// The entries of an index that are manifests or may be, each digest once.
+    /// The entries of an index that are or may be manifests, each digest once.
     pub(crate) fn children(&self) -> BTreeSet<Digest> {
         self.manifests.iter().chain(&self.either).copied().collect()
     }
@@ -83,17 +83,17 @@ impl ManifestRecord {
 /// A blob in a repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkRecord {
-    /// Its size in bytes.
+    /// The size of the blob in bytes.
     pub size: u64,
-    /// Whether its bytes are stored in the state. Otherwise they are a file.
+    /// Whether the bytes of the blob are stored in the state. Otherwise they are a file.
     pub inline: bool,
-    /// The log index at which it was added to the repository.
+    /// The log index at which the blob was added to the repository.
     pub revision: u64,
-    /// How many manifests of the repository name it, including deleted ones that are kept for history.
+    /// How many manifests of the repository name the blob, including deleted manifests that are kept for history.
     pub uses: u64,
-    /// If no manifest names it: since when, or when it was last touched, in milliseconds since the Unix epoch.
+    /// If no manifest names the blob: when it became unused or was last touched, in milliseconds since the Unix epoch.
     pub unused_since_ms: u64,
-    /// How many of the uses are by deleted manifests, as far as they were deleted at level 2 or higher.
+    /// How many of the `uses` are by manifests that were deleted at level 2 or higher.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub former_uses: u64,
 }
@@ -105,27 +105,29 @@ pub struct TagVersion {
     pub digest: Option<Digest>,
     /// When this version began, by the leader's clock, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Who made the change.
+    /// The actor who made the change.
     pub actor: String,
-    /// What an undo needs besides.
+    /// Further facts about this version that an undo needs.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub lineage: Lineage,
 }
 
 impl TagVersion {
-    /// The place that the tag had in this version, which began at `revision`.
+    /// The push that determined the place of the tag in this version, which began at `revision`.
     pub fn push(&self, revision: u64) -> TagPush {
-        let own = || TagPush { time_ms: self.time_ms, revision, actor: self.actor.clone() };
-        self.lineage.push.clone().unwrap_or_else(own)
+        match &self.lineage.push {
+            Some(push) => push.clone(),
+            None => TagPush { time_ms: self.time_ms, revision, actor: self.actor.clone() },
+        }
     }
 }
 
 /// How a version of a tag differs from a plain change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
-    /// The place of the tag, if it was pushed again or put back.
+    /// The place of the tag in the order of pushes, if the tag was pushed again or restored.
     pub push: Option<TagPush>,
-    /// If an undo made it: the revision of the version that it repeats, or 0 if there was none.
+    /// If an undo made this version: the revision of the version that it repeats, or 0 if the tag had no version then.
     pub repeats: Option<u64>,
     /// How the change came to this site.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
@@ -143,9 +145,9 @@ pub enum Changed {
     ManifestPut,
     /// A manifest was removed from a repository.
     ManifestDelete,
-    /// A tag was pushed again with the same manifest. Only followers are told.
+    /// A tag was pushed again with the same manifest. This change is only reported to followers.
     TagRenew,
-    /// A blob has arrived after a manifest that names it. Only followers are told. From level 8 on.
+    /// A blob has arrived after a manifest that names it. This change is only reported to followers. From level 8 on.
     LateBlob,
 }
 
@@ -156,17 +158,17 @@ pub struct Change {
     pub what: Changed,
     /// The repository.
     pub repository: RepositoryName,
-    /// The tag, if it is a change of a tag.
+    /// The tag, if a tag has changed.
     pub tag: Option<Tag>,
-    /// The manifest, or the one that the tag now points at.
+    /// The manifest that has changed, or the manifest that the tag points at after the change.
     pub digest: Option<Digest>,
     /// The manifest that the tag pointed at before.
     pub previous: Option<Digest>,
-    /// Who made the change.
+    /// The actor who made the change.
     pub actor: String,
-    /// When it was made, by the leader's clock, in milliseconds since the Unix epoch.
+    /// When the change was made, by the leader's clock, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// What followers, hooks and undos need besides.
+    /// Further facts about the change that followers, hooks and undos need.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub notes: ChangeNotes,
 }
@@ -174,32 +176,32 @@ pub struct Change {
 /// What the state knows about a digest.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BlobRecord {
-    /// Its size in bytes.
+    /// The size of the content in bytes.
     pub(crate) size: u64,
-    /// Its bytes, if they are stored in the state.
+    /// The content, if it is stored in the state.
     pub(crate) body: Option<Bytes>,
-    /// Whether its bytes are a file, on the nodes that placement selects.
+    /// Whether the content is a file on the nodes that placement selects.
     pub(crate) file: bool,
-    /// How many repositories hold it as a blob.
+    /// How many repositories hold the digest as a blob.
     pub(crate) links: u64,
-    /// How many repositories hold it as a manifest, or keep it for history.
+    /// How many repositories hold the digest as a manifest, or keep that manifest for history.
     pub(crate) manifests: u64,
-    /// If no repository holds it: since when, in milliseconds since the Unix epoch.
+    /// If no repository holds the digest: when it became unused, in milliseconds since the Unix epoch.
     pub(crate) unused_since_ms: u64,
-    /// Whose size it is part of.
+    /// The repositories whose sizes include the digest.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub(crate) holders: Holders,
 }
 
-/// The repositories whose size a digest is part of. A repository that holds it both as a blob and as a manifest counts
-/// twice.
+/// The repositories whose sizes include a digest. A repository that holds the digest both as a blob and as a manifest
+/// counts twice.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Holders {
-    /// Their number.
+    /// The number of holders.
     pub(crate) count: u64,
-    /// Their names, combined with XOR. So when all but one have left, this is the name of the last one.
+    /// The names of the holders, combined with XOR. So when only one holder is left, this is its name.
     pub(crate) names: Vec<u8>,
-    /// How many other repositories have it on their shelf. It is not part of their size.
+    /// How many other repositories have the digest on their shelf. Their sizes do not include it.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub(crate) shelved: u64,
 }
@@ -215,15 +217,16 @@ impl BlobRecord {
 pub struct FormerManifest {
     /// The manifest's record.
     pub record: ManifestRecord,
-    /// When it was deleted, by the leader's clock, in milliseconds since the Unix epoch.
+    /// When the manifest was deleted, by the leader's clock, in milliseconds since the Unix epoch.
     pub deleted_ms: u64,
-    /// The log index at which it was deleted.
+    /// The log index at which the manifest was deleted.
     pub deleted_at: u64,
-    /// Its time in the queue for collection, in milliseconds since the Unix epoch. It is earlier than `deleted_ms` where
-    /// a rule keeps history for less time. 0 if it was deleted at level 1: then both are the same.
+    /// The manifest's time in the queue for collection, in milliseconds since the Unix epoch. It is earlier than
+    /// `deleted_ms` where a rule keeps history for less time. It is 0 if the manifest was deleted at level 1: then the
+    /// queue uses `deleted_ms`.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub queued_ms: u64,
-    /// `None` if it was deleted before [`crate::level::UNDO`].
+    /// What an undo needs besides the record; `None` if the manifest was deleted before [`crate::level::UNDO`].
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub remains: Option<Remains>,
 }
@@ -231,39 +234,39 @@ pub struct FormerManifest {
 /// What other rows said about a manifest when it was deleted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remains {
-    /// Its entry among the referrers of its subject.
+    /// The manifest's entry among the referrers of its subject.
     pub referrer: Option<Referrer>,
-    /// When it was last pulled, in milliseconds since the Unix epoch.
+    /// When the manifest was last pulled, in milliseconds since the Unix epoch.
     pub pulled_ms: Option<u64>,
-    /// Whether it came from another registry.
+    /// Whether the manifest came from another registry.
     pub is_fetched: bool,
-    /// Whether the repository lacked some of what it names.
+    /// Whether the repository lacked some of the content that the manifest names.
     pub is_partial: bool,
-    /// Whether an undo has deleted it. A later one may overrule that.
+    /// Whether an undo has deleted the manifest. A later undo may overrule that.
     pub is_withdrawn: bool,
 }
 
 /// A blob that is no longer served, but that deleted manifests of its repository name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ShelvedBlob {
-    /// Whether its bytes are stored in the state.
+    /// Whether the bytes of the blob are stored in the state.
     pub(crate) inline: bool,
-    /// The number of these manifests.
+    /// How many deleted manifests name the blob.
     pub(crate) uses: u64,
 }
 
-/// The last deletion of a repository, for as long as it can be taken back.
+/// The last deletion of a repository, for as long as it can be undone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryDeletion {
-    /// The revision at which it began.
+    /// The revision at which the deletion began.
     pub began: u64,
-    /// The revision at which it ended; `u64::MAX` until then.
+    /// The revision at which the deletion ended; `u64::MAX` while it is in progress.
     pub ended: u64,
-    /// When it began, in milliseconds since the Unix epoch.
+    /// When the deletion began, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Who deleted the repository.
+    /// The actor who deleted the repository.
     pub actor: String,
-    /// If a follower has copied it: the number of the deletion at the source ([`ChangeNotes::deletion`]).
+    /// If a follower has copied the deletion: its number at the source ([`ChangeNotes::deletion`]).
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub at_source: Option<u64>,
 }
@@ -276,12 +279,13 @@ impl RepositoryDeletion {
 }
 
 impl FormerManifest {
-    /// Whether enough was kept to list it as a referrer again. Before level 7, that entry was deleted with the manifest.
+    /// Whether enough was kept to list the manifest as a referrer again. Below level 7, the entry among the referrers
+    /// is deleted with the manifest.
     pub fn can_be_listed(&self) -> bool {
         self.record.subject.is_none() || self.remains.as_ref().is_some_and(|remains| remains.referrer.is_some())
     }
 
-    /// Its time in the queue for collection, in milliseconds since the Unix epoch.
+    /// The manifest's time in the queue for collection, in milliseconds since the Unix epoch.
     pub fn in_queue_ms(&self) -> u64 {
         if self.queued_ms > 0 { self.queued_ms } else { self.deleted_ms }
     }
@@ -290,9 +294,9 @@ impl FormerManifest {
 /// How many indexes of a repository have a manifest as their child.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Parents {
-    /// Those that exist.
+    /// The number of present indexes that list the manifest.
     pub(crate) present: u64,
-    /// Deleted ones that are kept for history.
+    /// The number of deleted indexes that list the manifest and are kept for history.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub(crate) former: u64,
 }
@@ -308,39 +312,39 @@ pub enum Candidate {
     Bytes(Digest),
 }
 
-/// How much a repository holds. The row is deleted when this is nothing.
+/// How much a repository holds. The row is deleted when the repository holds nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RepositoryRecord {
     /// The number of blobs.
     pub(crate) blobs: u64,
     /// The number of manifests.
     pub(crate) manifests: u64,
-    /// Their size.
+    /// The size of the blobs and manifests.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub(crate) size: RepositorySize,
 }
 
-/// The size of everything that repositories hold. What several of them hold counts once.
+/// The size of everything that repositories hold. Content that several repositories hold counts once.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TotalSize {
-    /// All of it, in bytes.
+    /// The size of all content, in bytes.
     pub bytes: u64,
-    /// What more than one repository holds, in bytes.
+    /// The size of the content that more than one repository holds, in bytes.
     pub shared_bytes: u64,
 }
 
 /// The size of a repository's blobs and manifests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositorySize {
-    /// All of them, in bytes.
+    /// The size of all blobs and manifests, in bytes.
     pub bytes: u64,
-    /// Those that other repositories hold as well, in bytes.
+    /// The size of the blobs and manifests that other repositories hold as well, in bytes.
     pub shared_bytes: u64,
     /// The last day on which the size changed, in days since the Unix epoch.
     pub day: u64,
-    /// By how many bytes it grew on that day. Negative if it shrank.
+    /// By how many bytes the repository grew on `day`. Negative if it shrank.
     pub growth_bytes: i64,
-    /// By how many bytes it grew on the day before that.
+    /// By how many bytes the repository grew on the day before `day`.
     pub earlier_growth_bytes: i64,
     /// When an image was last pushed, in milliseconds since the Unix epoch. 0 if that was at level 2 or lower.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
@@ -354,7 +358,7 @@ pub struct DocumentVersion {
     pub text: Option<String>,
     /// When this version began, by the leader's clock, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Who made the change.
+    /// The actor who made the change.
     pub actor: String,
     /// How the change came to this site.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
@@ -366,7 +370,7 @@ pub struct DocumentVersion {
 pub(crate) struct SpaceRecord {
     /// The rules.
     pub(crate) rules: SpaceRules,
-    /// When they were set, by the leader's clock, in milliseconds since the Unix epoch.
+    /// When the rules were set, by the leader's clock, in milliseconds since the Unix epoch.
     pub(crate) time_ms: u64,
 }
 
@@ -375,8 +379,8 @@ pub(crate) struct SpaceRecord {
 pub(crate) struct RulesRecord {
     /// The rules.
     pub(crate) rules: RuleSet,
-    /// The log index at which they were set.
+    /// The log index at which the rules were set.
     pub(crate) revision: u64,
-    /// When they were set, by the leader's clock, in milliseconds since the Unix epoch.
+    /// When the rules were set, by the leader's clock, in milliseconds since the Unix epoch.
     pub(crate) time_ms: u64,
 }

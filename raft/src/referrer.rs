@@ -1,16 +1,16 @@
-//! What a list of referrers shows. Rows store it, and a rollback may carry it.
+//! The entries of a list of referrers. Rows store them, and a rollback may carry them.
 
 use serde::{Deserialize, Serialize};
 
 /// A manifest in the list of its subject's referrers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Referrer {
-    /// Its media type.
+    /// The media type of the manifest.
     pub media_type: String,
-    /// Its size in bytes.
+    /// The size of the manifest in bytes.
     pub size: u64,
-    /// Its artifact type.
+    /// The artifact type of the manifest.
     pub artifact_type: Option<String>,
-    /// Its annotations.
+    /// The annotations of the manifest, as keys and values.
     pub annotations: Vec<(String, String)>,
 }

@@ -15,7 +15,8 @@ const HISTORY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 /// How long something must be unused before it is garbage by default, in milliseconds: a day.
 const GARBAGE_GRACE_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// How long a push may take where a quota is reached, in milliseconds: an hour. After that, its blobs make room for others.
+/// How long a push may take where a quota is reached, in milliseconds: an hour. After that, its unused blobs may be
+/// removed to make room.
 pub const PUSH_MS: u64 = 60 * 60 * 1000;
 
 /// The rules as they are sent and stored. Patterns are globs: `*` matches within one segment of a name, `**` matches
@@ -60,9 +61,9 @@ impl Default for RuleSet {
 pub struct ImmutableTags {
     /// The name of the rule, for error messages.
     pub name: String,
-    /// The repositories.
+    /// The pattern for the repositories that the rule covers.
     pub repositories: String,
-    /// The tags.
+    /// The pattern for the tags that are immutable.
     pub tags: String,
 }
 
@@ -70,7 +71,7 @@ pub struct ImmutableTags {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MissingContentRule {
-    /// The repositories.
+    /// The pattern for the repositories that the rule covers.
     pub repositories: String,
     /// What may be missing.
     pub mode: MissingContent,
@@ -80,21 +81,22 @@ pub struct MissingContentRule {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MissingContent {
-    /// Nothing: a client that can pull the manifest can pull all its content.
+    /// Nothing may be missing: a client that can pull the manifest can pull all its content.
     #[default]
     Reject,
-    /// Children of an index, for mirrors of some platforms only.
+    /// Children of an index may be missing, for mirrors that only copy some platforms.
     Children,
-    /// Anything.
+    /// Any content may be missing.
     All,
 }
 
 /// One rule about untagged manifests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CollectUntagged {
-    /// The repositories.
+    /// The pattern for the repositories that the rule covers.
     pub repositories: String,
-    /// How long a manifest must have been untagged, and the settings in force, in milliseconds.
+    /// How long a manifest must have been untagged before it is deleted, in milliseconds. The settings must have been
+    /// in force for as long.
     pub after_ms: u64,
 }
 
@@ -102,13 +104,13 @@ pub struct CollectUntagged {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicasRule {
-    /// The repositories.
+    /// The pattern for the repositories that the rule covers.
     pub repositories: String,
     /// The number of copies. A majority of them is durable before a push is acknowledged.
     pub replicas: usize,
 }
 
-/// The rules about space, from the document about retention. Apply follows them from level 2 on.
+/// The rules about space, from the retention documents. The state machine follows them from level 2 on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpaceRules {
     /// Repositories whose manifests are deleted when no tag points at them.
@@ -120,7 +122,7 @@ pub struct SpaceRules {
 /// Repositories whose manifests are deleted when no tag points at them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retained {
-    /// The repositories.
+    /// The pattern for the repositories that the rule covers.
     pub repositories: String,
     /// How long deleted manifests are kept for history, in milliseconds, if that is less than elsewhere.
     pub history_ms: Option<u64>,
@@ -131,7 +133,7 @@ pub struct Retained {
 pub struct Quota {
     /// A repository, or a path of at most [`QUOTA_DEPTH`] segments and `/**` for all repositories below it.
     pub repositories: String,
-    /// Their largest total size, in bytes.
+    /// The largest total size of the covered repositories, in bytes.
     pub bytes: u64,
 }
 
@@ -144,7 +146,7 @@ impl Quota {
         self.repositories.strip_suffix("/**")
     }
 
-    /// Whether it limits this repository.
+    /// Whether the quota limits this repository.
     pub fn covers(&self, repository: &RepositoryName) -> bool {
         match self.folder() {
             Some(path) => repository.as_str().strip_prefix(path).is_some_and(|rest| rest.starts_with('/')),
@@ -161,18 +163,35 @@ pub struct InvalidRules(String);
 /// Rules with their patterns compiled.
 #[derive(Debug, Clone)]
 pub struct Rules {
-    immutable_tags: Vec<(String, GlobMatcher, GlobMatcher)>,
-    missing_content: Vec<(GlobMatcher, MissingContent)>,
-    collect_untagged: Vec<(GlobMatcher, u64)>,
+    immutable_tags: Vec<CompiledImmutableTags>,
+    missing_content: Vec<RepositoryRule<MissingContent>>,
+    /// Each value is a [`CollectUntagged::after_ms`].
+    collect_untagged: Vec<RepositoryRule<u64>>,
     history_ms: u64,
     garbage_grace_ms: u64,
     since_ms: u64,
     revision: u64,
-    replicas: Vec<(GlobMatcher, usize)>,
+    replicas: Vec<RepositoryRule<usize>>,
     replace_lost_nodes: bool,
-    retained: Vec<(GlobMatcher, Option<u64>)>,
+    /// Each value is a [`Retained::history_ms`].
+    retained: Vec<RepositoryRule<Option<u64>>>,
     retained_since_ms: u64,
     quotas: Vec<Quota>,
+}
+
+/// A rule about immutable tags, with its patterns compiled.
+#[derive(Debug, Clone)]
+struct CompiledImmutableTags {
+    name: String,
+    repositories: GlobMatcher,
+    tags: GlobMatcher,
+}
+
+/// A compiled rule that sets a value for the repositories that match a pattern.
+#[derive(Debug, Clone)]
+struct RepositoryRule<T> {
+    repositories: GlobMatcher,
+    value: T,
 }
 
 impl Default for Rules {
@@ -195,41 +214,39 @@ impl Default for Rules {
 }
 
 impl Rules {
-    /// Compiles the patterns of a rule set.
-    ///
-    /// # Errors
-    /// The first field that is not a valid pattern.
+    /// Compiles the patterns of a rule set. The error names the first field that is not a valid pattern.
     pub fn new(set: &RuleSet) -> Result<Self, InvalidRules> {
+        let immutable_tags = compile_list("immutable_tags", &set.immutable_tags, |place, rule| {
+            let repositories = compile_pattern(place, "repositories", &rule.repositories)?;
+            let tags = compile_pattern(place, "tags", &rule.tags)?;
+            Ok(CompiledImmutableTags { name: rule.name.clone(), repositories, tags })
+        })?;
+        let missing_content = compile_list("missing_content", &set.missing_content, |place, rule| {
+            compile_rule(place, &rule.repositories, rule.mode)
+        })?;
+        let collect_untagged = compile_list("collect_untagged", &set.collect_untagged, |place, rule| {
+            compile_rule(place, &rule.repositories, rule.after_ms)
+        })?;
+        let replicas = compile_list("replicas", &set.replicas, |place, rule| {
+            compile_rule(place, &rule.repositories, rule.replicas)
+        })?;
         Ok(Self {
-            immutable_tags: numbered("immutable_tags", &set.immutable_tags, |place, rule| {
-                let repositories = compiled(place, "repositories", &rule.repositories)?;
-                Ok((rule.name.clone(), repositories, compiled(place, "tags", &rule.tags)?))
-            })?,
-            missing_content: numbered("missing_content", &set.missing_content, |place, rule| {
-                Ok((compiled(place, "repositories", &rule.repositories)?, rule.mode))
-            })?,
-            collect_untagged: numbered("collect_untagged", &set.collect_untagged, |place, rule| {
-                Ok((compiled(place, "repositories", &rule.repositories)?, rule.after_ms))
-            })?,
+            immutable_tags,
+            missing_content,
+            collect_untagged,
             history_ms: set.history_ms,
             garbage_grace_ms: set.garbage_grace_ms,
-            since_ms: 0,
-            revision: 0,
-            replicas: numbered("replicas", &set.replicas, |place, rule| {
-                Ok((compiled(place, "repositories", &rule.repositories)?, rule.replicas))
-            })?,
+            replicas,
             replace_lost_nodes: set.replace_lost_nodes,
             ..Self::default()
         })
     }
 
-    /// Adds the rules about space, which have been in force since `since_ms`, in milliseconds since the Unix epoch.
-    ///
-    /// # Errors
-    /// The first field that is not a valid pattern.
+    /// Adds the rules about space, which have been in force since `since_ms`, in milliseconds since the Unix epoch. The
+    /// error names the first field that is not a valid pattern.
     pub fn with_space(self, space: &SpaceRules, since_ms: u64) -> Result<Self, InvalidRules> {
-        let retained = numbered("rules", &space.retained, |place, rule| {
-            Ok((compiled(place, "repositories", &rule.repositories)?, rule.history_ms))
+        let retained = compile_list("rules", &space.retained, |place, rule| {
+            compile_rule(place, &rule.repositories, rule.history_ms)
         })?;
         Ok(Self { retained, retained_since_ms: since_ms, quotas: space.quotas.clone(), ..self })
     }
@@ -239,12 +256,12 @@ impl Rules {
         Self { since_ms, revision, ..self }
     }
 
-    /// The revision at which they were set; 0 if the cluster has no settings.
+    /// The revision at which the rules were set; 0 if the cluster has no settings.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// When they were set, in milliseconds since the Unix epoch; 0 if the cluster has no settings.
+    /// When the rules were set, in milliseconds since the Unix epoch; 0 if the cluster has no settings.
     pub fn since_ms(&self) -> u64 {
         self.since_ms
     }
@@ -257,12 +274,14 @@ impl Rules {
     /// When a manifest that has been untagged since `since_ms` is deleted, in milliseconds since the Unix epoch; `None`
     /// if it stays.
     pub fn untagged_due_ms(&self, repository: &RepositoryName, since_ms: u64) -> Option<u64> {
-        let found = self.collect_untagged.iter().find(|(repositories, _)| repositories.is_match(repository.as_str()));
-        if let Some((_, age_ms)) = found {
-            return Some(since_ms.max(self.since_ms).saturating_add(*age_ms));
+        if let Some(after_ms) = values_for(&self.collect_untagged, repository).next() {
+            return Some(since_ms.max(self.since_ms).saturating_add(after_ms));
         }
-        let mut retained = self.retained_by(repository);
-        retained.next().map(|_| since_ms.max(self.retained_since_ms).saturating_add(self.garbage_grace_ms))
+        let is_retained = values_for(&self.retained, repository).next().is_some();
+        if is_retained {
+            return Some(since_ms.max(self.retained_since_ms).saturating_add(self.garbage_grace_ms));
+        }
+        None
     }
 
     /// How long a manifest in a repository must be untagged before it is deleted, in milliseconds; `None` if it stays.
@@ -271,15 +290,10 @@ impl Rules {
         self.untagged_due_ms(repository, since_ms).map(|due_ms| due_ms - since_ms)
     }
 
-    fn retained_by(&self, repository: &RepositoryName) -> impl Iterator<Item = Option<u64>> {
-        let all = self.retained.iter().filter(|(repositories, _)| repositories.is_match(repository.as_str()));
-        all.map(|(_, history_ms)| *history_ms)
-    }
-
     /// By how much the rules for a repository shorten [`Rules::history_ms`] for deleted manifests, in milliseconds. If
     /// several rules cover the repository, the longest time applies.
     pub(crate) fn history_reduction_ms(&self, repository: &RepositoryName) -> u64 {
-        let kept_ms = self.retained_by(repository).map(|history_ms| history_ms.unwrap_or(u64::MAX)).max();
+        let kept_ms = values_for(&self.retained, repository).map(|history_ms| history_ms.unwrap_or(u64::MAX)).max();
         kept_ms.map_or(0, |kept_ms| self.history_ms.saturating_sub(kept_ms))
     }
 
@@ -310,36 +324,42 @@ impl Rules {
 
     /// The name of the first rule that makes a tag immutable.
     pub fn immutable(&self, repository: &RepositoryName, tag: &Tag) -> Option<&str> {
-        self.immutable_by(repository, tag).next().map(|(name, _)| name)
+        self.immutable_by(repository, tag).next().map(|rule| rule.name.as_str())
     }
 
-    /// As [`Rules::immutable`], for moving a tag, from level 5 on. cosign adds a signature or an attestation by moving a tag,
-    /// so such tags may move, unless a rule is meant for them.
+    /// The name of the first rule that forbids moving a tag, from level 5 on.
+    ///
+    /// cosign adds a signature or an attestation by moving a tag. So such a tag may move although it is
+    /// [immutable](Rules::immutable), unless the pattern of the rule is aimed at such tags.
     pub fn immovable(&self, repository: &RepositoryName, tag: &Tag) -> Option<&str> {
-        let parts = tag.as_str().strip_prefix("sha256-").and_then(|rest| rest.split_once('.'));
-        let is_digest = |hex: &str| hex.len() == 64 && hex.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let is_signature = parts.is_some_and(|(hex, kind)| is_digest(hex) && matches!(kind, "sig" | "att"));
-        let is_meant = |pattern: &str| ["sha256", "sig", "att"].iter().any(|word| pattern.contains(word));
-        self.immutable_by(repository, tag).find(|(_, pattern)| !is_signature || is_meant(pattern)).map(|(name, _)| name)
+        let is_signature = is_cosign_tag(tag);
+        for rule in self.immutable_by(repository, tag) {
+            if !is_signature || aims_at_cosign_tags(rule.tags.as_str()) {
+                return Some(rule.name.as_str());
+            }
+        }
+        None
     }
 
     /// The names of the rules that make tags of a repository immutable, with their patterns for tags.
     pub fn immutable_in<'a>(&'a self, repository: &RepositoryName) -> impl Iterator<Item = (&'a str, &'a str)> {
-        let covering = self.immutable_tags.iter().filter(|(_, names, _)| names.is_match(repository.as_str()));
-        covering.map(|(name, _, tags)| (name.as_str(), tags.as_str()))
+        let covering = self.immutable_tags.iter().filter(|rule| rule.repositories.is_match(repository.as_str()));
+        covering.map(|rule| (rule.name.as_str(), rule.tags.as_str()))
     }
 
-    /// The names of the rules that cover a tag, with their patterns for tags.
-    fn immutable_by<'a>(&'a self, repository: &RepositoryName, tag: &Tag) -> impl Iterator<Item = (&'a str, &'a str)> {
-        let all = self.immutable_tags.iter();
-        all.filter(|(_, repositories, tags)| repositories.is_match(repository.as_str()) && tags.is_match(tag.as_str()))
-            .map(|(name, _, tags)| (name.as_str(), tags.as_str()))
+    /// The rules that make a tag immutable, in order.
+    fn immutable_by<'a>(
+        &'a self,
+        repository: &RepositoryName,
+        tag: &Tag,
+    ) -> impl Iterator<Item = &'a CompiledImmutableTags> {
+        let covering = self.immutable_tags.iter().filter(|rule| rule.repositories.is_match(repository.as_str()));
+        covering.filter(|rule| rule.tags.is_match(tag.as_str()))
     }
 
     /// How many nodes keep the blobs of a repository; `None` if no rule covers it.
     pub fn replicas(&self, repository: &RepositoryName) -> Option<usize> {
-        let found = self.replicas.iter().find(|(repositories, _)| repositories.is_match(repository.as_str()));
-        found.map(|(_, replicas)| *replicas)
+        values_for(&self.replicas, repository).next()
     }
 
     /// Whether any rule sets the number of copies.
@@ -349,7 +369,7 @@ impl Rules {
 
     /// The lowest number of copies that any rule sets.
     pub fn fewest_replicas(&self) -> Option<usize> {
-        self.replicas.iter().map(|(_, replicas)| *replicas).min()
+        self.replicas.iter().map(|rule| rule.value).min()
     }
 
     /// Whether a node that lost its disk replaces its old id automatically.
@@ -357,15 +377,35 @@ impl Rules {
         self.replace_lost_nodes
     }
 
-    /// What manifests of a repository may name although it is missing.
+    /// Which content the manifests of a repository may name although it is missing.
     pub fn missing_content(&self, repository: &RepositoryName) -> MissingContent {
-        let found = self.missing_content.iter().find(|(repositories, _)| repositories.is_match(repository.as_str()));
-        found.map_or_else(MissingContent::default, |(_, mode)| *mode)
+        values_for(&self.missing_content, repository).next().unwrap_or_default()
     }
 }
 
-/// Compiles the items of a list. An error names the position of its item.
-fn numbered<T, C>(
+/// The values of the rules that cover a repository, in order.
+fn values_for<T: Copy>(rules: &[RepositoryRule<T>], repository: &RepositoryName) -> impl Iterator<Item = T> {
+    let covering = rules.iter().filter(|rule| rule.repositories.is_match(repository.as_str()));
+    covering.map(|rule| rule.value)
+}
+
+/// Whether cosign keeps signatures or attestations under this tag: `sha256-<hex>.sig` or `sha256-<hex>.att`.
+fn is_cosign_tag(tag: &Tag) -> bool {
+    const SHA256_HEX_DIGITS: usize = 64;
+
+    let Some(rest) = tag.as_str().strip_prefix("sha256-") else { return false };
+    let Some((hex, suffix)) = rest.split_once('.') else { return false };
+    let is_digest = hex.len() == SHA256_HEX_DIGITS && hex.bytes().all(|digit| digit.is_ascii_hexdigit());
+    is_digest && matches!(suffix, "sig" | "att")
+}
+
+/// Whether a pattern for tags mentions a part of cosign's tags, and so does not just match them by accident.
+fn aims_at_cosign_tags(pattern: &str) -> bool {
+    ["sha256", "sig", "att"].iter().any(|word| pattern.contains(word))
+}
+
+/// Compiles the items of a list. `compile` gets the place of each item, such as `replicas[2]`, for its error messages.
+fn compile_list<T, C>(
     list: &str,
     items: &[T],
     compile: impl Fn(&str, &T) -> Result<C, InvalidRules>,
@@ -373,7 +413,12 @@ fn numbered<T, C>(
     items.iter().enumerate().map(|(number, item)| compile(&format!("{list}[{number}]"), item)).collect()
 }
 
-fn compiled(place: &str, field: &str, pattern: &str) -> Result<GlobMatcher, InvalidRules> {
+fn compile_rule<T>(place: &str, repositories: &str, value: T) -> Result<RepositoryRule<T>, InvalidRules> {
+    let repositories = compile_pattern(place, "repositories", repositories)?;
+    Ok(RepositoryRule { repositories, value })
+}
+
+fn compile_pattern(place: &str, field: &str, pattern: &str) -> Result<GlobMatcher, InvalidRules> {
     glob(pattern).map_err(|error| InvalidRules(format!("{place}.{field}: {error}")))
 }
 

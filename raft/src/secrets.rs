@@ -1,7 +1,8 @@
-//! The passwords and tokens of accounts, and the rule for them: one that has ended does not come back, and a token belongs to
-//! one robot (invariant I41, docs/adr/0028).
+//! The passwords and tokens of accounts, and the rule for them: a secret that has ended does not come back, and a token
+//! belongs to one robot (invariant I41, docs/adr/0028).
 //!
-//! Apply enforces [`objections`]. The proposing node calls the same function first, to leave out what would be refused.
+//! The state machine enforces [`objections`]. The proposing node calls the same function first, to leave out what would
+//! be refused.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,19 +14,27 @@ use serde::{Deserialize, Serialize};
 use crate::document_kind::DocumentKind;
 use crate::names::DocumentName;
 
-/// The most fingerprints that are kept of one account. Beyond that, it loses its own oldest ones.
+/// The most fingerprints that are kept for one account. Beyond that, the oldest fingerprints of that account are
+/// dropped.
 pub const ENDED_MAX: usize = 4000;
 
-/// Stands for the hash of a password or a token. It is the same in every cluster, and reveals nothing about the hash.
+/// Spreads the numbers of a secret's marks over all 64 bits. The value is 2^64 divided by the golden ratio.
+const MARK_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// Identifies the hash of a password or a token. A fingerprint is the same in every cluster, and reveals nothing about
+/// the hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Fingerprint(pub [u8; 8]);
 
 impl Fingerprint {
-    /// What is recorded when its secret ends or is revived, after `earlier` such changes. The first mark is the fingerprint itself.
+    /// The mark that is recorded when the secret ends or is revived, after `earlier` such changes. The first mark is
+    /// the fingerprint itself.
     ///
-    /// Records only grow, so two sites can merge them in any order: a secret has ended if the number of its marks is odd.
+    /// Records only grow, so two sites can merge them in any order: a secret has ended if the number of its marks is
+    /// odd.
     pub fn mark(self, earlier: u64) -> Self {
-        Self((u64::from_be_bytes(self.0) ^ earlier.wrapping_mul(0x9e37_79b9_7f4a_7c15)).to_be_bytes())
+        let mark = u64::from_be_bytes(self.0) ^ earlier.wrapping_mul(MARK_MULTIPLIER);
+        Self(mark.to_be_bytes())
     }
 }
 
@@ -49,9 +58,9 @@ impl FromStr for Fingerprint {
 /// The password of a user, or a token of a robot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountSecret {
-    /// The fingerprint of its hash alone, which stays the same under another name.
+    /// The fingerprint of the secret's hash alone, which stays the same under another account name.
     pub plain: Fingerprint,
-    /// The fingerprint of its hash and the name of the account.
+    /// The fingerprint of the secret's hash together with the name of the account.
     pub named: Fingerprint,
 }
 
@@ -60,16 +69,19 @@ pub struct AccountSecret {
 pub struct HeldSecrets {
     /// The document of a user or a robot.
     pub account: DocumentName,
-    /// Empty if the account is deleted.
+    /// The secrets of the account; empty if the account is deleted.
     pub secrets: Vec<AccountSecret>,
 }
 
-/// What has ended for one account. Two of these merge in any order: the later time and all fingerprints count.
+/// The ended secrets and the last revocation of one account. Records can be merged in any order: the result has the
+/// later time and all fingerprints.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedRecord {
-    /// When its personal tokens and sessions were last revoked, in milliseconds since the Unix epoch; 0 if never.
+    /// When the account's personal tokens and sessions were last revoked, in milliseconds since the Unix epoch; 0 if
+    /// never.
     pub revoked_ms: u64,
-    /// A [mark](Fingerprint::mark) for both fingerprints of each password or token that it has lost or got back, oldest first.
+    /// A [mark](Fingerprint::mark) for both fingerprints of each password or token that the account has lost or got
+    /// back, oldest first.
     pub fingerprints: Vec<Fingerprint>,
 }
 
@@ -77,31 +89,32 @@ pub struct EndedRecord {
 /// [`UNKNOWN_ACCOUNT`].
 pub type EndedRecords = BTreeMap<String, EndedRecord>;
 
-/// Owns the fingerprints in a document `revocations`, which does not name their accounts. Such a document also lists secrets
-/// that are still valid, so a fingerprint only counts as ended if no account has it.
+/// The account under which the fingerprints of a `revocations` document are recorded, since that does not name their
+/// accounts. Such a document also lists secrets that are still valid, so a fingerprint only counts as ended if no
+/// account has it.
 pub const UNKNOWN_ACCOUNT: &str = "revocations/default";
 
 /// Where accounts come from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountOrigin {
-    /// A person, a file or an earlier version.
+    /// The accounts come from a person, a file or an earlier version of their documents.
     #[default]
     Applied,
-    /// A backup. Its accounts may share a secret, as they did when it was written.
+    /// The accounts come from a backup. They may share a secret, as they did when the backup was written.
     Restored,
-    /// Another site with release 0.14, whose accounts are taken as they are.
+    /// The accounts come from another site with release 0.14, and are accepted as they are.
     Copied,
-    /// Another site that also says what has ended. Only that counts, and a secret that has ended does not work although an account
-    /// has it.
+    /// The accounts come from another site that also reports which secrets have ended. Only that report ends secrets,
+    /// and an ended secret does not work even if an account still has it.
     Mirrored,
 }
 
-/// How the rule applies to a change.
+/// How the rule for secrets applies to a change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretTerms {
     /// Where the accounts come from.
     pub origin: AccountOrigin,
-    /// Whether an administrator wants ended secrets back.
+    /// Whether an administrator has asked to revive ended secrets.
     pub revives: bool,
 }
 
@@ -116,7 +129,7 @@ pub struct SecretObjection {
     pub owner: Option<DocumentName>,
 }
 
-/// What is known about secrets.
+/// Looks up which accounts have which secrets, and which secrets have ended.
 pub trait SecretIndex {
     /// The secrets that an account has now.
     fn held_by(&self, account: &DocumentName) -> Result<Vec<AccountSecret>, StorageError>;
@@ -150,7 +163,7 @@ pub trait SecretIndex {
 /// How many robots with the same token are compared.
 const HOLDERS_MAX: usize = 100;
 
-/// Whether the secrets of this account are tokens, which say by themselves who logs in.
+/// Whether the secrets of this account are tokens. Unlike a password, a token identifies its account by itself.
 pub fn has_tokens(account: &DocumentName) -> bool {
     account.kind() == DocumentKind::Robot
 }
@@ -164,7 +177,8 @@ pub fn affects_secrets(document: &DocumentName) -> bool {
     )
 }
 
-/// The secrets that these accounts cannot get in one change. An account can always keep what it has.
+/// The secrets that these accounts may not get in one change, each with the reason. An account can always keep the
+/// secrets that it has.
 pub fn objections(
     index: &dyn SecretIndex,
     accounts: &[HeldSecrets],
@@ -174,7 +188,9 @@ pub fn objections(
     if matches!(terms.origin, AccountOrigin::Copied | AccountOrigin::Mirrored) {
         return Ok(found);
     }
+
     let changed = BTreeMap::from_iter(accounts.iter().map(|held| (&held.account, &held.secrets)));
+    // The first robot of this change that gets each token.
     let mut claimed = BTreeMap::new();
     for HeldSecrets { account, secrets } in accounts {
         let current = index.held_by(account)?;
@@ -186,10 +202,12 @@ pub fn objections(
             if !has_tokens(account) {
                 continue;
             }
-            let keeps_it = |holder: &DocumentName| {
-                changed.get(holder).is_none_or(|secrets| secrets.iter().any(|kept| kept.plain == secret.plain))
+
+            let keeps_token = |holder: &DocumentName| match changed.get(holder) {
+                Some(new_secrets) => new_secrets.iter().any(|kept| kept.plain == secret.plain),
+                None => true,
             };
-            let mut owner = index.holders(secret.plain, HOLDERS_MAX)?.into_iter().find(keeps_it);
+            let mut owner = index.holders(secret.plain, HOLDERS_MAX)?.into_iter().find(keeps_token);
             if owner.is_none() && terms.origin != AccountOrigin::Restored {
                 let first = *claimed.entry(secret.plain).or_insert(account);
                 if first != account {
@@ -213,12 +231,14 @@ fn is_ended(
 ) -> Result<bool, StorageError> {
     let is_unused = index.holders(secret.plain, 1)?.is_empty();
     if has_tokens(account) {
-        // Below level 8, a token is recorded under each name that has declared it. One that a robot still has can move there.
+        // Below level 8, a token is recorded under each name that has declared it. A token that a robot still has may
+        // move to such a name.
         return Ok(index.has_ended(secret.plain)? || (is_unused && index.has_ended(secret.named)?));
     }
     if index.has_ended(secret.named)? {
         return Ok(true);
     }
-    // Users may share a hash. For other users, it only ends with the last one who has it, who may be in the backup.
+    // Users may share a hash. For other users, the hash only ends when the last user loses it. During a restore, that
+    // last user may be in the backup.
     Ok(origin != AccountOrigin::Restored && is_unused && index.has_ended(secret.plain)?)
 }

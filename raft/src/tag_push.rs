@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 /// The place of a tag in the order of pushes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TagPush {
-    /// When it was last pushed, in milliseconds since the Unix epoch.
+    /// When the tag was last pushed, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// The revision at which it got its manifest.
+    /// The revision at which the tag was pointed at its manifest.
     pub revision: u64,
-    /// Who gave it that manifest.
+    /// The actor who pointed the tag at its manifest.
     pub actor: String,
 }

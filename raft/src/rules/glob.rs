@@ -1,8 +1,11 @@
 //! Patterns for names.
 //!
 //! globset defines what a pattern means, by translating it into a regular expression. A compiled expression takes about
-//! 30 KiB, however short it is, and rules have thousands of patterns. So only its few parts are kept, and matched here.
-//! Apply depends on the result, so it must stay that of globset.
+//! 30 KiB, however short it is, and rules have thousands of patterns. So this module only keeps the few parts of each
+//! expression, and matches them itself. The state machine depends on the result, so that must stay the same as
+//! globset's.
+
+use std::ops::RangeInclusive;
 
 use globset::{Glob, GlobBuilder};
 use regex_syntax::ParserBuilder;
@@ -31,16 +34,18 @@ pub fn glob(pattern: &str) -> Result<GlobMatcher, GlobError> {
     } else if pattern == "**" || pattern.strip_suffix("/**").is_some_and(is_plain) {
         Shape::Prefix
     } else {
-        let expression = ParserBuilder::new().utf8(false).dot_matches_new_line(true).build().parse(&regex(pattern)?);
-        let steps = expression.ok().as_ref().and_then(steps);
-        Shape::Steps(steps.ok_or_else(|| GlobError(format!("error parsing glob '{pattern}': it is too complex")))?)
+        let too_complex = || GlobError(format!("error parsing glob '{pattern}': it is too complex"));
+        let mut parser = ParserBuilder::new().utf8(false).dot_matches_new_line(true).build();
+        let Ok(expression) = parser.parse(&regex(pattern)?) else { return Err(too_complex()) };
+        Shape::Steps(steps(&expression).ok_or_else(too_complex)?)
     };
     Ok(GlobMatcher { text: pattern.into(), shape })
 }
 
 /// The regular expression that a pattern stands for.
 pub fn regex(pattern: &str) -> Result<String, GlobError> {
-    parsed(pattern).map(|glob| glob.regex().to_owned()).map_err(|error| GlobError(error.to_string()))
+    let glob = parsed(pattern).map_err(|error| GlobError(error.to_string()))?;
+    Ok(glob.regex().to_owned())
 }
 
 fn parsed(pattern: &str) -> Result<Glob, globset::Error> {
@@ -53,55 +58,63 @@ impl GlobMatcher {
         &self.text
     }
 
-    /// Whether it matches the whole name.
+    /// Whether the pattern matches the whole name.
     pub fn is_match(&self, name: impl AsRef<str>) -> bool {
         let name = name.as_ref();
         match &self.shape {
             Shape::Name => *self.text == *name,
-            Shape::Prefix => name.starts_with(&self.text[..self.text.len() - "**".len()]),
+            Shape::Prefix => {
+                let prefix = &self.text[..self.text.len() - "**".len()];
+                name.starts_with(prefix)
+            }
             Shape::Steps(steps) => matches(steps, name.as_bytes()),
         }
     }
 }
 
+/// How a pattern is matched.
 #[derive(Debug, Clone)]
 enum Shape {
     /// A name without wildcards.
     Name,
     /// `**`, alone or after a path without wildcards.
     Prefix,
+    /// Any other pattern, as a sequence of steps.
     Steps(Box<[Step]>),
 }
 
 /// A part of a pattern. Like globset, this compares bytes, not characters.
 #[derive(Debug, Clone)]
 enum Step {
+    /// Exactly these bytes.
     Text(Box<[u8]>),
+    /// One byte from the ranges.
     One(ByteRanges),
-    /// Any number of these bytes, or none.
+    /// Any number of bytes from the ranges, or none.
     Many(ByteRanges),
+    /// Any one of several sequences of steps.
     Choice(Box<[Box<[Step]>]>),
 }
 
 #[derive(Debug, Clone)]
-struct ByteRanges(Box<[(u8, u8)]>);
+struct ByteRanges(Box<[RangeInclusive<u8>]>);
 
 impl ByteRanges {
-    /// `None` if the class has characters of several bytes.
+    /// The bytes of a character class; `None` if the class has characters of several bytes.
     fn of(class: &Class) -> Option<Self> {
         let bytes = match class {
             Class::Bytes(bytes) => bytes.clone(),
             Class::Unicode(letters) => letters.to_byte_class()?,
         };
-        Some(Self(bytes.iter().map(|range| (range.start(), range.end())).collect()))
+        Some(Self(bytes.iter().map(|range| range.start()..=range.end()).collect()))
     }
 
     fn contains(&self, byte: u8) -> bool {
-        self.0.iter().any(|(first, last)| (*first..=*last).contains(&byte))
+        self.0.iter().any(|range| range.contains(&byte))
     }
 }
 
-/// `None` for an expression that globset does not write.
+/// Translates a regular expression into steps; `None` for an expression that globset does not write.
 fn steps(expression: &Hir) -> Option<Box<[Step]>> {
     let step = match expression.kind() {
         // The only assertions are those for the beginning and the end.
@@ -111,14 +124,19 @@ fn steps(expression: &Hir) -> Option<Box<[Step]>> {
             return Some(parts.into_iter().flatten().collect());
         }
         HirKind::Literal(literal) => Step::Text(literal.0.clone()),
-        // The parser makes this class of `{ä,ö}`.
+        // The parser turns a choice such as `{ä,ö}` into a class.
         HirKind::Class(Class::Unicode(letters)) if !letters.is_ascii() => {
-            let letters = letters.iter().flat_map(|range| range.start()..=range.end());
-            Step::Choice(letters.map(|letter| [Step::Text(letter.to_string().into_bytes().into())].into()).collect())
+            let mut choices: Vec<Box<[Step]>> = Vec::new();
+            for letter in letters.iter().flat_map(|range| range.start()..=range.end()) {
+                let text = Step::Text(letter.to_string().into_bytes().into());
+                choices.push(Box::new([text]));
+            }
+            Step::Choice(choices.into_boxed_slice())
         }
         HirKind::Class(class) => Step::One(ByteRanges::of(class)?),
         HirKind::Alternation(choices) => Step::Choice(choices.iter().map(steps).collect::<Option<_>>()?),
         HirKind::Repetition(Repetition { min: 0, max, sub, .. }) => match (max, sub.kind()) {
+            // An optional part is a choice between nothing and that part.
             (Some(1), _) => Step::Choice([Box::default(), steps(sub)?].into()),
             (None, HirKind::Class(class)) => Step::Many(ByteRanges::of(class)?),
             _ => return None,
@@ -128,6 +146,7 @@ fn steps(expression: &Hir) -> Option<Box<[Step]>> {
     Some([step].into())
 }
 
+/// Whether the steps match the whole name.
 fn matches(steps: &[Step], name: &[u8]) -> bool {
     // Most patterns of a long list fail here.
     if matches!(steps.first(), Some(Step::Text(text)) if !name.starts_with(text))
@@ -141,7 +160,7 @@ fn matches(steps: &[Step], name: &[u8]) -> bool {
     reached[name.len()]
 }
 
-/// `reached[n]` says whether the pattern so far matches the first `n` bytes of the name. Continues it with these steps.
+/// Continues a match with more steps. `reached[n]` says whether the steps so far match the first `n` bytes of the name.
 fn advance(steps: &[Step], name: &[u8], reached: &mut [bool]) {
     for step in steps {
         if !reached.contains(&true) {
@@ -161,14 +180,16 @@ fn advance(steps: &[Step], name: &[u8], reached: &mut [bool]) {
                 for choice in choices {
                     let mut after = before.clone();
                     advance(choice, name, &mut after);
-                    reached.iter_mut().zip(after).for_each(|(by_any, by_this)| *by_any |= by_this);
+                    for (by_any_choice, by_this_choice) in reached.iter_mut().zip(after) {
+                        *by_any_choice |= by_this_choice;
+                    }
                 }
             }
         }
     }
 }
 
-/// Moves the positions at which a step `fits` forward by its length, and drops the others.
+/// Moves each reached position at which a step `fits` forward by the step's `length`, and drops the other positions.
 fn shift(reached: &mut [bool], length: usize, fits: impl Fn(usize) -> bool) {
     for end in (0..reached.len()).rev() {
         reached[end] = end.checked_sub(length).is_some_and(|at| reached[at] && fits(at));
