@@ -1,4 +1,4 @@
-//! Reads request bodies into memory, and removes the bodies of responses to HEAD.
+//! Reads request bodies into memory, within limits for size and time.
 
 use std::time::Duration;
 
@@ -15,14 +15,16 @@ use crate::http::memory::Share;
 use crate::http::request;
 
 /// The most memory, in bytes, that is reserved because of a client's `Content-Length` alone.
-const PROMISE_MAX: u64 = 64 * 1024;
+const PREALLOCATION_MAX: u64 = 64 * 1024;
 
 /// Reads a whole request body, with or without a `Content-Length`.
 ///
 /// # Errors
-/// 413 if it is larger than `limit` bytes (at once if `Content-Length` says so), 408 if no byte arrives for `pause` or
-/// the whole body arrives too slowly, 400 if it ends early, 429 if the bodies of other requests use up the memory that
-/// `share` is taken from. 401 or 403 if the client lost its permission in the meantime.
+/// - 413 if the body is larger than `limit` bytes; at once if `Content-Length` says so.
+/// - 408 if no byte arrives for `pause`, or if the whole body arrives too slowly.
+/// - 400 if the body ends early.
+/// - 429 if the bodies of other requests use up the budget that `share` is taken from.
+/// - 401 or 403 if the client lost its permission in the meantime.
 pub(crate) async fn read_body<S>(
     request: &HttpRequest,
     mut chunks: S,
@@ -48,10 +50,11 @@ async fn read_whole<S>(
 where
     S: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
 {
-    let promised: Option<u64> = request::header(request, CONTENT_LENGTH).and_then(|length| length.parse().ok());
-    if promised.is_some_and(|length| length > limit) {
+    let content_length: Option<u64> = request::header(request, CONTENT_LENGTH).and_then(|length| length.parse().ok());
+    if content_length.is_some_and(|length| length > limit) {
         return Err(HttpError::too_large(limit));
     }
+
     let mut body = BytesMut::new();
     let mut pace = Pace::in_memory(pause);
     while let Some(chunk) = pace.wait(pause, chunks.next()).await.ok_or_else(HttpError::stalled)? {
@@ -60,7 +63,7 @@ where
         if !share.grow(chunk.len()) {
             return Err(HttpError::busy("too many request bodies are in memory; try again later"));
         }
-        if promised == Some(chunk.len() as u64) {
+        if content_length == Some(chunk.len() as u64) {
             // Copied, because the chunk would keep the connection's whole buffer alive for as long as the body is kept.
             return Ok(Bytes::copy_from_slice(&chunk));
         }
@@ -68,11 +71,12 @@ where
             return Err(HttpError::too_large(limit));
         }
         if body.is_empty() {
-            body.reserve(promised.unwrap_or_default().min(PROMISE_MAX) as usize);
+            body.reserve(content_length.unwrap_or_default().min(PREALLOCATION_MAX) as usize);
         }
         body.extend_from_slice(&chunk);
     }
-    match promised {
+
+    match content_length {
         Some(length) if length != body.len() as u64 => Err(HttpError::cut_short()),
         _ => Ok(body.freeze()),
     }

@@ -30,24 +30,24 @@ use crate::values::pem;
 use crate::values::timestamp::{now, rfc3339};
 
 /// How often to check the files for changes. Kubernetes replaces symbolic links, which file events do not report.
-const LOOK_EACH: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An issued certificate is renewed when it is valid for less than this time.
 const RENEWED_BEFORE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// Where the certificates of a port come from.
 pub(crate) enum CertificateSource {
-    /// From files.
+    /// The operator provides the certificate in files.
     Files(TlsFiles),
-    /// From the authority in the cluster secret, for these names and addresses. A certificate for the name of a Service
-    /// in Kubernetes is also valid for its address, because machines cannot resolve the name.
+    /// The authority in the cluster secret issues the certificate for these names and addresses. A certificate for the
+    /// name of a Service in Kubernetes is also valid for its address, because machines cannot resolve the name.
     Authority(ClusterSecret, Vec<String>),
 }
 
 /// The certificates in use. Open connections are not affected by a reload.
 pub(crate) struct PortCertificate {
     source: CertificateSource,
-    current: RwLock<Current>,
+    current: RwLock<LoadedCertificate>,
 }
 
 impl fmt::Debug for PortCertificate {
@@ -57,18 +57,19 @@ impl fmt::Debug for PortCertificate {
 }
 
 #[derive(Debug, Clone)]
-struct Current {
+struct LoadedCertificate {
     certificate: Arc<CertifiedKey>,
     /// The certificate authorities for clients; empty if any client may connect.
     authorities: Vec<CertificateDer<'static>>,
-    callers: Option<Arc<dyn ClientCertVerifier>>,
+    /// Verifies the certificates of clients against `authorities`; `None` if any client may connect.
+    client_verifier: Option<Arc<dyn ClientCertVerifier>>,
     /// The authority that issued the certificate, in PEM format; empty for files.
     issuer: String,
-    /// The addresses of Services that it is valid for.
+    /// The addresses of Services that the certificate is valid for.
     services: BTreeSet<String>,
 }
 
-impl Current {
+impl LoadedCertificate {
     fn read(source: &CertificateSource, services: BTreeSet<String>) -> anyhow::Result<Self> {
         let files = match source {
             CertificateSource::Files(files) => files,
@@ -77,24 +78,31 @@ impl Current {
                 let names: Vec<_> = names.iter().chain(&services).cloned().collect();
                 let certificate = Arc::new(secret.issue(&names)?);
                 let issuer = secret.authority.clone();
-                return Ok(Self { certificate, authorities: Vec::new(), callers: None, issuer, services });
+                return Ok(Self { certificate, authorities: Vec::new(), client_verifier: None, issuer, services });
             }
         };
         let certificate = Arc::new(certified_key(files)?);
         let Some(file) = &files.client_ca else {
-            return Ok(Self { certificate, authorities: Vec::new(), callers: None, issuer: String::new(), services });
+            return Ok(Self {
+                certificate,
+                authorities: Vec::new(),
+                client_verifier: None,
+                issuer: String::new(),
+                services,
+            });
         };
         let authorities = pem::certificates(file)?;
         let mut roots = RootCertStore::empty();
         for root in &authorities {
             roots.add(root.clone()).with_context(|| format!("invalid certificate authority: {}", file.display()))?;
         }
-        let callers = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), crypto_provider().into()).build();
-        let callers = callers.with_context(|| file.display().to_string())?;
-        Ok(Self { certificate, authorities, callers: Some(callers), issuer: String::new(), services })
+        let client_verifier =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), crypto_provider().into()).build();
+        let client_verifier = client_verifier.with_context(|| file.display().to_string())?;
+        Ok(Self { certificate, authorities, client_verifier: Some(client_verifier), issuer: String::new(), services })
     }
 
-    fn is(&self, other: &Self) -> bool {
+    fn has_same_certificates(&self, other: &Self) -> bool {
         self.certificate.cert == other.certificate.cert && self.authorities == other.authorities
     }
 }
@@ -107,16 +115,16 @@ impl ResolvesServerCert for PortCertificate {
 
 /// Verifies clients with the certificate authorities that are currently loaded.
 #[derive(Debug)]
-struct Callers(Arc<PortCertificate>);
+struct ClientVerifier(Arc<PortCertificate>);
 
-impl Callers {
-    fn now(&self) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-        let callers = self.0.current.read().callers.clone();
-        callers.ok_or_else(|| Error::General("there is no certificate authority for clients".into()))
+impl ClientVerifier {
+    fn current(&self) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+        let client_verifier = self.0.current.read().client_verifier.clone();
+        client_verifier.ok_or_else(|| Error::General("there is no certificate authority for clients".into()))
     }
 }
 
-impl ClientCertVerifier for Callers {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         // This is only a hint, and clients usually have a single certificate.
         &[]
@@ -128,7 +136,7 @@ impl ClientCertVerifier for Callers {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.now()?.verify_client_cert(end_entity, intermediates, now)
+        self.current()?.verify_client_cert(end_entity, intermediates, now)
     }
 
     fn verify_tls12_signature(
@@ -137,7 +145,7 @@ impl ClientCertVerifier for Callers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.now()?.verify_tls12_signature(message, cert, dss)
+        self.current()?.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -146,11 +154,11 @@ impl ClientCertVerifier for Callers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.now()?.verify_tls13_signature(message, cert, dss)
+        self.current()?.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.now().map(|callers| callers.supported_verify_schemes()).unwrap_or_default()
+        self.current().map(|client_verifier| client_verifier.supported_verify_schemes()).unwrap_or_default()
     }
 }
 
@@ -160,29 +168,33 @@ impl PortCertificate {
     /// # Errors
     /// A file cannot be read or does not contain a certificate or key, or the key does not match the certificate.
     pub(crate) fn load(source: CertificateSource) -> anyhow::Result<Self> {
-        Ok(Self { current: RwLock::new(Current::read(&source, BTreeSet::new())?), source })
+        let current = LoadedCertificate::read(&source, BTreeSet::new())?;
+        Ok(Self { current: RwLock::new(current), source })
     }
 
     /// Makes an issued certificate valid for these addresses of Services, without waiting for DNS. Does blocking I/O.
     pub(crate) fn add_services(&self, mut addresses: BTreeSet<String>) -> anyhow::Result<()> {
         addresses.extend(self.current.read().services.clone());
-        let issued = Current::read(&self.source, addresses)?;
+        let issued = LoadedCertificate::read(&self.source, addresses)?;
         *self.current.write() = issued;
         Ok(())
     }
 
-    /// The addresses of the Services among the names. Known ones are kept: a failed lookup proves nothing.
+    /// Resolves the names of Services that the certificate is issued for. Known addresses are kept, because a failed
+    /// lookup does not prove that an address is gone.
     async fn services(&self) -> BTreeSet<String> {
         let mut known = self.current.read().services.clone();
         let CertificateSource::Authority(_, names) = &self.source else { return known };
         for name in names.iter().filter(|name| name.ends_with(".svc")) {
-            let found = tokio::net::lookup_host((name.as_str(), 0)).await;
-            known.extend(found.into_iter().flatten().map(|address| address.ip().to_string()));
+            if let Ok(found) = tokio::net::lookup_host((name.as_str(), 0)).await {
+                known.extend(found.map(|address| address.ip().to_string()));
+            }
         }
         known
     }
 
-    /// Whether the source may have something new.
+    /// Whether to load the certificate again. Files are always read again. An issued certificate is renewed if it
+    /// expires soon, or if the authority or the addresses of the Services have changed.
     fn may_have_changed(&self, services: &BTreeSet<String>) -> bool {
         let CertificateSource::Authority(secret, _) = &self.source else { return true };
         now() + RENEWED_BEFORE > Duration::from_secs(self.ends_at())
@@ -195,13 +207,14 @@ impl PortCertificate {
         let builder = ServerConfig::builder_with_provider(crypto_provider().into())
             .with_safe_default_protocol_versions()
             .expect("ring has cipher suites for these versions");
-        let has_callers = matches!(&self.source, CertificateSource::Files(TlsFiles { client_ca: Some(_), .. }));
-        let builder = match has_callers {
-            false => builder.with_no_client_auth(),
-            true => builder.with_client_cert_verifier(Arc::new(Callers(self.clone()))),
+        let verifies_clients = matches!(&self.source, CertificateSource::Files(TlsFiles { client_ca: Some(_), .. }));
+        let builder = if verifies_clients {
+            builder.with_client_cert_verifier(Arc::new(ClientVerifier(self.clone())))
+        } else {
+            builder.with_no_client_auth()
         };
         let mut config = builder.with_cert_resolver(self.clone());
-        if has_callers {
+        if verifies_clients {
             // A client that resumes a session does not send its certificate again, but its certificate authority may
             // have been removed in the meantime.
             config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -230,25 +243,28 @@ impl PortCertificate {
 
     /// Reloads the files when they change, or renews the certificate, in a task with this name.
     pub(crate) fn follow(self: &Arc<Self>, tasks: &Tasks, name: &'static str) {
-        tasks.every(name, LOOK_EACH, self, Self::reload);
+        tasks.every(name, RELOAD_INTERVAL, self, Self::reload);
     }
 
     async fn reload(self: Arc<Self>) -> anyhow::Result<()> {
         let this = self.clone();
         let services = self.services().await;
-        if self.may_have_changed(&services) {
-            let read = blocking(move || Current::read(&this.source, services)).await?;
-            let read = read.context("cannot reload a certificate; the previous one remains in use")?;
-            if !read.is(&self.current.read()) {
-                *self.current.write() = read;
-                tracing::info!(ends_at = rfc3339(self.ends_at() * 1000), "reloaded a certificate");
-            }
+        if !self.may_have_changed(&services) {
+            return Ok(());
+        }
+
+        let loaded = blocking(move || LoadedCertificate::read(&this.source, services)).await?;
+        let loaded = loaded.context("cannot reload a certificate; the previous one remains in use")?;
+        if !loaded.has_same_certificates(&self.current.read()) {
+            *self.current.write() = loaded;
+            tracing::info!(ends_at = rfc3339(self.ends_at() * 1000), "reloaded a certificate");
         }
         Ok(())
     }
 }
 
-/// Reads the certificate and its key. What is wrong with a key is not repeated, because it could differ between two keys.
+/// Reads the certificate and its key. The error for an invalid key leaves out the cause, because the cause depends on
+/// the content of the key.
 fn certified_key(files: &TlsFiles) -> anyhow::Result<CertifiedKey> {
     let cert = files.cert.display();
     let key = files.key.display();

@@ -24,7 +24,7 @@ pub(crate) struct Connection {
 }
 
 /// The headers of a request, and who sent them.
-struct Received<'a> {
+struct ReceivedHeaders<'a> {
     headers: &'a HeaderMap,
     peer: IpAddr,
     is_tls: bool,
@@ -32,18 +32,18 @@ struct Received<'a> {
 }
 
 impl Connection {
-    /// The connection of a request that may have passed through these proxies.
+    /// Finds out where a request came from. Only proxies in the `trusted` networks may report that in headers.
     pub(crate) fn of(request: &ServiceRequest, trusted: &[IpNet]) -> Self {
-        Received::of(request, trusted).connection()
+        ReceivedHeaders::of(request, trusted).connection()
     }
 
     /// The scheme, host and port that the client used; `None` if it sent no valid host.
     pub(crate) fn url(request: &ServiceRequest, trusted: &[IpNet]) -> Option<String> {
-        Received::of(request, trusted).url()
+        ReceivedHeaders::of(request, trusted).url()
     }
 }
 
-impl<'a> Received<'a> {
+impl<'a> ReceivedHeaders<'a> {
     fn of(request: &'a ServiceRequest, trusted: &'a [IpNet]) -> Self {
         let peer = request.peer_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.ip().to_canonical());
         Self { headers: request.headers(), peer, is_tls: request.conn_data().is_some_and(Socket::is_tls), trusted }
@@ -53,14 +53,14 @@ impl<'a> Received<'a> {
         self.trusted.iter().any(|network| network.contains(address))
     }
 
-    /// What trusted proxies said in a header.
+    /// The comma-separated values of a header. There are none unless the request came from a trusted proxy.
     fn forwarded(&self, name: HeaderName) -> Vec<&'a str> {
         if !self.is_trusted(&self.peer) {
             return Vec::new();
         }
         // A proxy may append to the client's line, or add another one.
         let parts = self.headers.get_all(name).flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-        // A part that is not text must not hide those that proxies added.
+        // A part that is not text must not hide the parts that proxies added.
         parts.map(|part| std::str::from_utf8(part).unwrap_or_default().trim()).collect()
     }
 
@@ -72,19 +72,27 @@ impl<'a> Received<'a> {
         // Every proxy appends the address that it saw, so only the last ones can be trusted.
         let reported = self.forwarded(X_FORWARDED_FOR).into_iter().rev().map_while(parse_address);
         let mut address = self.peer;
-        for before in reported.map(|address| address.to_canonical()) {
-            address = before;
-            if !self.is_trusted(&before) {
+        for hop in reported {
+            address = hop.to_canonical();
+            if !self.is_trusted(&address) {
                 break;
             }
         }
-        Connection { address, is_private: self.is_https() || (self.peer.is_loopback() && address.is_loopback()) }
+        let is_local = self.peer.is_loopback() && address.is_loopback();
+        Connection { address, is_private: self.is_https() || is_local }
     }
 
     fn url(&self) -> Option<String> {
-        let host = self.forwarded(X_FORWARDED_HOST).first().copied().or_else(|| self.headers.get(HOST)?.to_str().ok());
-        let host = host.and_then(|host| host.parse::<Authority>().ok()).filter(|host| !host.as_str().contains('@'))?;
-        Some(format!("{}://{host}", if self.is_https() { "https" } else { "http" }))
+        let host = match self.forwarded(X_FORWARDED_HOST).first().copied() {
+            Some(host) => host,
+            None => self.headers.get(HOST)?.to_str().ok()?,
+        };
+        let host = host.parse::<Authority>().ok()?;
+        if host.as_str().contains('@') {
+            return None;
+        }
+        let scheme = if self.is_https() { "https" } else { "http" };
+        Some(format!("{scheme}://{host}"))
     }
 }
 
@@ -101,7 +109,7 @@ mod tests {
     fn connection(peer: &str, is_tls: bool, headers: &[(HeaderName, &str)]) -> (String, bool, Option<String>) {
         let headers = headers.iter().map(|(name, value)| (name.clone(), value.parse().unwrap())).collect();
         let trusted = ["10.0.0.0/8".parse().unwrap()];
-        let received = Received { headers: &headers, peer: peer.parse().unwrap(), is_tls, trusted: &trusted };
+        let received = ReceivedHeaders { headers: &headers, peer: peer.parse().unwrap(), is_tls, trusted: &trusted };
         let Connection { address, is_private } = received.connection();
         (address.to_string(), is_private, received.url())
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actix_web::http::header::{COOKIE, HeaderMap, HeaderName, SET_COOKIE};
 
-/// One of our cookies, for a browser that uses the registry under some URL.
+/// One of our cookies. Its name and attributes depend on whether the browser reaches the registry over HTTPS.
 #[derive(Clone, Copy)]
 pub(crate) struct Cookie {
     name: &'static str,
@@ -12,22 +12,23 @@ pub(crate) struct Cookie {
 }
 
 impl Cookie {
-    /// Says who is logged in.
+    /// The cookie that identifies the user who is logged in.
     pub(crate) fn session(url: &str) -> Self {
         Self { name: "flotilla-session", is_https: url.starts_with("https:") }
     }
 
-    /// Remembers a login while the browser is at the issuer.
+    /// The cookie that remembers a login while the browser is at the issuer.
     pub(crate) fn sign_on(url: &str) -> Self {
         Self { name: "flotilla-sign-on", ..Self::session(url) }
     }
 
-    /// With this prefix, browsers let neither other hosts of the domain nor plain HTTP set the cookie.
+    /// The prefix of the name. With `__Host-`, browsers let neither other hosts of the domain nor plain HTTP set the
+    /// cookie.
     fn prefix(self) -> &'static str {
         if self.is_https { "__Host-" } else { "" }
     }
 
-    /// Its value in a request.
+    /// The value of the cookie in a request.
     pub(crate) fn get(self, headers: &HeaderMap) -> Option<&str> {
         // The cookies of other programs need not be text.
         let pairs = headers.get_all(COOKIE).flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
@@ -36,17 +37,17 @@ impl Cookie {
             .find_map(|pair| pair.trim().strip_prefix(self.prefix())?.strip_prefix(self.name)?.strip_prefix('='))
     }
 
-    /// The header that sets it.
+    /// The header that sets the cookie.
     pub(crate) fn set(self, value: &str, lifetime: Duration) -> (HeaderName, String) {
         let prefix = self.prefix();
         let name = self.name;
         let seconds = lifetime.as_secs();
         let secure = if self.is_https { "; Secure" } else { "" };
-        // With `Strict`, browsers would not send it when they come back from the issuer.
+        // With `SameSite=Strict`, browsers would not send the cookie when they come back from the issuer.
         (SET_COOKIE, format!("{prefix}{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}"))
     }
 
-    /// The header that deletes it.
+    /// The header that deletes the cookie.
     pub(crate) fn delete(self) -> (HeaderName, String) {
         self.set("", Duration::ZERO)
     }

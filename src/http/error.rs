@@ -45,7 +45,7 @@ pub(crate) enum Code {
     NameInvalid,
     /// No repository has this name.
     NameUnknown,
-    /// Too large, or of another length than announced.
+    /// The body is too large, or its length differs from the announced one.
     SizeInvalid,
     /// The client must log in.
     Unauthorized,
@@ -77,7 +77,8 @@ struct Entry {
     detail: Option<serde_json::Value>,
 }
 
-/// docker and others print a message as it is, and it may repeat an upstream or the reason of a block.
+/// Escapes a message. docker and other clients print it unchanged, and it may quote an upstream or the reason of a
+/// block.
 fn as_one_line<S: serde::Serializer>(message: &str, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&crate::values::escape::line(message))
 }
@@ -115,7 +116,7 @@ impl HttpError {
         Self::new(StatusCode::CONFLICT, Code::Denied, message)
     }
 
-    /// 429: the resources reserved for such requests are in use.
+    /// 429: the resources that are reserved for this kind of request are in use.
     pub(crate) fn busy(message: impl Into<String>) -> Self {
         Self::new(StatusCode::TOO_MANY_REQUESTS, Code::TooManyRequests, message)
             .header(RETRY_AFTER, HeaderValue::from_static("5"))
@@ -162,7 +163,7 @@ impl HttpError {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, Code::SizeInvalid, format!("the body is larger than {limit} bytes"))
     }
 
-    /// Replaces the message if this is [`Self::too_large`], for callers that know what to do about it.
+    /// Replaces the message if this error is [`Self::too_large`], so that a caller can add advice.
     pub(crate) fn if_too_large(self, message: impl FnOnce() -> String) -> Self {
         if self.status == StatusCode::PAYLOAD_TOO_LARGE {
             Self::new(self.status, Code::SizeInvalid, message())
@@ -198,14 +199,12 @@ impl HttpError {
         if error.as_error::<Self>().is_some() {
             return None;
         }
-        let code = |status| match status {
-            StatusCode::PAYLOAD_TOO_LARGE => Code::SizeInvalid,
-            _ => Code::Unsupported,
-        };
-        Some(match error.as_response_error().status_code() {
-            status if status.is_client_error() => Self::new(status, code(status), error.to_string()),
-            _ => Self::internal(),
-        })
+        let status = error.as_response_error().status_code();
+        if !status.is_client_error() {
+            return Some(Self::internal());
+        }
+        let code = if status == StatusCode::PAYLOAD_TOO_LARGE { Code::SizeInvalid } else { Code::Unsupported };
+        Some(Self::new(status, code, error.to_string()))
     }
 
     /// Adds a header.
@@ -214,15 +213,19 @@ impl HttpError {
         self
     }
 
-    /// Names the change that the error is about, counted from 0.
+    /// Prefixes the message with the change of a transaction that the error is about, counted from 0.
     pub(crate) fn in_change(mut self, number: u32) -> Self {
-        self.entries.iter_mut().for_each(|entry| entry.message = format!("changes[{number}]: {}", entry.message));
+        for entry in &mut self.entries {
+            entry.message = format!("changes[{number}]: {}", entry.message);
+        }
         self
     }
 
     /// Adds details to the error.
     pub(crate) fn detail(mut self, detail: serde_json::Value) -> Self {
-        self.entries.iter_mut().for_each(|entry| entry.detail = Some(detail.clone()));
+        for entry in &mut self.entries {
+            entry.detail = Some(detail.clone());
+        }
         self
     }
 
@@ -251,14 +254,14 @@ impl ResponseError for HttpError {
     }
 
     fn error_response(&self) -> HttpResponse {
-        let mut answer = HttpResponse::build(self.status);
+        let mut response = HttpResponse::build(self.status);
         for (name, value) in &self.headers {
-            answer.append_header((name, value));
+            response.append_header((name, value));
         }
-        // Not in `detail`, whose form depends on the error code.
+        // The request id is not put into `detail`, whose form depends on the error code.
         match request_id::current() {
-            Some(id) => answer.json(json!({ "errors": self.entries, "request_id": id })),
-            None => answer.json(json!({ "errors": self.entries })),
+            Some(id) => response.json(json!({ "errors": self.entries, "request_id": id })),
+            None => response.json(json!({ "errors": self.entries })),
         }
     }
 }
@@ -343,8 +346,9 @@ impl From<Refusal> for HttpError {
             }
             Refusal::ManifestInIndex => Self::undeletable(message, "GET, HEAD, PUT"),
             Refusal::QuotaExceeded { repositories, limit_bytes, used_bytes, needed_bytes } => {
-                let left = limit_bytes.saturating_sub(used_bytes);
-                let [limit, left, needed] = [limit_bytes, left, needed_bytes].map(ByteSize);
+                let limit = ByteSize(limit_bytes);
+                let left = ByteSize(limit_bytes.saturating_sub(used_bytes));
+                let needed = ByteSize(needed_bytes);
                 let message = format!(
                     "this needs {needed}, but only {left} of the quota for {repositories} ({limit}) are left. Ask an \
                      administrator; untagged images count until `collect_untagged` deletes them, deleted ones until \
@@ -368,7 +372,7 @@ impl From<StorageError> for HttpError {
                 "this node's disk is nearly full, or its storage limit is reached; pulls still work",
             );
         }
-        // It is in the log already.
+        // The panic has already been logged.
         if matches!(error, StorageError::Panicked) {
             return Self::internal();
         }
@@ -430,10 +434,10 @@ fn outcome_unknown() -> HttpError {
     )
 }
 
-/// [`blocking`] for handlers.
+/// Runs the blocking work of a handler with [`blocking`], once it is the client's turn.
 ///
 /// # Errors
-/// Those of the work; 500 if it panics; 503 while the node is stopping.
+/// The error that `work` returns; 429 if the client gets no turn; 500 if `work` panics; 503 while the node is stopping.
 pub(crate) async fn blocking_http<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, HttpError>
 where
     T: Send + 'static,
@@ -442,7 +446,7 @@ where
     blocking_in_turn(fairness::turn().await?, work).await
 }
 
-/// [`blocking_http`] for a request that has already waited for its turn.
+/// Runs blocking work like [`blocking_http`], for a request that has already waited for its turn.
 pub(crate) async fn blocking_in_turn<T, E>(
     turn: Option<turns::Turn>,
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
@@ -451,8 +455,8 @@ where
     T: Send + 'static,
     E: Into<HttpError> + Send + 'static,
 {
-    // The work continues if the client disconnects, so it keeps the turn. It returns it with its result, so that results
-    // cannot pile up in front of a busy worker.
+    // The work continues if the client disconnects, so it owns the turn. The turn is returned together with the result,
+    // so that results cannot pile up in front of a busy worker.
     match blocking(move || (work(), turn)).await {
         Ok((result, _turn)) => result.map_err(Into::into),
         Err(StorageError::Closed) => Err(stopping()),
@@ -480,7 +484,7 @@ fn condition_failed(message: String, current: Option<Digest>) -> HttpError {
     }
 }
 
-/// One error for each digest, so that clients see everything that they have to push.
+/// 400 with one error for each missing digest, so that clients see everything that they have to push.
 fn content_missing(digests: &[Digest]) -> HttpError {
     let entry = |digest: &Digest| Entry {
         code: Code::ManifestBlobUnknown,
@@ -498,9 +502,9 @@ mod tests {
     use super::*;
 
     async fn body(error: HttpError) -> serde_json::Value {
-        let answer = error.error_response();
-        assert_eq!(answer.headers().get("content-type").unwrap(), "application/json");
-        serde_json::from_slice(&to_bytes(answer.into_body()).await.unwrap()).unwrap()
+        let response = error.error_response();
+        assert_eq!(response.headers().get("content-type").unwrap(), "application/json");
+        serde_json::from_slice(&to_bytes(response.into_body()).await.unwrap()).unwrap()
     }
 
     #[actix_web::test]
@@ -516,9 +520,9 @@ mod tests {
 
     #[actix_web::test]
     async fn without_a_quorum_clients_are_told_when_to_come_back() {
-        let answer = HttpError::from(ProposeError::NoQuorum).error_response();
-        assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(answer.headers().get("retry-after").unwrap(), "1");
+        let response = HttpError::from(ProposeError::NoQuorum).error_response();
+        assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(response.headers().get("retry-after").unwrap(), "1");
         assert_eq!(body(ProposeError::OutcomeUnknown.into()).await["errors"][0]["code"], "UNAVAILABLE");
     }
 
@@ -529,9 +533,9 @@ mod tests {
             (Refusal::ManifestInIndex, "GET, HEAD, PUT", "delete the index first"),
         ] {
             let error = HttpError::from(refusal);
-            let answer = error.error_response();
-            assert_eq!(answer.status(), StatusCode::METHOD_NOT_ALLOWED);
-            assert_eq!(answer.headers().get("allow").unwrap(), methods);
+            let response = error.error_response();
+            assert_eq!(response.status(), StatusCode::METHOD_NOT_ALLOWED);
+            assert_eq!(response.headers().get("allow").unwrap(), methods);
             assert!(error.message().contains(advice), "{error}");
             assert_eq!(body(error).await["errors"][0]["code"], "DENIED");
         }
@@ -547,8 +551,8 @@ mod tests {
     fn too_many_open_files_are_a_reason_to_come_back() {
         for (code, status) in [(24, StatusCode::SERVICE_UNAVAILABLE), (5, StatusCode::INTERNAL_SERVER_ERROR)] {
             let error = StorageError::io(std::path::Path::new("blob"), std::io::Error::from_raw_os_error(code));
-            let answer = HttpError::from(error).error_response();
-            assert_eq!((answer.status(), answer.headers().contains_key("retry-after")), (status, code == 24));
+            let response = HttpError::from(error).error_response();
+            assert_eq!((response.status(), response.headers().contains_key("retry-after")), (status, code == 24));
         }
     }
 

@@ -8,9 +8,9 @@ use crate::http::error::HttpError;
 /// Whether local state was up to date for a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Freshness {
-    /// At least as new as the request.
+    /// The state is at least as new as the request.
     Current,
-    /// Possibly older: there was no quorum.
+    /// The state may be older than the request, because there was no quorum.
     Stale,
 }
 
@@ -19,7 +19,7 @@ impl Freshness {
     /// still be read then.
     ///
     /// # Errors
-    /// The node is stopping.
+    /// 503 if the node is stopping.
     pub(crate) async fn catch_up(consensus: &Consensus) -> Result<Self, HttpError> {
         match consensus.read_barrier().await {
             Ok(()) => Ok(Self::Current),

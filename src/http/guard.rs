@@ -28,8 +28,8 @@ use super::locations::Location;
 use super::mirror::Mirror;
 use super::origin::Origins;
 use super::readiness::Readiness;
-use super::record::{Audited, ContentNotes, HandlerNotes, Record, RequestBody, RequestMetrics, ResponseBody};
-use super::route::{Answers, Route, is_page};
+use super::record::{AuditDetails, Record, RequestBody, RequestMetrics, ResponseBody};
+use super::route::{Availability, Route, is_page};
 use super::socket::Socket;
 use super::unsent::UnsentShare;
 use crate::access::audit::AuditLog;
@@ -38,58 +38,67 @@ use crate::access::{Access, Client, decode_basic};
 use crate::documents::access::Permission;
 use crate::process::config::{Auth, Config};
 use crate::process::request_id;
+use identify::PermittedClient;
 
 /// docker recognises a registry by this header.
 const DOCKER_DISTRIBUTION_API_VERSION: HeaderName = HeaderName::from_static("docker-distribution-api-version");
 
-/// The header of a refusal by a node that cannot serve clients yet or any more. It has not begun with the request, so
-/// another node can be asked, also to change something.
+/// Marks a refusal by a node that cannot serve clients yet, or any more. The node has not started to process the
+/// request, so the client can retry at another node, even if the request changes something.
 pub(crate) const FLOTILLA_NOT_READY: &str = "flotilla-not-ready";
 
-/// The header of the startup probe that names the cluster if clients must log in, as every challenge does. A proof of
-/// the cluster secret includes this id.
+/// Carries the cluster id in the response to the startup probe if clients must log in. Every login challenge contains
+/// the id too, and a proof of the cluster secret includes it.
 pub(crate) const FLOTILLA_CLUSTER: &str = "flotilla-cluster";
 
 /// The header that names the actor of a forwarded upload.
 pub(crate) const FLOTILLA_ACTOR: &str = "flotilla-actor";
 
-/// How programs log in to the pages. Browsers are sent to the login page instead.
+/// The challenge that asks programs to log in to the pages. Browsers are sent to the login page instead.
 pub(crate) const PAGE_CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"Flotilla\", charset=\"UTF-8\"");
 
-/// The permission that a request needs.
+/// The quorum must be lost for more than this many seconds before audit records mention it.
+const QUORUM_LOSS_IGNORED_S: u64 = 1;
+
+/// A request that has passed all checks of the guard.
+struct Admitted {
+    /// The name of the client. It is empty if the client is anonymous or was not identified.
+    actor: Arc<str>,
+    /// The client that the request counts towards in the shared pools.
+    pool_client: PoolClient,
+}
+
+/// The permission that the guard has checked for a request. It is kept in the request's extensions.
 #[derive(Clone)]
-struct Needed {
+struct CheckedPermission {
     permission: Permission,
     repository: Option<RepositoryName>,
 }
 
 /// The repository in the path of a request, if the client has the permission for it that the route needs.
 pub(crate) fn checked_repository(request: &HttpRequest) -> Option<RepositoryName> {
-    request.extensions().get::<Needed>()?.repository.clone()
+    request.extensions().get::<CheckedPermission>()?.repository.clone()
 }
 
-/// Checks again that the client may send this request, because its body took a while to arrive. A user that was deleted
-/// in the meantime must not change anything.
+/// Checks again that the client may send this request, because its body took a while to arrive. A user that was
+/// deleted in the meantime must not change anything.
 pub(super) async fn check_again(request: &HttpRequest) -> Result<(), HttpError> {
     // Other ports have no accounts.
     let Some(guard) = request.app_data::<web::Data<Guard>>() else { return Ok(()) };
-    let (client, connection) = {
-        let extensions = request.extensions();
-        (extensions.get::<Arc<Client>>().cloned(), extensions.get::<Connection>().cloned())
-    };
+    let client = request.extensions().get::<Arc<Client>>().cloned();
+    let connection = request.extensions().get::<Connection>().cloned();
     let (Some(client), Some(connection)) = (client, connection) else { return Ok(()) };
     if client.is_current(&guard.access) {
         return Ok(());
     }
+
     let authorization = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
     let client = guard.access.identify(authorization, connection.address).await?;
-    let needed = request.extensions().get::<Needed>().cloned();
-    if let Some(Needed { permission, repository }) = needed {
-        let reason = match client.reason(permission, repository.as_ref()) {
-            None => guard.access.role(&client.identity, permission, repository.as_ref()).await?,
-            reason => reason,
-        };
-        if reason.is_none() {
+    let needed = request.extensions().get::<CheckedPermission>().cloned();
+    if let Some(CheckedPermission { permission, repository }) = needed {
+        let is_permitted = client.reason(permission, repository.as_ref()).is_some()
+            || guard.access.role(&client.identity, permission, repository.as_ref()).await?.is_some();
+        if !is_permitted {
             let message = format!("{} may not do this any more", client.name());
             return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
         }
@@ -98,7 +107,7 @@ pub(super) async fn check_again(request: &HttpRequest) -> Result<(), HttpError> 
     Ok(())
 }
 
-/// What the client port needs to check and record each request.
+/// The state that the client port needs to check and record each request.
 pub(crate) struct Guard {
     consensus: Consensus,
     readiness: Readiness,
@@ -141,51 +150,38 @@ impl Guard {
         &self.consensus
     }
 
-    /// Identifies clients.
+    /// The service that identifies clients.
     pub(crate) fn access(&self) -> &Access {
         &self.access
     }
 
-    /// What the clients share.
+    /// The limited resources that all clients share.
     pub(crate) fn pools(&self) -> &Pools {
         &self.pools
     }
 
-    /// Checks a request and returns its actor, and its client as the pools see it. The handler finds the [`Route`],
-    /// the [`Client`] and the [`Connection`] in the request's extensions.
+    /// Checks a request before its handler runs. The handler finds the [`Route`], the [`Client`] and the [`Connection`]
+    /// in the request's extensions.
     async fn admit(
         &self,
         request: &mut ServiceRequest,
         route: Result<Route, HttpError>,
         record: &mut Record,
-    ) -> Result<(Arc<str>, PoolClient), HttpError> {
+    ) -> Result<Admitted, HttpError> {
         let connection = Connection::of(request, &self.trusted_proxies);
         let is_probe = route.as_ref().is_ok_and(|route| route.resource().is_probe());
         let authorization = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
-        if let Some(log) = self.audit.as_ref().filter(|_| !is_probe) {
-            record.audit(Audited {
-                log: log.clone(),
-                address: connection.address,
-                user_agent: request.headers().get(USER_AGENT).cloned(),
-                login: authorization
-                    .and_then(decode_basic)
-                    .and_then(|(name, password)| self.access.claimed_account(&name, &password)),
-                client: None,
-                reason: None,
-                repository: route.as_ref().ok().and_then(|route| route.repository().cloned()),
-                tags: Vec::new(),
-                also: Vec::new(),
-                manifests: Vec::new(),
-                quorum_lost_s: Some(self.consensus.quorum_lost_for().as_secs()).filter(|lost_s| *lost_s > 1),
-                digest: None,
-                revision: None,
-            });
+        if !is_probe && let Some(log) = &self.audit {
+            record.audit(self.audit_details(log, request, authorization, &connection, route.as_ref().ok()));
         }
+
         let route = route?;
         let resource = route.resource();
-        let method = resource.method(request.method());
-        let (method, needed) = method.ok_or_else(|| HttpError::method_not_allowed(&resource.allow()))?;
-        record.goes_to(resource.path, method);
+        let Some((method, needed)) = resource.method(request.method()) else {
+            return Err(HttpError::method_not_allowed(&resource.allow()));
+        };
+        record.set_route(resource.path, method);
+
         if needed == Some(Permission::Push) && self.audit.as_ref().is_some_and(AuditLog::is_broken) {
             return Err(HttpError::unavailable(
                 "this node refuses pushes because it cannot write its audit log: check its disk and its log",
@@ -197,39 +193,72 @@ impl Guard {
             self.origins.check(request.method(), request.headers())?;
         }
         self.check_readiness(&route)?;
+
         let mut actor = Arc::default();
         if needed.is_some() || resource.is_personal {
             let repository = route.repository();
-            let (client, reason) =
+            let PermittedClient { client, reason } =
                 self.identify(request, authorization, &connection, needed, repository, record).await?;
             actor = client.name().clone();
-            record.note(|audited| {
-                audited.reason = reason;
-                // Only now, because anyone can send a request with many of them.
-                audited.tags = route.tags(request.query_string());
+            record.note(|details| {
+                details.reason = reason;
+                // Tags are only recorded after the permission check, because anyone can send a request with many tags.
+                details.tags = route.tags(request.query_string());
             });
             if let Some(needed) = needed {
-                request.extensions_mut().insert(Needed { permission: needed, repository: route.repository().cloned() });
+                request
+                    .extensions_mut()
+                    .insert(CheckedPermission { permission: needed, repository: route.repository().cloned() });
             }
         }
+
         let holder = Holder::of(&actor, connection.address);
         if !is_probe {
-            self.take_share(request, &holder, record).await?;
+            self.apply_client_limits(request, &holder, record).await?;
         }
         let turns = route.takes_turns(request.method()).then(|| self.pools.lists.clone());
-        if let Route::Added(..) = route {
-            // Their handlers only support GET. The body is removed from the response later.
-            if request.method() == Method::HEAD {
-                request.head_mut().method = Method::GET;
-            }
+
+        // The handlers of added routes only support GET. The body is removed from the response later.
+        if matches!(route, Route::Added(..)) && request.method() == Method::HEAD {
+            request.head_mut().method = Method::GET;
         }
         request.extensions_mut().insert(connection);
         request.extensions_mut().insert(route);
-        Ok((actor, PoolClient { holder, turns }))
+        Ok(Admitted { actor, pool_client: PoolClient { holder, turns } })
     }
 
-    /// Counts the connection towards the client, and slows down a client whose records the audit log cannot keep up with.
-    async fn take_share(
+    /// Collects the audit details that are known before the client is identified.
+    fn audit_details(
+        &self,
+        log: &AuditLog,
+        request: &ServiceRequest,
+        authorization: Option<&[u8]>,
+        connection: &Connection,
+        route: Option<&Route>,
+    ) -> AuditDetails {
+        let credentials = authorization.and_then(decode_basic);
+        let login = credentials.and_then(|(name, password)| self.access.claimed_account(&name, &password));
+        let lost_s = self.consensus.quorum_lost_for().as_secs();
+        AuditDetails {
+            log: log.clone(),
+            address: connection.address,
+            user_agent: request.headers().get(USER_AGENT).cloned(),
+            login,
+            client: None,
+            reason: None,
+            repository: route.and_then(Route::repository).cloned(),
+            tags: Vec::new(),
+            also: Vec::new(),
+            manifests: Vec::new(),
+            quorum_lost_s: (lost_s > QUORUM_LOSS_IGNORED_S).then_some(lost_s),
+            digest: None,
+            revision: None,
+        }
+    }
+
+    /// Counts the connection towards the client's limit. Slows the client down if the audit log cannot keep up with its
+    /// records.
+    async fn apply_client_limits(
         &self,
         request: &ServiceRequest,
         holder: &Holder,
@@ -237,16 +266,18 @@ impl Guard {
     ) -> Result<(), HttpError> {
         if let Some(seat) = request.conn_data().map(Socket::seat) {
             let refusal = || HttpError::busy(format!("{holder} has too many requests in progress; try again later"));
-            record.uses(seat.begin(holder).ok_or_else(refusal)?);
+            record.keep_connection(seat.begin(holder).ok_or_else(refusal)?);
         }
-        if let Some(log) = self.audit.as_ref().filter(|log| log.is_behind_with(holder)) {
+        if let Some(log) = &self.audit
+            && log.is_behind_with(holder)
+        {
             Box::pin(log.catch_up_with(holder)).await;
         }
         Ok(())
     }
 
-    /// Finds the repository here if a container runtime uses this registry as a mirror of another one.
-    fn of_upstream(&self, route: Route, request: &ServiceRequest) -> Result<Route, HttpError> {
+    /// Points the route at the local repository if a container runtime uses this registry as a mirror of another one.
+    fn resolve_mirror(&self, route: Route, request: &ServiceRequest) -> Result<Route, HttpError> {
         let (Route::Tags(repository)
         | Route::Manifest(repository, _)
         | Route::Referrers(repository, _)
@@ -262,7 +293,7 @@ impl Guard {
             // A push only changes this registry, so `ns` cannot mislead anybody.
             None if !request.method().is_safe() => Ok(route),
             None => {
-                // Until then, this node may not know all upstreams.
+                // A node that is not ready may not know all upstreams yet.
                 self.check_readiness(&route)?;
                 let message = format!("no upstream of this registry covers {namespace}/{repository}");
                 Err(HttpError::not_found(Code::NameUnknown, message))
@@ -272,17 +303,16 @@ impl Guard {
 
     fn check_readiness(&self, route: &Route) -> Result<(), HttpError> {
         let resource = route.resource();
-        if resource.answers == Answers::Always {
-            // There is no state to show yet, and there are no accounts to log in with.
+        if resource.availability == Availability::Always {
             if resource.is_probe() {
                 return Ok(());
             }
+            // Until the cluster exists, there is no state to show, and there are no accounts to log in with.
             self.check_membership()?;
-            return if self.access.cluster()?.is_nil() {
-                Err(not_ready("the cluster is being formed"))
-            } else {
-                Ok(())
-            };
+            if self.access.cluster()?.is_nil() {
+                return Err(not_ready("the cluster is being formed"));
+            }
+            return Ok(());
         }
         if self.readiness.is_stopping() && !finishes_upload(route) {
             return Err(not_ready("this node is stopping"));
@@ -302,8 +332,8 @@ impl Guard {
 
     fn check_membership(&self) -> Result<(), HttpError> {
         if self.consensus.members().is_empty() {
-            let reason = Some(self.readiness.waits_for()).filter(|reason| !reason.is_empty());
-            let reason = reason.as_deref().unwrap_or("it is waiting for its peers");
+            let waits_for = self.readiness.waits_for();
+            let reason = if waits_for.is_empty() { "it is waiting for its peers" } else { waits_for.as_str() };
             return Err(not_ready(&format!("this node is not in a cluster yet: {reason}")));
         }
         Ok(())
@@ -325,17 +355,21 @@ pub(crate) async fn guard(
     mut request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<impl MessageBody>, Error> {
-    let route = Route::parse(request.uri().path()).and_then(|route| guard.of_upstream(route, &request));
+    let route = Route::parse(request.uri().path()).and_then(|route| guard.resolve_mirror(route, &request));
     let is_stopping = guard.readiness.is_stopping();
     // Requests that are refused because the node is stopping must not delay the stop.
     let is_awaited = !is_stopping || route.as_ref().is_ok_and(finishes_upload);
     let in_flight = is_awaited.then(|| Rc::new(guard.readiness.request()));
     let socket = request.conn_data::<Socket>().cloned();
     let seat = socket.as_ref().map(Socket::seat);
-    seat.iter().for_each(|seat| seat.set_asking(true));
+    if let Some(seat) = seat {
+        seat.set_asking(true);
+    }
     let id = request_id::of(&request);
     let body = RequestBody::of(&mut request, in_flight.clone());
     let mut record = Record::begin(guard.metrics.clone(), &request, body, id.clone());
+
+    // The handler consumes the request, so read everything that the response depends on first.
     let origin = guard.origins.allowed(request.headers());
     let is_head = request.method() == Method::HEAD;
     let is_oci = request.path().starts_with("/v2");
@@ -343,29 +377,31 @@ pub(crate) async fn guard(
     let location = route.as_ref().ok().and_then(|route| Location::of(route, &request, || guard.url(&request)));
     let span = tracing::debug_span!("request", method = %request.method(), path = request.uri().path());
 
-    let answered = async {
-        if let Some(answer) = guard.origins.preflight(request.method(), request.headers()) {
-            return (Some(request.into_parts().0), answer);
+    let handling = async {
+        if let Some(response) = guard.origins.preflight(request.method(), request.headers()) {
+            return (Some(request.into_parts().0), response);
         }
         match guard.admit(&mut request, route, &mut record).await {
-            Ok((actor, pool_client)) => actor::on_behalf_of(actor, pool_client.scope(handle(request, next))).await,
+            Ok(Admitted { actor, pool_client }) => {
+                actor::on_behalf_of(actor, pool_client.scope(handle(request, next))).await
+            }
             Err(error) => (Some(request.into_parts().0), error.error_response()),
         }
     };
-    let (request, mut answer) = request_id::with(id.clone(), answered).instrument(span).await;
+    let (request, mut response) = request_id::with(id.clone(), handling).instrument(span).await;
 
     if is_head {
-        answer = strip_body(answer);
+        response = strip_body(response);
     }
     if let Some(location) = location {
-        location.add_to(&mut answer);
+        location.add_to(&mut response);
     }
-    let headers = answer.headers_mut();
+    let headers = response.headers_mut();
     headers.insert(request_id::X_REQUEST_ID, id.clone());
     // Nothing that clients pushed is a web page, whatever type they gave it.
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; sandbox"));
-    guard.origins.share(origin, headers);
+    guard.origins.add_cors_headers(origin, headers);
     if names_cluster
         && let Ok(cluster) = guard.access.cluster()
         && !cluster.is_nil()
@@ -376,27 +412,27 @@ pub(crate) async fn guard(
     if is_oci {
         headers.insert(DOCKER_DISTRIBUTION_API_VERSION, HeaderValue::from_static("registry/2.0"));
     }
-    seat.iter().for_each(|seat| seat.set_asking(false));
+
+    if let Some(seat) = seat {
+        seat.set_asking(false);
+    }
     if guard.readiness.is_stopping() || seat.is_some_and(|seat| seat.must_close()) {
-        answer.head_mut().set_connection_type(ConnectionType::Close);
+        response.head_mut().set_connection_type(ConnectionType::Close);
     }
-    if let Some(notes) = request.as_ref().and_then(|request| request.extensions_mut().remove::<HandlerNotes>()) {
-        record.note(|audited| {
-            audited.login = notes.login.or(audited.login.take());
-            audited.client = notes.client.or(audited.client.take());
-            audited.also.extend(notes.also);
-        });
+
+    if let Some(request) = &request {
+        record.take_notes(request);
     }
-    if let Some(notes) = request.as_ref().and_then(|request| request.extensions_mut().remove::<ContentNotes>()) {
-        record.note(|audited| notes.add_to(audited));
+    record.set_response(response.status().as_u16(), response.headers());
+    if let Some(in_flight) = &in_flight {
+        in_flight.mark_waiting();
     }
-    record.answered(answer.status().as_u16(), answer.headers());
-    in_flight.iter().for_each(|in_flight| in_flight.waits());
+
     let unsent = match &socket {
-        Some(socket) if is_oci && !is_head => UnsentShare::of(socket, answer.body().size()),
+        Some(socket) if is_oci && !is_head => UnsentShare::of(socket, response.body().size()),
         _ => None,
     };
-    let answer = answer.map_body(|_, body| ResponseBody {
+    let response = response.map_body(|_, body| ResponseBody {
         unsent,
         body,
         rest: Bytes::new(),
@@ -405,42 +441,43 @@ pub(crate) async fn guard(
         record: Some(record),
         _request: None,
     });
-    respond(request, answer)
+    respond(request, response)
 }
 
+/// Pairs a response with its request. If the request was lost, actix-web can only send the response as an error.
 fn respond<B: MessageBody + 'static>(
     request: Option<HttpRequest>,
-    answer: HttpResponse<B>,
+    response: HttpResponse<B>,
 ) -> Result<ServiceResponse<B>, Error> {
     match request {
-        Some(request) => Ok(ServiceResponse::new(request, answer)),
-        None => Err(InternalError::from_response("a handler panicked", answer.map_into_boxed_body()).into()),
+        Some(request) => Ok(ServiceResponse::new(request, response)),
+        None => Err(InternalError::from_response("a handler panicked", response.map_into_boxed_body()).into()),
     }
 }
 
-/// The handler's response, with all errors in the same form. The request is lost if the handler panicked.
+/// Calls the handler, and gives all errors the same form. The request is lost if the handler panicked.
 async fn handle(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> (Option<HttpRequest>, HttpResponse<BoxBody>) {
-    match AssertUnwindSafe(next.call(request)).catch_unwind().await {
-        Ok(answer) => {
-            let (request, answer) = match answer {
-                Ok(answer) => {
-                    let (request, answer) = answer.into_parts();
-                    (Some(request), answer.map_into_boxed_body())
-                }
-                Err(error) => (None, HttpResponse::from_error(error)),
-            };
-            let foreign = answer.error().and_then(HttpError::of_framework);
-            (request, foreign.map_or(answer, |error| error.error_response()))
+    let Ok(result) = AssertUnwindSafe(next.call(request)).catch_unwind().await else {
+        return (None, HttpError::internal().error_response());
+    };
+    let (request, response) = match result {
+        Ok(response) => {
+            let (request, response) = response.into_parts();
+            (Some(request), response.map_into_boxed_body())
         }
-        Err(_) => (None, HttpError::internal().error_response()),
+        Err(error) => (None, HttpResponse::from_error(error)),
+    };
+    match response.error().and_then(HttpError::of_framework) {
+        Some(error) => (request, error.error_response()),
+        None => (request, response),
     }
 }
 
-/// The peer port's part of this middleware. With `readiness`, a stopping node waits for the request.
-/// Request bodies are kept for the reason that [`RequestBody`] gives.
+/// Handles a request of the peer port on behalf of its actor, and keeps its body until the response is sent (see
+/// [`RequestBody`]). If `readiness` is given, a stopping node waits for the request.
 pub(crate) async fn keep_body(
     readiness: Option<&Readiness>,
     mut request: ServiceRequest,
@@ -451,8 +488,8 @@ pub(crate) async fn keep_body(
     let actor = request.headers().get(FLOTILLA_ACTOR).and_then(|actor| std::str::from_utf8(actor.as_bytes()).ok());
     let actor = actor.unwrap_or_default().into();
     let id = request_id::of(&request);
-    let answer = contain(id.clone(), actor::on_behalf_of(actor, next(request))).await?;
-    Ok(answer.map_body(|_, body| ResponseBody {
+    let response = contain(id.clone(), actor::on_behalf_of(actor, next(request))).await?;
+    Ok(response.map_body(|_, body| ResponseBody {
         body,
         unsent: None,
         rest: Bytes::new(),
@@ -470,14 +507,14 @@ pub(crate) async fn contain<T>(id: HeaderValue, handled: impl Future<Output = Re
 }
 
 /// Removes the body from a response to HEAD, but keeps its length.
-fn strip_body(answer: HttpResponse) -> HttpResponse {
-    match answer.body().size() {
-        BodySize::Sized(size) => answer
+fn strip_body(response: HttpResponse) -> HttpResponse {
+    match response.body().size() {
+        BodySize::Sized(size) => response
             .map_body(|_, _| SizedStream::new(size, stream::empty::<std::io::Result<Bytes>>()))
             .map_into_boxed_body(),
         // The stream may be endless.
-        BodySize::Stream => answer.map_body(|_, _| BoxBody::new(body::None::new())),
-        BodySize::None => answer,
+        BodySize::Stream => response.map_body(|_, _| BoxBody::new(body::None::new())),
+        BodySize::None => response,
     }
 }
 
@@ -492,8 +529,8 @@ mod tests {
     use super::*;
 
     async fn handled(request: ServiceRequest, next: Next<BoxBody>) -> Result<ServiceResponse<BoxBody>, Error> {
-        let (request, answer) = handle(request, next).await;
-        respond(request, answer)
+        let (request, response) = handle(request, next).await;
+        respond(request, response)
     }
 
     #[actix_web::test]
@@ -515,12 +552,13 @@ mod tests {
         ] {
             let large = vec![0; 3 << 20];
             let request = TestRequest::post().uri(path).insert_header(("content-type", "application/json"));
-            let answer = match try_call_service(&app, request.set_payload(large).to_request()).await {
-                Ok(answer) => answer.into_parts().1,
+            let response = match try_call_service(&app, request.set_payload(large).to_request()).await {
+                Ok(response) => response.into_parts().1,
                 Err(error) => error.error_response(),
             };
-            assert_eq!(answer.status(), status, "{path}");
-            let body: serde_json::Value = serde_json::from_slice(&to_bytes(answer.into_body()).await.unwrap()).unwrap();
+            assert_eq!(response.status(), status, "{path}");
+            let body: serde_json::Value =
+                serde_json::from_slice(&to_bytes(response.into_body()).await.unwrap()).unwrap();
             assert_eq!(body["errors"][0]["code"], code, "{path}");
         }
     }

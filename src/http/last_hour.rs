@@ -11,9 +11,9 @@ pub(crate) const MINUTES: usize = 60;
 pub(crate) struct LastHour(Mutex<Counts>);
 
 struct Counts {
-    /// The oldest first.
+    /// The count of each minute, the oldest first.
     counts: [u32; MINUTES],
-    /// The minute of the last one, since the Unix epoch.
+    /// The minute that the last count belongs to, in minutes since the Unix epoch.
     newest: u64,
 }
 
@@ -40,6 +40,7 @@ impl LastHour {
 }
 
 impl Counts {
+    /// Shifts the counts so that the last one belongs to `minute`. Does nothing if the clock was set back.
     fn advance(&mut self, minute: u64) {
         let passed = minute.saturating_sub(self.newest).min(MINUTES as u64) as usize;
         self.counts.rotate_left(passed);

@@ -1,5 +1,5 @@
-//! Addresses in responses that only ollama reads. It cannot resolve the path of an upload, and expects every blob to have
-//! an address from which it loads the parts.
+//! Adds the location headers that only ollama reads. ollama cannot resolve the relative location of an upload, and
+//! expects the response for every blob to have a location from which it loads the parts.
 
 use actix_web::HttpResponse;
 use actix_web::dev::ServiceRequest;
@@ -10,16 +10,16 @@ use super::route::Route;
 
 const DOCKER_UPLOAD_LOCATION: HeaderName = HeaderName::from_static("docker-upload-location");
 
-/// What a request says about the address in its response.
+/// The part of a request from which the location in its response is built.
 pub(super) enum Location {
-    /// The scheme, host and port that the client used.
+    /// For an upload: the scheme, host and port that the client used.
     Upload(String),
-    /// The path and the query.
+    /// For the pull of a blob: the path and the query of the request.
     Blob(HeaderValue),
 }
 
 impl Location {
-    /// `None` if the response needs no address.
+    /// Reads the location from a request; `None` if the response needs no location.
     pub(super) fn of(route: &Route, request: &ServiceRequest, url: impl Fn() -> Option<String>) -> Option<Self> {
         match route {
             Route::Uploads(..) | Route::Upload(..) => url().map(Self::Upload),
@@ -30,17 +30,20 @@ impl Location {
         }
     }
 
-    pub(super) fn add_to(self, answer: &mut HttpResponse) {
-        let status = answer.status();
-        let headers = answer.headers_mut();
+    pub(super) fn add_to(self, response: &mut HttpResponse) {
+        let status = response.status();
+        let headers = response.headers_mut();
         match self {
             Self::Upload(url) if status == StatusCode::ACCEPTED => {
-                let path = headers.get(LOCATION).and_then(|path| path.to_str().ok());
-                if let Some(Ok(whole)) = path.map(|path| HeaderValue::try_from(format!("{url}{path}"))) {
-                    headers.insert(DOCKER_UPLOAD_LOCATION, whole);
+                if let Some(path) = headers.get(LOCATION).and_then(|path| path.to_str().ok())
+                    && let Ok(absolute) = HeaderValue::try_from(format!("{url}{path}"))
+                {
+                    headers.insert(DOCKER_UPLOAD_LOCATION, absolute);
                 }
             }
-            Self::Blob(path) if status == StatusCode::OK => drop(headers.insert(LOCATION, path)),
+            Self::Blob(path) if status == StatusCode::OK => {
+                headers.insert(LOCATION, path);
+            }
             _ => {}
         }
     }

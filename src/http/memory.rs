@@ -15,46 +15,57 @@ use crate::http::error::HttpError;
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Shares of up to this many bytes, such as those of ordinary manifests, do not wait behind large ones. A quarter of
-/// each budget is reserved for them, so that a few clients that send or read slowly do not block all others. One
-/// client gets a quarter of that.
+/// each budget is reserved for small shares, so that a few clients that send or read slowly do not block all others.
+/// One client gets at most a quarter of that reserve.
 const SMALL_MAX: usize = 128 << 10;
 
 /// A number of bytes from which [`Share`]s are taken. Cheap to clone; clones use the same budget.
 #[derive(Debug, Clone)]
 pub(crate) struct Budget {
+    /// The free bytes of the reserve for small shares.
     small: Arc<Semaphore>,
+    /// The free bytes of the rest of the budget.
     large: Arc<Semaphore>,
+    /// The size of the budget without the reserve, in bytes.
     large_max: usize,
-    /// What each client has of the reserve for small shares, and may have.
+    /// How many bytes of the reserve each client holds.
     reserved: Arc<Mutex<PoolUsage>>,
+    /// How many bytes of the reserve one client may hold.
     reserved_max: usize,
 }
 
 impl Budget {
     /// A budget of `max` bytes, all of them free.
     pub(crate) fn new(max: usize) -> Self {
-        let large_max = max - max / 4;
+        let small_max = max / 4;
+        let large_max = max - small_max;
         Self {
-            small: Arc::new(Semaphore::new(max / 4)),
+            small: Arc::new(Semaphore::new(small_max)),
             large: Arc::new(Semaphore::new(large_max)),
             large_max,
             reserved: Arc::default(),
-            reserved_max: max / 16,
+            reserved_max: small_max / 4,
         }
     }
 
-    /// An empty share, for the client of this task if it has one.
+    /// Creates an empty share. It counts towards the client of the current task, if there is one.
     pub(crate) fn share(&self) -> Share {
         let reserved = self.reserved.clone();
         let reserved_max = self.reserved_max;
         let holder = PoolClient::current().map(|pool_client| pool_client.holder);
-        Share { small: Held::of(&self.small), large: Held::of(&self.large), holder, reserved, reserved_max }
+        Share {
+            small: HeldPermits::of(&self.small),
+            large: HeldPermits::of(&self.large),
+            holder,
+            reserved,
+            reserved_max,
+        }
     }
 
     /// Waits until `bytes` are free and takes them, but never more than the budget has for large shares.
     ///
     /// # Errors
-    /// 429 if that takes too long.
+    /// 429 if the bytes are not free within [`MEMORY_TIMEOUT`].
     pub(crate) async fn wait(&self, bytes: usize) -> Result<Share, HttpError> {
         let bytes = u32::try_from(bytes.min(self.large_max)).unwrap_or(u32::MAX);
         match timeout(MEMORY_TIMEOUT, Arc::clone(&self.large).acquire_many_owned(bytes)).await {
@@ -71,21 +82,21 @@ impl Budget {
 /// The bytes of a [`Budget`] that one request holds. They are returned when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Share {
-    small: Held,
-    large: Held,
+    small: HeldPermits,
+    large: HeldPermits,
     holder: Option<Holder>,
     reserved: Arc<Mutex<PoolUsage>>,
     reserved_max: usize,
 }
 
-/// The bytes that are held of one part of a budget.
+/// The bytes that a share holds of one part of a budget: of the reserve for small shares, or of the rest.
 #[derive(Debug)]
-struct Held {
+struct HeldPermits {
     free: Arc<Semaphore>,
     permits: Option<OwnedSemaphorePermit>,
 }
 
-impl Held {
+impl HeldPermits {
     fn of(free: &Arc<Semaphore>) -> Self {
         Self { free: Arc::clone(free), permits: None }
     }
@@ -95,9 +106,8 @@ impl Held {
     }
 
     fn grow(&mut self, bytes: usize) -> bool {
-        let taken =
-            u32::try_from(bytes).ok().and_then(|bytes| Arc::clone(&self.free).try_acquire_many_owned(bytes).ok());
-        let Some(taken) = taken else { return false };
+        let Ok(bytes) = u32::try_from(bytes) else { return false };
+        let Ok(taken) = Arc::clone(&self.free).try_acquire_many_owned(bytes) else { return false };
         match &mut self.permits {
             Some(permits) => permits.merge(taken),
             None => self.permits = Some(taken),
@@ -107,7 +117,8 @@ impl Held {
 
     fn shrink_to(&mut self, bytes: usize) {
         if let Some(permits) = &mut self.permits {
-            drop(permits.split(permits.num_permits().saturating_sub(bytes)));
+            let excess = permits.num_permits().saturating_sub(bytes);
+            drop(permits.split(excess));
         }
     }
 }
@@ -131,34 +142,42 @@ impl Share {
 
     /// Returns all but `bytes` to the budget.
     pub(crate) fn shrink_to(&mut self, bytes: usize) {
-        if let Some(holder) = self.holder.as_ref().filter(|_| self.small.bytes() > bytes) {
+        if let Some(holder) = &self.holder
+            && self.small.bytes() > bytes
+        {
             self.reserved.lock().remove(holder, self.small.bytes() - bytes);
         }
         self.small.shrink_to(bytes);
         self.large.shrink_to(bytes - self.small.bytes());
     }
 
-    /// Counts `bytes` until nothing uses them any more, for example when a response has been sent.
+    /// Counts `bytes` towards the budget until nothing uses them any more, for example until a response has been sent.
     ///
     /// # Errors
-    /// 429 if the budget does not have them.
+    /// 429 if the budget has no room for the bytes.
     pub(crate) fn hold(mut self, bytes: Vec<u8>) -> Result<Bytes, HttpError> {
-        struct Kept(Vec<u8>, #[expect(dead_code, reason = "returned to the budget when dropped")] Share);
-        impl AsRef<[u8]> for Kept {
-            fn as_ref(&self) -> &[u8] {
-                &self.0
-            }
+        if !self.grow(bytes.len()) {
+            return Err(HttpError::busy("too many responses are waiting for slow clients; try again later"));
         }
-        match self.grow(bytes.len()) {
-            true => Ok(Bytes::from_owner(Kept(bytes, self))),
-            false => Err(HttpError::busy("too many responses are waiting for slow clients; try again later")),
-        }
+        Ok(Bytes::from_owner(BudgetedBytes { bytes, _share: self }))
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
         self.shrink_to(0);
+    }
+}
+
+/// Bytes that count towards a budget until they are dropped.
+struct BudgetedBytes {
+    bytes: Vec<u8>,
+    _share: Share,
+}
+
+impl AsRef<[u8]> for BudgetedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 

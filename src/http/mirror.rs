@@ -1,9 +1,10 @@
-//! Requests of container runtimes that use this registry as a mirror of another one. Their path has the repository there,
-//! and `ns` names that registry.
+//! Requests of container runtimes that use this registry as a mirror of another one. The path of such a request names
+//! the repository in the other registry, and the parameter `ns` names that registry.
 //!
-//! A runtime also sends `ns` if it reaches this registry under another name than images have, as `flotilla node-setup`
-//! configures it. So the names of this registry must be told from those of others. If in doubt, the image is another
-//! registry's: a local repository with the same path may belong to anybody.
+//! A runtime also sends `ns` if it reaches this registry under a name that differs from the one in its image
+//! references, which is how `flotilla node-setup` configures it. So the names of this registry must be told apart from
+//! the names of others. If in doubt, the image counts as another registry's, because a local repository with the same
+//! path may belong to anybody.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -30,6 +31,7 @@ pub(super) struct Mirror {
     /// The names in `tls.names`.
     names: Vec<String>,
     certificate: Option<Arc<PortCertificate>>,
+    /// The registries that the log has already warned about.
     reported: Mutex<BTreeSet<String>>,
 }
 
@@ -44,8 +46,8 @@ impl Mirror {
         Self { upstreams, consensus, names, certificate, reported: Mutex::default() }
     }
 
-    /// The repository here; `None` if the image belongs to another registry, and no upstream covers it. `url` is the one
-    /// that the client used.
+    /// Finds the local repository for a repository of the registry `namespace`. Returns `None` if the image belongs to
+    /// another registry that no upstream covers. `url` is the URL under which the client reached this node.
     pub(super) fn find(
         &self,
         namespace: &str,
@@ -57,7 +59,7 @@ impl Mirror {
             Named::Elsewhere => None,
             Named::Unknown { registry, has_names } => {
                 let is_known = self.is_own(&registry, has_names, url);
-                // The cluster has not been told its names yet, and public registries have no port.
+                // Without `registry_names`, a name with a port is taken to be ours: public registries have no port.
                 let is_assumed = !has_names && host_of(&registry) != registry;
                 if !is_known {
                     self.report(registry, is_assumed);
@@ -68,7 +70,7 @@ impl Mirror {
         Ok(found)
     }
 
-    /// Whether this is a name of this registry, although the settings do not list it.
+    /// Whether `registry` is a name of this registry, although the settings do not list it.
     fn is_own(&self, registry: &str, has_names: bool, url: Option<String>) -> bool {
         let host = host_of(registry);
         let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
@@ -76,14 +78,15 @@ impl Mirror {
             return true;
         }
         let members = self.consensus.members();
-        let urls = members.iter().map(|member| member.record.url.clone()).chain(url);
-        let is_used = |url: String| Url::parse(&url).is_ok_and(|url| url.host_str() == Some(host));
-        if self.names.iter().any(|name| name == host) || urls.into_iter().any(is_used) {
+        let mut urls = members.iter().map(|member| member.record.url.clone()).chain(url);
+        let has_host = |url: String| Url::parse(&url).is_ok_and(|url| url.host_str() == Some(host));
+        if self.names.iter().any(|name| name == host) || urls.any(has_host) {
             return true;
         }
         !has_names && self.certificate.as_ref().is_some_and(|certificate| certificate.is_valid_for(host))
     }
 
+    /// Logs a warning about an unknown registry, once for each name.
     fn report(&self, registry: String, is_assumed: bool) {
         let mut reported = self.reported.lock();
         if reported.len() >= REPORTED_MAX || !reported.insert(registry.clone()) {

@@ -1,6 +1,6 @@
-//! What every request on the client port passes through. [`route`] lists the paths with the permissions that they need, [`guard`]
-//! identifies the client and checks them, [`record`] logs and counts the request, and [`error`] turns errors into OCI codes. The other
-//! files limit the time and memory that a request may take.
+//! The layer that every request on the client port passes through. [`route`] lists the paths with the permissions that
+//! they need, [`guard`] identifies the client and checks its permission, [`record`] logs and counts the request, and
+//! [`error`] turns errors into OCI codes. The other files limit the time and memory that a request may take.
 //!
 //! It **never** calls a handler by name, and does not know what one does.
 
@@ -33,12 +33,12 @@ pub(crate) const DOCKER_CONTENT_DIGEST: HeaderName = HeaderName::from_static("do
 /// The log index at which the returned data last changed.
 pub(crate) const FLOTILLA_REVISION: HeaderName = HeaderName::from_static("flotilla-revision");
 
-/// A number as a header value.
+/// Formats a number as a header value.
 pub(crate) fn decimal(number: u64) -> HeaderValue {
     HeaderValue::from(number)
 }
 
-/// Text from a checked type as a header value.
+/// Formats a validated value, such as a name or a digest, as a header value. Panics if a header cannot contain it.
 pub(crate) fn checked(text: impl std::fmt::Display) -> HeaderValue {
     HeaderValue::try_from(text.to_string()).expect("names, digests and media types are visible ASCII")
 }

@@ -1,5 +1,5 @@
 //! What web pages may do from a browser: they cannot change anything, unless they come from this registry or from an
-//! origin in `cors_origins`. Clients other than browsers send none of these headers.
+//! origin in `cors_origins`. Clients other than browsers send neither `Origin` nor `Sec-Fetch-Site`.
 
 use std::net::IpAddr;
 
@@ -18,8 +18,9 @@ const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The origins whose pages may call this node.
 pub(super) struct Origins {
-    /// `*` allows every origin.
+    /// The origins in `cors_origins`. `*` allows every origin.
     allowed: Vec<String>,
+    /// The URL in `advertise_url`.
     advertised: Option<Uri>,
 }
 
@@ -31,16 +32,11 @@ impl Origins {
     /// The origin of the page that sent the request, if `cors_origins` contains it.
     pub(super) fn allowed(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         let origin = headers.get(ORIGIN)?;
-        self.allowed
-            .iter()
-            .any(|allowed| allowed == "*" || allowed.as_bytes() == origin.as_bytes())
-            .then(|| origin.clone())
+        let is_allowed = self.allowed.iter().any(|allowed| allowed == "*" || allowed.as_bytes() == origin.as_bytes());
+        is_allowed.then(|| origin.clone())
     }
 
-    /// Refuses changes that a page from another origin requests.
-    ///
-    /// # Errors
-    /// 403.
+    /// Refuses a change with 403 if a page from another origin requests it, unless `cors_origins` allows that origin.
     pub(super) fn check(&self, method: &Method, headers: &HeaderMap) -> Result<(), HttpError> {
         let site = headers.get(SEC_FETCH_SITE).map(HeaderValue::as_bytes);
         let is_foreign = matches!(site, Some(b"cross-site" | b"same-site"))
@@ -53,19 +49,18 @@ impl Origins {
         Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
     }
 
-    /// Refuses a form for our pages that another page has sent, even one in `cors_origins`. The name in `url` can be any: a
-    /// domain that somebody else points here gets none of our cookies.
-    ///
-    /// # Errors
-    /// 403.
+    /// Refuses a form for our pages with 403 if another site has sent it, even a site in `cors_origins`. The host in
+    /// `url` need not be a known one, because a domain that somebody else points at this node gets none of our cookies.
     pub(super) fn check_form(headers: &HeaderMap, url: Option<&str>) -> Result<(), HttpError> {
         let is_own = match (headers.get(SEC_FETCH_SITE), headers.get(ORIGIN)) {
             (Some(site), _) => site == "same-origin" || site == "none",
             (None, Some(origin)) => url.is_some_and(|url| origin == url),
             (None, None) => true,
         };
-        let refusal = || HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "this form was sent by another site");
-        is_own.then_some(()).ok_or_else(refusal)
+        if !is_own {
+            return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "this form was sent by another site"));
+        }
+        Ok(())
     }
 
     /// Whether the page was served under the name by which it now calls this node. Names in `Host` only count if nobody
@@ -87,23 +82,23 @@ impl Origins {
         if !is_preflight || self.allowed(headers).is_none() {
             return None;
         }
-        let mut answer = HttpResponse::NoContent();
-        answer.insert_header((ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, POST, PUT, PATCH, DELETE"));
-        answer.insert_header((ACCESS_CONTROL_MAX_AGE, "3600"));
+        let mut response = HttpResponse::NoContent();
+        response.insert_header((ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, POST, PUT, PATCH, DELETE"));
+        response.insert_header((ACCESS_CONTROL_MAX_AGE, "3600"));
         if let Some(wanted) = headers.get(ACCESS_CONTROL_REQUEST_HEADERS) {
-            answer.insert_header((ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone()));
+            response.insert_header((ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone()));
         }
-        Some(answer.finish())
+        Some(response.finish())
     }
 
     /// Lets pages from an allowed origin read the response.
-    pub(super) fn share(&self, origin: Option<HeaderValue>, answer: &mut HeaderMap) {
+    pub(super) fn add_cors_headers(&self, origin: Option<HeaderValue>, response: &mut HeaderMap) {
         if let Some(origin) = origin {
-            answer.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-            answer.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
+            response.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+            response.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
         }
         if !self.allowed.is_empty() {
-            answer.append(VARY, HeaderValue::from_static("origin"));
+            response.append(VARY, HeaderValue::from_static("origin"));
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Reads more from a connection than was asked for. rustls asks for 4 KiB at a time, which is 256 system calls for each MiB
-//! of an upload.
+//! Reads more from a connection than was asked for. rustls asks for 4 KiB at a time, which is 256 system calls for each
+//! MiB of an upload.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -12,7 +12,8 @@ use tokio_util::io::poll_read_buf;
 /// The most bytes that are read at once.
 const AHEAD_BYTES: usize = 64 * 1024;
 
-/// Unlike `BufReader`, it only has a buffer while bytes are waiting, so idle connections cost no memory.
+/// A buffered reader. Unlike `BufReader`, it only has a buffer while bytes are waiting, so idle connections cost no
+/// memory.
 pub(super) struct ReadAhead<T> {
     stream: T,
     ahead: BytesMut,
@@ -41,7 +42,8 @@ impl<T: AsyncRead + Unpin> AsyncRead for ReadAhead<T> {
         if ahead.is_empty() {
             ahead.reserve(AHEAD_BYTES);
             if poll_read_buf(Pin::new(stream), context, ahead)?.is_pending() {
-                (*ahead, *has_more) = (BytesMut::new(), false);
+                *ahead = BytesMut::new();
+                *has_more = false;
                 return Poll::Pending;
             }
         }

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-/// Shared by the probes, the client port and the code that starts and stops a node. Cheap to clone.
+/// Whether a node is starting, ready or stopping, and which requests it has in progress. The probes, the client port
+/// and the code that starts and stops the node share it. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Readiness {
     shared: Arc<ReadinessState>,
@@ -20,53 +21,53 @@ struct ReadinessState {
     waits_for: Mutex<String>,
     caught_up: AtomicBool,
     stopping: CancellationToken,
-    /// Requests in progress. `waiting` counts those that wait for their client to send more of the body or to accept
-    /// more of the response.
+    /// The number of requests in progress.
     requests: AtomicUsize,
+    /// The number of requests that wait for their client to send more of the body or to accept more of the response.
     waiting: AtomicUsize,
     /// When a client last sent or accepted bytes.
-    moved: Mutex<Option<Instant>>,
+    last_progress: Mutex<Option<Instant>>,
 }
 
 /// A request in progress, until this is dropped.
 pub(crate) struct InFlight {
     readiness: Readiness,
-    waits: Cell<bool>,
+    is_waiting: Cell<bool>,
 }
 
 impl InFlight {
-    /// The request now waits for its client to send or accept more.
-    pub(crate) fn waits(&self) {
-        if !self.waits.replace(true) {
+    /// Records that the request waits for its client to send or accept more bytes.
+    pub(crate) fn mark_waiting(&self) {
+        if !self.is_waiting.replace(true) {
             self.readiness.shared.waiting.fetch_add(1, Ordering::AcqRel);
         }
     }
 
-    /// The client sent something that is now being processed.
-    pub(crate) fn works(&self) {
-        if self.waits.replace(false) {
+    /// Records that the client has sent something, which this node is processing.
+    pub(crate) fn mark_working(&self) {
+        if self.is_waiting.replace(false) {
             self.readiness.shared.waiting.fetch_sub(1, Ordering::AcqRel);
         }
-        self.moved();
+        self.note_progress();
     }
 
-    /// The client sent or accepted bytes.
-    pub(crate) fn moved(&self) {
-        *self.readiness.shared.moved.lock() = Some(Instant::now());
+    /// Records that the client has sent or accepted bytes.
+    pub(crate) fn note_progress(&self) {
+        *self.readiness.shared.last_progress.lock() = Some(Instant::now());
     }
 }
 
 impl Drop for InFlight {
     fn drop(&mut self) {
         self.readiness.shared.requests.fetch_sub(1, Ordering::AcqRel);
-        if self.waits.get() {
+        if self.is_waiting.get() {
             self.readiness.shared.waiting.fetch_sub(1, Ordering::AcqRel);
         }
     }
 }
 
 impl Readiness {
-    /// This node serves requests from now on: it has caught up once since its start, or found no majority for a while.
+    /// Records that this node serves requests: it has caught up once since its start, or found no majority for a while.
     /// Losing the majority later does not change this, because the node's state is still the best available.
     pub(crate) fn started(&self) {
         self.shared.started.store(true, Ordering::Release);
@@ -97,12 +98,12 @@ impl Readiness {
         self.shared.stopping.cancel();
     }
 
-    /// Whether it serves requests.
+    /// Whether this node has started to serve requests.
     pub(crate) fn is_started(&self) -> bool {
         self.shared.started.load(Ordering::Acquire)
     }
 
-    /// Whether it is stopping.
+    /// Whether this node is stopping.
     pub(crate) fn is_stopping(&self) -> bool {
         self.shared.stopping.is_cancelled()
     }
@@ -112,7 +113,7 @@ impl Readiness {
         self.shared.stopping.clone()
     }
 
-    /// Whether it should receive requests.
+    /// Whether this node should receive requests.
     pub(crate) fn is_ready(&self) -> bool {
         self.is_started() && !self.is_stopping()
     }
@@ -120,7 +121,7 @@ impl Readiness {
     /// Counts a request until the returned value is dropped.
     pub(crate) fn request(&self) -> InFlight {
         self.shared.requests.fetch_add(1, Ordering::AcqRel);
-        InFlight { readiness: self.clone(), waits: Cell::new(false) }
+        InFlight { readiness: self.clone(), is_waiting: Cell::new(false) }
     }
 
     /// The number of requests in progress.
@@ -133,8 +134,8 @@ impl Readiness {
     pub(crate) fn is_busy(&self, max_wait: Duration) -> bool {
         let requests = self.in_flight();
         let waiting = self.shared.waiting.load(Ordering::Acquire);
-        let moves = || self.shared.moved.lock().is_some_and(|moved| moved.elapsed() < max_wait);
-        requests > waiting || (requests > 0 && moves())
+        let has_progress = || self.shared.last_progress.lock().is_some_and(|last| last.elapsed() < max_wait);
+        requests > waiting || (requests > 0 && has_progress())
     }
 }
 
@@ -150,13 +151,13 @@ mod tests {
         assert!(!readiness.is_busy(IDLE_TIMEOUT));
         let stalled = readiness.request();
         let working = readiness.request();
-        stalled.waits();
-        *readiness.shared.moved.lock() = Instant::now().checked_sub(IDLE_TIMEOUT);
+        stalled.mark_waiting();
+        *readiness.shared.last_progress.lock() = Instant::now().checked_sub(IDLE_TIMEOUT);
         assert!(readiness.is_busy(IDLE_TIMEOUT), "a request is being worked on");
         drop(working);
         assert!(!readiness.is_busy(IDLE_TIMEOUT));
-        stalled.works();
-        stalled.waits();
+        stalled.mark_working();
+        stalled.mark_waiting();
         assert!(readiness.is_busy(IDLE_TIMEOUT));
         drop(stalled);
         assert!(!readiness.is_busy(IDLE_TIMEOUT) && readiness.in_flight() == 0);

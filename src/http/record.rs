@@ -42,32 +42,33 @@ use crate::documents::access::ANONYMOUS;
 use crate::process::request_id;
 use crate::values::timestamp::{now, rfc3339};
 
-/// The beginning of a text that a client chose.
+/// Cuts a text that a client chose to at most [`TEXT_MAX`] bytes.
 pub(super) fn shortened(text: &str) -> &str {
     &text[..text.floor_char_boundary(TEXT_MAX)]
 }
 
-/// The most bytes of a method, path or name that the audit log keeps. Otherwise, long ones could push out other records.
+/// The most bytes of a method, path or name that the audit log keeps. Longer texts could push out other records.
 const TEXT_MAX: usize = 512;
 
-/// The most tags of a refused transaction that the audit log keeps. It has changed none of them.
+/// The most tags of a refused transaction that the audit log keeps. The transaction has changed none of its tags.
 const REFUSED_NAMES_MAX: usize = 10;
 
-/// The most manifests in a record. A page of an export has no more. A promotion may, and notes its images first.
+/// The most manifests in an audit record. A page of an export never has more. A promotion can have more, so it notes
+/// its images first.
 const MANIFESTS_MAX: usize = 1000;
 
 /// The status of a request whose client disconnected before the response, as nginx logs it.
-const CLIENT_GONE: u16 = 499;
+const CLIENT_DISCONNECTED: u16 = 499;
 
-/// What only the handler of a request can tell the audit log. It puts this into the request's extensions.
+/// Audit details that only the handler of a request knows. The handler puts them into the request's extensions.
 #[derive(Default)]
 pub(crate) struct HandlerNotes {
-    /// The user that the client wants to be.
+    /// The account that the client tries to log in as.
     pub(crate) login: Option<String>,
     /// The client, if the handler identified it.
     pub(crate) client: Option<Arc<Client>>,
-    /// The tags that a transaction or rollback is for, as `REPOSITORY:TAG`, or the repository from which a blob is to be
-    /// mounted.
+    /// Other names that the request concerns: the tags of a transaction or rollback, as `REPOSITORY:TAG`, or the source
+    /// repository of a blob mount.
     pub(crate) also: Vec<String>,
 }
 
@@ -101,22 +102,23 @@ impl ContentNotes {
     }
 
     /// Adds the notes to the record of their request.
-    pub(super) fn add_to(&self, audited: &mut Audited) {
+    fn add_to(&self, details: &mut AuditDetails) {
         let noted = self.0.lock();
-        audited.manifests = noted.manifests.iter().map(|digest| abbreviated(&digest.to_string()).to_owned()).collect();
-        audited.digest = noted.blob.map(checked);
+        details.manifests = noted.manifests.iter().map(|digest| abbreviated(&digest.to_string()).to_owned()).collect();
+        details.digest = noted.blob.map(checked);
     }
 }
 
-/// The kind of a request. It never contains names that clients choose, because their number is unlimited.
+/// The metric labels of a request. They never contain names that clients choose, because their number is unlimited.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Kind {
+struct RequestKind {
     route: &'static str,
     method: &'static str,
 }
 
+/// The metric labels of a request together with the class of its status, such as `2xx`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Answered {
+struct StatusLabels {
     route: &'static str,
     method: &'static str,
     status: &'static str,
@@ -124,20 +126,21 @@ struct Answered {
 
 /// The request metrics of the client port. Cheap to clone; clones count together.
 #[derive(Clone, Default)]
-pub(crate) struct RequestMetrics(Arc<Counted>);
+pub(crate) struct RequestMetrics(Arc<RequestCounters>);
 
-struct Counted {
+struct RequestCounters {
     since: Instant,
-    requests: Family<Answered, Counter>,
-    seconds: Family<Kind, Histogram, fn() -> Histogram>,
-    received: Family<Kind, Counter>,
-    sent: Family<Kind, Counter>,
-    /// Manifests that clients pulled and pushed.
+    requests: Family<StatusLabels, Counter>,
+    seconds: Family<RequestKind, Histogram, fn() -> Histogram>,
+    received: Family<RequestKind, Counter>,
+    sent: Family<RequestKind, Counter>,
+    /// The manifests that clients pulled.
     pulls: LastHour,
+    /// The manifests that clients pushed.
     pushes: LastHour,
 }
 
-impl Default for Counted {
+impl Default for RequestCounters {
     fn default() -> Self {
         let histogram = || Histogram::new(exponential_buckets(0.001, 4.0, 10));
         Self {
@@ -153,18 +156,18 @@ impl Default for Counted {
 }
 
 impl RequestMetrics {
-    /// How long ago counting began, with the start of the node.
+    /// The time since counting began, which is when the node started.
     pub(crate) fn age(&self) -> Duration {
         self.0.since.elapsed()
     }
 
-    /// The manifests that clients pulled and pushed in each minute of the last hour, the oldest first.
+    /// Returns `[pulls, pushes]`: the number of manifests in each minute of the last hour, the oldest minute first.
     pub(crate) fn last_hour(&self) -> [Vec<u32>; 2] {
         [self.0.pulls.counts(), self.0.pushes.counts()]
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {
-        let Counted { requests, seconds, received, sent, .. } = &*self.0;
+        let RequestCounters { requests, seconds, received, sent, .. } = &*self.0;
         registry.register("http_requests", "Requests by route, method and status class", requests.clone());
         let help = "Time from the headers of a request to the last byte of its response";
         registry.register_with_unit("http_request_duration", help, Unit::Seconds, seconds.clone());
@@ -177,12 +180,12 @@ impl RequestMetrics {
 pub(super) struct Record {
     metrics: RequestMetrics,
     began: Instant,
-    kind: Kind,
+    kind: RequestKind,
     method: Method,
     path: String,
     client: Option<SocketAddr>,
     /// Set if this request belongs in the audit log.
-    audit: Option<Box<Audited>>,
+    audit: Option<Box<AuditDetails>>,
     request_id: HeaderValue,
     status: u16,
     body: Option<RequestBody>,
@@ -200,61 +203,78 @@ impl Record {
         Self {
             metrics,
             began: Instant::now(),
-            kind: Kind { route: "none", method: "none" },
+            kind: RequestKind { route: "none", method: "none" },
             method: request.method().clone(),
             path: request.uri().path().to_owned(),
             client: request.peer_addr(),
             audit: None,
             request_id,
-            status: CLIENT_GONE,
+            status: CLIENT_DISCONNECTED,
             body,
             sent: 0,
             connection: None,
         }
     }
 
-    /// Sets the route and the method.
-    pub(super) fn goes_to(&mut self, route: &'static str, method: &'static str) {
-        self.kind = Kind { route, method };
+    /// Sets the route and the method under which the metrics count this request.
+    pub(super) fn set_route(&mut self, route: &'static str, method: &'static str) {
+        self.kind = RequestKind { route, method };
     }
 
     /// Keeps the connection from counting as idle until the response has been sent.
-    pub(super) fn uses(&mut self, connection: InUse) {
+    pub(super) fn keep_connection(&mut self, connection: InUse) {
         self.connection = Some(connection);
     }
 
     /// Makes this request part of the audit log.
-    pub(super) fn audit(&mut self, audited: Audited) {
-        self.audit = Some(Box::new(audited));
+    pub(super) fn audit(&mut self, details: AuditDetails) {
+        self.audit = Some(Box::new(details));
     }
 
     /// Changes what the audit log will say about this request.
-    pub(super) fn note(&mut self, change: impl FnOnce(&mut Audited)) {
-        if let Some(audited) = &mut self.audit {
-            change(audited);
+    pub(super) fn note(&mut self, change: impl FnOnce(&mut AuditDetails)) {
+        if let Some(details) = &mut self.audit {
+            change(details);
         }
     }
 
-    /// Sets the status and the headers of the response.
-    pub(super) fn answered(&mut self, status: u16, headers: &HeaderMap) {
+    /// Moves the notes that the handler left in the request's extensions into the audit details.
+    pub(super) fn take_notes(&mut self, request: &HttpRequest) {
+        let handler_notes = request.extensions_mut().remove::<HandlerNotes>();
+        if let Some(notes) = handler_notes {
+            self.note(|details| {
+                details.login = notes.login.or(details.login.take());
+                details.client = notes.client.or(details.client.take());
+                details.also.extend(notes.also);
+            });
+        }
+
+        let content_notes = request.extensions_mut().remove::<ContentNotes>();
+        if let Some(notes) = content_notes {
+            self.note(|details| notes.add_to(details));
+        }
+    }
+
+    /// Records the status of the response, and the digest and revision in its headers.
+    pub(super) fn set_response(&mut self, status: u16, headers: &HeaderMap) {
         self.status = status;
-        self.note(|audited| {
+        self.note(|details| {
             if (400..500).contains(&status) {
-                audited.also.truncate(REFUSED_NAMES_MAX);
+                details.also.truncate(REFUSED_NAMES_MAX);
             }
-            audited.digest = headers.get(DOCKER_CONTENT_DIGEST).cloned().or(audited.digest.take());
-            audited.revision = headers.get(FLOTILLA_REVISION).cloned();
+            details.digest = headers.get(DOCKER_CONTENT_DIGEST).cloned().or(details.digest.take());
+            details.revision = headers.get(FLOTILLA_REVISION).cloned();
         });
     }
 }
 
-/// What the audit log says about a request, besides what is always known.
-pub(super) struct Audited {
+/// The details of a request that only the audit log needs. [`Record`] has the rest.
+pub(super) struct AuditDetails {
     pub(super) log: AuditLog,
     /// The address of the client.
     pub(super) address: IpAddr,
     pub(super) user_agent: Option<HeaderValue>,
-    /// The user that the client wants to be.
+    /// The account that the client tries to log in as.
     pub(super) login: Option<String>,
     pub(super) client: Option<Arc<Client>>,
     /// Why the client may send the request.
@@ -268,26 +288,28 @@ pub(super) struct Audited {
     pub(super) revision: Option<HeaderValue>,
 }
 
-impl Audited {
+impl AuditDetails {
     /// Whether the request was for a manifest or a blob.
     fn names_content(&self) -> bool {
         self.digest.is_some() || !self.manifests.is_empty()
     }
 }
 
-/// The beginning of a header.
-fn beginning(header: &Option<HeaderValue>) -> Option<Cow<'_, str>> {
+/// The first [`TEXT_MAX`] bytes of a header, as text.
+fn shortened_header(header: &Option<HeaderValue>) -> Option<Cow<'_, str>> {
     let bytes = header.as_ref()?.as_bytes();
     Some(String::from_utf8_lossy(&bytes[..bytes.len().min(TEXT_MAX)]))
 }
 
-/// The same as `to_string`, but much faster for IPv4.
-fn written(address: IpAddr) -> String {
+/// Formats an IP address as `to_string` does, but much faster for IPv4.
+fn format_address(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => {
-            let mut text = String::with_capacity(15);
+            let mut text = String::with_capacity("255.255.255.255".len());
             for part in address.octets() {
-                text.push_str(if text.is_empty() { "" } else { "." });
+                if !text.is_empty() {
+                    text.push('.');
+                }
                 text.push_str(itoa::Buffer::new().format(part));
             }
             text
@@ -296,75 +318,105 @@ fn written(address: IpAddr) -> String {
     }
 }
 
+/// The class of a status, as the metrics label it.
+fn status_class(status: u16) -> &'static str {
+    match status {
+        0..=199 => "1xx",
+        200..=299 => "2xx",
+        300..=399 => "3xx",
+        400..=499 => "4xx",
+        _ => "5xx",
+    }
+}
+
 impl Drop for Record {
     fn drop(&mut self) {
-        let Self { metrics, kind, status, sent, .. } = &*self;
-        let took = self.began.elapsed();
+        let duration = self.began.elapsed();
         let received = self.body.as_ref().map_or(0, RequestBody::received);
-        let class = ["1xx", "2xx", "3xx", "4xx", "5xx"][usize::from(*status / 100).clamp(1, 5) - 1];
-        let answered = Answered { route: kind.route, method: kind.method, status: class };
-        metrics.0.requests.get_or_create(&answered).inc();
-        metrics.0.seconds.get_or_create(kind).observe(took.as_secs_f64());
+        self.update_metrics(duration, received);
+        self.write_access_log(duration, received);
+        if let Some(details) = &self.audit
+            && (!self.is_page_view() || details.names_content())
+        {
+            self.write_audit_log(details, duration, received);
+        }
+    }
+}
+
+impl Record {
+    fn update_metrics(&self, duration: Duration, received: u64) {
+        let counters = &self.metrics.0;
+        let kind = &self.kind;
+        let class = status_class(self.status);
+        let labels = StatusLabels { route: kind.route, method: kind.method, status: class };
+        counters.requests.get_or_create(&labels).inc();
+        counters.seconds.get_or_create(kind).observe(duration.as_secs_f64());
         match (kind.route, kind.method, class) {
-            (MANIFEST, "GET", "2xx") => metrics.0.pulls.add(),
-            (MANIFEST, "PUT", "2xx") => metrics.0.pushes.add(),
+            (MANIFEST, "GET", "2xx") => counters.pulls.add(),
+            (MANIFEST, "PUT", "2xx") => counters.pushes.add(),
             _ => {}
         }
         if received > 0 {
-            metrics.0.received.get_or_create(kind).inc_by(received);
+            counters.received.get_or_create(kind).inc_by(received);
         }
-        if *sent > 0 {
-            metrics.0.sent.get_or_create(kind).inc_by(*sent);
+        if self.sent > 0 {
+            counters.sent.get_or_create(kind).inc_by(self.sent);
         }
+    }
+
+    fn write_access_log(&self, duration: Duration, received: u64) {
         tracing::info!(
             target: "flotilla::requests",
             method = %self.method,
             path = self.path,
-            status,
+            status = self.status,
             received_bytes = received,
-            sent_bytes = sent,
-            duration_ms = took.as_millis() as u64,
+            sent_bytes = self.sent,
+            duration_ms = duration.as_millis() as u64,
             client = self.client.map(|client| tracing::field::display(client.ip().to_canonical())),
             request_id = text(&self.request_id).unwrap_or_default(),
             "answered"
         );
-        // Open pages update themselves, and would fill the log.
-        let is_view = is_page(&self.path) && self.method.is_safe() && self.status < 400;
-        let is_view = is_view && !self.path.starts_with("/login/callback/");
-        if let Some(audited) = &self.audit
-            && (!is_view || audited.names_content())
-        {
-            // Anonymous clients can have an access token, too.
-            let client = audited.client.as_ref().filter(|client| !client.name().is_empty());
-            let identity = client.map(|client| &*client.identity);
-            let is_refused = matches!(self.status, 401 | 403);
-            audited.log.add(&AuditRecord {
-                time: rfc3339(now().as_millis() as u64).into(),
-                node: audited.log.node().into(),
-                request_id: text(&self.request_id).unwrap_or_default().into(),
-                who: identity.map_or(ANONYMOUS, |identity| &identity.name).into(),
-                groups: identity.map_or(&[][..], |identity| &identity.groups).into(),
-                authenticated_by: client.and_then(|client| client.login.name()).map(Into::into),
-                login: audited.login.as_deref().map(Into::into),
-                address: written(audited.address).into(),
-                user_agent: beginning(&audited.user_agent),
-                method: shortened(self.method.as_str()).into(),
-                path: shortened(&self.path).into(),
-                repository: audited.repository.as_ref().map(|name| name.as_str().into()),
-                tags: audited.tags.as_slice().into(),
-                also: audited.also.as_slice().into(),
-                digest: beginning(&audited.digest),
-                manifests: audited.manifests.as_slice().into(),
-                allowed_by: audited.reason.filter(|_| !is_refused).and_then(Reason::name),
-                status: self.status,
-                received_bytes: received,
-                sent_bytes: self.sent,
-                duration_ms: took.as_millis() as u64,
-                revision: beginning(&audited.revision).and_then(|revision| revision.parse().ok()),
-                quorum_lost_s: audited.quorum_lost_s,
-                lost: 0,
-            });
-        }
+    }
+
+    /// Whether the request only displayed a web page. Open pages refresh themselves, and would fill the audit log.
+    fn is_page_view(&self) -> bool {
+        let is_login = self.path.starts_with("/login/callback/");
+        is_page(&self.path) && self.method.is_safe() && self.status < 400 && !is_login
+    }
+
+    fn write_audit_log(&self, details: &AuditDetails, duration: Duration, received: u64) {
+        // Anonymous clients can have an access token, too.
+        let client = details.client.as_ref().filter(|client| !client.name().is_empty());
+        let identity = client.map(|client| &*client.identity);
+        let is_refused = matches!(self.status, 401 | 403);
+        let reason = if is_refused { None } else { details.reason };
+        details.log.add(&AuditRecord {
+            time: rfc3339(now().as_millis() as u64).into(),
+            node: details.log.node().into(),
+            request_id: text(&self.request_id).unwrap_or_default().into(),
+            who: identity.map_or(ANONYMOUS, |identity| &identity.name).into(),
+            groups: identity.map_or(&[][..], |identity| &identity.groups).into(),
+            authenticated_by: client.and_then(|client| client.login.name()).map(Into::into),
+            login: details.login.as_deref().map(Into::into),
+            address: format_address(details.address).into(),
+            user_agent: shortened_header(&details.user_agent),
+            method: shortened(self.method.as_str()).into(),
+            path: shortened(&self.path).into(),
+            repository: details.repository.as_ref().map(|name| name.as_str().into()),
+            tags: details.tags.as_slice().into(),
+            also: details.also.as_slice().into(),
+            digest: shortened_header(&details.digest),
+            manifests: details.manifests.as_slice().into(),
+            allowed_by: reason.and_then(Reason::name),
+            status: self.status,
+            received_bytes: received,
+            sent_bytes: self.sent,
+            duration_ms: duration.as_millis() as u64,
+            revision: shortened_header(&details.revision).and_then(|revision| revision.parse().ok()),
+            quorum_lost_s: details.quorum_lost_s,
+            lost: 0,
+        });
     }
 }
 
@@ -374,7 +426,7 @@ const PIECE_MAX: usize = 512 << 10;
 /// The body of a response, with everything that must live until it is sent.
 pub(crate) struct ResponseBody {
     pub(super) body: BoxBody,
-    /// The rest of the last piece.
+    /// The bytes that `body` has produced and that have not been passed to the connection yet.
     pub(super) rest: Bytes,
     /// The id of the request, for what is logged while the body is read.
     pub(super) id: HeaderValue,
@@ -393,7 +445,8 @@ impl MessageBody for ResponseBody {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
         if self.rest.is_empty() {
-            match ready!(request_id::during(Some(self.id.clone()), || Pin::new(&mut self.body).poll_next(context))) {
+            let polled = request_id::during(Some(self.id.clone()), || Pin::new(&mut self.body).poll_next(context));
+            match ready!(polled) {
                 Some(Ok(piece)) => self.rest = piece,
                 ended => return Poll::Ready(ended),
             }
@@ -404,8 +457,12 @@ impl MessageBody for ResponseBody {
             unsent.adapt();
         }
         // actix-web asks for a piece when the socket has accepted the previous one.
-        self.in_flight.iter().for_each(|in_flight| in_flight.moved());
-        self.record.iter_mut().for_each(|record| record.sent += piece.len() as u64);
+        if let Some(in_flight) = &self.in_flight {
+            in_flight.note_progress();
+        }
+        if let Some(record) = &mut self.record {
+            record.sent += piece.len() as u64;
+        }
         Poll::Ready(Some(Ok(piece)))
     }
 }
@@ -416,25 +473,31 @@ impl MessageBody for ResponseBody {
 /// is held, actix-web closes the connection instead if the response was sent before the end of the body.
 #[derive(Clone)]
 pub(super) struct RequestBody {
-    /// The payload, and how many bytes of it have arrived.
-    payload: Rc<RefCell<(Payload, u64)>>,
+    payload: Rc<RefCell<CountedPayload>>,
     in_flight: Option<Rc<InFlight>>,
 }
 
+struct CountedPayload {
+    stream: Payload,
+    /// How many bytes have arrived.
+    received: u64,
+}
+
 impl RequestBody {
-    /// `None` for a request without a body.
+    /// Replaces the payload of a request with a shared one, and returns that. Returns `None` if there is no body.
     pub(super) fn of(request: &mut ServiceRequest, in_flight: Option<Rc<InFlight>>) -> Option<Self> {
         let payload = request.take_payload();
         if matches!(payload, Payload::None) {
             return None;
         }
-        let body = Self { payload: Rc::new(RefCell::new((payload, 0))), in_flight };
+        let counted = CountedPayload { stream: payload, received: 0 };
+        let body = Self { payload: Rc::new(RefCell::new(counted)), in_flight };
         request.set_payload(Payload::Stream { payload: Box::pin(body.clone()) });
         Some(body)
     }
 
     fn received(&self) -> u64 {
-        self.payload.borrow().1
+        self.payload.borrow().received
     }
 }
 
@@ -442,12 +505,16 @@ impl Stream for RequestBody {
     type Item = Result<Bytes, PayloadError>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let (payload, received) = &mut *self.payload.borrow_mut();
-        let Poll::Ready(piece) = Pin::new(payload).poll_next(context) else {
-            self.in_flight.iter().for_each(|in_flight| in_flight.waits());
+        let CountedPayload { stream, received } = &mut *self.payload.borrow_mut();
+        let Poll::Ready(piece) = Pin::new(stream).poll_next(context) else {
+            if let Some(in_flight) = &self.in_flight {
+                in_flight.mark_waiting();
+            }
             return Poll::Pending;
         };
-        self.in_flight.iter().for_each(|in_flight| in_flight.works());
+        if let Some(in_flight) = &self.in_flight {
+            in_flight.mark_working();
+        }
         if let Some(Ok(piece)) = &piece {
             *received += piece.len() as u64;
         }

@@ -24,13 +24,13 @@ pub(crate) fn query_all<'a>(request: &'a HttpRequest, name: &str) -> Vec<Cow<'a,
         .collect()
 }
 
-/// The first value of a header. `None` also if it is not text.
+/// The first value of a header; `None` if the header is missing or is not ASCII.
 pub(crate) fn header(request: &HttpRequest, name: impl AsHeaderName) -> Option<&str> {
     text(request.headers().get(name)?)
 }
 
-/// A header as text; `None` if it is not ASCII, because other characters can control a terminal that shows the audit log.
-/// The same as [`HeaderValue::to_str`], but much faster.
+/// A header as text; `None` if it is not ASCII, because other characters can control a terminal that shows the audit
+/// log. The result equals that of [`HeaderValue::to_str`], which is much slower.
 pub(crate) fn text(header: &HeaderValue) -> Option<&str> {
     std::str::from_utf8(header.as_bytes()).ok().filter(|text| text.is_ascii())
 }
@@ -38,7 +38,7 @@ pub(crate) fn text(header: &HeaderValue) -> Option<&str> {
 /// The client that sent a request. The guard has identified it, unless everyone may send the request.
 ///
 /// # Errors
-/// 500 if it was not identified.
+/// 500 if the client was not identified.
 pub(crate) fn client(request: &HttpRequest) -> Result<Arc<Client>, HttpError> {
     request.extensions().get::<Arc<Client>>().cloned().ok_or_else(HttpError::internal)
 }
@@ -46,7 +46,7 @@ pub(crate) fn client(request: &HttpRequest) -> Result<Arc<Client>, HttpError> {
 /// Where a request came from.
 ///
 /// # Errors
-/// 500 if it did not pass the guard.
+/// 500 if the request did not pass the guard.
 pub(crate) fn connection(request: &HttpRequest) -> Result<Connection, HttpError> {
     request.extensions().get::<Connection>().cloned().ok_or_else(HttpError::internal)
 }

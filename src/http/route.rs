@@ -9,26 +9,26 @@ use super::error::HttpError;
 use crate::documents::access::Permission;
 
 /// The permission that a method needs; `None` if its response contains no names and everyone may have it.
-type Needed = Option<Permission>;
+type RequiredPermission = Option<Permission>;
 
-const OPEN: Needed = None;
-const PULL: Needed = Some(Permission::Pull);
-const PUSH: Needed = Some(Permission::Push);
-const MANAGE: Needed = Some(Permission::Manage);
-const FOLLOW: Needed = Some(Permission::Follow);
-const REPORT: Needed = Some(Permission::Report);
-const AUDIT: Needed = Some(Permission::Audit);
-const ADMIN: Needed = Some(Permission::Admin);
+const OPEN: RequiredPermission = None;
+const PULL: RequiredPermission = Some(Permission::Pull);
+const PUSH: RequiredPermission = Some(Permission::Push);
+const MANAGE: RequiredPermission = Some(Permission::Manage);
+const FOLLOW: RequiredPermission = Some(Permission::Follow);
+const REPORT: RequiredPermission = Some(Permission::Report);
+const AUDIT: RequiredPermission = Some(Permission::Audit);
+const ADMIN: RequiredPermission = Some(Permission::Admin);
 
-/// The most tags of a request that the audit log keeps. No request can set as many.
+/// The most tags of a request that the audit log keeps. A request can only set fewer than this.
 const AUDITED_TAGS_MAX: usize = 64;
 
 /// When a resource is available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Answers {
-    /// While the process runs.
+pub(crate) enum Availability {
+    /// The resource is available as long as the process runs.
     Always,
-    /// While the node is a member that has caught up with its cluster and is not stopping.
+    /// The resource is available while the node is a member that has caught up with its cluster and is not stopping.
     CaughtUp,
 }
 
@@ -37,16 +37,21 @@ pub(crate) enum Answers {
 pub(crate) struct Resource {
     /// The path, as metrics and the OpenAPI document show it.
     pub(crate) path: &'static str,
-    /// When it is available.
-    pub(crate) answers: Answers,
-    methods: &'static [(&'static str, Needed)],
-    /// Whether its responses depend on the client, although it needs no permission. Outside the pages, clients must log in.
+    /// When the resource is available.
+    pub(crate) availability: Availability,
+    methods: &'static [(&'static str, RequiredPermission)],
+    /// Whether the responses depend on the client, although no permission is needed. Clients must log in for such a
+    /// resource, unless it is a page.
     pub(crate) is_personal: bool,
 }
 
 impl Resource {
-    const fn new(path: &'static str, answers: Answers, methods: &'static [(&'static str, Needed)]) -> Self {
-        Self { path, answers, methods, is_personal: false }
+    const fn new(
+        path: &'static str,
+        availability: Availability,
+        methods: &'static [(&'static str, RequiredPermission)],
+    ) -> Self {
+        Self { path, availability, methods, is_personal: false }
     }
 
     const fn personal(self) -> Self {
@@ -54,7 +59,7 @@ impl Resource {
     }
 
     /// The method's name and the permission that it needs; `None` if the resource does not support it.
-    pub(crate) fn method(&self, method: &Method) -> Option<(&'static str, Needed)> {
+    pub(crate) fn method(&self, method: &Method) -> Option<(&'static str, RequiredPermission)> {
         let named = |name: &str| self.methods.iter().find(|(known, _)| *known == name).copied();
         match method.as_str() {
             "HEAD" => named("GET").map(|(_, permission)| ("HEAD", permission)),
@@ -62,9 +67,10 @@ impl Resource {
         }
     }
 
-    /// Whether it contains nothing about anyone, so that nobody needs a permission or a record.
+    /// Whether the resource is a probe. A probe reveals nothing about anyone, so it needs no permission and is not
+    /// audited.
     pub(crate) fn is_probe(&self) -> bool {
-        self.answers == Answers::Always && self.methods.iter().all(|(_, needed)| needed.is_none())
+        self.availability == Availability::Always && self.methods.iter().all(|(_, needed)| needed.is_none())
     }
 
     /// The supported methods, in the form of the `Allow` header.
@@ -76,7 +82,7 @@ impl Resource {
 
 /// The resources that Flotilla adds to the OCI Distribution API. `actix-web` finds their handlers by the same paths.
 pub(crate) static ADDED: &[Resource] = {
-    use Answers::{Always, CaughtUp};
+    use Availability::{Always, CaughtUp};
     &[
         Resource::new("/startupz", Always, &[("GET", OPEN)]),
         Resource::new("/healthz", Always, &[("GET", OPEN)]),
@@ -141,7 +147,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/source/former", CaughtUp, &[("POST", FOLLOW)]),
         Resource::new("/api/v1/source/report", CaughtUp, &[("PUT", FOLLOW)]),
         Resource::new("/api/v1/tags/{repository}", CaughtUp, &[("GET", PULL)]),
-        // These name their repositories in the body and the query.
+        // The following resources name their repositories in the body and the query.
         Resource::new("/api/v1/inspection", CaughtUp, &[("GET", PULL)]),
         Resource::new("/api/v1/resolve", CaughtUp, &[("GET", PULL)]),
         Resource::new("/api/v1/promotions", CaughtUp, &[("POST", PUSH)]),
@@ -156,7 +162,7 @@ pub(super) const MANIFEST: &str = "/v2/{repository}/manifests/{reference}";
 
 /// Web pages. The repository's name in a path may contain slashes.
 pub(crate) static PAGES: &[Resource] = {
-    use Answers::CaughtUp;
+    use Availability::CaughtUp;
     &[
         Resource::new("/", CaughtUp, &[("GET", PULL)]),
         Resource::new("/login", CaughtUp, &[("GET", OPEN), ("POST", OPEN)]).personal(),
@@ -177,8 +183,8 @@ pub(crate) static PAGES: &[Resource] = {
 };
 
 /// Routes of releases before 0.2, for scripts that still use them. They are not documented.
-static FORMER: &[Resource] = {
-    use Answers::CaughtUp;
+static LEGACY: &[Resource] = {
+    use Availability::CaughtUp;
     &[
         Resource::new("/api/v1/settings", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN)]),
         Resource::new("/api/v1/policies", CaughtUp, &[("GET", AUDIT)]),
@@ -193,7 +199,7 @@ pub(crate) fn is_page(path: &str) -> bool {
     matches!(path, "/" | "/login" | "/logout") || path.starts_with("/ui/") || path.starts_with("/login/")
 }
 
-/// Whether the session of a browser counts for a path. None of these changes the registry.
+/// Whether a path accepts the session cookie of a browser. No such path changes the registry.
 pub(crate) fn accepts_session(path: &str) -> bool {
     is_page(path) || path == "/api/v1/watch"
 }
@@ -229,16 +235,9 @@ impl Route {
     pub(crate) fn parse(path: &str) -> Result<Self, HttpError> {
         // A repository name has any depth and may itself contain `/tags/list`, `/manifests` or `/blobs/uploads`, so the
         // path must be matched from the right. actix-web's router cannot do that.
-        let segments: Vec<&str> = path.strip_prefix('/').ok_or_else(HttpError::no_such_endpoint)?.split('/').collect();
-        let ["v2", rest @ ..] = segments.as_slice() else {
-            let added = ADDED
-                .iter()
-                .chain(PAGES)
-                .chain(FORMER)
-                .find_map(|resource| Some((resource, matched(resource.path, &segments)?)));
-            let (resource, repository) = added.ok_or_else(HttpError::no_such_endpoint)?;
-            return Ok(Self::Added(resource, repository.map(|name| name.parse()).transpose()?));
-        };
+        let path = path.strip_prefix('/').ok_or_else(HttpError::no_such_endpoint)?;
+        let segments: Vec<&str> = path.split('/').collect();
+        let ["v2", rest @ ..] = segments.as_slice() else { return Self::parse_added(&segments) };
         Ok(match rest {
             [] | [""] => Self::Base,
             ["_catalog"] => Self::Catalog,
@@ -252,10 +251,21 @@ impl Route {
         })
     }
 
+    /// Finds the resource for a path outside `/v2`.
+    fn parse_added(segments: &[&str]) -> Result<Self, HttpError> {
+        for resource in ADDED.iter().chain(PAGES).chain(LEGACY) {
+            if let Some(found) = match_path(resource.path, segments) {
+                let name = found.repository.map(|name| name.parse::<RepositoryName>()).transpose()?;
+                return Ok(Self::Added(resource, name));
+            }
+        }
+        Err(HttpError::no_such_endpoint())
+    }
+
     /// The declaration of the resource.
     pub(crate) fn resource(&self) -> &'static Resource {
-        const fn oci(path: &'static str, methods: &'static [(&'static str, Needed)]) -> Resource {
-            Resource::new(path, Answers::CaughtUp, methods)
+        const fn oci(path: &'static str, methods: &'static [(&'static str, RequiredPermission)]) -> Resource {
+            Resource::new(path, Availability::CaughtUp, methods)
         }
         match self {
             Self::Base => const { &oci("/v2/", &[("GET", OPEN)]).personal() },
@@ -277,8 +287,8 @@ impl Route {
         }
     }
 
-    /// Whether the blocking work of a request takes turns with that of other clients. That holds for everything that reads,
-    /// and so for every new list or page, except for what a pull or a push needs.
+    /// Whether the blocking work of a request takes turns with that of other clients. All reads do, including any new
+    /// list or page, except for the reads that a pull or a push needs.
     pub(crate) fn takes_turns(&self, method: &Method) -> bool {
         method.is_safe() && !matches!(self, Self::Base | Self::Manifest(..) | Self::Blob(..) | Self::Upload(..))
     }
@@ -295,7 +305,7 @@ impl Route {
         }
     }
 
-    /// The same resource of another repository.
+    /// Replaces the repository in a route that a pull uses. Other routes are returned unchanged.
     pub(super) fn with_repository(self, name: RepositoryName) -> Self {
         match self {
             Self::Tags(_) => Self::Tags(name),
@@ -315,23 +325,37 @@ impl Route {
     }
 }
 
-/// `None` if the path does not match the pattern. Otherwise the value of `{repository}`, if the pattern contains it.
-/// Only this part may contain slashes.
-fn matched(pattern: &str, path: &[&str]) -> Option<Option<String>> {
-    let pattern: Vec<&str> = pattern[1..].split('/').collect();
-    let fits = |pattern: &[&str], path: &[&str]| {
-        let fits = |(known, part): (&&str, &&str)| known == part || (known.starts_with('{') && !part.is_empty());
-        pattern.len() == path.len() && pattern.iter().zip(path).all(fits)
-    };
-    let Some(before) = pattern.iter().position(|part| *part == "{repository}") else {
-        return fits(&pattern, path).then_some(None);
-    };
-    let after = path.len().checked_sub(pattern.len() - before - 1).filter(|after| *after > before)?;
-    let fits = fits(&pattern[..before], &path[..before]) && fits(&pattern[before + 1..], &path[after..]);
-    fits.then(|| Some(joined(&path[before..after])))
+/// The result of matching a path with the pattern of a resource.
+struct PathMatch {
+    /// The decoded value of `{repository}`, if the pattern contains that placeholder.
+    repository: Option<String>,
 }
 
-/// The repository's name. Without one, the path is unknown.
+/// Matches the segments of a path with a pattern. Only the placeholder `{repository}` may span several segments.
+fn match_path(pattern: &str, path: &[&str]) -> Option<PathMatch> {
+    let pattern: Vec<&str> = pattern[1..].split('/').collect();
+    let Some(start) = pattern.iter().position(|part| *part == "{repository}") else {
+        return segments_match(&pattern, path).then_some(PathMatch { repository: None });
+    };
+
+    // The name is everything between the prefix and the suffix, and has at least one segment.
+    let prefix = &pattern[..start];
+    let suffix = &pattern[start + 1..];
+    let end = path.len().checked_sub(suffix.len())?;
+    if end <= start || !segments_match(prefix, &path[..start]) || !segments_match(suffix, &path[end..]) {
+        return None;
+    }
+    Some(PathMatch { repository: Some(joined(&path[start..end])) })
+}
+
+/// Compares a path with a pattern, segment by segment. A placeholder such as `{name}` matches any non-empty segment.
+fn segments_match(pattern: &[&str], path: &[&str]) -> bool {
+    let is_match =
+        |expected: &str, actual: &str| expected == actual || (expected.starts_with('{') && !actual.is_empty());
+    pattern.len() == path.len() && pattern.iter().zip(path).all(|(expected, actual)| is_match(expected, actual))
+}
+
+/// Parses the segments of a path as a repository name. A path without a name is an unknown endpoint.
 fn repository(segments: &[&str]) -> Result<RepositoryName, HttpError> {
     if segments.is_empty() {
         return Err(HttpError::no_such_endpoint());
@@ -339,7 +363,7 @@ fn repository(segments: &[&str]) -> Result<RepositoryName, HttpError> {
     Ok(joined(segments).parse()?)
 }
 
-/// Invalid UTF-8 is replaced, and the name is invalid either way.
+/// Decodes segments and joins them with slashes. Invalid UTF-8 is replaced, which leaves the name invalid.
 fn joined(segments: &[&str]) -> String {
     let decoded: Vec<_> = segments.iter().map(|segment| decoded(segment)).collect();
     decoded.join("/")

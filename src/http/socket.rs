@@ -16,8 +16,8 @@ use tokio_rustls::server::TlsStream;
 use super::read_ahead::ReadAhead;
 use crate::access::fairness::connections::Seat;
 
-/// How long a TLS handshake may take. In a rollout, hundreds of them wait for the same processor.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+/// How long a TLS handshake may take. In a rollout, hundreds of handshakes wait for the same processor.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How many encrypted bytes may wait for the kernel. A whole piece of a blob fits, so it takes one system call.
 const ENCRYPTED_MAX: usize = 128 * 1024;
@@ -44,18 +44,18 @@ impl Socket {
             Some(tls) => {
                 let handshake =
                     tls.accept_with(ReadAhead::new(stream), |tls| tls.set_buffer_limit(Some(ENCRYPTED_MAX)));
-                Transport::Tls(Box::new(tokio::time::timeout(HANDSHAKE_MAX, handshake).await??))
+                Transport::Tls(Box::new(tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await??))
             }
         };
         Ok(Self(Rc::new(Shared { transport: RefCell::new(transport), seat })))
     }
 
-    /// Its place among the connections of all clients.
+    /// The place of this connection in the pool that all clients share.
     pub(crate) fn seat(&self) -> &Seat {
         &self.0.seat
     }
 
-    /// Whether it is encrypted.
+    /// Whether the connection is encrypted.
     pub(crate) fn is_tls(&self) -> bool {
         matches!(*self.0.transport.borrow(), Transport::Tls(_))
     }
@@ -64,11 +64,14 @@ impl Socket {
     pub(super) fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
         match &*self.0.transport.borrow() {
             Transport::Plain(stream) => SockRef::from(stream).set_tcp_notsent_lowat(bytes),
-            Transport::Tls(stream) => SockRef::from(stream.get_ref().0.get_ref()).set_tcp_notsent_lowat(bytes),
+            Transport::Tls(stream) => {
+                let (read_ahead, _) = stream.get_ref();
+                SockRef::from(read_ahead.get_ref()).set_tcp_notsent_lowat(bytes)
+            }
         }
     }
 
-    fn writer<T>(&self, write: impl FnOnce(Pin<&mut (dyn AsyncWrite + Unpin)>) -> T) -> T {
+    fn with_writer<T>(&self, write: impl FnOnce(Pin<&mut (dyn AsyncWrite + Unpin)>) -> T) -> T {
         match &mut *self.0.transport.borrow_mut() {
             Transport::Plain(stream) => write(Pin::new(stream)),
             Transport::Tls(stream) => write(Pin::new(&mut **stream)),
@@ -87,7 +90,7 @@ impl AsyncRead for Socket {
 
 impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.writer(|writer| writer.poll_write(context, bytes))
+        self.with_writer(|writer| writer.poll_write(context, bytes))
     }
 
     fn poll_write_vectored(
@@ -95,19 +98,19 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.writer(|writer| writer.poll_write_vectored(context, slices))
+        self.with_writer(|writer| writer.poll_write_vectored(context, slices))
     }
 
-    /// Otherwise, actix-web would copy each piece of a blob into a buffer of its own (ADR 0020).
+    /// Without vectored writes, actix-web would copy each piece of a blob into a buffer of its own (ADR 0020).
     fn is_write_vectored(&self) -> bool {
         true
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writer(|writer| writer.poll_flush(context))
+        self.with_writer(|writer| writer.poll_flush(context))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writer(|writer| writer.poll_shutdown(context))
+        self.with_writer(|writer| writer.poll_shutdown(context))
     }
 }

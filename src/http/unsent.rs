@@ -1,4 +1,5 @@
-//! Limits how many bytes of large responses wait in the kernel, whose memory counts towards the node's limit (ADR 0020).
+//! Limits how many bytes of large responses wait in the kernel, whose memory counts towards the node's limit
+//! (ADR 0020).
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -6,19 +7,20 @@ use actix_web::body::BodySize;
 
 use super::socket::Socket;
 
-/// Smaller bodies are not worth the system call.
+/// The size from which a response counts as large. Limiting smaller ones is not worth the system call.
 const LARGE_MIN_BYTES: u64 = 256 * 1024;
 
-/// How many bytes of all large responses together may wait. The kernel would take up to 4 MiB for each connection. A small share
-/// costs more wake-ups, so there is no fixed one.
+/// How many bytes of all large responses together may wait. Without a limit, the kernel accepts up to 4 MiB for each
+/// connection. The total is divided among the current responses, because a small fixed share would cost more wake-ups.
 const UNSENT_MAX_BYTES: u32 = 64 * 1024 * 1024;
 
-/// The smallest share of that.
+/// The smallest share of [`UNSENT_MAX_BYTES`] that a response gets.
 const UNSENT_MIN_BYTES: u32 = 32 * 1024;
 
-static RESPONSES: AtomicU32 = AtomicU32::new(0);
+/// The number of large responses that are being sent.
+static LARGE_RESPONSES: AtomicU32 = AtomicU32::new(0);
 
-/// The share of one large response.
+/// One large response's share of [`UNSENT_MAX_BYTES`].
 pub(super) struct UnsentShare {
     socket: Socket,
     /// The limit that the connection has now.
@@ -31,14 +33,14 @@ impl UnsentShare {
         if !matches!(size, BodySize::Sized(length) if length >= LARGE_MIN_BYTES) {
             return None;
         }
-        RESPONSES.fetch_add(1, Ordering::Relaxed);
+        LARGE_RESPONSES.fetch_add(1, Ordering::Relaxed);
         Some(Self { socket: socket.clone(), limit_bytes: 0 })
     }
 
     /// Adapts the limit of the connection to the number of large responses.
     pub(super) fn adapt(&mut self) {
-        // A power of two, so that it seldom changes.
-        let responses = RESPONSES.load(Ordering::Relaxed).next_power_of_two();
+        // Rounded up to a power of two, so that the limit seldom changes.
+        let responses = LARGE_RESPONSES.load(Ordering::Relaxed).next_power_of_two();
         let share = (UNSENT_MAX_BYTES / responses).max(UNSENT_MIN_BYTES);
         if share == self.limit_bytes {
             return;
@@ -52,6 +54,6 @@ impl UnsentShare {
 
 impl Drop for UnsentShare {
     fn drop(&mut self) {
-        RESPONSES.fetch_sub(1, Ordering::Relaxed);
+        LARGE_RESPONSES.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -17,9 +17,16 @@ use crate::http::error::{Code, HttpError};
 use crate::http::record::Record;
 use crate::http::route::{accepts_session, is_page};
 
+/// A client that may send its request.
+pub(super) struct PermittedClient {
+    pub(super) client: Arc<Client>,
+    /// Why the client has the permission; `None` if the request needs no permission.
+    pub(super) reason: Option<Reason>,
+}
+
 impl Guard {
-    /// Identifies the client and checks that it may send this request. Returns the reason as well, if it needs one. The
-    /// response does not depend on whether the repository exists.
+    /// Identifies the client and checks that it may send this request. The response does not depend on whether the
+    /// repository exists.
     pub(super) async fn identify(
         &self,
         request: &ServiceRequest,
@@ -28,80 +35,96 @@ impl Guard {
         needed: Option<Permission>,
         repository: Option<&RepositoryName>,
         record: &mut Record,
-    ) -> Result<(Arc<Client>, Option<Reason>), HttpError> {
+    ) -> Result<PermittedClient, HttpError> {
         let is_password = authorization.is_some_and(|value| credentials(value, "basic").is_some());
         if is_password && self.access.is_required() {
             self.check_password_is_private(connection)?;
         }
-        let scope = || needed.and_then(|needed| token::scope(needed, repository));
-        let log_in = |error: HttpError, reason| match self.check_password_is_private(connection) {
-            Ok(()) => match self.challenge(request, scope().as_deref(), reason) {
+
+        // Adds the header that tells the client how to log in.
+        let with_challenge = |error: HttpError, reason: Option<&str>| {
+            if let Err(refusal) = self.check_password_is_private(connection) {
+                // The client cannot log in over this connection.
+                return refusal;
+            }
+            let scope = needed.and_then(|needed| token::scope(needed, repository));
+            match self.challenge(request, scope.as_deref(), reason) {
                 Some(challenge) => error.header(WWW_AUTHENTICATE, challenge),
                 None => error,
-            },
-            // There is no way to log in here.
-            Err(error) => error,
+            }
         };
-        let identified = match self.session(request, connection).filter(|_| authorization.is_none()) {
+
+        let session = if authorization.is_none() { self.session(request, connection) } else { None };
+        let identified = match session {
             Some(cookie) => Box::pin(self.access.resume_session(cookie, connection.address)).await,
             None => self.access.identify(authorization, connection.address).await,
         };
-        // Until this node has all accounts, it takes right passwords for wrong ones.
+        // Until this node has all accounts, it may reject correct passwords.
         if identified.is_err() {
             self.check_caught_up()?;
         }
         let client = match identified {
             Ok(client) => client,
             Err(error @ (LoginError::InvalidToken | LoginError::Malformed)) => {
-                return Err(log_in(error.into(), Some("invalid_token")));
+                return Err(with_challenge(error.into(), Some("invalid_token")));
             }
             Err(error) => {
                 let error = HttpError::from(error);
-                return Err(if error.status_code() == StatusCode::UNAUTHORIZED { log_in(error, None) } else { error });
+                return Err(if error.status_code() == StatusCode::UNAUTHORIZED {
+                    with_challenge(error, None)
+                } else {
+                    error
+                });
             }
         };
         if !client.is_anonymous() {
-            record.note(|audited| audited.client = Some(client.clone()));
+            record.note(|details| details.client = Some(client.clone()));
         }
-        // Also for the page that shows a refusal.
+        // Inserted before the checks, because the page that shows a refusal needs the client too.
         request.extensions_mut().insert(client.clone());
         if &**client.name() == OPERATOR {
             self.check_password_is_private(connection)?;
         }
-        // Clients choose how to log in by these responses, so they are the same where anonymous clients may pull.
+
+        // Clients choose how to log in from the response to a general request such as `/v2/`. So that response asks
+        // them to log in even if anonymous clients may pull.
         let is_general =
             repository.is_none() && matches!(needed, None | Some(Permission::Pull)) && !is_page(request.path());
-        // The handlers of these check the repository in the query.
+        // The handlers of these two paths check the repository in the query.
         let names_image = || {
             matches!(request.path(), "/api/v1/inspection" | "/api/v1/resolve")
                 && request.query_string().contains("image=")
         };
         if is_general && client.is_anonymous() && !client.has_token() && !names_image() {
-            return Err(log_in(HttpError::unauthorized("log in first"), None));
+            return Err(with_challenge(HttpError::unauthorized("log in first"), None));
         }
         // An access token is for repositories, and says nothing else about its account.
         if needed.is_none() && client.has_token() && request.path().starts_with("/api/") {
-            return Err(log_in(HttpError::unauthorized("an access token is not valid for this; log in"), None));
+            return Err(with_challenge(HttpError::unauthorized("an access token is not valid for this; log in"), None));
         }
-        let Some(needed) = needed else { return Ok((client, None)) };
+
+        let Some(needed) = needed else { return Ok(PermittedClient { client, reason: None }) };
         if let Some(reason) = client.reason(needed, repository) {
-            return Ok((client, Some(reason)));
+            return Ok(PermittedClient { client, reason: Some(reason) });
         }
+
         let what = match repository {
             Some(repository) => format!("{needed} {repository}"),
             None => format!("do this: it needs the permission {needed}"),
         };
         if client.is_anonymous() || !client.has_scope(needed, repository) {
             let reason = client.has_token().then_some("insufficient_scope");
-            let message = match client.is_anonymous() {
-                true if repository.is_none() => format!("log in first: this needs the permission {needed}"),
-                true => format!("anonymous clients may not {what}; log in"),
-                false => "the access token is not valid for this; log in again".to_owned(),
+            let message = if !client.is_anonymous() {
+                "the access token is not valid for this; log in again".to_owned()
+            } else if repository.is_none() {
+                format!("log in first: this needs the permission {needed}")
+            } else {
+                format!("anonymous clients may not {what}; log in")
             };
-            return Err(log_in(HttpError::unauthorized(message), reason));
+            return Err(with_challenge(HttpError::unauthorized(message), reason));
         }
         if let Some(reason) = Box::pin(self.access.role(&client.identity, needed, repository)).await? {
-            return Ok((client, Some(reason)));
+            return Ok(PermittedClient { client, reason: Some(reason) });
         }
         let near_miss = client.near_miss(needed, repository);
         let message =
@@ -109,18 +132,18 @@ impl Guard {
         Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
     }
 
-    /// The cookie of a session, where it counts.
+    /// The session cookie of a request; `None` if it has none, or if its path or connection does not accept sessions.
     fn session<'a>(&self, request: &'a ServiceRequest, connection: &Connection) -> Option<&'a str> {
-        let counts = request.headers().contains_key(COOKIE)
+        let is_accepted = request.headers().contains_key(COOKIE)
             && accepts_session(request.path())
             && (connection.is_private || self.accepts_insecure);
-        counts.then(|| Cookie::session(&self.url(request)?).get(request.headers())).flatten()
+        if !is_accepted {
+            return None;
+        }
+        Cookie::session(&self.url(request)?).get(request.headers())
     }
 
-    /// Refuses passwords that somebody else could read.
-    ///
-    /// # Errors
-    /// 403.
+    /// Refuses a login with 403 if somebody else could read the password on this connection.
     pub(crate) fn check_password_is_private(&self, connection: &Connection) -> Result<(), HttpError> {
         if connection.is_private || self.accepts_insecure {
             return Ok(());
@@ -138,7 +161,7 @@ impl Guard {
         Connection::url(request, &self.trusted_proxies)
     }
 
-    /// Tells clients where to get an access token.
+    /// Builds the `WWW-Authenticate` header. Outside the pages, it tells the client where to get an access token.
     fn challenge(&self, request: &ServiceRequest, scope: Option<&str>, error: Option<&str>) -> Option<HeaderValue> {
         if is_page(request.path()) {
             return Some(PAGE_CHALLENGE);

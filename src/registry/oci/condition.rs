@@ -1,7 +1,7 @@
 //! Conditions on tag changes: `If-Match` and `If-None-Match` of PUT and DELETE (RFC 9110, §13.1).
 
 use actix_web::HttpRequest;
-use actix_web::http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
+use actix_web::http::header::{IF_MATCH, IF_NONE_MATCH};
 use flotilla_raft::Condition;
 
 use crate::http::error::{Code, HttpError};
@@ -13,11 +13,12 @@ use crate::http::revision;
 /// # Errors
 /// 400 for any form but `If-Match: "<digest>"`, `If-Match: *` and `If-None-Match: *`.
 pub(crate) fn of(request: &HttpRequest) -> Result<Option<Condition>, HttpError> {
-    let only = |name: HeaderName| revision::only(request, name).map_err(|_| refused());
-    match (only(IF_MATCH)?, only(IF_NONE_MATCH)?) {
+    let if_match = revision::single_header(request, IF_MATCH).map_err(|_| refused())?;
+    let if_none_match = revision::single_header(request, IF_NONE_MATCH).map_err(|_| refused())?;
+    match (if_match, if_none_match) {
         (None, None) => Ok(None),
-        (Some(matching), None) => parse(&matching).map(Some).ok_or_else(refused),
-        (None, Some(none)) if none == "*" => Ok(Some(Condition::Absent)),
+        (Some(etag), None) => parse(&etag).map(Some).ok_or_else(refused),
+        (None, Some(etag)) if etag == "*" => Ok(Some(Condition::Absent)),
         _ => Err(refused()),
     }
 }
