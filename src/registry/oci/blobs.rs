@@ -19,7 +19,7 @@ use crate::http::{checked, decimal};
 use crate::process::request_id;
 use crate::registry::view::{Handout, Item, Purpose, Repository, View};
 
-/// The most touches that may run in the background. Beyond that, a later `HEAD` of the same blob has to do it.
+/// Limits how many calls of [`touch`] run in the background. At the limit, a blob is only touched by a later `HEAD`.
 static TOUCHES: Semaphore = Semaphore::const_new(64);
 
 /// `GET` and `HEAD /v2/<name>/blobs/<digest>`
@@ -33,7 +33,9 @@ pub(crate) async fn get(
     let found = oci.find(|| Ok(repository.content(Item::Blob(digest), Purpose::Pull)?)).await?;
     let unknown = || HttpError::blob_unknown(&digest).revision(oci.consensus.applied_index());
     let grant = found.and_then(Handout::granted).ok_or_else(unknown)?;
-    // Clients only upload blobs that they do not find. This one may be lost, and another push brings it back.
+
+    // Clients only upload blobs that they do not find. If no copy is available, the blob may be lost, and a 404 makes
+    // the next push bring it back.
     if request.method() == Method::HEAD && !oci.blobs.is_available(&digest).await? {
         return Err(unknown());
     }
@@ -42,21 +44,23 @@ pub(crate) async fn get(
     if request.method() == Method::HEAD
         && let Some(link) = repository.link(&digest)?
         && let Some(touch) = touch(oci, repository.name(), &digest, &link)
-        && let Ok(turn) = TOUCHES.try_acquire()
+        && let Ok(permit) = TOUCHES.try_acquire()
     {
         tokio::spawn(request_id::keep(actor::on_behalf_of(actor::current(), async move {
             touch.await;
-            drop(turn);
+            drop(permit);
         })));
     }
-    let mut answer = HttpResponse::Ok();
-    answer.insert_header((FLOTILLA_REVISION, decimal(grant.revision())));
-    content::send(oci, request, answer, &grant).await
+
+    let mut response = HttpResponse::Ok();
+    response.insert_header((FLOTILLA_REVISION, decimal(grant.revision())));
+    content::send(oci, request, response, &grant).await
 }
 
 /// `DELETE /v2/<name>/blobs/<digest>`: the blob stays in other repositories.
 pub(crate) async fn delete(oci: &Oci, repository: &Repository, digest: &str) -> Result<HttpResponse, HttpError> {
-    oci.remove(repository, Command::UnlinkBlob { repository: repository.name().clone(), digest: digest.parse()? }).await
+    let command = Command::UnlinkBlob { repository: repository.name().clone(), digest: digest.parse()? };
+    oci.remove(repository, command).await
 }
 
 /// The `mount` of `POST /v2/<name>/blobs/uploads/?mount=<digest>[&from=<name>]`; `None` if the client has to upload the
@@ -80,6 +84,7 @@ pub(crate) async fn mount(
     let also = from.iter().map(ToString::to_string).collect();
     request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
     let view = View::of(request)?;
+
     // If all copies are lost, an upload brings the blob back.
     if !oci.blobs.is_available(&digest).await? {
         return Ok(None);
@@ -90,16 +95,18 @@ pub(crate) async fn mount(
         }
         return Ok(Some(mounted(repository, &digest, held.revision)));
     }
-    // Otherwise, anyone could get a blob of any repository by its digest.
+
+    // The client must be allowed to pull from the source. Otherwise, anyone could get any blob by its digest.
     let source = from.clone().and_then(|from| view.repository(from));
     if source.is_none() && !view.client().is_unrestricted() {
         return Ok(None);
     }
-    // An upload makes the missing copies.
+    // If the target needs more copies than the source has, an upload makes them.
     if !oci.blobs.has_copies_for(from.as_ref(), repository) {
         return Ok(None);
     }
-    // Checked before proposing, because most attempts fail and each would add an entry to the log.
+
+    // The source is checked before proposing, because most attempts fail and each would add an entry to the log.
     let mut size = size_at_source(&view, source.as_ref(), &digest)?;
     if size.is_none() {
         match oci.consensus.read_barrier().await {
@@ -111,10 +118,9 @@ pub(crate) async fn mount(
     }
     let Some(size) = size else { return Ok(None) };
     oci.blobs.make_room(repository, &digest, size).await?;
-    let answer = oci
-        .consensus
-        .propose(Uuid::new_v4(), Command::MountBlob { repository: repository.clone(), from, digest })
-        .await?;
+
+    let command = Command::MountBlob { repository: repository.clone(), from, digest };
+    let answer = oci.consensus.propose(Uuid::new_v4(), command).await?;
     match answer.result {
         Ok(_) => Ok(Some(mounted(repository, &digest, answer.revision))),
         Err(Refusal::BlobUnknown | Refusal::RepositoryUnknown | Refusal::HoldersGone) => Ok(None),
@@ -122,8 +128,8 @@ pub(crate) async fn mount(
     }
 }
 
-/// A client that finds a blob here may rely on it, so a blob that no manifest names is kept for another grace time.
-/// This adds an entry to the log, so it is only done after half of the time has passed; `None` before that.
+/// Returns a future that restarts the grace time of a blob that no manifest names, because a client that finds the blob
+/// may rely on it. That adds an entry to the log, so the result is `None` until half of the grace time has passed.
 fn touch(
     oci: &Oci,
     repository: &RepositoryName,
@@ -132,7 +138,9 @@ fn touch(
 ) -> Option<impl Future<Output = ()> + Send + 'static> {
     let unused_ms = oci.consensus.now_ms().saturating_sub(link.unused_since_ms);
     let rules = oci.consensus.rules();
-    let kept_ms = rules.quotas(repository).next().map_or(u64::MAX, |_| PUSH_MS).min(rules.garbage_grace_ms());
+    let has_quota = rules.quotas(repository).next().is_some();
+    let grace_ms = rules.garbage_grace_ms();
+    let kept_ms = if has_quota { grace_ms.min(PUSH_MS) } else { grace_ms };
     if link.uses > 0 || unused_ms < kept_ms / 2 {
         return None;
     }
@@ -146,7 +154,8 @@ fn touch(
     })
 }
 
-/// The size in bytes of a blob in the repository that it is mounted from, or else in any; `None` if it is not there.
+/// The size in bytes of a blob in `source`, or in any repository if there is no source; `None` if the blob is not
+/// there.
 fn size_at_source(view: &View, source: Option<&Repository>, digest: &Digest) -> Result<Option<u64>, HttpError> {
     if let Some(source) = source {
         return Ok(source.link(digest)?.map(|link| link.size));
@@ -155,7 +164,9 @@ fn size_at_source(view: &View, source: Option<&Repository>, digest: &Digest) -> 
     if !registry.blob_exists(digest)? {
         return Ok(None);
     }
-    Ok(registry.file_blob(digest)?.or(registry.body(digest)?.map(|body| body.len() as u64)))
+    let file_size = registry.file_blob(digest)?;
+    let inline_size = registry.body(digest)?.map(|body| body.len() as u64);
+    Ok(file_size.or(inline_size))
 }
 
 fn mounted(repository: &RepositoryName, digest: &Digest, revision: u64) -> HttpResponse {

@@ -1,4 +1,4 @@
-//! What clients are told about blocked manifests. Pulls are refused, but the push of a fix must get through.
+//! The responses for blocked manifests. Pulls are refused, but the push of a fix must get through.
 
 use actix_web::HttpRequest;
 use actix_web::http::header::{ACCEPT, HeaderValue};
@@ -12,10 +12,11 @@ use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::{client, header};
 use crate::registry::view::Repository;
 
-/// How many indexes with a blocked manifest are looked at for one that is not blocked.
+/// How many of the indexes that contain a blocked manifest are searched for an index that is not blocked.
 const INDEXES_MAX: usize = 20;
 
-const SHARED: &str = "build that platform again, or narrow the block with `flotilla block --platform`";
+/// The advice for an image that shares one of its platforms with a blocked image.
+const SHARED_PLATFORM_ADVICE: &str = "build that platform again, or narrow the block with `flotilla block --platform`";
 
 /// The response to the pull of a blocked manifest: 403, or 404 for a client that asks whether it has to push it.
 pub(super) async fn refusal(
@@ -30,10 +31,13 @@ pub(super) async fn refusal(
     if is_before_push(request, repository) {
         return Ok(HttpError::not_found(Code::ManifestUnknown, refusal));
     }
-    let read = repository.clone();
-    for index in blocking_http(move || read.images().containers(digest, INDEXES_MAX)).await? {
+    let reader = repository.clone();
+    let indexes = blocking_http(move || reader.images().containers(digest, INDEXES_MAX)).await?;
+    for index in indexes {
         if oci.block_refusal(&index)?.is_none() {
-            refusal = format!("{refusal}. It is a platform of other images as well. If one is the fix, {SHARED}");
+            refusal = format!(
+                "{refusal}. It is a platform of other images as well. If one is the fix, {SHARED_PLATFORM_ADVICE}"
+            );
             break;
         }
     }
@@ -45,8 +49,9 @@ pub(super) fn denied(refusal: String, digest: &Digest) -> HttpError {
     HttpError::new(StatusCode::FORBIDDEN, Code::Denied, refusal).header(DOCKER_CONTENT_DIGEST, checked(digest))
 }
 
-/// Whether a request is the `HEAD` with which containerd, BuildKit and docker begin a push. They give up unless it gets 200 or
-/// 404, and 200 would let a runtime start the copy that it has. A pull accepts several types, but a push names its own.
+/// Whether a request is the `HEAD` with which containerd, BuildKit and docker begin a push. They give up unless the
+/// response is 200 or 404, and 200 would let a runtime start the copy that it has. A pull accepts several media types,
+/// but a push only names the type of its own manifest.
 fn is_before_push(request: &HttpRequest, repository: &Repository) -> bool {
     let names_one_type = || {
         let accepted = header(request, ACCEPT).and_then(|all| all.split_once(','));
@@ -64,10 +69,9 @@ pub(super) async fn warning(oci: &Oci, digest: &Digest, entries: &[Digest]) -> R
     let mut text = oci.block_refusal(digest)?;
     if text.is_none()
         && let Some(entry) = oci.first_blocked(entries).await?
+        && let Some(refusal) = oci.block_refusal(&entry)?
     {
-        text = oci
-            .block_refusal(&entry)?
-            .map(|refusal| format!("its platform {entry} cannot be pulled: {refusal}; {SHARED}"));
+        text = Some(format!("its platform {entry} cannot be pulled: {refusal}; {SHARED_PLATFORM_ADVICE}"));
     }
     Ok(text.and_then(|text| HeaderValue::try_from(format!("299 - {text:?}")).ok()))
 }

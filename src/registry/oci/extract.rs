@@ -9,7 +9,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use crate::documents::image_reference::ImageReference;
 use crate::http::error::HttpError;
 
-/// Everything except the unreserved characters of RFC 3986.
+/// The characters that are percent-encoded: all except the unreserved characters of RFC 3986.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// How a request names a manifest.
@@ -22,15 +22,15 @@ pub(crate) enum Reference {
 }
 
 impl Reference {
-    /// What a client asks for to pull an image: its digest, or else its tag.
+    /// The reference by which a client pulls an image: its digest, or else its tag.
     pub(crate) fn of(image: &ImageReference) -> Option<Self> {
         image.digest.map(Self::Digest).or(image.tag.clone().map(Self::Tag))
     }
 
-    /// Text with a colon is a digest, because tags cannot contain one.
+    /// Parses a reference. Text with a colon is a digest, because tags cannot contain one.
     ///
     /// # Errors
-    /// It is neither a valid tag nor a supported digest.
+    /// 400 if the text is neither a valid tag nor a supported digest.
     pub(crate) fn parse(text: &str) -> Result<Self, HttpError> {
         if text.contains(':') {
             return Ok(Self::Digest(text.parse()?));

@@ -1,8 +1,9 @@
 //! Reads which content a manifest names. The manifest itself is stored exactly as it was pushed.
 //!
-//! Lenient where documents differ in practice (unknown fields, `null` for an empty list). Strict where a wrong reading
-//! would accept a broken image, and where other parsers may read something else ([`unambiguous`]). What other registries
-//! serve may have further flaws that clients overlook ([`ManifestSource`]).
+//! The parser is lenient where documents differ in practice (unknown fields, `null` for an empty list). It is strict
+//! where a wrong reading would accept a broken image, and where other parsers may read something else
+//! ([`unambiguous`]). Manifests that other registries serve may have further flaws that clients overlook
+//! ([`ManifestSource`]).
 
 mod unambiguous;
 
@@ -21,10 +22,11 @@ pub(super) const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+jso
 pub(super) const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 const DOCKER_LIST: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
+const OCI_ARTIFACT: &str = "application/vnd.oci.artifact.manifest.v1+json";
 
-/// Manifest types besides the four that are parsed. An index may have them as children.
+/// The manifest types that are neither images nor indexes. An index may have manifests of these types as children.
 const OTHER_MANIFESTS: [&str; 3] = [
-    "application/vnd.oci.artifact.manifest.v1+json",
+    OCI_ARTIFACT,
     "application/vnd.docker.distribution.manifest.v1+json",
     "application/vnd.docker.distribution.manifest.v1+prettyjws",
 ];
@@ -52,7 +54,7 @@ const FIELDS: [&str; 11] = [
 ];
 
 /// Types that clients send if they do not know the type of their file. They count as no type.
-const GENERIC: [&str; 3] = ["application/octet-stream", "application/json", "*/*"];
+const GENERIC_TYPES: [&str; 3] = ["application/octet-stream", "application/json", "*/*"];
 
 /// The type of objects in S3 that were stored without one.
 const S3_DEFAULT: &str = "binary/octet-stream";
@@ -74,7 +76,7 @@ pub(crate) struct ManifestDocument {
     pub(crate) either: Vec<Digest>,
     pub(crate) subject: Option<Digest>,
     pub(crate) artifact_type: Option<String>,
-    /// Its annotations, if it has a subject.
+    /// The annotations of the manifest. They are only read if it has a subject.
     pub(crate) annotations: Vec<(String, String)>,
     /// Digests that a document of an unknown type mentions, if it is JSON.
     pub(crate) mentions: Vec<Digest>,
@@ -83,10 +85,11 @@ pub(crate) struct ManifestDocument {
 /// Where a document comes from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum ManifestSource {
-    /// A client, which can correct it.
+    /// A client pushes the document, and can correct it if it is refused.
     #[default]
     Pushed,
-    /// A registry or a backup. Its own `mediaType` counts, and it may lack `schemaVersion`, `config` and sizes.
+    /// A registry or a backup serves the document. The document's own `mediaType` takes precedence over the
+    /// `Content-Type`, and it may lack `schemaVersion`, `config` and sizes.
     Served,
 }
 
@@ -95,57 +98,46 @@ type Reason = String;
 
 impl ManifestDocument {
     /// Parses a document that was pushed with this `Content-Type`, if any.
-    ///
-    /// # Errors
-    /// Why it is not valid.
     pub(crate) fn parse(content_type: Option<&str>, bytes: &[u8]) -> Result<Self, Reason> {
         Self::parse_from(ManifestSource::Pushed, content_type, bytes)
     }
 
-    /// As [`ManifestDocument::parse`], for a document from any source.
+    /// Parses a document that came from `source` with this `Content-Type`, if any.
     pub(crate) fn parse_from(source: ManifestSource, content_type: Option<&str>, bytes: &[u8]) -> Result<Self, Reason> {
         let text = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
         let fields = Fields::parse(text).map(|fields| Fields { source, ..fields });
-        let inner = fields.as_ref().map_or(Ok(None), |fields| read_text("mediaType", fields.media_type))?;
-        let outer = content_type.map(without_parameters).filter(|outer| !outer.is_empty() && !GENERIC.contains(outer));
-        // Static file servers and object stores send what they guess.
-        let is_useful = |outer: &&str| inner.is_none() && *outer != S3_DEFAULT && check_media_type(outer).is_ok();
-        let outer = outer.filter(|outer| source == ManifestSource::Pushed || is_useful(outer));
-        let media_type = match (outer, inner) {
-            (Some(outer), Some(inner)) if outer != inner => {
-                return Err(format!("Content-Type is {outer}, but mediaType in the document is {inner}"));
-            }
-            (Some(outer), _) => outer.to_owned(),
-            (None, Some(inner)) => inner,
-            (None, None) if fields.as_ref().is_ok_and(|fields| is_given(fields.manifests)) => OCI_INDEX.to_owned(),
-            (None, None) => OCI_MANIFEST.to_owned(),
-        };
+        let media_type = choose_media_type(source, content_type, fields.as_ref().ok())?;
         check_media_type(&media_type)?;
+
         let is_image = [OCI_MANIFEST, DOCKER_MANIFEST].contains(&media_type.as_str());
-        let is_known = is_image || [OCI_INDEX, DOCKER_LIST].contains(&media_type.as_str());
-        let mentions = match unambiguous::check(text, if is_known { &FIELDS } else { &[] }) {
-            Ok(_) if text.len() < bytes.len() => return Err("it begins with a byte order mark".into()),
+        let is_index = [OCI_INDEX, DOCKER_LIST].contains(&media_type.as_str());
+        let is_known = is_image || is_index;
+        let known_fields: &[&str] = if is_known { &FIELDS } else { &[] };
+        let has_byte_order_mark = text.len() < bytes.len();
+        let mentions = match unambiguous::check(text, known_fields) {
+            Ok(_) if has_byte_order_mark => return Err("it begins with a byte order mark".into()),
             Ok(mentions) => mentions,
             Err(Flaw::NotJson(reason)) if is_known => return Err(format!("not JSON: {reason}")),
             Err(Flaw::NotJson(_)) => BTreeSet::new(),
             Err(Flaw::Ambiguous(reason)) => return Err(reason),
         };
-        match is_known {
-            true if is_image => Self::image(media_type, &fields?),
-            true => Self::index(media_type, &fields?),
-            // Nothing is known about other documents, and nothing is required of them. The content that they mention is
-            // kept.
-            false if mentions.len() > DESCRIPTORS_MAX => {
-                Err(format!("it mentions more than {DESCRIPTORS_MAX} digests"))
-            }
-            false => {
-                let document = Self { media_type, mentions: mentions.into_iter().collect(), ..Self::default() };
-                match fields {
-                    // ORAS and Notation pushed these before images could have a subject.
-                    Ok(fields) if document.media_type == OTHER_MANIFESTS[0] => document.with_subject(&fields, None),
-                    _ => Ok(document),
-                }
-            }
+        if is_image {
+            return Self::image(media_type, &fields?);
+        }
+        if is_index {
+            return Self::index(media_type, &fields?);
+        }
+
+        // Nothing is known about other documents, and nothing is required of them. The content that they mention is
+        // kept.
+        if mentions.len() > DESCRIPTORS_MAX {
+            return Err(format!("it mentions more than {DESCRIPTORS_MAX} digests"));
+        }
+        let document = Self { media_type, mentions: mentions.into_iter().collect(), ..Self::default() };
+        match fields {
+            // ORAS and Notation pushed artifact manifests before images could have a subject.
+            Ok(fields) if document.media_type == OCI_ARTIFACT => document.with_subject(&fields, None),
+            _ => Ok(document),
         }
     }
 
@@ -156,26 +148,31 @@ impl ManifestDocument {
             return Err("config is missing".into());
         }
         let layers = fields.descriptors("layers", fields.layers)?;
-        let local = layers.iter().filter(|layer| !layer.lies_elsewhere());
+        let local = layers.iter().filter(|layer| !layer.is_foreign_layer());
         let blobs = unique(config.iter().chain(local).map(|blob| blob.digest));
         let document = Self { media_type, blobs, ..Self::default() };
-        document.referring(fields, config.and_then(|config| config.media_type).filter(|kind| !kind.is_empty()))
+        let config_type = config.and_then(|config| config.media_type).filter(|kind| !kind.is_empty());
+        document.with_common_fields(fields, config_type)
     }
 
     fn index(media_type: String, fields: &Fields<'_>) -> Result<Self, Reason> {
         check_absent("config", fields.config, "an index")?;
         check_absent("layers", fields.layers, "an index")?;
-        let entries = fields.descriptors("manifests", Some(fields.manifests.ok_or("manifests is missing")?))?;
-        let of = |manifests: bool| {
-            unique(entries.iter().filter(|entry| entry.is_manifest() == manifests).map(|entry| entry.digest))
-        };
-        Self { media_type, manifests: of(true), either: of(false), ..Self::default() }.referring(fields, None)
+        let list = fields.manifests.ok_or("manifests is missing")?;
+        let entries = fields.descriptors("manifests", Some(list))?;
+        let manifests = unique(entries.iter().filter(|entry| entry.is_manifest()).map(|entry| entry.digest));
+        let either = unique(entries.iter().filter(|entry| !entry.is_manifest()).map(|entry| entry.digest));
+        Self { media_type, manifests, either, ..Self::default() }.with_common_fields(fields, None)
     }
 
-    /// Adds the fields that images and indexes share.
-    fn referring(self, fields: &Fields<'_>, config_type: Option<String>) -> Result<Self, Reason> {
+    /// Checks `schemaVersion`, and adds the other fields that images and indexes share.
+    fn with_common_fields(self, fields: &Fields<'_>, config_type: Option<String>) -> Result<Self, Reason> {
         let version = fields.schema_version.map_or("0", RawValue::get);
-        if version != "2" && (fields.source == ManifestSource::Pushed || !matches!(version, "0" | "2.0" | "\"2\"")) {
+        let is_accepted = match fields.source {
+            ManifestSource::Pushed => version == "2",
+            ManifestSource::Served => matches!(version, "2" | "0" | "2.0" | "\"2\""),
+        };
+        if !is_accepted {
             return Err("schemaVersion is not 2".into());
         }
         self.with_subject(fields, config_type)
@@ -199,6 +196,33 @@ impl ManifestDocument {
     }
 }
 
+/// Chooses the media type of a document from its `Content-Type` and its own `mediaType`. `fields` is `None` if the
+/// document is not a JSON object.
+fn choose_media_type(
+    source: ManifestSource,
+    content_type: Option<&str>,
+    fields: Option<&Fields<'_>>,
+) -> Result<String, Reason> {
+    let in_document = read_text("mediaType", fields.and_then(|fields| fields.media_type))?;
+    let mut in_header =
+        content_type.map(without_parameters).filter(|kind| !kind.is_empty() && !GENERIC_TYPES.contains(kind));
+    if source == ManifestSource::Served {
+        // Static file servers and object stores guess the type that they send.
+        in_header =
+            in_header.filter(|kind| in_document.is_none() && *kind != S3_DEFAULT && check_media_type(kind).is_ok());
+    }
+
+    match (in_header, in_document) {
+        (Some(in_header), Some(in_document)) if in_header != in_document => {
+            Err(format!("Content-Type is {in_header}, but mediaType in the document is {in_document}"))
+        }
+        (Some(in_header), _) => Ok(in_header.to_owned()),
+        (None, Some(in_document)) => Ok(in_document),
+        (None, None) if fields.is_some_and(|fields| is_given(fields.manifests)) => Ok(OCI_INDEX.to_owned()),
+        (None, None) => Ok(OCI_MANIFEST.to_owned()),
+    }
+}
+
 /// A media type without its parameters.
 fn without_parameters(value: &str) -> &str {
     value.split(';').next().unwrap_or_default().trim()
@@ -211,7 +235,7 @@ fn check_media_type(text: &str) -> Result<(), Reason> {
     };
     let lower = text.to_ascii_lowercase();
     match lower.split_once('/') {
-        // Clients such as curl send these by default, or a browser would show them as a page.
+        // These types are either the default of clients such as curl, or types that a browser would show as a page.
         Some(("text" | "image" | "multipart", _) | ("application", "x-www-form-urlencoded")) => {
             Err(format!("{text} is not a manifest type; send a Content-Type such as {OCI_MANIFEST}"))
         }
@@ -225,7 +249,8 @@ fn unique(digests: impl Iterator<Item = Digest>) -> Vec<Digest> {
     digests.filter(|digest| seen.insert(*digest)).collect()
 }
 
-/// A document that is an image to one reader and an index to another would be two things under one digest.
+/// Refuses a field that this kind of document must not have. A document that is an image to one reader and an index to
+/// another would be two things under one digest.
 fn check_absent(name: &str, value: Option<&RawValue>, kind: &str) -> Result<(), Reason> {
     if is_given(value) { Err(format!("{kind} cannot have the field {name}")) } else { Ok(()) }
 }
@@ -234,6 +259,7 @@ fn is_given(value: Option<&RawValue>) -> bool {
     value.is_some_and(|value| value.get() != "null")
 }
 
+/// Deserializes a field as `Some` even if its value is `null`.
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawValue>, D::Error> {
     Deserialize::deserialize(deserializer).map(Some)
 }
@@ -269,18 +295,22 @@ impl<'a> Fields<'a> {
         parsed.map(|Object(fields)| fields).map_err(|error| format!("not a JSON object: {error}"))
     }
 
-    /// Parses the descriptor in the field `at`, if there is one.
-    fn descriptor(&self, at: &str, value: Option<&RawValue>) -> Result<Option<Descriptor>, Reason> {
+    /// Parses a descriptor, if there is one. `path` names its field in errors.
+    fn descriptor(&self, path: &str, value: Option<&RawValue>) -> Result<Option<Descriptor>, Reason> {
         let Some(value) = value else { return Ok(None) };
         if self.source == ManifestSource::Pushed {
-            let Object(descriptor) = read::<Object<Descriptor>>(at, value)?;
-            return if descriptor.size < 0 { Err(format!("{at}: size is negative")) } else { Ok(Some(descriptor)) };
+            let Object(descriptor) = read::<Object<Descriptor>>(path, value)?;
+            if descriptor.size < 0 {
+                return Err(format!("{path}: size is negative"));
+            }
+            return Ok(Some(descriptor));
         }
-        let value: Value = read(at, value)?;
+
+        let value: Value = read(path, value)?;
         // Go writes a descriptor that was never set with empty fields.
         let Some(digest) = value["digest"].as_str().filter(|digest| !digest.is_empty()) else { return Ok(None) };
         let urls = value["urls"].as_array().map(|urls| urls.iter().map(Value::to_string).collect());
-        let digest = digest.parse().map_err(|error| format!("{at}: {error}"))?;
+        let digest = digest.parse().map_err(|error| format!("{path}: {error}"))?;
         Ok(Some(Descriptor {
             media_type: lenient::text(&value, "mediaType").map(str::to_owned),
             digest,
@@ -289,36 +319,41 @@ impl<'a> Fields<'a> {
         }))
     }
 
-    fn descriptors(&self, at: &str, list: Option<&RawValue>) -> Result<Vec<Descriptor>, Reason> {
-        let entries: Option<Vec<&RawValue>> = list.map(|list| read(at, list)).transpose()?.flatten();
+    fn descriptors(&self, path: &str, list: Option<&RawValue>) -> Result<Vec<Descriptor>, Reason> {
+        let Some(list) = list else { return Ok(Vec::new()) };
+        let entries: Option<Vec<&RawValue>> = read(path, list)?;
         let entries = entries.unwrap_or_default();
         if entries.len() > DESCRIPTORS_MAX {
-            return Err(format!("{at} has more than {DESCRIPTORS_MAX} entries"));
+            return Err(format!("{path} has more than {DESCRIPTORS_MAX} entries"));
         }
-        let entry = |(index, entry)| {
-            let at = format!("{at}[{index}]");
-            self.descriptor(&at, Some(entry))?.ok_or_else(|| format!("{at} has no digest"))
-        };
-        entries.into_iter().enumerate().map(entry).collect()
+
+        let mut descriptors = Vec::with_capacity(entries.len());
+        for (index, entry) in entries.into_iter().enumerate() {
+            let path = format!("{path}[{index}]");
+            let descriptor = self.descriptor(&path, Some(entry))?.ok_or_else(|| format!("{path} has no digest"))?;
+            descriptors.push(descriptor);
+        }
+        Ok(descriptors)
     }
 }
 
-/// Parses the value of the field `at`.
-fn read<'a, T: Deserialize<'a>>(at: &str, value: &'a RawValue) -> Result<T, Reason> {
+/// Parses the value of a field. `path` names the field in errors.
+fn read<'a, T: Deserialize<'a>>(path: &str, value: &'a RawValue) -> Result<T, Reason> {
     serde_json::from_str(value.get()).map_err(|error| {
         // The position is relative to this value, so it would mislead.
         let reason = error.to_string();
-        format!("{at}: {}", reason.split(" at line ").next().unwrap_or_default())
+        format!("{path}: {}", reason.split(" at line ").next().unwrap_or_default())
     })
 }
 
-/// A text field. Empty text counts as absent.
-fn read_text(at: &str, value: Option<&RawValue>) -> Result<Option<String>, Reason> {
-    let text: Option<String> = value.map(|value| read(at, value)).transpose()?;
+/// Parses a text field. Empty text counts as absent.
+fn read_text(path: &str, value: Option<&RawValue>) -> Result<Option<String>, Reason> {
+    let text: Option<String> = value.map(|value| read(path, value)).transpose()?;
     Ok(text.filter(|text| !text.is_empty()))
 }
 
-/// Values that are not text are ignored: annotations are for people, and odd ones exist in practice.
+/// Parses annotations. Values that are not text are ignored: annotations are for people, and odd ones exist in
+/// practice.
 fn read_annotations(value: Option<&RawValue>) -> Vec<(String, String)> {
     let annotations: BTreeMap<String, &RawValue> =
         value.and_then(|value| serde_json::from_str(value.get()).ok()).unwrap_or_default();
@@ -331,13 +366,13 @@ fn read_annotations(value: Option<&RawValue>) -> Vec<(String, String)> {
 struct Descriptor {
     media_type: Option<String>,
     digest: Digest,
-    /// Signed, as in clients.
+    /// The size in bytes. It is a signed number, as it is in clients.
     size: i64,
     urls: Option<Vec<String>>,
 }
 
 impl Descriptor {
-    fn lies_elsewhere(&self) -> bool {
+    fn is_foreign_layer(&self) -> bool {
         let kind = self.media_type.as_deref().unwrap_or_default();
         self.urls.as_ref().is_some_and(|urls| !urls.is_empty())
             && FOREIGN_LAYERS.iter().any(|prefix| kind.starts_with(prefix))

@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::content::{self, Content};
 use super::extract::Reference;
 use super::manifest_document::{ManifestDocument, ManifestSource};
+use super::past::PastTag;
 use super::restore::Restore;
 use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci};
 use super::{blocked, condition, nesting, past};
@@ -33,11 +34,11 @@ const OCI_TAG: HeaderName = HeaderName::from_static("oci-tag");
 const TAG_PARAMETERS_MAX: usize = 50;
 
 /// How often a tag is looked up while its manifests keep being deleted.
-const ATTEMPTS: usize = 3;
+const TAG_LOOKUP_ATTEMPTS: usize = 3;
 
 /// The largest manifest, in bytes, that is hashed and parsed on the worker thread. Larger ones would delay other
 /// requests.
-const EXAMINE_INLINE_MAX: usize = 128 * 1024;
+const PARSE_INLINE_MAX: usize = 128 * 1024;
 
 /// `GET` and `HEAD /v2/<name>/manifests/<reference>`
 ///
@@ -49,11 +50,13 @@ pub(crate) async fn get(
     reference: &str,
 ) -> Result<HttpResponse, HttpError> {
     // A reference that cannot be a tag gets the same 404 as an unknown tag.
-    let parsed = Reference::parse(reference).map_err(|error| match reference.contains(':') {
-        true => error,
-        false => HttpError::manifest_unknown(reference),
-    })?;
-    let mut answer = HttpResponse::Ok();
+    let parsed = match Reference::parse(reference) {
+        Ok(parsed) => parsed,
+        Err(error) if reference.contains(':') => return Err(error),
+        Err(_) => return Err(HttpError::manifest_unknown(reference)),
+    };
+
+    let mut response = HttpResponse::Ok();
     let (digest, handout, tag_revision) = match parsed {
         Reference::Tag(tag) => {
             let found = match past::revision(oci, request).await? {
@@ -61,7 +64,7 @@ pub(crate) async fn get(
                 None => by_tag(oci, repository, &tag).await?,
             };
             if let Some(warning) = found.freshness.warning() {
-                answer.insert_header(warning);
+                response.insert_header(warning);
             }
             (found.digest, found.handout, Some(found.revision))
         }
@@ -70,29 +73,33 @@ pub(crate) async fn get(
             (digest, found.ok_or_else(|| unknown(oci, reference))?, None)
         }
     };
+
     let Handout::Granted(grant) = handout else {
         return Err(Box::pin(blocked::refusal(oci, request, repository, digest)).await?);
     };
-    answer.insert_header((FLOTILLA_REVISION, decimal(tag_revision.unwrap_or(grant.revision()))));
+    response.insert_header((FLOTILLA_REVISION, decimal(tag_revision.unwrap_or(grant.revision()))));
     oci.pulls.note(repository.name(), &digest);
-    content::send(oci, request, answer, &grant).await
+    content::send(oci, request, response, &grant).await
 }
 
-struct Tagged {
+/// The manifest that a tag points at.
+struct TaggedManifest {
     digest: Digest,
     handout: Handout,
+    /// The revision at which the tag began to point at the manifest.
     revision: u64,
     freshness: Freshness,
 }
 
-async fn by_tag(oci: &Oci, repository: &Repository, tag: &Tag) -> Result<Tagged, HttpError> {
+/// Looks up the current manifest of a tag.
+async fn by_tag(oci: &Oci, repository: &Repository, tag: &Tag) -> Result<TaggedManifest, HttpError> {
     let freshness = oci.catch_up().await?;
     // Between the two lookups, the tag may move and its old manifest may be deleted. The next attempt finds the new
     // one.
-    for _ in 0..ATTEMPTS {
+    for _ in 0..TAG_LOOKUP_ATTEMPTS {
         let Some(found) = repository.tag(tag)? else { break };
         if let Some(handout) = repository.content(Item::Manifest(found.digest), Purpose::Pull)? {
-            return Ok(Tagged { digest: found.digest, handout, revision: found.revision, freshness });
+            return Ok(TaggedManifest { digest: found.digest, handout, revision: found.revision, freshness });
         }
     }
     Err(freshness.missing(unknown(oci, tag)))
@@ -100,11 +107,11 @@ async fn by_tag(oci: &Oci, repository: &Repository, tag: &Tag) -> Result<Tagged,
 
 /// The manifest of a tag at an earlier revision. A manifest that was deleted since is kept for as long as the revision
 /// can be read.
-async fn by_tag_at(oci: &Oci, repository: &Repository, tag: &Tag, revision: u64) -> Result<Tagged, HttpError> {
+async fn by_tag_at(oci: &Oci, repository: &Repository, tag: &Tag, revision: u64) -> Result<TaggedManifest, HttpError> {
     let absent = || past::tag_did_not_exist(repository, tag, revision).revision(revision);
-    let (began, digest) = past::tag_at(oci, repository, tag, revision).await?.ok_or_else(absent)?;
+    let PastTag { began, digest } = past::tag_at(oci, repository, tag, revision).await?.ok_or_else(absent)?;
     let handout = repository.content(Item::KeptManifest(digest), Purpose::Pull)?.ok_or_else(|| unknown(oci, digest))?;
-    Ok(Tagged { digest, handout, revision: began, freshness: Freshness::Current })
+    Ok(TaggedManifest { digest, handout, revision: began, freshness: Freshness::Current })
 }
 
 fn unknown(oci: &Oci, reference: impl std::fmt::Display) -> HttpError {
@@ -133,6 +140,7 @@ pub(crate) async fn put(
         Some(Ok(text)) => Some(text.to_owned()),
         Some(Err(_)) => return Err(invalid("Content-Type is not ASCII")),
     };
+
     oci.blobs.require_room().await?;
     let limit = oci.config.max_manifest_size.as_u64();
     let pause = oci.config.body_timeout;
@@ -142,44 +150,45 @@ pub(crate) async fn put(
     let bytes =
         read_body(request, payload, limit, pause, &mut memory).await.map_err(|error| error.if_too_large(too_large))?;
     let restore = Restore::of(request)?;
-    let source = restore.map_or(ManifestSource::Pushed, |_| ManifestSource::Served);
-    let (digest, document) = examine(oci, &reference, source, content_type, bytes.clone()).await?;
+    let source = if restore.is_some() { ManifestSource::Served } else { ManifestSource::Pushed };
+    let (digest, document) = verify_and_parse(oci, &reference, source, content_type, bytes.clone()).await?;
 
-    let put = ManifestPut { tags: tags.clone(), condition, ..described(&repository, digest, &bytes, document) };
+    let put = ManifestPut { tags: tags.clone(), condition, ..manifest_put(&repository, digest, &bytes, document) };
     let subject = put.subject;
     nesting::check(request, &put).await?;
     let warning = blocked::warning(oci, &digest, &put.manifests).await?;
     oci.blobs.make_room(&repository, &digest, put.size).await?;
+
     let Restore { is_fetched, is_partial } = restore.unwrap_or_default();
     let is_known = Repository::of(request)?.manifest(&digest)?.is_some();
-    let stored = propose(oci, put, &bytes, |put| command(oci, put, is_fetched, is_partial)).await?;
+    let stored = propose(oci, put, &bytes, |put| store_command(oci, put, is_fetched, is_partial)).await?;
     stored.result.map_err(|refusal| HttpError::from(refusal).revision(stored.revision))?;
-    oci.hot.put(digest, bytes);
-    // A new manifest has the time of its push, and nobody has pulled it yet.
+    oci.body_cache.put(digest, bytes);
+    // Pushing a known manifest again counts as a pull. A new manifest already has the time of its push.
     if is_known {
         oci.pulls.note(&repository, &digest);
     }
 
-    let mut answer = HttpResponse::Created();
-    answer.insert_header((header::LOCATION, checked(format_args!("/v2/{repository}/manifests/{digest}"))));
-    answer.insert_header((DOCKER_CONTENT_DIGEST, checked(digest)));
-    answer.insert_header((FLOTILLA_REVISION, decimal(stored.revision)));
+    let mut response = HttpResponse::Created();
+    response.insert_header((header::LOCATION, checked(format_args!("/v2/{repository}/manifests/{digest}"))));
+    response.insert_header((DOCKER_CONTENT_DIGEST, checked(digest)));
+    response.insert_header((FLOTILLA_REVISION, decimal(stored.revision)));
     if let Some(subject) = subject {
-        answer.insert_header((OCI_SUBJECT, checked(subject)));
+        response.insert_header((OCI_SUBJECT, checked(subject)));
     }
     if let Some(warning) = warning {
-        answer.insert_header((header::WARNING, warning));
+        response.insert_header((header::WARNING, warning));
     }
     if matches!(reference, Reference::Digest(_)) {
-        tags.iter().for_each(|tag| {
-            answer.append_header((OCI_TAG, checked(tag)));
-        });
+        for tag in &tags {
+            response.append_header((OCI_TAG, checked(tag)));
+        }
     }
-    Ok(answer.finish())
+    Ok(response.finish())
 }
 
-/// The command that stores a manifest, without tags. Its body is set when it is proposed.
-fn described(repository: &RepositoryName, digest: Digest, bytes: &Bytes, document: ManifestDocument) -> ManifestPut {
+/// Describes a manifest for the command that stores it, without tags. [`propose`] sets the body.
+fn manifest_put(repository: &RepositoryName, digest: Digest, bytes: &Bytes, document: ManifestDocument) -> ManifestPut {
     ManifestPut {
         repository: repository.clone(),
         digest,
@@ -198,19 +207,21 @@ fn described(repository: &RepositoryName, digest: Digest, bytes: &Bytes, documen
     }
 }
 
-/// The bytes of a manifest, also if it is blocked or only kept for history. They are for the node's own use: what a client gets
-/// comes from [`Repository::content`].
+/// Reads the bytes of a manifest, even if it is blocked or only kept for history. The bytes are for the node's own use:
+/// content for a client comes from [`Repository::content`].
 ///
 /// # Errors
-/// 503 if no node that has them can be reached.
+/// 503 if no node that has the bytes can be reached.
 pub(crate) async fn bytes(oci: &Oci, digest: &Digest, record: &ManifestRecord) -> Result<Bytes, HttpError> {
-    Content { digest: *digest, size: record.size, inline: record.inline, media_type: "", hot: false }.read(oci).await
+    let content =
+        Content { digest: *digest, size: record.size, is_inline: record.inline, media_type: "", cache_file: false };
+    content.read(oci).await
 }
 
 /// How long to wait until this node has applied a manifest that it stored.
-pub(super) const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where a manifest comes from that no client pushes.
+/// Where a manifest comes from if no client pushes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ManifestOrigin {
     /// This registry: its history, or another repository.
@@ -219,7 +230,7 @@ pub(crate) enum ManifestOrigin {
     Upstream,
 }
 
-/// Stores a manifest that no client pushes. With a tag, also moves it, if it meets the condition.
+/// Stores a manifest that no client pushes. If a tag is given and meets its condition, points it at the manifest.
 pub(crate) async fn store(
     oci: &Oci,
     repository: &RepositoryName,
@@ -230,20 +241,27 @@ pub(crate) async fn store(
     origin: ManifestOrigin,
 ) -> Result<(), HttpError> {
     let (_, document) =
-        examine(oci, &Reference::Digest(digest), ManifestSource::Served, media_type, bytes.clone()).await?;
-    let (tags, condition) = tag.map_or((Vec::new(), None), |(tag, condition)| (vec![tag], Some(condition)));
-    let put = ManifestPut { tags, condition, ..described(repository, digest, &bytes, document) };
-    let stored = propose(oci, put, &bytes, |put| command(oci, put, origin == ManifestOrigin::Upstream, false)).await?;
-    // Otherwise, the next client would make this node fetch it again.
-    oci.consensus.wait_applied(stored.revision, APPLIED_WITHIN).await;
+        verify_and_parse(oci, &Reference::Digest(digest), ManifestSource::Served, media_type, bytes.clone()).await?;
+    let mut put = manifest_put(repository, digest, &bytes, document);
+    if let Some((tag, condition)) = tag {
+        put.tags = vec![tag];
+        put.condition = Some(condition);
+    }
+
+    let is_fetched = origin == ManifestOrigin::Upstream;
+    let is_partial = false;
+    let stored = propose(oci, put, &bytes, |put| store_command(oci, put, is_fetched, is_partial)).await?;
+    // Until the manifest is applied here, the next client would make this node fetch it again.
+    oci.consensus.wait_applied(stored.revision, APPLY_TIMEOUT).await;
     stored.result.map(drop).map_err(|refusal| HttpError::from(refusal).revision(stored.revision))
 }
 
-/// What a list of referrers shows for a stored manifest, according to its bytes.
+/// Parses a stored manifest, and returns its entry for a list of referrers.
 pub(super) async fn as_referrer(oci: &Oci, digest: &Digest, record: &ManifestRecord) -> Result<Referrer, HttpError> {
     let bytes = bytes(oci, digest, record).await?;
     let media_type = Some(record.media_type.clone());
-    let (_, document) = examine(oci, &Reference::Digest(*digest), ManifestSource::Served, media_type, bytes).await?;
+    let (_, document) =
+        verify_and_parse(oci, &Reference::Digest(*digest), ManifestSource::Served, media_type, bytes).await?;
     Ok(Referrer {
         media_type: document.media_type,
         size: record.size,
@@ -255,7 +273,7 @@ pub(super) async fn as_referrer(oci: &Oci, digest: &Digest, record: &ManifestRec
 /// Verifies a manifest of another site, and stores it with the command that `command` makes.
 ///
 /// # Errors
-/// Those of a push, except for a refusal, which is in the answer.
+/// The manifest is invalid, or cannot be stored or proposed. A refusal is not an error: the [`Answer`] contains it.
 pub(crate) async fn store_with(
     oci: &Oci,
     repository: &RepositoryName,
@@ -265,8 +283,9 @@ pub(crate) async fn store_with(
     command: impl Fn(Box<ManifestPut>) -> Command,
 ) -> Result<Answer, HttpError> {
     let (_, document) =
-        examine(oci, &Reference::Digest(digest), ManifestSource::Served, Some(media_type), bytes.clone()).await?;
-    propose(oci, described(repository, digest, &bytes, document), &bytes, command).await
+        verify_and_parse(oci, &Reference::Digest(digest), ManifestSource::Served, Some(media_type), bytes.clone())
+            .await?;
+    propose(oci, manifest_put(repository, digest, &bytes, document), &bytes, command).await
 }
 
 /// The tags that a PUT by digest also sets (specification, end-7b).
@@ -287,7 +306,7 @@ fn tag_parameters(request: &HttpRequest) -> Result<Vec<Tag>, HttpError> {
 }
 
 /// Checks the bytes against their reference and parses them.
-async fn examine(
+async fn verify_and_parse(
     oci: &Oci,
     reference: &Reference,
     source: ManifestSource,
@@ -299,8 +318,9 @@ async fn examine(
         Reference::Digest(digest) => Some(*digest),
     };
     let size = bytes.len();
-    let examine = move || {
-        let digest = Digest::of(named.map_or(Algorithm::Sha256, |digest| digest.algorithm()), &bytes);
+    let parse = move || {
+        let algorithm = named.map_or(Algorithm::Sha256, |digest| digest.algorithm());
+        let digest = Digest::of(algorithm, &bytes);
         if named.is_some_and(|named| named != digest) {
             return Err(HttpError::bad_request(
                 Code::DigestInvalid,
@@ -310,13 +330,14 @@ async fn examine(
         let document = ManifestDocument::parse_from(source, content_type.as_deref(), &bytes).map_err(invalid)?;
         Ok((digest, document))
     };
-    if size <= EXAMINE_INLINE_MAX {
-        return examine();
+    if size <= PARSE_INLINE_MAX {
+        return parse();
     }
+
     let memory = oci.memory_to_read(size).await?;
     blocking_http(move || {
         let _memory = memory;
-        examine()
+        parse()
     })
     .await
 }
@@ -325,8 +346,9 @@ fn invalid(reason: impl std::fmt::Display) -> HttpError {
     HttpError::bad_request(Code::ManifestInvalid, format!("the manifest is not valid: {reason}"))
 }
 
-/// The command for a manifest. At a level that cannot record where it came from, or that it is partial, it counts as pushed.
-fn command(oci: &Oci, put: Box<ManifestPut>, is_fetched: bool, is_partial: bool) -> Command {
+/// Chooses the command that stores a manifest. If the cluster's level cannot record that the manifest is fetched or
+/// partial, the manifest counts as pushed.
+fn store_command(oci: &Oci, put: Box<ManifestPut>, is_fetched: bool, is_partial: bool) -> Command {
     let level = oci.consensus.level();
     if is_partial && level >= level::PARTIAL_RESTORE {
         Command::RestorePartialManifest { put, is_fetched }
@@ -348,10 +370,10 @@ async fn propose(
         let command = command(Box::new(ManifestPut { body, ..put.clone() }));
         async { Ok(oci.consensus.propose(Uuid::new_v4(), command).await?) }
     };
-    match put.size <= INLINE_BODY_MAX {
-        true => with_body(Body::Inline(bytes.clone())).await,
-        false => oci.blobs.store(&put.repository, bytes.clone(), &put.digest).await?.commit(with_body).await,
+    if put.size <= INLINE_BODY_MAX {
+        return with_body(Body::Inline(bytes.clone())).await;
     }
+    oci.blobs.store(&put.repository, bytes.clone(), &put.digest).await?.commit(with_body).await
 }
 
 /// `DELETE /v2/<name>/manifests/<reference>`: by tag, deletes only the tag; by digest, deletes the manifest and all its

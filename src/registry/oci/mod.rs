@@ -41,7 +41,7 @@ use crate::registry::uploads::Uploads;
 use crate::registry::view::Repository;
 
 /// How many tags are read at a time.
-const TAGS_READ: usize = 1000;
+const TAGS_PER_BATCH: usize = 1000;
 
 /// The most memory for request bodies that are read whole, in bytes.
 const BODIES_MAX: usize = 64 << 20;
@@ -53,26 +53,27 @@ const DOCUMENTS_MAX: usize = 64 << 20;
 const LISTS_MAX: usize = 64 << 20;
 
 /// The memory for parsing a document, as a multiple of its size. A document of many small keys needs this much.
-const EXAMINE_MEMORY: usize = 12;
+const PARSE_MEMORY_FACTOR: usize = 12;
 
-/// What the handlers of the Distribution API share.
+/// The state that the handlers of the Distribution API share.
 pub(crate) struct Oci {
     consensus: Consensus,
     blobs: Blobs,
     uploads: Uploads,
     config: Arc<Config>,
     in_force: InForce,
-    hot: content::HotBodies,
+    body_cache: content::BodyCache,
     pulls: Pulls,
     /// Memory for request bodies that are read whole.
     pub(crate) bodies: Budget,
+    /// Memory for parsing documents.
     documents: Budget,
     /// Memory for lists that are sent.
     pub(crate) lists: Budget,
 }
 
 impl Oci {
-    /// Starts with an empty cache.
+    /// Creates the shared state, with an empty cache of bodies.
     pub(crate) fn new(uploads: Uploads, pulls: Pulls, in_force: InForce) -> Self {
         let blobs = uploads.blobs().clone();
         Self {
@@ -81,7 +82,7 @@ impl Oci {
             blobs,
             uploads,
             in_force,
-            hot: content::HotBodies::new(),
+            body_cache: content::BodyCache::new(),
             pulls,
             bodies: Budget::new(BODIES_MAX),
             documents: Budget::new(DOCUMENTS_MAX),
@@ -92,15 +93,15 @@ impl Oci {
     /// Reserves the memory for parsing a document of this size in bytes.
     ///
     /// # Errors
-    /// 429 if other requests hold it for too long.
+    /// 429 if other requests hold the memory for too long.
     pub(crate) async fn memory_to_read(&self, size: usize) -> Result<Share, HttpError> {
-        self.memory_for(size.saturating_mul(EXAMINE_MEMORY)).await
+        self.memory_for(size.saturating_mul(PARSE_MEMORY_FACTOR)).await
     }
 
     /// Reserves this many bytes of the memory for parsing documents.
     ///
     /// # Errors
-    /// 429 if other requests hold it for too long.
+    /// 429 if other requests hold the memory for too long.
     pub(crate) async fn memory_for(&self, bytes: usize) -> Result<Share, HttpError> {
         self.documents.wait(bytes).await
     }
@@ -108,9 +109,10 @@ impl Oci {
     /// The bytes of a manifest or a small blob that is stored as a file.
     ///
     /// # Errors
-    /// 503 if no node that has them can be reached.
+    /// 503 if no node that has the file can be reached.
     pub(crate) async fn read_file(&self, digest: &Digest, size: u64) -> Result<Bytes, HttpError> {
-        content::Content { digest: *digest, size, inline: false, media_type: "", hot: false }.read(self).await
+        let content = content::Content { digest: *digest, size, is_inline: false, media_type: "", cache_file: false };
+        content.read(self).await
     }
 
     /// Waits until local state is as new as this call. Without a quorum, the result is [`Freshness::Stale`], and local
@@ -121,36 +123,36 @@ impl Oci {
 
     /// Looks something up by digest. If local state has it, that is enough, because a removal is only acknowledged once
     /// every reachable node has applied it. If not, looks again after a read barrier.
-    async fn find<T>(&self, look: impl Fn() -> Result<Option<T>, HttpError>) -> Result<Option<T>, HttpError> {
-        if let Some(found) = look()? {
+    async fn find<T>(&self, lookup: impl Fn() -> Result<Option<T>, HttpError>) -> Result<Option<T>, HttpError> {
+        if let Some(found) = lookup()? {
             return Ok(Some(found));
         }
         self.consensus.read_barrier().await?;
-        look()
+        lookup()
     }
 
-    /// Why a removal would be refused, if it would. Checked before proposing, or anyone could make the log grow.
-    fn nothing_to_remove(repository: &Repository, command: &Command) -> Result<Option<Refusal>, HttpError> {
-        let (is_there, refusal) = match command {
-            Command::DeleteTag { tag, condition: None, .. } => (repository.tag(tag)?.is_some(), Refusal::TagUnknown),
-            Command::DeleteManifest { digest, .. } => {
-                (repository.manifest(digest)?.is_some(), Refusal::ManifestUnknown)
+    /// The refusal that a removal would get because there is nothing to remove. It is checked before proposing, because
+    /// otherwise anyone could make the log grow.
+    fn removal_refusal(repository: &Repository, command: &Command) -> Result<Option<Refusal>, HttpError> {
+        let refusal = match command {
+            Command::DeleteTag { tag, condition: None, .. } if repository.tag(tag)?.is_none() => Refusal::TagUnknown,
+            Command::DeleteManifest { digest, .. } if repository.manifest(digest)?.is_none() => {
+                Refusal::ManifestUnknown
             }
-            Command::UnlinkBlob { digest, .. } => (repository.link(digest)?.is_some(), Refusal::BlobUnknown),
+            Command::UnlinkBlob { digest, .. } if repository.link(digest)?.is_none() => Refusal::BlobUnknown,
             _ => return Ok(None),
         };
-        Ok(match is_there {
-            true => None,
-            false if repository.exists()? => Some(refusal),
-            false => Some(Refusal::RepositoryUnknown),
-        })
+        if !repository.exists()? {
+            return Ok(Some(Refusal::RepositoryUnknown));
+        }
+        Ok(Some(refusal))
     }
 
-    /// Checks that no rule makes a tag of this repository immutable, or, with `digest`, a tag of this manifest. Log entries
-    /// also refuse to delete such a tag, but by then earlier entries may have deleted others.
+    /// Checks that no tag of a repository is immutable. With `digest`, only checks the tags of that manifest. Apply
+    /// also refuses to delete an immutable tag, but by then earlier log entries may have deleted other tags.
     ///
     /// # Errors
-    /// There is such a tag, or no quorum.
+    /// 403 if a tag is immutable, 503 without a quorum.
     pub(crate) async fn check_deletable(
         &self,
         repository: &Repository,
@@ -159,25 +161,27 @@ impl Oci {
         self.consensus.read_barrier().await?;
         let rules = self.consensus.rules();
         let repository = repository.clone();
-        let look = move || {
+        let find_immutable_tag = move || {
             let mut after = None::<Tag>;
             loop {
                 let tags = match &digest {
-                    Some(digest) => repository.tags_of(digest, after.as_ref(), TAGS_READ)?,
-                    None => repository.tags(after.as_ref().map(Tag::as_str), TAGS_READ)?,
+                    Some(digest) => repository.tags_of(digest, after.as_ref(), TAGS_PER_BATCH)?,
+                    None => repository.tags(after.as_ref().map(Tag::as_str), TAGS_PER_BATCH)?,
                 };
                 let Some(last) = tags.last() else { return Ok::<_, StorageError>(None) };
-                if let Some((tag, rule)) =
-                    tags.iter().find_map(|tag| Some((tag, rules.immutable(repository.name(), tag)?)))
-                {
-                    let tag = tag.clone();
-                    let rule = rule.to_owned();
-                    return Ok(Some(Refusal::TagImmutable { repository: repository.name().clone(), tag, rule }));
+                for tag in &tags {
+                    if let Some(rule) = rules.immutable(repository.name(), tag) {
+                        return Ok(Some(Refusal::TagImmutable {
+                            repository: repository.name().clone(),
+                            tag: tag.clone(),
+                            rule: rule.to_owned(),
+                        }));
+                    }
                 }
                 after = Some(last.clone());
             }
         };
-        match blocking_http(look).await? {
+        match blocking_http(find_immutable_tag).await? {
             Some(refusal) => Err(HttpError::from(refusal).revision(self.consensus.applied_index())),
             None => Ok(()),
         }
@@ -186,12 +190,13 @@ impl Oci {
     /// Proposes a removal and waits until no reachable node returns the removed content. A manifest with many tags
     /// takes several log entries. After an interruption, a repeated request removes the rest.
     async fn remove(&self, repository: &Repository, command: Command) -> Result<HttpResponse, HttpError> {
-        if Self::nothing_to_remove(repository, &command)?.is_some() {
+        if Self::removal_refusal(repository, &command)?.is_some() {
             self.consensus.read_barrier().await?;
-            if let Some(refusal) = Self::nothing_to_remove(repository, &command)? {
+            if let Some(refusal) = Self::removal_refusal(repository, &command)? {
                 return Err(HttpError::from(refusal).revision(self.consensus.applied_index()));
             }
         }
+
         let mut has_begun = false;
         let revision = loop {
             let Answer { revision, result } = self.consensus.propose(Uuid::new_v4(), command.clone()).await?;
@@ -208,10 +213,7 @@ impl Oci {
     }
 }
 
-/// Handles a request that the guard has let through.
-///
-/// # Errors
-/// Those that the specification defines for the request.
+/// Handles a request to the Distribution API that the guard has let through.
 pub(crate) async fn serve(
     oci: &Oci,
     request: &HttpRequest,
@@ -219,7 +221,7 @@ pub(crate) async fn serve(
     payload: Payload,
 ) -> Result<HttpResponse, HttpError> {
     let repository = || Repository::of(request);
-    // Pulls are the most frequent requests. Their futures would be as large as the largest one here if that was not boxed.
+    // A future is as large as its largest branch. Pulls are the most frequent requests, so the others are boxed.
     match (request.method().as_str(), route) {
         ("GET" | "HEAD", Route::Base) => Ok(base()),
         ("GET" | "HEAD", Route::Catalog) => Box::pin(tags::list_repositories(oci, request)).await,

@@ -13,10 +13,8 @@ use crate::registry::view::Repository;
 /// The most indexes inside each other. Build tools use one or two.
 const NESTING_MAX: usize = 32;
 
-/// Checks a manifest that a client pushes. One that the repository holds, or that comes from a backup, may have any depth.
-///
-/// # Errors
-/// 400 if it is nested too deeply.
+/// Refuses a pushed index with 400 if it is nested too deeply. An index that the repository already holds, or that
+/// comes from a backup, may have any depth.
 pub(super) async fn check(request: &HttpRequest, put: &ManifestPut) -> Result<(), HttpError> {
     let entries: BTreeSet<Digest> = put.manifests.iter().chain(&put.either).copied().collect();
     if entries.is_empty() || Restore::of(request)?.is_some() {
@@ -31,6 +29,7 @@ pub(super) async fn check(request: &HttpRequest, put: &ManifestPut) -> Result<()
     Ok(())
 }
 
+/// Whether `index` is new and has too many levels below it. `level` starts as its entries. Does blocking I/O.
 fn is_too_deep(repository: &Repository, index: Digest, mut level: BTreeSet<Digest>) -> Result<bool, StorageError> {
     let images = repository.images();
     for _ in 0..NESTING_MAX {

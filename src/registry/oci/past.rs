@@ -10,11 +10,20 @@ use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::query;
 use crate::registry::view::Repository;
 
-/// The revision that a request asks for, after it has been applied here. The state at a revision never changes, so no
-/// quorum is needed if this node has already applied it.
+/// The state of a tag at an earlier revision.
+pub(crate) struct PastTag {
+    /// The revision at which the tag began to point at the manifest.
+    pub(crate) began: u64,
+    /// The manifest that the tag pointed at.
+    pub(crate) digest: Digest,
+}
+
+/// Returns the revision that a request asks for, once this node has applied it. The state at a revision never changes,
+/// so no quorum is needed if this node has already applied it.
 ///
 /// # Errors
-/// 400 if it is not a revision or does not exist yet, 410 if it is no longer kept, 503 if that is not known.
+/// 400 if the parameter is not a number or the revision does not exist yet, 410 if the revision is no longer kept, 503
+/// if there is no quorum to say whether it exists.
 pub(crate) async fn revision(oci: &Oci, request: &HttpRequest) -> Result<Option<u64>, HttpError> {
     let Some(text) = query(request, "revision") else { return Ok(None) };
     let revision: u64 = text
@@ -33,7 +42,7 @@ pub(crate) async fn reach(oci: &Oci, revision: u64) -> Result<(), HttpError> {
 /// Makes sure that a revision has been applied here.
 ///
 /// # Errors
-/// 400 if it does not exist yet, 503 if that is not known.
+/// 400 if the revision does not exist yet, 503 if there is no quorum to say whether it exists.
 pub(crate) async fn wait_for(oci: &Oci, revision: u64) -> Result<(), HttpError> {
     if revision > oci.consensus.applied_index() {
         oci.consensus.read_barrier().await?;
@@ -47,34 +56,34 @@ pub(crate) async fn wait_for(oci: &Oci, revision: u64) -> Result<(), HttpError> 
 /// Makes sure that a revision is still kept. Anything that was read of it before this call is then complete.
 ///
 /// # Errors
-/// 410 if it is no longer kept.
+/// 410 if the revision is no longer kept.
 pub(crate) fn still_kept(oci: &Oci, revision: u64) -> Result<(), HttpError> {
     let oldest = oci.oldest_revision()?;
     if revision < oldest { Err(forgotten(revision, oldest)) } else { Ok(()) }
 }
 
-/// 404: a tag was not there at that revision.
+/// 404: the tag did not exist at the revision.
 pub(crate) fn tag_did_not_exist(repository: &Repository, tag: &Tag, revision: u64) -> HttpError {
     let message = format!("{repository}:{tag} did not exist at revision {revision}");
     HttpError::not_found(Code::ManifestUnknown, message)
 }
 
-/// The digest that a tag pointed at when a [reached](reach) revision was current, and the revision at which that began.
-/// `None` if the tag did not exist.
+/// Looks up a tag at a revision for which [`reach`] has succeeded. Returns `None` if the tag did not exist.
 ///
 /// # Errors
-/// Damaged data, 410 if the revision is no longer kept, or the node is stopping.
+/// 410 if the revision is no longer kept, 500 if data is damaged, 503 if the node is stopping.
 pub(crate) async fn tag_at(
     oci: &Oci,
     repository: &Repository,
     tag: &Tag,
     revision: u64,
-) -> Result<Option<(u64, Digest)>, HttpError> {
+) -> Result<Option<PastTag>, HttpError> {
     let repository = repository.clone();
     let tag = tag.clone();
     let found = blocking_http(move || repository.tag_at(&tag, revision)).await?;
     still_kept(oci, revision)?;
-    Ok(found.and_then(|(began, version)| Some((began, version.digest?))))
+    let Some((began, version)) = found else { return Ok(None) };
+    Ok(version.digest.map(|digest| PastTag { began, digest }))
 }
 
 /// 410: the revision is no longer kept.

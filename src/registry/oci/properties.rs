@@ -3,12 +3,14 @@
 use actix_web::http::header::HeaderValue;
 use flotilla_raft::RepositoryName;
 
+use super::condition;
 use super::content::ranges::{self, RequestedRanges};
 use super::extract::Reference;
 use super::manifest_document::{DESCRIPTORS_MAX, ManifestDocument};
-use super::{condition, uploads};
+use super::uploads::content_range::ChunkRange;
 use crate::http::route::Route;
 
+/// Checks that a parsed path has a repository name that fits in a header, and a reference that survives a round trip.
 /// Returns the name of the repository.
 pub(crate) fn path(text: &str) -> Option<RepositoryName> {
     let route = Route::parse(text).ok()?;
@@ -40,14 +42,16 @@ pub(crate) fn range(text: &str, size: u64) {
 }
 
 pub(crate) fn content_range(text: &str) {
-    if let Some((first, length)) = uploads::parse_content_range(text) {
+    if let Some(range) = ChunkRange::parse(text) {
+        let first = range.first();
+        let length = range.length();
         assert!(length >= 1 && first.checked_add(length - 1).is_some());
     }
 }
 
 pub(crate) fn manifest(content_type: Option<&str>, bytes: &[u8]) {
     let Ok(document) = ManifestDocument::parse(content_type, bytes) else { return };
-    // It is sent as a header later.
+    // The media type is sent as a header later.
     assert!(HeaderValue::try_from(document.media_type.as_str()).is_ok(), "{:?}", document.media_type);
     assert!(document.blobs.len() <= DESCRIPTORS_MAX + 1);
     assert!(document.manifests.len() + document.either.len() <= DESCRIPTORS_MAX);

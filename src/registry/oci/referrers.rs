@@ -31,7 +31,7 @@ const PAGE_BYTES: usize = 2 << 20;
 const PAGE_MEMORY: usize = 16 << 20;
 
 /// The most rows that one request examines to find those that match its filter.
-const LOOK_MAX: usize = 10_000;
+const SCAN_MAX: usize = 10_000;
 
 /// `GET` and `HEAD /v2/<name>/referrers/<digest>`
 pub(crate) async fn list(
@@ -46,30 +46,30 @@ pub(crate) async fn list(
 
     let freshness = oci.catch_up().await?;
     let revision = oci.consensus.applied_index();
-    let read = repository.clone();
+    let reader = repository.clone();
     let wanted = types.clone();
-    // First, or the waiting requests of one client would hold all the memory.
+    // The turn is taken before the memory. Otherwise, the waiting requests of one client would hold all the memory.
     let turn = fairness::turn().await?;
     let memory = oci.documents.wait(PAGE_MEMORY).await?;
     let page = blocking_in_turn(turn, move || {
         // The lookup continues if the client disconnects, and holds its memory until it ends.
         let _memory = memory;
-        Page::read(&read, &subject, after, &wanted)
+        Page::read(&reader, &subject, after, &wanted)
     });
     let mut page = page.await?;
 
-    let mut answer = HttpResponse::Ok();
-    answer.insert_header((CONTENT_TYPE, OCI_INDEX)).insert_header((FLOTILLA_REVISION, decimal(revision)));
+    let mut response = HttpResponse::Ok();
+    response.insert_header((CONTENT_TYPE, OCI_INDEX)).insert_header((FLOTILLA_REVISION, decimal(revision)));
     if !types.is_empty() {
-        answer.insert_header((OCI_FILTERS_APPLIED, "artifactType"));
+        response.insert_header((OCI_FILTERS_APPLIED, "artifactType"));
     }
     if let Some(warning) = freshness.warning() {
-        answer.insert_header(warning);
+        response.insert_header(warning);
     }
     if let Some(next) = page.next.take() {
-        answer.insert_header((LINK, link(repository.name(), &subject, &types, &next)));
+        response.insert_header((LINK, link(repository.name(), &subject, &types, &next)));
     }
-    Ok(answer.body(oci.lists.share().hold(page.index())?))
+    Ok(response.body(oci.lists.share().hold(page.index())?))
 }
 
 /// One page of an index as text, and the digest after which the next page begins.
@@ -81,8 +81,10 @@ struct Page {
 }
 
 impl Page {
-    /// An index under the referrers tag («Enabling the Referrers API») need not be read. A manifest in it is found by
-    /// its own `subject`, or does not refer to this subject.
+    /// Reads the referrers of `subject` that come after `after` and have one of `types`, or any type if that is empty.
+    ///
+    /// An index under the referrers tag («Enabling the Referrers API») need not be read. A manifest in such an index is
+    /// found by its own `subject`, or does not refer to this subject.
     fn read(
         repository: &Repository,
         subject: &Digest,
@@ -91,20 +93,28 @@ impl Page {
     ) -> Result<Self, StorageError> {
         let mut page = Self::default();
         let mut last = after;
-        let mut looked = 0;
+        let mut scanned = 0;
         repository.referrers(subject, after.as_ref(), |digest, referrer| {
             let is_wanted = is_wanted(types, referrer.artifact_type.as_deref());
-            if looked == LOOK_MAX || is_wanted && page.add(&descriptor(&digest, referrer)).is_break() {
+            let flow = if scanned == SCAN_MAX {
+                ControlFlow::Break(())
+            } else if is_wanted {
+                page.add(&descriptor(&digest, referrer))
+            } else {
+                ControlFlow::Continue(())
+            };
+            if flow.is_break() {
                 page.next = last;
-                return ControlFlow::Break(());
+                return flow;
             }
-            looked += 1;
+            scanned += 1;
             last = Some(digest);
             ControlFlow::Continue(())
         })?;
         Ok(page)
     }
 
+    /// Adds a descriptor, or breaks if the page is full. The first descriptor is always added, whatever its size.
     fn add(&mut self, descriptor: &str) -> ControlFlow<()> {
         let is_full = self.count == PAGE_MAX || self.descriptors.len() + descriptor.len() > PAGE_BYTES;
         if is_full && self.count > 0 {
@@ -125,7 +135,7 @@ impl Page {
 }
 
 fn is_wanted(types: &[String], artifact_type: Option<&str>) -> bool {
-    types.is_empty() || artifact_type.is_some_and(|is| types.iter().any(|wanted| wanted == is))
+    types.is_empty() || artifact_type.is_some_and(|actual| types.iter().any(|wanted| wanted == actual))
 }
 
 fn descriptor(digest: &Digest, referrer: Referrer) -> String {
@@ -146,6 +156,7 @@ fn descriptor(digest: &Digest, referrer: Referrer) -> String {
     serde_json::to_string(&descriptor).expect("texts and numbers become JSON")
 }
 
+/// The `Link` header for the page after `last`, with the same filters.
 fn link(repository: &RepositoryName, subject: &Digest, types: &[String], last: &Digest) -> HeaderValue {
     let filters: String = types.iter().map(|kind| format!("artifactType={}&", encoded(kind))).collect();
     let last = last.to_string();

@@ -9,14 +9,15 @@ use crate::http::request::{client, query};
 /// An administrator's request with `?restore=true`. It may write to the repository of an upstream.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Restore {
-    /// `fetched=true`: it came from an upstream, so it may be evicted.
+    /// `fetched=true`: the manifest came from an upstream, so it may be evicted.
     pub(crate) is_fetched: bool,
     /// `partial=true`: the exported repository did not hold everything that the manifest names.
     pub(crate) is_partial: bool,
 }
 
 impl Restore {
-    /// `None` for an ordinary push. That includes the imports of other users, who may import whatever they may push.
+    /// Reads the restore parameters of a request. Returns `None` for an ordinary push. An import by a user who is not
+    /// an administrator is an ordinary push, so such users may import whatever they may push.
     ///
     /// # Errors
     /// 500 if the client was not identified.
@@ -28,7 +29,7 @@ impl Restore {
         Ok(Some(Self { is_fetched: is_set("fetched"), is_partial: is_set("partial") }))
     }
 
-    /// A path with the parameters of this request.
+    /// Appends the restore parameters to the query of a path.
     pub(crate) fn added_to(self, path: &str) -> String {
         let separator = if path.contains('?') { '&' } else { '?' };
         let fetched = if self.is_fetched { "&fetched=true" } else { "" };

@@ -7,16 +7,17 @@ use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::manifest_document::DESCRIPTORS_MAX;
-use super::manifests::{self, APPLIED_WITHIN, ManifestOrigin};
+use super::manifests::{self, APPLY_TIMEOUT, ManifestOrigin};
+use super::past::PastTag;
 use super::{Oci, past};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::registry::view::Repository;
 
-/// The most manifests that a rollback brings back, because other entries wait while it is applied: the largest index with its
-/// entries.
+/// The most manifests that a rollback brings back: enough for the largest index with its entries. There is a limit
+/// because other log entries wait while the rollback is applied.
 const MANIFESTS_MAX: usize = DESCRIPTORS_MAX + 1;
 
-/// The most referrers that a rollback reads again. Apply refuses it if it needs more.
+/// The most referrers that a rollback reads again. Apply refuses a rollback that needs more.
 const REFERRERS_MAX: usize = 100;
 
 /// The result of a rollback.
@@ -30,7 +31,8 @@ pub(crate) struct MovedTag {
 /// Points a tag at the same manifest as at an earlier revision, if the tag meets the condition.
 ///
 /// # Errors
-/// 404 if the tag did not exist then or its image is no longer kept, 410 if the revision is no longer kept, and those of a push.
+/// 404 if the tag did not exist at that revision or its image is no longer kept, 410 if the revision is no longer kept.
+/// A rollback can also be refused for the same reasons as a push.
 pub(crate) async fn roll_back(
     oci: &Oci,
     repository: &Repository,
@@ -40,18 +42,20 @@ pub(crate) async fn roll_back(
 ) -> Result<MovedTag, HttpError> {
     oci.consensus.read_barrier().await?;
     past::reach(oci, to_revision).await?;
-    let Some((_, digest)) = past::tag_at(oci, repository, &tag, to_revision).await? else {
+    let Some(PastTag { digest, .. }) = past::tag_at(oci, repository, &tag, to_revision).await? else {
         if repository.deletion()?.is_some_and(|deletion| to_revision < deletion.ended) {
             let message = format!("{repository} was deleted: run `flotilla repository restore {repository}` first");
             return Err(HttpError::not_found(Code::ManifestUnknown, message));
         }
         return Err(past::tag_did_not_exist(repository, &tag, to_revision));
     };
-    let read = repository.clone();
-    let deleted = blocking_http(move || deleted_parts(&read, digest)).await?;
+
+    let reader = repository.clone();
+    let deleted = blocking_http(move || deleted_parts(&reader, digest)).await?;
     if deleted.is_empty() && repository.manifest(&digest)?.is_none() {
         return Err(HttpError::manifest_unknown(digest).revision(oci.consensus.applied_index()));
     }
+
     let name = repository.name().clone();
     let command = if oci.consensus.level() >= level::PRECONDITIONS {
         if deleted.len() > MANIFESTS_MAX {
@@ -73,6 +77,7 @@ pub(crate) async fn roll_back(
         }
         Command::MoveTags(vec![TagChange { repository: name, tag, digest: Some(digest), condition }])
     };
+
     let answer = oci.consensus.propose(Uuid::new_v4(), command).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
     Ok(MovedTag { revision: answer.revision, digest })
@@ -89,17 +94,18 @@ fn deleted_parts(repository: &Repository, image: Digest) -> Result<Vec<(Digest, 
     Ok(parts)
 }
 
-/// The entries in lists of referrers that were not kept when these manifests were deleted.
+/// Rebuilds the referrer entries of the deleted manifests whose entries were not kept.
 async fn lost_referrers(oci: &Oci, deleted: &[(Digest, FormerManifest)]) -> Result<Vec<(Digest, Referrer)>, HttpError> {
     let mut referrers = Vec::new();
-    for (digest, former) in deleted.iter().filter(|(_, former)| !former.can_be_listed()).take(REFERRERS_MAX) {
+    let lost = deleted.iter().filter(|(_, former)| !former.can_be_listed());
+    for (digest, former) in lost.take(REFERRERS_MAX) {
         referrers.push((*digest, manifests::as_referrer(oci, digest, &former.record).await?));
     }
     Ok(referrers)
 }
 
-/// Why apply would refuse to move the tag now. Below [`level::PRECONDITIONS`], a rollback takes several log entries. Only the last
-/// one checks this, and by then the image is back.
+/// Why apply would refuse to move the tag in the current state. Below [`level::PRECONDITIONS`], a rollback takes
+/// several log entries. Only the last entry checks the tag, and by then the image has already been brought back.
 fn expected_refusal(
     oci: &Oci,
     repository: &Repository,
@@ -122,24 +128,16 @@ fn expected_refusal(
 
 /// Stores one deleted manifest again.
 async fn restore(oci: &Oci, repository: &Repository, digest: Digest, former: FormerManifest) -> Result<(), HttpError> {
-    // Only this brings back blobs that were deleted as well.
+    // Only an undo step brings back blobs that were deleted as well.
     if oci.consensus.level() >= level::UNDO {
         let step = UndoStep { repository: repository.name().clone(), action: UndoAction::Revive(digest) };
         let answer = oci.consensus.propose(Uuid::new_v4(), Command::Undo(vec![step])).await?;
-        oci.consensus.wait_applied(answer.revision, APPLIED_WITHIN).await;
+        oci.consensus.wait_applied(answer.revision, APPLY_TIMEOUT).await;
         if repository.manifest(&digest)?.is_some() {
             return Ok(());
         }
     }
     let bytes = manifests::bytes(oci, &digest, &former.record).await?;
-    manifests::store(
-        oci,
-        repository.name(),
-        None,
-        digest,
-        Some(former.record.media_type),
-        bytes,
-        ManifestOrigin::Registry,
-    )
-    .await
+    let media_type = Some(former.record.media_type);
+    manifests::store(oci, repository.name(), None, digest, media_type, bytes, ManifestOrigin::Registry).await
 }

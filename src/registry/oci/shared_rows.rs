@@ -11,23 +11,28 @@ impl Oci {
     /// Checks that a manifest may be sent to a client.
     ///
     /// # Errors
-    /// 403 with the reason if it is blocked.
+    /// 403 with the reason if the manifest is blocked.
     pub(crate) fn check_not_blocked(&self, digest: &Digest) -> Result<(), HttpError> {
-        self.block_refusal(digest)?.map_or(Ok(()), |refusal| Err(blocked::denied(refusal, digest)))
+        match self.block_refusal(digest)? {
+            Some(refusal) => Err(blocked::denied(refusal, digest)),
+            None => Ok(()),
+        }
     }
 
-    /// The first of these manifests that is blocked. An index can list thousands.
+    /// Finds the first blocked manifest in `digests`. Runs on a blocking thread, because an index can list thousands.
     pub(super) async fn first_blocked(&self, digests: &[Digest]) -> Result<Option<Digest>, HttpError> {
         if digests.is_empty() {
             return Ok(None);
         }
         let registry = self.consensus.registry().clone();
         let digests = digests.to_vec();
-        blocking_http(move || {
-            digests
-                .into_iter()
-                .find_map(|digest| Some(registry.blocked_by(&digest).transpose()?.map(|_| digest)))
-                .transpose()
+        blocking_http(move || -> Result<Option<Digest>, StorageError> {
+            for digest in digests {
+                if registry.blocked_by(&digest)?.is_some() {
+                    return Ok(Some(digest));
+                }
+            }
+            Ok(None)
         })
         .await
     }
@@ -37,7 +42,7 @@ impl Oci {
         Ok(self.consensus.registry().blocked_by(digest)?.is_some())
     }
 
-    /// What a client is told about a manifest that is blocked; `None` if it is not.
+    /// The message that tells a client why a manifest is blocked; `None` if the manifest is not blocked.
     pub(crate) fn block_refusal(&self, digest: &Digest) -> Result<Option<String>, StorageError> {
         let registry = self.consensus.registry();
         let Some(name) = registry.blocked_by(digest)? else { return Ok(None) };

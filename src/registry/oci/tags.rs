@@ -20,11 +20,11 @@ const PAGE_MAX: usize = 10_000;
 /// `GET /v2/_catalog`: the repositories that the client may pull.
 pub(crate) async fn list_repositories(oci: &Oci, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
     let view = View::of(request)?;
-    let look = move |after: Option<&str>, limit: usize| {
+    let read_page = move |after: Option<&str>, limit: usize| {
         Ok(Some(view.catalog(after, limit)?.into_iter().map(String::from).collect()))
     };
     let body = |repositories: &[&str]| json!({ "repositories": repositories });
-    Page::of(request)?.answer(oci, "/v2/_catalog", look, HttpError::internal, body).await
+    Page::of(request)?.respond(oci, "/v2/_catalog", read_page, HttpError::internal, body).await
 }
 
 /// `GET /v2/<name>/tags/list`
@@ -34,12 +34,12 @@ pub(crate) async fn list_tags(
     repository: Repository,
 ) -> Result<HttpResponse, HttpError> {
     let name = repository.name().clone();
-    let look = move |after: Option<&str>, limit: usize| {
+    let read_page = move |after: Option<&str>, limit: usize| {
         let tags = repository.tags(after, limit)?;
         let is_known = !tags.is_empty() || repository.exists()?;
         Ok(is_known.then(|| tags.into_iter().map(String::from).collect()))
     };
-    list_tags_by(oci, request, &name, look).await
+    list_tags_by(oci, request, &name, read_page).await
 }
 
 /// Whether a client asks for the tags that are stored here, and not for those of an upstream.
@@ -47,16 +47,19 @@ pub(crate) fn wants_stored(request: &HttpRequest) -> bool {
     query(request, "stored").is_some_and(|value| value == "true")
 }
 
-/// Responds with the tags that `look` finds after a name and up to a limit; with 404 if it returns `None`.
+/// Responds with a page of tags. `read_page` returns the tags after a name, up to a limit. If it returns `None`, the
+/// response is 404.
 pub(crate) async fn list_tags_by(
     oci: &Oci,
     request: &HttpRequest,
     repository: &RepositoryName,
-    look: impl Fn(Option<&str>, usize) -> Result<Option<Vec<String>>, StorageError> + Send + 'static,
+    read_page: impl Fn(Option<&str>, usize) -> Result<Option<Vec<String>>, StorageError> + Send + 'static,
 ) -> Result<HttpResponse, HttpError> {
     let unknown = || HttpError::not_found(Code::NameUnknown, format!("repository {repository} does not exist"));
-    let path = format!("/v2/{repository}/tags/list{}", if wants_stored(request) { "?stored=true" } else { "" });
-    Page::of(request)?.answer(oci, &path, look, unknown, |tags| json!({ "name": repository, "tags": tags })).await
+    let parameters = if wants_stored(request) { "?stored=true" } else { "" };
+    let path = format!("/v2/{repository}/tags/list{parameters}");
+    let body = |tags: &[&str]| json!({ "name": repository, "tags": tags });
+    Page::of(request)?.respond(oci, &path, read_page, unknown, body).await
 }
 
 /// The part of a list that a request asks for.
@@ -66,24 +69,26 @@ struct Page {
 }
 
 impl Page {
-    /// Reads `n` and `last`.
+    /// Reads the query parameters `n` and `last`.
     ///
     /// # Errors
     /// 400 if `n` is not a number.
     fn of(request: &HttpRequest) -> Result<Self, HttpError> {
         let limit = match query(request, "n") {
             None => PAGE_MAX,
-            Some(n) => count(&n).ok_or_else(|| HttpError::bad_request(Code::Unsupported, "n must be a number"))?,
+            Some(n) => {
+                parse_limit(&n).ok_or_else(|| HttpError::bad_request(Code::Unsupported, "n must be a number"))?
+            }
         };
         Ok(Self { limit, after: query(request, "last").map(|last| last.into_owned()) })
     }
 
-    /// Reads the page and returns it. It is up to date if there is a quorum.
-    async fn answer(
+    /// Reads the page and builds the response. The page is up to date if there is a quorum.
+    async fn respond(
         self,
         oci: &Oci,
         path: &str,
-        look: impl Fn(Option<&str>, usize) -> Result<Option<Vec<String>>, StorageError> + Send + 'static,
+        read_page: impl Fn(Option<&str>, usize) -> Result<Option<Vec<String>>, StorageError> + Send + 'static,
         unknown: impl FnOnce() -> HttpError,
         body: impl FnOnce(&[&str]) -> serde_json::Value,
     ) -> Result<HttpResponse, HttpError> {
@@ -91,36 +96,39 @@ impl Page {
         let revision = oci.consensus.applied_index();
         let Self { limit, after } = self;
         // One entry more than requested shows whether there is a next page.
-        let found = blocking_http(move || look(after.as_deref(), limit + 1)).await?;
+        let found = blocking_http(move || read_page(after.as_deref(), limit + 1)).await?;
         let found = found.ok_or_else(|| freshness.missing(unknown().revision(revision)))?;
         let mut entries: Vec<&str> = found.iter().map(String::as_str).collect();
-        let more = entries.len() > limit;
+        let has_more = entries.len() > limit;
         entries.truncate(limit);
 
-        let mut answer = HttpResponse::Ok();
-        answer.insert_header((FLOTILLA_REVISION, decimal(revision)));
+        let mut response = HttpResponse::Ok();
+        response.insert_header((FLOTILLA_REVISION, decimal(revision)));
         if let Some(warning) = freshness.warning() {
-            answer.insert_header(warning);
+            response.insert_header(warning);
         }
-        if let Some(last) = entries.last().filter(|_| more) {
-            answer.insert_header((LINK, next(path, limit, last)));
+        if has_more && let Some(last) = entries.last() {
+            response.insert_header((LINK, next_link(path, limit, last)));
         }
         let list = serde_json::to_vec(&body(&entries)).map_err(|_| HttpError::internal())?;
-        answer.content_type("application/json");
-        // Counted, so that a client that does not read its responses cannot request more and more of them.
-        Ok(answer.body(oci.lists.share().hold(list)?))
+        response.content_type("application/json");
+        // The list counts towards a budget, so that a client cannot pile up responses that it does not read.
+        Ok(response.body(oci.lists.share().hold(list)?))
     }
 }
 
 /// Parses a number of entries, and limits it to one page. Only digits are accepted, not `+5` or ` 5`.
-fn count(text: &str) -> Option<usize> {
-    let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    digits.then(|| text.parse().map_or(PAGE_MAX, |n: usize| n.min(PAGE_MAX)))
+fn parse_limit(text: &str) -> Option<usize> {
+    if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    // Digits only fail to parse if the number is too large.
+    Some(text.parse::<usize>().unwrap_or(PAGE_MAX).min(PAGE_MAX))
 }
 
 /// The `Link` to the page after `last` (RFC 5988). It is only a path, so that the client stays on the host that it
 /// used.
-fn next(path: &str, limit: usize, last: &str) -> HeaderValue {
+fn next_link(path: &str, limit: usize, last: &str) -> HeaderValue {
     let separator = if path.contains('?') { '&' } else { '?' };
     checked(format_args!("<{path}{separator}n={limit}&last={}>; rel=\"next\"", encoded(last)))
 }
@@ -155,6 +163,6 @@ mod tests {
 
     #[test]
     fn links_are_paths_and_encoded() {
-        assert_eq!(next("/v2/_catalog", 2, "a/b~c_d"), "</v2/_catalog?n=2&last=a%2Fb~c_d>; rel=\"next\"");
+        assert_eq!(next_link("/v2/_catalog", 2, "a/b~c_d"), "</v2/_catalog?n=2&last=a%2Fb~c_d>; rel=\"next\"");
     }
 }

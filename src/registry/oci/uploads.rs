@@ -3,8 +3,10 @@
 //! A session belongs to the node that opened it. Requests that reach another node are forwarded to it as a stream
 //! ([`forward`]), and arrive here again through the peer port.
 
-mod content_range;
+pub(super) mod content_range;
 mod forward;
+
+use std::sync::Arc;
 
 use actix_web::http::header::{CONTENT_LENGTH, CONTENT_RANGE, HeaderName, HeaderValue, LOCATION, RANGE};
 use actix_web::http::{Method, StatusCode};
@@ -27,25 +29,20 @@ use forward::Forwarded;
 /// The session's id, for clients that do not read it from `Location`.
 const DOCKER_UPLOAD_UUID: HeaderName = HeaderName::from_static("docker-upload-uuid");
 
-/// The first byte and the length of a `Content-Range`, for `super::properties`.
-#[cfg(any(fuzzing, test))]
-pub(super) fn parse_content_range(text: &str) -> Option<(u64, u64)> {
-    ChunkRange::parse(text).map(|range| (range.first(), range.length()))
-}
-
 /// `POST /v2/<name>/blobs/uploads/`: opens a session, or stores the whole blob at once with `?digest=`. The caller has
 /// already tried to mount the blob.
 ///
 /// # Errors
-/// See [`refuse`]. 503 without a quorum or without disk space, because the upload could not be finished.
+/// 503 without a quorum or without disk space, because the upload could not be finished. [`http_error`] lists the
+/// errors of the upload itself.
 pub(crate) async fn start(
     uploads: &Uploads,
     request: &HttpRequest,
     repository: RepositoryName,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    // Checked, but not stored: bytes are hashed with sha256 while they arrive, and again at the end if the digest uses
-    // another algorithm.
+    // The algorithm is only validated. Bytes are hashed with sha256 while they arrive, and again at the end if the
+    // digest uses another algorithm.
     announced_algorithm(request)?;
     let digest = digest(request)?;
     if !uploads.blobs().consensus().quorum_reachable() {
@@ -54,24 +51,26 @@ pub(crate) async fn start(
         ));
     }
     uploads.blobs().require_room().await?;
+
     let uploader = PoolClient::current().ok_or_else(HttpError::internal)?.holder;
-    let session = uploads.open_session(&repository, uploader).map_err(|error| refuse(error, None))?;
+    let session = uploads.open_session(&repository, uploader).map_err(|error| http_error(error, None))?;
     let Some(digest) = digest else { return Ok(progress(StatusCode::ACCEPTED, &session)) };
+
     let session = OneRequest(session);
     let uploaded = async {
-        let mut turn = session.0.turn().await?;
-        turn.check_room(content_length(request).unwrap_or(0), Some(digest)).await?;
-        turn.append(payload.into_inner(), None).await?;
-        turn.finish(digest).await
+        let mut guard = session.0.lock().await?;
+        guard.check_room(content_length(request).unwrap_or(0), Some(digest)).await?;
+        guard.append(payload.into_inner(), None).await?;
+        guard.finish(digest).await
     };
-    let finished = uploaded.await.map_err(|error| refuse(error, None))?;
+    let finished = uploaded.await.map_err(|error| http_error(error, None))?;
     Ok(created(&repository, &digest, finished.revision))
 }
 
 /// `PATCH`, `PUT`, `GET`, `HEAD` and `DELETE` of `/v2/<name>/blobs/uploads/<id>`, for a session on any node.
 ///
 /// # Errors
-/// See [`refuse`]; 404 if the session's node cannot be reached.
+/// 404 if the session's node cannot be reached. [`http_error`] lists the errors of the upload itself.
 pub(crate) async fn session(
     uploads: &Uploads,
     request: &HttpRequest,
@@ -80,22 +79,23 @@ pub(crate) async fn session(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let id = id.parse().map_err(|_| unknown())?;
-    match upload_id::owner(&id) {
-        None => Err(unknown()),
-        Some(owner) if owner == uploads.blobs().node_id() => here(uploads, request, &repository, id, payload).await,
-        Some(owner) => match forward::forward(uploads, request, &repository, id, owner, payload).await? {
-            Forwarded::Answered(answer) => Ok(answer),
-            _ if request.method() != Method::PUT => Err(unknown()),
-            Forwarded::Away => repeated(uploads, request, &repository, unknown()).await,
-            Forwarded::BrokenOff => {
-                let message = "lost the connection to the upload's node, which may still finish the upload; try again";
-                repeated(uploads, request, &repository, HttpError::unavailable(message)).await
-            }
-        },
+    let owner = upload_id::owner(&id).ok_or_else(unknown)?;
+    if owner == uploads.blobs().node_id() {
+        return serve_locally(uploads, request, &repository, id, payload).await;
+    }
+
+    match forward::forward(uploads, request, &repository, id, owner, payload).await? {
+        Forwarded::Answered(response) => Ok(response),
+        _ if request.method() != Method::PUT => Err(unknown()),
+        Forwarded::Unreachable => finish_retry(uploads, request, &repository, unknown()).await,
+        Forwarded::Interrupted => {
+            let message = "lost the connection to the upload's node, which may still finish the upload; try again";
+            finish_retry(uploads, request, &repository, HttpError::unavailable(message)).await
+        }
     }
 }
 
-/// A request that another node forwarded. It is never forwarded again.
+/// Handles a request that another node has forwarded. The request is never forwarded again.
 pub(crate) async fn forwarded(
     uploads: Uploads,
     request: HttpRequest,
@@ -103,10 +103,11 @@ pub(crate) async fn forwarded(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let (repository, id) = path.into_inner();
-    here(&uploads, &request, &repository.parse()?, id, payload).await
+    serve_locally(&uploads, &request, &repository.parse()?, id, payload).await
 }
 
-async fn here(
+/// Handles a request for a session that belongs to this node.
+async fn serve_locally(
     uploads: &Uploads,
     request: &HttpRequest,
     repository: &RepositoryName,
@@ -116,9 +117,9 @@ async fn here(
     let session = match uploads.find_session(repository, id) {
         Ok(session) => session,
         Err(_) if request.method() == Method::PUT => {
-            return repeated(uploads, request, repository, unknown()).await;
+            return finish_retry(uploads, request, repository, unknown()).await;
         }
-        Err(error) => return Err(refuse(error, None)),
+        Err(error) => return Err(http_error(error, None)),
     };
     match *request.method() {
         Method::GET | Method::HEAD => Ok(progress(StatusCode::NO_CONTENT, &session)),
@@ -134,21 +135,17 @@ async fn here(
 
 async fn patch(
     request: &HttpRequest,
-    session: &std::sync::Arc<Session>,
+    session: &Arc<Session>,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let appended = async { appended(request, session, None, payload).await?.commit().await };
-    appended.await.map_err(|error| refuse(error, Some(session)))?;
+    let committed = async { append_body(request, session, None, payload).await?.commit().await };
+    committed.await.map_err(|error| http_error(error, Some(session)))?;
     Ok(progress(StatusCode::ACCEPTED, session))
 }
 
-async fn put(
-    request: &HttpRequest,
-    session: &std::sync::Arc<Session>,
-    payload: web::Payload,
-) -> Result<HttpResponse, HttpError> {
+async fn put(request: &HttpRequest, session: &Arc<Session>, payload: web::Payload) -> Result<HttpResponse, HttpError> {
     let digest = closing_digest(request)?;
-    let finished = async { appended(request, session, Some(digest), payload).await?.finish(digest).await };
+    let finished = async { append_body(request, session, Some(digest), payload).await?.finish(digest).await };
     match finished.await {
         Ok(finished) => Ok(created(session.repository(), &digest, finished.revision)),
         // Usually a retry by a client that did not wait for its response. The first request is still in progress, or
@@ -156,28 +153,29 @@ async fn put(
         Err(UploadError::Busy) => {
             Err(HttpError::unavailable("another request for this upload is in progress; try again"))
         }
-        Err(UploadError::Unknown) => repeated(session.uploads(), request, session.repository(), unknown()).await,
-        Err(error) => Err(refuse(error, Some(session))),
+        Err(UploadError::Unknown) => finish_retry(session.uploads(), request, session.repository(), unknown()).await,
+        Err(error) => Err(http_error(error, Some(session))),
     }
 }
 
-/// Appends the request's body to the session, if it begins at the session's offset and can fit. A closing request has a
-/// digest.
-async fn appended(
+/// Appends the request's body to the session, if the body begins at the session's offset and there is room for it.
+/// `digest` is given for a closing request.
+async fn append_body(
     request: &HttpRequest,
-    session: &std::sync::Arc<Session>,
+    session: &Arc<Session>,
     digest: Option<Digest>,
     payload: web::Payload,
 ) -> Result<SessionGuard, UploadError> {
-    let mut turn = session.turn().await?;
+    let mut guard = session.lock().await?;
     // A repeated closing request sends bytes that are already durable here.
-    if turn.is_sealed() {
-        return Ok(turn);
+    if guard.is_sealed() {
+        return Ok(guard);
     }
-    let length = chunk_length(request, turn.offset())?;
-    turn.check_room(length.or_else(|| content_length(request)).unwrap_or(0), digest).await?;
-    turn.append(payload.into_inner(), length).await?;
-    Ok(turn)
+    let length = chunk_length(request, guard.offset())?;
+    let announced_length = length.or_else(|| content_length(request)).unwrap_or(0);
+    guard.check_room(announced_length, digest).await?;
+    guard.append(payload.into_inner(), length).await?;
+    Ok(guard)
 }
 
 fn content_length(request: &HttpRequest) -> Option<u64> {
@@ -198,21 +196,23 @@ fn chunk_length(request: &HttpRequest, offset: u64) -> Result<Option<u64>, Uploa
     }
 }
 
-/// A closing request without a session may be a retry after the first response was lost. It succeeds if the repository
-/// holds the digest, whoever pushed it, and any node can check that. Otherwise, the result is `otherwise`.
-async fn repeated(
+/// Handles a closing request whose session is gone, which may be a retry after the first response was lost. The request
+/// succeeds if the repository holds the digest, whoever pushed it, and any node can check that. If the repository does
+/// not hold the digest, the error is `if_missing`.
+async fn finish_retry(
     uploads: &Uploads,
     request: &HttpRequest,
     repository: &RepositoryName,
-    otherwise: HttpError,
+    if_missing: HttpError,
 ) -> Result<HttpResponse, HttpError> {
     let digest = closing_digest(request)?;
     uploads.blobs().consensus().read_barrier().await?;
-    let revision = uploads.finished_at(repository, &digest)?.ok_or(otherwise)?;
+    let revision = uploads.finished_at(repository, &digest)?.ok_or(if_missing)?;
     Ok(created(repository, &digest, revision))
 }
 
-/// The `digest` parameter. Two of them are always refused: they contradict each other, or the client made a mistake.
+/// The `digest` parameter. Several digests are always refused: they contradict each other, or the client made a
+/// mistake.
 fn digest(request: &HttpRequest) -> Result<Option<Digest>, HttpError> {
     match query_all(request, "digest").as_slice() {
         [] => Ok(None),
@@ -232,27 +232,28 @@ fn announced_algorithm(request: &HttpRequest) -> Result<Option<Algorithm>, HttpE
     algorithm.map(Some).ok_or_else(unsupported)
 }
 
-/// The state of the session. All responses except errors report it in the same headers.
+/// A response that reports the state of a session in its headers.
 fn progress(status: StatusCode, session: &Session) -> HttpResponse {
-    let mut answer = HttpResponseBuilder::new(status);
+    let mut response = HttpResponseBuilder::new(status);
     for header in session_headers(session) {
-        answer.insert_header(header);
+        response.insert_header(header);
     }
-    answer.finish()
+    response.finish()
 }
 
 fn session_headers(session: &Session) -> [(HeaderName, HeaderValue); 3] {
-    // Always a path, so that no proxy, port or scheme in it can be wrong.
+    // The location is always a path, so that no proxy, port or scheme in it can be wrong.
     let location = format!("/v2/{}/blobs/uploads/{}", session.repository(), session.id());
     [
         (LOCATION, checked(location)),
-        (RANGE, checked(inclusive(session.offset()))),
+        (RANGE, checked(received_range(session.offset()))),
         (DOCKER_UPLOAD_UUID, checked(session.id())),
     ]
 }
 
-/// `0-<last>`. This form cannot express «nothing», so all registries send `0-0` in that case.
-fn inclusive(offset: u64) -> String {
+/// The `Range` header of a session: `0-<last byte>`. This form cannot express an empty range, so all registries send
+/// `0-0` for an empty session.
+fn received_range(offset: u64) -> String {
     format!("0-{}", offset.saturating_sub(1))
 }
 
@@ -271,15 +272,20 @@ fn unknown() -> HttpError {
     )
 }
 
-/// The response for an error. After a chunk at the wrong offset, it contains the state of the session.
-fn refuse(error: UploadError, session: Option<&std::sync::Arc<Session>>) -> HttpError {
+/// Converts the error of an upload. If the session is busy or a chunk has the wrong offset, the response also reports
+/// the state of the session.
+fn http_error(error: UploadError, session: Option<&Arc<Session>>) -> HttpError {
     let message = error.to_string();
     match error {
         UploadError::Unknown => unknown(),
         UploadError::Busy | UploadError::OutOfOrder { .. } => {
-            let error = HttpError::new(StatusCode::RANGE_NOT_SATISFIABLE, Code::BlobUploadInvalid, message);
-            let headers = session.into_iter().flat_map(|session| session_headers(session));
-            headers.fold(error, |error, (name, value)| error.header(name, value))
+            let mut error = HttpError::new(StatusCode::RANGE_NOT_SATISFIABLE, Code::BlobUploadInvalid, message);
+            if let Some(session) = session {
+                for (name, value) in session_headers(session) {
+                    error = error.header(name, value);
+                }
+            }
+            error
         }
         UploadError::WrongLength => HttpError::bad_request(Code::SizeInvalid, message),
         UploadError::TooLarge { .. } => HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, Code::SizeInvalid, message),
@@ -307,8 +313,8 @@ mod tests {
 
     #[test]
     fn the_range_counts_inclusively() {
-        assert_eq!(inclusive(0), "0-0");
-        assert_eq!(inclusive(10), "0-9");
+        assert_eq!(received_range(0), "0-0");
+        assert_eq!(received_range(10), "0-9");
     }
 
     #[test]

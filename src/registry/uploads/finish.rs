@@ -1,5 +1,5 @@
-//! Finishes an upload session: its bytes are made durable on enough nodes, and then linked through the log. Never the
-//! other way round (invariant I3).
+//! Finishes an upload session: its bytes are made durable on enough nodes, and then linked through the log. The
+//! order is never reversed (invariant I3).
 
 use bytes::Bytes;
 use flotilla_raft::{Answer, Body, Command, ProposeError, Refusal, WholeState as _, actor};
@@ -21,21 +21,17 @@ impl SessionGuard {
     /// Ends the session. Its bytes become the blob `digest` of its repository. After an error, the session is as it was
     /// before this request. But once the bytes are durable here, only a retry of this request can end the session.
     pub(crate) async fn finish(self, digest: Digest) -> Result<Finished, UploadError> {
-        // A separate task, because all bytes have arrived: if the client disconnects now, its retry finds the blob.
-        tokio::spawn(request_id::keep(actor::on_behalf_of(actor::current(), self.finish_now(digest))))
-            .await
-            .unwrap_or(Err(UploadError::OutcomeUnknown))
+        // All bytes have arrived, so a separate task finishes even if the client disconnects. Its retry finds the blob.
+        let task =
+            tokio::spawn(request_id::keep(actor::on_behalf_of(actor::current(), self.finish_and_clean_up(digest))));
+        task.await.unwrap_or(Err(UploadError::OutcomeUnknown))
     }
 
-    async fn finish_now(mut self, digest: Digest) -> Result<Finished, UploadError> {
-        let result = self.conclude(digest).await.inspect_err(|error| self.session.uploads().note_failure(error));
+    async fn finish_and_clean_up(mut self, digest: Digest) -> Result<Finished, UploadError> {
+        let result = self.store_and_link(digest).await.inspect_err(|error| self.session.uploads().note_failure(error));
         match &result {
-            Ok(_) => {
-                *self.content = SessionContent::Gone;
-                self.session.cancel();
-            }
-            // Otherwise, refused bytes would fill the disk.
-            Err(UploadError::Refused(_)) => {
+            // A refusal ends the session too, because refused bytes would otherwise fill the disk.
+            Ok(_) | Err(UploadError::Refused(_)) => {
                 *self.content = SessionContent::Gone;
                 self.session.cancel();
             }
@@ -46,17 +42,18 @@ impl SessionGuard {
         result
     }
 
-    async fn conclude(&mut self, digest: Digest) -> Result<Finished, UploadError> {
+    /// Verifies the digest, makes the bytes durable on enough nodes, and links the blob to its repository.
+    async fn store_and_link(&mut self, digest: Digest) -> Result<Finished, UploadError> {
         let blobs = self.session.uploads().blobs().clone();
         let wanted = blobs.redundancy(self.session.repository());
         let replication = match &mut *self.content {
             SessionContent::Gone => return Err(UploadError::Unknown),
-            SessionContent::Memory(held) => {
-                if Digest::of(digest.algorithm(), held.bytes()) != digest {
+            SessionContent::Memory(buffer) => {
+                if Digest::of(digest.algorithm(), buffer.bytes()) != digest {
                     return Err(UploadError::DigestMismatch { digest });
                 }
-                let body = Body::Inline(Bytes::copy_from_slice(held.bytes()));
-                let size = held.bytes().len() as u64;
+                let body = Body::Inline(Bytes::copy_from_slice(buffer.bytes()));
+                let size = buffer.bytes().len() as u64;
                 blobs.make_room(self.session.repository(), &digest, size).await?;
                 return finished(self.link(digest, size, body).await?);
             }
@@ -69,7 +66,8 @@ impl SessionGuard {
                 let repository = self.session.repository();
                 let size = file.writer.len();
                 blobs.make_room(repository, &digest, size).await?;
-                // Apply decides this again. Here, it saves copying the bytes.
+
+                // Apply checks the quota again. Checking it here avoids copying bytes that would be refused.
                 let registry = consensus.registry();
                 let rules = consensus.rules();
                 if let Some(refusal) = registry.over_quota(&rules, repository, &digest, size)?
@@ -77,6 +75,7 @@ impl SessionGuard {
                 {
                     return Err(UploadError::Refused(refusal));
                 }
+
                 let (actual, sums) = file.writer.digests(digest.algorithm()).await?;
                 if actual != digest {
                     return Err(UploadError::DigestMismatch { digest });
@@ -87,9 +86,11 @@ impl SessionGuard {
                 self.seal(&blobs, digest, sums, wanted).await?
             }
         };
+
         let this = &*self;
         let size = replication.size();
-        finished(replication.commit(|body| this.link(digest, size, body)).await?)
+        let answer = replication.commit(|body| this.link(digest, size, body)).await?;
+        finished(answer)
     }
 
     /// Makes the file durable here and its copies on other nodes, all at the same time.
@@ -115,11 +116,12 @@ impl SessionGuard {
             }
         }
         blobs.tally().stored(&digest);
-        self.sealed(digest, size);
+        self.mark_sealed(digest, size);
         replication.count_or_send(promises);
         Ok(replication)
     }
 
+    /// Proposes the link that makes the blob part of the session's repository.
     async fn link(&self, digest: Digest, size: u64, body: Body) -> Result<Answer, UploadError> {
         self.session.check_open()?;
         // The session's id is the request id, so a second digest would get the answer to the first one.
@@ -151,7 +153,7 @@ fn finished(answer: Answer) -> Result<Finished, UploadError> {
         Err(refusal @ (Refusal::QuotaExceeded { .. } | Refusal::RepositoryDeleting)) => {
             Err(UploadError::Refused(refusal))
         }
-        // Other links are only refused because the log moved on too far while they waited. A retry will tell.
+        // Any other refusal means that the log advanced too far while the link waited. A retry settles the outcome.
         Err(refusal) => {
             tracing::warn!(%refusal, "cannot link an upload to its repository");
             Err(UploadError::OutcomeUnknown)

@@ -1,4 +1,5 @@
-//! Upload sessions: bytes that arrive from clients and become blobs. `oci::uploads` handles the HTTP requests.
+//! Upload sessions: bytes that arrive from clients and become blobs. `registry::oci::uploads` handles the HTTP
+//! requests.
 
 mod finish;
 mod room;
@@ -25,13 +26,13 @@ pub(crate) struct Uploads {
 }
 
 impl Uploads {
-    /// Starts without sessions.
+    /// Creates an empty table of sessions.
     pub(crate) fn new(blobs: Blobs) -> Self {
         Self { blobs, sessions: Arc::default() }
     }
 
-    /// The revision at which a repository got a blob. An upload may have been forwarded by another node, which has checked
-    /// the permission, so there is no client's view to ask.
+    /// The revision at which a repository got a blob. This does not use a client's view, because a forwarded upload has
+    /// none: the node that forwarded it has checked the permission.
     pub(crate) fn finished_at(
         &self,
         repository: &RepositoryName,

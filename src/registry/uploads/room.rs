@@ -7,15 +7,16 @@ use flotilla_storage::{Algorithm, Digest, StorageError};
 use super::session::{SessionGuard, UploadError};
 use crate::process::blocking::blocking;
 
-/// From this size on, in bytes, it is worth asking the disk for its free space.
-const LARGE: u64 = 1 << 20;
+/// The smallest announced size for which it is worth asking the disk for its free space.
+const DISK_CHECK_MIN_BYTES: u64 = 1 << 20;
 
 impl SessionGuard {
-    /// Checks that `length` more bytes can become part of a blob, whose digest is known in a closing request. The same
+    /// Checks that `length` more bytes can become part of the blob. `digest` is given for a closing request. The same
     /// limits apply again while the bytes arrive, because other uploads use the room as well.
     ///
     /// # Errors
-    /// `TooLarge`, `NoRoom`, or `Refused` by a quota, which ends the session.
+    /// `TooLarge` if the blob would exceed its size limit, `NoRoom` if this node has no space for the bytes, and
+    /// `Refused` if they exceed a quota. A refusal ends the session.
     pub(crate) async fn check_room(&self, length: u64, digest: Option<Digest>) -> Result<(), UploadError> {
         let size = self.offset().saturating_add(length);
         let uploads = self.session.uploads();
@@ -35,14 +36,16 @@ impl SessionGuard {
         let repository = self.session.repository();
         let registry = blobs.consensus().registry();
         let rules = blobs.consensus().rules();
-        // No repository holds a blob with this digest.
+        // If the digest is not known yet, use a placeholder that no repository holds.
         let named = digest.unwrap_or_else(|| Digest::of(Algorithm::Sha256, self.session.id().as_bytes()));
         blobs.make_room(repository, &named, size).await?;
         let Some(refusal) = registry.over_quota(&rules, repository, &named, size)? else { return Ok(()) };
         if registry.has_room_for_signature(&rules, repository, size)? {
             return Ok(());
         }
-        // A blob that the repository already holds needs no room, and only the digest will show whether this is one.
+
+        // A blob that the repository already holds needs no room. Without the digest, the upload may be any blob that
+        // is large enough.
         let registry = registry.clone();
         let repository = repository.clone();
         if digest.is_none() && blocking(move || registry.has_blob_of_at_least(&repository, size)).await?? {
@@ -57,12 +60,13 @@ impl SessionGuard {
         if !blobs.is_within_limit(length) {
             return Err(UploadError::NoRoom { length, limit: "`storage_limit`, or the size of its volume" });
         }
-        if length < LARGE {
+        if length < DISK_CHECK_MIN_BYTES {
             return Ok(());
         }
         let disk = blobs.disk().clone();
         let free: Result<u64, StorageError> = blocking(move || disk.free_bytes()).await?;
-        if free?.saturating_sub(blobs.config().min_free.as_u64()) < length {
+        let usable = free?.saturating_sub(blobs.config().min_free.as_u64());
+        if usable < length {
             return Err(UploadError::NoRoom { length, limit: "the free space of its disk, less `min_free`" });
         }
         Ok(())

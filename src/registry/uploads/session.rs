@@ -24,8 +24,12 @@ use crate::blobs::{Blobs, BodyError, Fanout, Pieces, StagingWriter};
 use crate::http::memory::{Budget, Share};
 use crate::process::blocking::blocking;
 
-/// How long a request waits for the previous one, which may not have noticed yet that its connection broke.
-const TURN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a request waits for the previous request of its session, which may not have noticed yet that its connection
+/// broke.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The first of the 16 bytes of a session's id that are used to choose the nodes for its copies.
+const PLACEMENT_KEY_START: usize = 8;
 
 /// Why a request to an upload session failed.
 #[derive(Debug, thiserror::Error)]
@@ -90,13 +94,15 @@ pub(crate) struct Session {
     uploads: Uploads,
     id: Uuid,
     repository: RepositoryName,
-    /// The client that opened it.
+    /// The client that opened the session.
     actor: Arc<str>,
+    /// The client that the session counts towards.
     uploader: Holder,
     memory: Budget,
     content: Arc<tokio::sync::Mutex<SessionContent>>,
     offset: AtomicU64,
     cancelled: AtomicBool,
+    /// When the session was opened or last received a body.
     touched: Mutex<Instant>,
     /// The digest that was proposed under this session's id.
     proposed: OnceLock<Digest>,
@@ -104,17 +110,18 @@ pub(crate) struct Session {
 
 /// Where the bytes of a session are.
 pub(super) enum SessionContent {
-    /// In memory, while they are few. They become part of a log entry, or move to a file when there are more.
-    Memory(Held),
-    /// In a staging file here, and in unfinished copies on other nodes.
+    /// The bytes are in memory, because there are few. They become part of a log entry, or move to a file when more
+    /// arrive.
+    Memory(BufferedBytes),
+    /// The bytes are in a staging file here, and in unfinished copies on other nodes.
     File(Box<OnDisk>),
-    /// In a durable file here. There are not enough copies yet, or the link has not been committed.
+    /// The bytes are in a durable file here. There are not enough copies yet, or the link has not been committed.
     Sealed {
         /// The blob's digest.
         digest: Digest,
-        /// Its size in bytes.
+        /// The blob's size in bytes.
         size: u64,
-        /// Keeps the file until it has a name.
+        /// Keeps the file from being collected until a repository links it.
         _pin: Pin,
     },
     /// The session is over.
@@ -130,12 +137,13 @@ pub(super) struct OnDisk {
 }
 
 /// Bytes in memory, which count towards a budget.
-pub(super) struct Held {
+pub(super) struct BufferedBytes {
     bytes: Vec<u8>,
     share: Share,
 }
 
-impl Held {
+impl BufferedBytes {
+    /// Appends a piece. Returns false and appends nothing if the bytes would not fit in a log entry or in the budget.
     fn extend(&mut self, piece: &[u8]) -> bool {
         let fits = (self.bytes.len() + piece.len()) as u64 <= INLINE_BODY_MAX && self.share.grow(piece.len());
         if fits {
@@ -150,7 +158,7 @@ impl Held {
         self.share.shrink_to(self.bytes.len());
     }
 
-    /// The bytes themselves.
+    /// The bytes that have arrived.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -164,7 +172,7 @@ impl Session {
         uploader: Holder,
         memory: Budget,
     ) -> Self {
-        let held = Held { bytes: Vec::new(), share: memory.share() };
+        let buffer = BufferedBytes { bytes: Vec::new(), share: memory.share() };
         Self {
             uploads,
             id,
@@ -172,7 +180,7 @@ impl Session {
             actor: actor::current(),
             uploader,
             memory,
-            content: Arc::new(SessionContent::Memory(held).into()),
+            content: Arc::new(SessionContent::Memory(buffer).into()),
             offset: AtomicU64::new(0),
             cancelled: AtomicBool::new(false),
             touched: Mutex::new(Instant::now()),
@@ -185,17 +193,17 @@ impl Session {
         &self.proposed
     }
 
-    /// The client that opened it.
+    /// The client that opened the session.
     pub(super) fn actor(&self) -> &Arc<str> {
         &self.actor
     }
 
-    /// The client that it counts towards.
+    /// The client that the session counts towards.
     pub(super) fn uploader(&self) -> &Holder {
         &self.uploader
     }
 
-    /// Its id, which is also the request id of the link at its end.
+    /// The id of the session. It is also the request id of the proposal that links the finished blob.
     pub(crate) fn id(&self) -> Uuid {
         self.id
     }
@@ -219,19 +227,20 @@ impl Session {
         self.offset.load(Ordering::Acquire)
     }
 
-    /// Waits for the previous request, if there is one, and excludes others until the turn is over.
+    /// Waits for the previous request, if there is one, and excludes other requests until the guard is dropped.
     ///
     /// # Errors
-    /// `Busy`, `Unknown`; `Storage` if the rest of an earlier request could not be discarded.
-    pub(crate) async fn turn(self: &Arc<Self>) -> Result<SessionGuard, UploadError> {
+    /// `Busy` if the previous request does not end in time, `Unknown` if the session has ended, and `Storage` if the
+    /// bytes of an interrupted request cannot be discarded.
+    pub(crate) async fn lock(self: &Arc<Self>) -> Result<SessionGuard, UploadError> {
         let lock = Arc::clone(&self.content).lock_owned();
-        let content = timeout(TURN_TIMEOUT, lock).await.map_err(|_| UploadError::Busy)?;
-        let mut turn = SessionGuard { session: Arc::clone(self), content };
-        turn.roll_back().await?;
+        let content = timeout(LOCK_TIMEOUT, lock).await.map_err(|_| UploadError::Busy)?;
+        let mut guard = SessionGuard { session: Arc::clone(self), content };
+        guard.roll_back().await?;
         self.check_open()?;
-        match *turn.content {
+        match *guard.content {
             SessionContent::Gone => Err(UploadError::Unknown),
-            _ => Ok(turn),
+            _ => Ok(guard),
         }
     }
 
@@ -255,18 +264,18 @@ impl Session {
         Some(std::mem::replace(&mut *content, SessionContent::Gone))
     }
 
-    /// Whether it keeps a file open although no request is using it.
+    /// Whether the session keeps a file open although no request is using it.
     pub(super) fn has_idle_file(&self) -> bool {
         self.content.try_lock().is_ok_and(|content| matches!(*content, SessionContent::File(_)))
     }
 
-    /// What decides whether it must make room for another session.
+    /// The facts that decide whether this session is ended to make room for another one.
     pub(super) fn as_holding(&self) -> Holding<'_> {
-        Holding { holder: &self.uploader, idle: (!self.is_busy()).then(|| self.idle()), is_empty: self.offset() == 0 }
+        let idle = if self.is_busy() { None } else { Some(self.idle()) };
+        Holding { holder: &self.uploader, idle, is_empty: self.offset() == 0 }
     }
 
-    /// # Errors
-    /// `Unknown` if the session was cancelled.
+    /// Fails with `Unknown` if the session was cancelled.
     pub(super) fn check_open(&self) -> Result<(), UploadError> {
         if self.cancelled.load(Ordering::Acquire) { Err(UploadError::Unknown) } else { Ok(()) }
     }
@@ -301,8 +310,8 @@ impl SessionGuard {
         matches!(*self.content, SessionContent::Sealed { .. })
     }
 
-    /// Receives a request's body, of `length` bytes if that is known. The bytes only count once [`SessionGuard::commit`] or
-    /// [`SessionGuard::finish`] is called. After an error, the session is as it was before.
+    /// Receives a request's body, of `length` bytes if that is known. The bytes only count once
+    /// [`SessionGuard::commit`] or [`SessionGuard::finish`] is called. After an error, the session is as it was before.
     pub(crate) async fn append<S, E>(&mut self, body: S, length: Option<u64>) -> Result<(), UploadError>
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin,
@@ -324,28 +333,28 @@ impl SessionGuard {
         let limit = config.max_blob_size.as_u64();
         let start = self.offset();
         let mut pieces = Pieces::new(body, config.body_timeout);
-        let mut came = 0;
+        let mut received = 0;
         while let Some(piece) = pieces.next().await {
             let piece = piece?;
-            came += piece.len() as u64;
-            if length.is_some_and(|length| came > length) {
+            received += piece.len() as u64;
+            if length.is_some_and(|length| received > length) {
                 return Err(UploadError::WrongLength);
             }
-            if start + came > limit {
+            if start + received > limit {
                 return Err(UploadError::TooLarge { limit });
             }
-            self.take(piece).await?;
+            self.store_piece(piece).await?;
             self.session.touch();
         }
         match length {
-            Some(length) if came != length => Err(UploadError::WrongLength),
+            Some(length) if received != length => Err(UploadError::WrongLength),
             _ => Ok(()),
         }
     }
 
-    async fn take(&mut self, piece: Bytes) -> Result<(), UploadError> {
-        if let SessionContent::Memory(held) = &mut *self.content {
-            if held.extend(&piece) {
+    async fn store_piece(&mut self, piece: Bytes) -> Result<(), UploadError> {
+        if let SessionContent::Memory(buffer) = &mut *self.content {
+            if buffer.extend(&piece) {
                 return Ok(());
             }
             self.spill().await?;
@@ -364,18 +373,21 @@ impl SessionGuard {
         let blobs = self.session.blobs();
         let disk = blobs.disk().clone();
         let staging = blocking(move || disk.stage()).await??;
-        // The digest is not known yet, so the copies go to any nodes. Once it is, they move to where they belong.
-        let key = self.session.id.as_bytes();
+
+        // The digest is not known yet, so the end of the session's id, which is random, chooses the nodes for the
+        // copies. Once the digest is known, the copies move to the nodes where they belong.
+        let (_, key) = self.session.id.as_bytes().split_at(PLACEMENT_KEY_START);
         let wanted = blobs.redundancy(&self.session.repository);
-        let mut peers = blobs.replication_targets(key.last_chunk::<8>().map_or(&[], |key| key), wanted.replicas);
+        let mut peers = blobs.replication_targets(key, wanted.replicas);
         peers.truncate(wanted.replicas.saturating_sub(1));
         let fanout = Fanout::begin(blobs, self.session.id, &peers, blobs.needed_others(wanted).max(1));
+
         let mut file = Box::new(OnDisk { writer: StagingWriter::new(staging), fanout });
-        if let SessionContent::Memory(held) = &*self.content
-            && !held.bytes.is_empty()
+        if let SessionContent::Memory(buffer) = &*self.content
+            && !buffer.bytes.is_empty()
         {
-            file.push(Bytes::copy_from_slice(&held.bytes)).await?;
-            // Memory holds them until they are written, because they belong to completed requests.
+            file.push(Bytes::copy_from_slice(&buffer.bytes)).await?;
+            // The bytes stay in memory until they are written, because they belong to completed requests.
             file.writer.flush().await?;
         }
         *self.content = SessionContent::File(file);
@@ -411,14 +423,14 @@ impl SessionGuard {
             return Ok(());
         }
         match &mut *self.content {
-            SessionContent::Memory(held) => held.truncate(offset),
+            SessionContent::Memory(buffer) => buffer.truncate(offset),
             // A session without bytes has no file and no copies.
             SessionContent::File(_) if offset == 0 => {
-                let held = Held { bytes: Vec::new(), share: self.session.memory.share() };
-                *self.content = SessionContent::Memory(held);
+                let buffer = BufferedBytes { bytes: Vec::new(), share: self.session.memory.share() };
+                *self.content = SessionContent::Memory(buffer);
             }
             SessionContent::File(file) => {
-                // Copies cannot go back. The other nodes get the whole blob at the end.
+                // Copies cannot be truncated, so they are dropped. The other nodes get the whole blob at the end.
                 file.fanout = Fanout::default();
                 file.writer.truncate(offset).await?;
             }
@@ -428,7 +440,7 @@ impl SessionGuard {
     }
 
     /// Records that the file has become a blob here.
-    pub(super) fn sealed(&mut self, digest: Digest, size: u64) {
+    pub(super) fn mark_sealed(&mut self, digest: Digest, size: u64) {
         let (_, pin) = self.session.blobs().consensus().promises().pin(&digest);
         *self.content = SessionContent::Sealed { digest, size, _pin: pin };
         self.session.offset.store(size, Ordering::Release);
@@ -438,7 +450,7 @@ impl SessionGuard {
 impl SessionContent {
     fn len(&self) -> u64 {
         match self {
-            Self::Memory(held) => held.bytes.len() as u64,
+            Self::Memory(buffer) => buffer.bytes.len() as u64,
             Self::File(file) => file.writer.len(),
             Self::Sealed { size, .. } => *size,
             Self::Gone => 0,

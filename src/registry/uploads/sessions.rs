@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::session::{Session, SessionContent, UploadError};
 use super::{Uploads, upload_id};
-use crate::access::fairness::crowding::{self, PAUSE_MAX};
+use crate::access::fairness::crowding::{self, Holding, PAUSE_MAX};
 use crate::access::fairness::{Holder, Pool, Shortage};
 use crate::http::memory::Budget;
 
@@ -23,6 +23,9 @@ const MEMORY_MAX: usize = 16 * 1024 * 1024;
 
 /// How often to look for expired sessions and copies.
 const SWEEP_EVERY: Duration = Duration::from_secs(15);
+
+/// The shortest pause between two searches for expired sessions, however short the configured timeouts are.
+const SWEEP_PAUSE_MIN: Duration = Duration::from_millis(100);
 
 /// The sessions that this node owns.
 pub(super) struct Sessions {
@@ -44,14 +47,17 @@ impl Default for Sessions {
     }
 }
 
-/// The most abandoned sessions that may have a file; with those that only pause, twice as many. Each keeps it open, a large
-/// one twice, and connections may use three quarters of the limit for open files.
+/// The most abandoned sessions that may have a file. Together with sessions that only pause, twice as many may have
+/// one. The limit is low because each session keeps its file open, a large file even twice, and connections may use
+/// three quarters of the limit for open files.
 fn idle_files_max() -> usize {
-    usize::try_from(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 16).unwrap_or(usize::MAX)
+    let open_files_max = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    usize::try_from(open_files_max / 16).unwrap_or(usize::MAX)
 }
 
 /// Ends a session, unless a request has just begun to use it. Its file and its copies on other nodes are deleted.
-fn end(table: &mut HashMap<Uuid, Arc<Session>>, session: &Session) -> bool {
+/// Returns whether the session was ended.
+fn end_idle_session(table: &mut HashMap<Uuid, Arc<Session>>, session: &Session) -> bool {
     let Some(content) = session.end_if_idle() else { return false };
     table.remove(&session.id());
     tracing::debug!(upload = %session.id(), repository = %session.repository(), "ended an idle upload to make room");
@@ -82,10 +88,11 @@ impl Uploads {
         &self.sessions.shortage
     }
 
-    /// Opens an upload session for the current actor. If there are too many, ends one of the client that has the most.
+    /// Opens an upload session for the current actor. If too many sessions are open, ends a session of the client that
+    /// has the most.
     ///
     /// # Errors
-    /// Too many sessions are open, and none can be ended.
+    /// `TooMany` if too many sessions are open, and none can be ended.
     pub(crate) fn open_session(
         &self,
         repository: &RepositoryName,
@@ -98,12 +105,14 @@ impl Uploads {
             // Clients may share an account or an address, but rarely a repository as well.
             let is_other_push = |position: usize| sessions[position].repository() != repository;
             let position = crowding::displaced(&open, &uploader, is_other_push, self.shortage());
-            let displaced = Arc::clone(sessions[position.ok_or(UploadError::TooMany)?]);
-            if !end(&mut table, &displaced) {
+            let position = position.ok_or(UploadError::TooMany)?;
+            let displaced = Arc::clone(sessions[position]);
+            if !end_idle_session(&mut table, &displaced) {
                 displaced.fail_request();
                 table.remove(&displaced.id());
             }
         }
+
         let id = upload_id::new(self.blobs.consensus().node_id());
         let session = Session::new(self.clone(), id, repository.clone(), uploader, self.sessions.memory.clone());
         let session = Arc::new(session);
@@ -111,7 +120,7 @@ impl Uploads {
         Ok(session)
     }
 
-    /// Ends an idle session if too many of them keep a file open. Called before another file is opened.
+    /// Ends an idle session if too many idle sessions keep a file open. Called before another file is opened.
     pub(super) fn make_room_for_file(&self) {
         let limit = idle_files_max();
         let mut table = self.sessions.table.lock();
@@ -122,21 +131,21 @@ impl Uploads {
         if with_files.len() < limit {
             return;
         }
+
         let open: Vec<_> = with_files.iter().map(|session| session.as_holding()).collect();
         // A push that is under way only loses its file if that is urgent.
         let is_urgent = open.len() / 2 >= limit;
-        for position in
-            crowding::surplus(&open, 1, |upload, is_large| is_urgent || (is_large && upload.idle >= Some(PAUSE_MAX)))
-        {
+        let may_end = |upload: &Holding<'_>, has_large_share: bool| {
+            let is_abandoned = upload.idle.is_some_and(|idle| idle >= PAUSE_MAX);
+            is_urgent || (has_large_share && is_abandoned)
+        };
+        for position in crowding::surplus(&open, 1, may_end) {
             self.shortage().note(open[position].holder);
-            end(&mut table, &with_files[position]);
+            end_idle_session(&mut table, &with_files[position]);
         }
     }
 
     /// Finds an open session of this node. A session of another repository or client counts as unknown.
-    ///
-    /// # Errors
-    /// `Unknown`.
     pub(crate) fn find_session(&self, repository: &RepositoryName, id: Uuid) -> Result<Arc<Session>, UploadError> {
         let table = self.sessions.table.lock();
         let is_own =
@@ -145,7 +154,8 @@ impl Uploads {
         session.cloned().ok_or(UploadError::Unknown)
     }
 
-    /// Whether a client has used a session of this node in the last few seconds. A stopping node waits for no others.
+    /// Whether a client has used a session of this node in the last few seconds. A stopping node only waits for
+    /// sessions that were used so recently.
     pub(crate) fn is_uploaded_to(&self) -> bool {
         let table = self.sessions.table.lock();
         table.values().any(|session| session.idle() < PAUSE_MAX)
@@ -164,7 +174,7 @@ impl Uploads {
     /// Starts the task that ends expired sessions and copies.
     pub(crate) fn start(&self, tasks: &Tasks) {
         let shortest = self.blobs.config().upload_ttl.min(self.blobs.copy_stall());
-        let pause = SWEEP_EVERY.min(shortest / 2).max(Duration::from_millis(100));
+        let pause = SWEEP_EVERY.min(shortest / 2).max(SWEEP_PAUSE_MIN);
         tasks.every("expired uploads", pause, self, |uploads| async move {
             uploads.sweep_sessions();
             uploads.blobs.copies().expire(uploads.blobs.copy_stall());
@@ -173,14 +183,16 @@ impl Uploads {
         });
     }
 
-    /// Takes note if bytes did not fit on the disk. They are discarded, so the disk does not look full afterwards.
+    /// Remembers if an upload failed for lack of space. Its bytes are discarded, so the disk does not look full
+    /// afterwards.
     pub(super) fn note_failure(&self, error: &UploadError) {
         if matches!(error, UploadError::Storage(StorageError::Full { .. }) | UploadError::NoRoom { .. }) {
             self.sessions.was_disk_full.store(true, Ordering::Relaxed);
         }
     }
 
-    /// If the disk is too full for pushes, ends the abandoned sessions of the client whose idle ones take the most space.
+    /// If the disk is too full for pushes, ends the abandoned sessions of the client whose idle sessions take the most
+    /// space.
     async fn free_disk(&self) {
         let was_full = self.sessions.was_disk_full.swap(false, Ordering::Relaxed);
         let sessions = self.largest_idle_files();
@@ -190,9 +202,15 @@ impl Uploads {
         if !was_full && !matches!(self.blobs.require_room().await, Err(StorageError::Full { .. })) {
             return;
         }
+
         let mut table = self.sessions.table.lock();
-        let abandoned = sessions.iter().filter(|session| session.idle() >= self.blobs.copy_stall());
-        let ended = abandoned.filter(|session| end(&mut table, session)).count();
+        let mut ended: usize = 0;
+        for session in &sessions {
+            let is_abandoned = session.idle() >= self.blobs.copy_stall();
+            if is_abandoned && end_idle_session(&mut table, session) {
+                ended += 1;
+            }
+        }
         if ended > 0 {
             tracing::warn!(ended, "ended abandoned upload sessions because the disk is nearly full");
         }

@@ -4,10 +4,14 @@
 use flotilla_raft::NodeId;
 use uuid::Uuid;
 
+/// How many bytes at the start of an id name its owner.
+const OWNER_BYTES: usize = 6;
+
 /// A new id for a session on `owner`.
 pub(crate) fn new(owner: NodeId) -> Uuid {
     let mut bytes: [u8; 16] = rand::random();
-    bytes[..6].copy_from_slice(&owner.to_be_bytes()[2..]);
+    let owner = owner.to_be_bytes();
+    bytes[..OWNER_BYTES].copy_from_slice(&owner[owner.len() - OWNER_BYTES..]);
     Uuid::new_v8(bytes)
 }
 
@@ -16,8 +20,8 @@ pub(crate) fn owner(id: &Uuid) -> Option<NodeId> {
     if id.get_version_num() != 8 {
         return None;
     }
-    let bytes = id.as_bytes();
-    Some(bytes[..6].iter().fold(0, |number, byte| (number << 8) | NodeId::from(*byte)))
+    let owner = &id.as_bytes()[..OWNER_BYTES];
+    Some(owner.iter().fold(0, |number, byte| (number << 8) | NodeId::from(*byte)))
 }
 
 #[cfg(test)]

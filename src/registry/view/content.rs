@@ -1,5 +1,5 @@
-//! The one way in which handlers and pages get manifests and blobs (invariant I42). It applies blocks and deletions, and tells the
-//! audit log what the client gets.
+//! The only way in which handlers and pages get manifests and blobs (invariant I42). It applies blocks and deletions,
+//! and tells the audit log which content the client gets.
 
 use flotilla_raft::ManifestRecord;
 use flotilla_storage::{Digest, StorageError};
@@ -20,39 +20,41 @@ pub(crate) enum Item {
 /// What a handler does with content. That decides who gets a blocked manifest, and what the audit log notes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// It answers a pull. Nobody gets a blocked manifest. The audit log takes the digest from the response.
+    /// The handler answers a pull. Nobody gets a blocked manifest. The audit log takes the digest from the response.
     Pull,
-    /// It copies the content to another repository, or into a new manifest. Nobody gets a blocked manifest.
+    /// The handler copies the content to another repository or into a new manifest. Nobody gets a blocked manifest.
     Copy,
-    /// It sends the content outside of a pull. Auditors and followers get a blocked manifest.
+    /// The handler sends the content outside of a pull. Auditors and followers get a blocked manifest.
     Download,
-    /// It describes or checks the content. Auditors get a blocked manifest, and only that is noted: open pages update themselves,
-    /// and would fill the audit log.
+    /// The handler describes or checks the content. Auditors get a blocked manifest. The audit log only notes blocked
+    /// manifests, because open pages refresh themselves and would fill it.
     Describe,
 }
 
 /// The answer to a request for content that exists.
 #[derive(Debug)]
 pub(crate) enum Handout {
-    /// The client may have it.
+    /// The client may have the content.
     Granted(Grant),
-    /// It is a blocked manifest.
+    /// The content is a blocked manifest.
     Blocked,
 }
 
-/// The permission to read the bytes of a manifest or a blob, with `oci::content`. Only [`Repository::content`] makes one.
+/// The permission to read the bytes of a manifest or a blob through `registry::oci::content`. Only
+/// [`Repository::content`] creates a grant.
 #[derive(Debug)]
 pub(crate) struct Grant {
     digest: Digest,
     size: u64,
     is_inline: bool,
     revision: u64,
-    /// `None` for a blob.
+    /// The media type of a manifest; `None` for a blob.
     manifest_type: Option<String>,
 }
 
 impl Repository {
-    /// Hands out a manifest or a blob; `None` if the repository does not have it, or only had it before it was deleted as a whole.
+    /// Hands out a manifest or a blob. Returns `None` if the repository does not have the content, or only had it
+    /// before the whole repository was deleted.
     pub(crate) fn content(&self, item: Item, purpose: Purpose) -> Result<Option<Handout>, StorageError> {
         let Some(grant) = self.find(item)? else { return Ok(None) };
         let is_blocked = grant.is_manifest() && self.registry.blocked_by(&grant.digest)?.is_some();
@@ -60,15 +62,18 @@ impl Repository {
         if is_blocked && !(is_evidence && self.may_examine()) {
             return Ok(Some(Handout::Blocked));
         }
+
         let is_noted = match purpose {
             Purpose::Pull => false,
             Purpose::Copy | Purpose::Download => true,
             Purpose::Describe => is_blocked,
         };
-        if is_noted && grant.is_manifest() {
-            self.notes.add_manifest(grant.digest);
-        } else if is_noted {
-            self.notes.set_blob(grant.digest);
+        if is_noted {
+            if grant.is_manifest() {
+                self.notes.add_manifest(grant.digest);
+            } else {
+                self.notes.set_blob(grant.digest);
+            }
         }
         Ok(Some(Handout::Granted(grant)))
     }

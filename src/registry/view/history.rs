@@ -1,5 +1,5 @@
-//! The past of a repository, without what was deleted with the whole repository (invariant I42). Its name may be in use again, by
-//! people who have nothing to do with the earlier images.
+//! The history of a repository, without anything that was deleted together with the whole repository (invariant I42).
+//! The name of a deleted repository may be in use again, by people who have nothing to do with the earlier images.
 
 use flotilla_raft::{FormerManifest, ManifestRecord, Tag, TagVersion};
 use flotilla_storage::Digest;
@@ -7,8 +7,8 @@ use flotilla_storage::Digest;
 use super::repository::{Read, Repository};
 
 impl Repository {
-    /// Up to `limit` versions of a tag from before a revision, newest first. Those of a deleted repository are only for clients
-    /// that may restore it or audit.
+    /// Up to `limit` versions of a tag from before a revision, newest first, each with the revision at which it began.
+    /// Only clients that may restore the repository or audit see the versions from before its deletion.
     pub(crate) fn tag_history(&self, tag: &Tag, before: Option<u64>, limit: usize) -> Read<Vec<(u64, TagVersion)>> {
         let mut versions = self.registry.tag_history(self.name(), tag, before, limit)?;
         let hidden_until = self.history_hidden_until()?;
@@ -19,7 +19,8 @@ impl Repository {
         Ok(versions)
     }
 
-    /// The version of a tag at a revision, with the revision at which it began. `None` if the repository was deleted since.
+    /// The version of a tag at a revision, with the revision at which that version began. `None` if the repository was
+    /// deleted since.
     pub(crate) fn tag_at(&self, tag: &Tag, revision: u64) -> Read<Option<(u64, TagVersion)>> {
         let Some((began, version)) = self.registry.tag_at(self.name(), tag, revision)? else { return Ok(None) };
         if revision < self.deleted_until()? && self.current_version(tag)? != Some(began) {
@@ -32,10 +33,11 @@ impl Repository {
     /// [at a revision](Self::tag_at).
     pub(crate) fn tags_at(&self, revision: u64, after: Option<&Tag>, limit: usize) -> Read<Vec<(Tag, Option<Digest>)>> {
         let mut page = self.registry.tags_at(self.name(), revision, after, limit)?;
-        // Read afterwards, so that a deletion in between is noticed.
+        // The deletion is read after the page, so that a deletion in between is noticed.
         if self.deleted_until()? == 0 {
             return Ok(page);
         }
+
         let mut visible = Vec::new();
         while let Some((last, _)) = page.last().cloned() {
             for (tag, _) in page {
@@ -53,8 +55,8 @@ impl Repository {
         Ok(visible)
     }
 
-    /// The next `limit` manifests after `after`; `None` for those that did not exist at a revision, or were deleted with the
-    /// repository.
+    /// The next `limit` manifests after `after`. The record is `None` for a manifest that did not exist at the
+    /// revision, or that was deleted together with the repository.
     pub(crate) fn manifests_at(
         &self,
         revision: u64,
@@ -93,7 +95,8 @@ impl Repository {
         }
     }
 
-    /// The revision at which a tag began to point at its manifest. A deletion that was refused halfway leaves such tags.
+    /// The revision at which a tag began to point at its current manifest. That can be before the deletion of the
+    /// repository, because a deletion that was refused halfway leaves tags behind.
     fn current_version(&self, tag: &Tag) -> Read<Option<u64>> {
         Ok(self.tag(tag)?.map(|record| record.revision))
     }

@@ -28,10 +28,11 @@ use crate::http::request::client;
 pub(crate) use content::{Grant, Handout, Item, Purpose};
 pub(crate) use repository::Repository;
 
-/// How many repositories are read at a time, once some have been left out.
-const SCAN: usize = 1000;
+/// How many repositories a list reads at a time after its first batch, if that batch contained hidden repositories.
+const SCAN_BATCH: usize = 1000;
 
-/// What the sender of a request may read. Cheap to clone. As with [`Registry`], lists must be read on a blocking thread.
+/// The state as the sender of a request may read it. Cheap to clone. As with [`Registry`], lists must be read on a
+/// blocking thread.
 #[derive(Clone)]
 pub(crate) struct View {
     client: Arc<Client>,
@@ -53,7 +54,7 @@ impl View {
     /// The view of the client that sent a request.
     ///
     /// # Errors
-    /// 500 if the guard has not identified it.
+    /// 500 if the guard has not identified the client.
     pub(crate) fn of(request: &HttpRequest) -> Result<Self, HttpError> {
         let guard = guard(request)?;
         let registry = guard.consensus().registry().clone();
@@ -61,12 +62,12 @@ impl View {
         Ok(Self { client: client(request)?, registry, documents, notes: ContentNotes::of(request) })
     }
 
-    /// A repository that the caller has checked the permission for.
+    /// Opens a repository. The caller must have checked the client's permission.
     fn open(&self, name: RepositoryName) -> Repository {
         Repository::new(self.registry.clone(), name, self.client.clone(), self.notes.clone())
     }
 
-    /// Whether a manifest is blocked, and this client may not examine it. That needs the permission `audit`.
+    /// Whether a manifest is blocked, and this client lacks the permission `audit` to examine it.
     pub(crate) fn withholds(&self, digest: &Digest) -> Result<bool, StorageError> {
         Ok(!self.client.may(Permission::Audit, None) && self.registry.blocked_by(digest)?.is_some())
     }
@@ -116,11 +117,11 @@ impl View {
         Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "this needs the permission audit"))
     }
 
-    /// The state, for a follower that only reads these repositories. It gets all of them or nothing, because it would take a shorter
-    /// list for deletions.
+    /// The state, for a follower that only reads the repositories in `scope`. The follower gets all of them or nothing,
+    /// because it would take missing repositories for deleted ones.
     ///
     /// # Errors
-    /// 403 unless the client may follow them.
+    /// 403 unless the client may follow everything in `scope`.
     pub(crate) fn followed(&self, scope: &FollowScope) -> Result<Registry, HttpError> {
         let Some(pattern) = scope.0.iter().find(|pattern| !self.client.may_follow(pattern)) else {
             return Ok(self.registry.clone());
@@ -132,10 +133,10 @@ impl View {
         Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
     }
 
-    /// One of the repositories that a follower reads; `None` if it is not among them.
+    /// Opens a repository for a follower; `None` if `scope` does not cover the repository.
     ///
     /// # Errors
-    /// 403 unless the client may follow them.
+    /// 403 unless the client may follow everything in `scope`.
     pub(crate) fn followed_repository(
         &self,
         scope: &FollowScope,
@@ -150,7 +151,7 @@ impl View {
         Ok(Some(repository))
     }
 
-    /// The first repository after `after` that is wanted.
+    /// The first repository after `after` that `is_wanted` accepts and the client may pull from.
     pub(crate) fn next_repository(
         &self,
         after: Option<&RepositoryName>,
@@ -160,8 +161,8 @@ impl View {
         Ok(found.pop().map(|name| self.open(name)))
     }
 
-    /// Up to `limit` names of repositories after `after`. An access token for the catalog names no repository, so only the
-    /// access rules decide.
+    /// Up to `limit` names of repositories after `after`. An access token for the catalog names no repository, so only
+    /// the access rules decide which repositories are listed.
     pub(crate) fn catalog(&self, after: Option<&str>, limit: usize) -> Result<Vec<RepositoryName>, StorageError> {
         self.names(after, limit, |name| self.client.is_permitted(Permission::Pull, Some(name)))
     }
@@ -190,8 +191,8 @@ impl View {
         first_listed(limit, read, |(name, _)| self.sees(name))
     }
 
-    /// Up to `limit` wanted repositories after `after` that were deleted, with the bytes that each keeps. Unless the client may
-    /// audit, only those that it may restore.
+    /// Up to `limit` deleted repositories after `after` that `is_wanted` accepts, each with its deletion and the number
+    /// of bytes that it keeps. A client that may not audit only sees the repositories that it may restore.
     pub(crate) fn deleted_repositories(
         &self,
         after: Option<&RepositoryName>,
@@ -205,13 +206,16 @@ impl View {
             self.client.may(Permission::Audit, None) || self.client.may(Permission::Manage, Some(name))
         };
         let found = first_listed(limit, read, |(name, deletion)| may_know(name) && is_wanted(name, deletion))?;
-        found
-            .into_iter()
-            .map(|(name, deletion)| self.registry.deleted_bytes(&name).map(|bytes| (name, deletion, bytes)))
-            .collect()
+
+        let mut deleted = Vec::with_capacity(found.len());
+        for (name, deletion) in found {
+            let kept_bytes = self.registry.deleted_bytes(&name)?;
+            deleted.push((name, deletion, kept_bytes));
+        }
+        Ok(deleted)
     }
 
-    /// What the client may see of the next `limit` changes.
+    /// Reads the next `limit` changes, and keeps the ones that the client may see.
     pub(crate) fn changes(&self, after: Place, limit: usize) -> Result<VisibleChanges, StorageError> {
         let mut changes = self.registry.changes(after, limit)?;
         let end = changes.last().map(|(place, _)| *place);
@@ -224,15 +228,21 @@ impl View {
     /// quota limits this client, or the client may audit.
     pub(crate) fn used_bytes(&self, quota: &Quota, repository: &RepositoryName) -> Result<Option<u64>, StorageError> {
         let may_know = self.client.may(Permission::Audit, None) || self.client.may(Permission::Push, Some(repository));
-        may_know.then(|| self.registry.used_bytes(quota, repository)).transpose()
+        if !may_know {
+            return Ok(None);
+        }
+        self.registry.used_bytes(quota, repository).map(Some)
     }
 
     /// The access rules; `None` unless the client may audit.
     pub(crate) fn access_rules(&self) -> Result<Option<Arc<AccessRules>>, StorageError> {
-        self.client.may(Permission::Audit, None).then(|| self.documents.access(&self.registry)).transpose()
+        if !self.client.may(Permission::Audit, None) {
+            return Ok(None);
+        }
+        self.documents.access(&self.registry).map(Some)
     }
 
-    /// The retention rules in force. Unreadable ones delete nothing.
+    /// The retention rules in force. Rules that cannot be read delete nothing.
     pub(crate) fn retention(&self) -> Arc<RetentionRules> {
         self.documents.retention(&self.registry).unwrap_or_default().content
     }
@@ -254,7 +264,7 @@ fn guard(request: &HttpRequest) -> Result<&web::Data<Guard>, HttpError> {
     request.app_data().ok_or_else(HttpError::internal)
 }
 
-/// The first `limit` rows that are listed. `read` returns a number of rows after the given one.
+/// The first `limit` rows that `is_listed` accepts. `read(last, count)` returns up to `count` rows after `last`.
 fn first_listed<Row: Clone>(
     limit: usize,
     read: impl Fn(Option<&Row>, usize) -> Result<Vec<Row>, StorageError>,
@@ -265,14 +275,14 @@ fn first_listed<Row: Clone>(
     let mut count = limit;
     while found.len() < limit {
         let rows = read(last.as_ref(), count)?;
-        let is_all = rows.len() < count;
+        let is_last_batch = rows.len() < count;
         last = rows.last().cloned();
         found.extend(rows.into_iter().filter(&is_listed));
-        if is_all {
+        if is_last_batch {
             break;
         }
-        // A client that may see few of many repositories would otherwise cause a scan for each of them.
-        count = limit.max(SCAN);
+        // With small batches, a client that may see few of many repositories would cause a read for each hidden one.
+        count = limit.max(SCAN_BATCH);
     }
     found.truncate(limit);
     Ok(found)

@@ -61,17 +61,17 @@ impl Repository {
         self.client.may(Permission::Audit, None) || self.client.may(Permission::Manage, Some(&self.name))
     }
 
-    /// Its name.
+    /// The name of the repository.
     pub(crate) fn name(&self) -> &RepositoryName {
         &self.name
     }
 
-    /// How its manifests are connected.
+    /// The graph that connects the manifests of the repository.
     pub(crate) fn images(&self) -> ImageGraph<'_> {
         ImageGraph::new(&self.registry, &self.name)
     }
 
-    /// Whether it holds anything.
+    /// Whether the repository holds anything.
     pub(crate) fn exists(&self) -> Read<bool> {
         self.registry.repository_exists(&self.name)
     }
@@ -86,16 +86,16 @@ impl Repository {
         self.registry.manifest(&self.name, digest)
     }
 
-    /// The manifests whose digests begin like this.
+    /// The manifests whose digests begin with `short`.
     pub(crate) fn manifests_beginning(&self, short: &ShortDigest) -> Read<Vec<Digest>> {
         let found = self.registry.manifests_beginning(&self.name, &short.key(), SIMILAR_MAX)?;
         Ok(found.into_iter().filter(|digest| short.begins(digest)).collect())
     }
 
-    /// The manifest that a person names, if it is here.
+    /// Resolves a tag, a digest or a short digest; `None` if the repository has no such manifest.
     ///
     /// # Errors
-    /// Damaged data, or 400 if a short digest fits several.
+    /// 400 if a short digest matches several manifests, 500 if data is damaged.
     pub(crate) fn resolve(&self, pointer: &Pointer) -> Result<Option<Digest>, HttpError> {
         match pointer {
             Pointer::Tag(tag) => Ok(self.tag(tag)?.map(|record| record.digest)),
@@ -110,7 +110,7 @@ impl Repository {
         }
     }
 
-    /// Its last deletion, if that can be taken back.
+    /// The last deletion of the repository, if it can be undone.
     pub(crate) fn deletion(&self) -> Read<Option<RepositoryDeletion>> {
         self.registry.deletion(&self.name)
     }
@@ -121,7 +121,8 @@ impl Repository {
     }
 
     /// The bytes of a small manifest or blob, if this repository holds it. A manifest may name content that only other
-    /// repositories have. This ignores blocks, so only sizes and platforms may be taken from it: see [`Repository::content`].
+    /// repositories have. This method ignores blocks, so callers may only take sizes and platforms from the bytes: see
+    /// [`Repository::content`].
     pub(crate) fn body_for_summary(&self, digest: &Digest) -> Read<Option<Bytes>> {
         if self.manifest(digest)?.is_none() && self.link(digest)?.is_none() {
             return Ok(None);
@@ -129,7 +130,7 @@ impl Repository {
         self.registry.body(digest)
     }
 
-    /// The blobs of a manifest that it held at a revision, with their sizes in bytes.
+    /// The blobs of a manifest that the repository held at a revision, with their sizes in bytes.
     pub(crate) fn blobs_at(&self, manifest: &ManifestRecord, revision: u64) -> Read<Vec<(Digest, u64)>> {
         self.registry.blobs_at(&self.name, manifest, revision)
     }

@@ -26,32 +26,34 @@ use crate::http::request;
 use crate::registry::view::Grant;
 
 /// The most memory for cached bodies, in bytes.
-const HOT_BYTES: u64 = 32 * 1024 * 1024;
+const CACHE_BYTES: u64 = 32 * 1024 * 1024;
 
 /// The largest body that is cached, in bytes. Larger ones are sent from their files, so that many slow clients do not
 /// hold as many large bodies in memory.
-const HOT_BODY_MAX: u64 = 256 * 1024;
+const CACHED_BODY_MAX: u64 = 256 * 1024;
+
+/// The memory that an entry of the cache takes in addition to its body, in bytes.
+const ENTRY_OVERHEAD_BYTES: u64 = 256;
 
 /// A cache of recently requested manifests and small blobs. They never change. Whether a repository holds them is
 /// looked up in the state each time.
-pub(super) struct HotBodies(Cache<Digest, Bytes, BySize>);
+pub(super) struct BodyCache(Cache<Digest, Bytes, BySize>);
 
 #[derive(Clone)]
 struct BySize;
 
 impl Weighter<Digest, Bytes> for BySize {
     fn weight(&self, _: &Digest, body: &Bytes) -> u64 {
-        // The entry itself also takes some memory.
-        body.len() as u64 + 256
+        body.len() as u64 + ENTRY_OVERHEAD_BYTES
     }
 }
 
-impl HotBodies {
+impl BodyCache {
     /// An empty cache.
     pub(super) fn new() -> Self {
         let options = OptionsBuilder::new()
             .estimated_items_capacity(8 * 1024)
-            .weight_capacity(HOT_BYTES)
+            .weight_capacity(CACHE_BYTES)
             // Each shard must be able to hold the largest body, whatever the number of cores.
             .shards(4)
             .build()
@@ -64,7 +66,7 @@ impl HotBodies {
     }
 
     pub(super) fn put(&self, digest: Digest, body: Bytes) {
-        if body.len() as u64 <= HOT_BODY_MAX {
+        if body.len() as u64 <= CACHED_BODY_MAX {
             self.0.insert(digest, body);
         }
     }
@@ -75,11 +77,11 @@ impl HotBodies {
 pub(super) struct Content<'a> {
     pub(super) digest: Digest,
     pub(super) size: u64,
-    /// Whether its bytes are stored in the state, not in a file.
-    pub(super) inline: bool,
+    /// Whether the bytes are stored in the state, not in a file.
+    pub(super) is_inline: bool,
     pub(super) media_type: &'a str,
-    /// Whether to cache it even if it is stored in a file.
-    pub(super) hot: bool,
+    /// Whether to cache the bytes even if they are stored in a file.
+    pub(super) cache_file: bool,
 }
 
 impl<'a> Content<'a> {
@@ -87,45 +89,45 @@ impl<'a> Content<'a> {
         Self {
             digest: grant.digest(),
             size: grant.size(),
-            inline: grant.is_inline(),
+            is_inline: grant.is_inline(),
             media_type: grant.media_type(),
-            hot: grant.is_manifest(),
+            cache_file: grant.is_manifest(),
         }
     }
 
+    /// Finds the source of the bytes. Content that may be cached is read into the cache.
     async fn load(&self, oci: &Oci) -> Result<ContentSource, HttpError> {
-        if let Some(body) = oci.hot.get(&self.digest) {
+        if let Some(body) = oci.body_cache.get(&self.digest) {
             return Ok(ContentSource::Memory(body));
         }
-        let is_hot = self.hot && self.size <= HOT_BODY_MAX;
-        if !self.inline && !is_hot {
+        let is_cached_file = self.cache_file && self.size <= CACHED_BODY_MAX;
+        if !self.is_inline && !is_cached_file {
             return Ok(ContentSource::File { blobs: oci.blobs.clone(), digest: self.digest, size: self.size });
         }
         let body = self.read(oci).await?;
-        oci.hot.put(self.digest, body.clone());
+        oci.body_cache.put(self.digest, body.clone());
         Ok(ContentSource::Memory(body))
     }
 
-    /// All its bytes.
+    /// Reads all bytes of the content into memory.
     pub(super) async fn read(&self, oci: &Oci) -> Result<Bytes, HttpError> {
-        if self.inline {
-            // It was in the repository a moment ago, but may have been deleted since. A retry will tell.
+        if self.is_inline {
+            // The content was in the repository a moment ago, but may have been deleted since. A retry finds out.
             let body = oci.inline_body(&self.digest)?;
             return body.ok_or_else(|| HttpError::unavailable("the content was just deleted"));
         }
+
         let pieces = oci.blobs.read(&self.digest, self.size, 0..self.size).await?;
-        let body = pieces.try_fold(
-            BytesMut::with_capacity(usize::try_from(self.size).unwrap_or_default()),
-            |mut body, piece| {
-                body.extend_from_slice(&piece);
-                future::ready(Ok(body))
-            },
-        );
+        let buffer = BytesMut::with_capacity(usize::try_from(self.size).unwrap_or_default());
+        let body = pieces.try_fold(buffer, |mut body, piece| {
+            body.extend_from_slice(&piece);
+            future::ready(Ok(body))
+        });
         let body = body.await.map_err(|_| HttpError::from(BlobError::Unreachable))?;
-        match body.len() as u64 == self.size {
-            true => Ok(body.freeze()),
-            false => Err(BlobError::Unreachable.into()),
+        if body.len() as u64 != self.size {
+            return Err(BlobError::Unreachable.into());
         }
+        Ok(body.freeze())
     }
 }
 
@@ -141,11 +143,9 @@ impl ContentSource {
     async fn open(&self, range: Range<u64>) -> Result<Pieces, HttpError> {
         match self {
             Self::Memory(body) => {
-                let part = usize::try_from(range.start)
-                    .ok()
-                    .zip(usize::try_from(range.end).ok())
-                    .and_then(|(start, end)| body.get(start..end));
-                let part = body.slice_ref(part.ok_or_else(HttpError::internal)?);
+                let start = usize::try_from(range.start).map_err(|_| HttpError::internal())?;
+                let end = usize::try_from(range.end).map_err(|_| HttpError::internal())?;
+                let part = body.slice_ref(body.get(start..end).ok_or_else(HttpError::internal)?);
                 Ok(stream::once(future::ready(Ok(part))).boxed_local())
             }
             Self::File { blobs, digest, size } => Ok(blobs.read(digest, *size, range).await?.boxed_local()),
@@ -156,13 +156,13 @@ impl ContentSource {
 type Pieces = stream::LocalBoxStream<'static, io::Result<Bytes>>;
 
 /// The entity tag of content: its digest in quotes.
-fn quoted(digest: &Digest) -> String {
+fn etag_of(digest: &Digest) -> String {
     format!("\"{digest}\"")
 }
 
 /// Whether the client already has the content (`If-None-Match`).
 fn is_known(request: &HttpRequest, digest: &Digest) -> bool {
-    let etag = quoted(digest);
+    let etag = etag_of(digest);
     let values = request.headers().get_all(header::IF_NONE_MATCH).filter_map(|value| value.to_str().ok());
     values
         .flat_map(|value| value.split(','))
@@ -170,86 +170,90 @@ fn is_known(request: &HttpRequest, digest: &Digest) -> bool {
         .any(|known| known == "*" || known.strip_prefix("W/").unwrap_or(known) == etag)
 }
 
-/// The ranges to send. They are ignored if `If-Range` does not name this content, or is a date.
-fn wanted(request: &HttpRequest, content: &Content<'_>) -> RequestedRanges {
+/// The ranges to send. `Range` is ignored if `If-Range` names other content or is a date.
+fn requested_ranges(request: &HttpRequest, content: &Content<'_>) -> RequestedRanges {
     let Some(range) = request::header(request, header::RANGE) else { return RequestedRanges::Whole };
-    let condition = request::header(request, header::IF_RANGE);
     // Ranges are only defined for GET.
-    if request.method() != Method::GET || condition.is_some_and(|condition| condition.trim() != quoted(&content.digest))
+    if request.method() != Method::GET {
+        return RequestedRanges::Whole;
+    }
+    if let Some(condition) = request::header(request, header::IF_RANGE)
+        && condition.trim() != etag_of(&content.digest)
     {
         return RequestedRanges::Whole;
     }
     ranges::parse(range, content.size)
 }
 
-/// All bytes of a manifest or a small blob.
+/// Reads all bytes of a manifest or a small blob.
 ///
 /// # Errors
-/// 503 if no node that has them can be reached.
+/// 503 if no node that has the bytes can be reached.
 pub(crate) async fn read(oci: &Oci, grant: &Grant) -> Result<Bytes, HttpError> {
     Content::of(grant).read(oci).await
 }
 
-/// Sends the content, or the ranges of it that the client requests. `answer` has the other headers.
+/// Sends the content, or the ranges of it that the client requests. `response` already has the other headers.
 ///
 /// # Errors
-/// 416 if none of the ranges exist, or the content cannot be read.
+/// 416 if none of the ranges exist, 503 if no node that has the bytes can be reached.
 pub(crate) async fn send(
     oci: &Oci,
     request: &HttpRequest,
-    mut answer: HttpResponseBuilder,
+    mut response: HttpResponseBuilder,
     grant: &Grant,
 ) -> Result<HttpResponse, HttpError> {
     let content = Content::of(grant);
     let size = content.size;
-    answer
+    response
         .insert_header((DOCKER_CONTENT_DIGEST, checked(content.digest)))
-        .insert_header((header::ETAG, checked(quoted(&content.digest))));
+        .insert_header((header::ETAG, checked(etag_of(&content.digest))));
     if is_known(request, &content.digest) {
-        return Ok(answer.status(StatusCode::NOT_MODIFIED).finish());
+        return Ok(response.status(StatusCode::NOT_MODIFIED).finish());
     }
-    answer
+    response
         .insert_header((header::ACCEPT_RANGES, "bytes"))
         .insert_header((header::CONTENT_TYPE, checked(content.media_type)));
     if request.method() == Method::HEAD {
-        return Ok(answer.body(SizedStream::new(size, stream::empty::<io::Result<Bytes>>())));
+        return Ok(response.body(SizedStream::new(size, stream::empty::<io::Result<Bytes>>())));
     }
-    let wanted = wanted(request, &content);
+
+    let wanted = requested_ranges(request, &content);
     if wanted == RequestedRanges::Unsatisfiable {
         return Err(HttpError::range_not_satisfiable(size));
     }
     let source = content.load(oci).await?;
     match wanted {
         RequestedRanges::Parts(parts) => {
-            answer.status(StatusCode::PARTIAL_CONTENT);
+            response.status(StatusCode::PARTIAL_CONTENT);
             match <[Range<u64>; 1]>::try_from(parts) {
-                Ok([part]) => single(answer, &source, part, size).await,
-                Err(parts) => multipart(answer, source, content, parts).await,
+                Ok([part]) => single_part(response, &source, part, size).await,
+                Err(parts) => multipart(response, source, content, parts).await,
             }
         }
         RequestedRanges::Whole | RequestedRanges::Unsatisfiable => match source {
-            ContentSource::Memory(body) => Ok(answer.body(body)),
-            source => Ok(answer.body(SizedStream::new(size, source.open(0..size).await?))),
+            ContentSource::Memory(body) => Ok(response.body(body)),
+            source => Ok(response.body(SizedStream::new(size, source.open(0..size).await?))),
         },
     }
 }
 
 /// A 206 response with one part.
-async fn single(
-    mut answer: HttpResponseBuilder,
+async fn single_part(
+    mut response: HttpResponseBuilder,
     source: &ContentSource,
     part: Range<u64>,
     size: u64,
 ) -> Result<HttpResponse, HttpError> {
-    answer.insert_header((header::CONTENT_RANGE, content_range(&part, size)));
+    response.insert_header((header::CONTENT_RANGE, content_range(&part, size)));
     let length = part.end - part.start;
-    Ok(answer.body(SizedStream::new(length, source.open(part).await?)))
+    Ok(response.body(SizedStream::new(length, source.open(part).await?)))
 }
 
 /// A 206 response with several parts. Each is opened when the previous one has been sent, so that a slow client holds
 /// only one file open.
 async fn multipart(
-    mut answer: HttpResponseBuilder,
+    mut response: HttpResponseBuilder,
     source: ContentSource,
     content: Content<'_>,
     parts: Vec<Range<u64>>,
@@ -262,8 +266,8 @@ async fn multipart(
     };
     let sections: Vec<_> = parts.into_iter().map(|part| (head(&part), part)).collect();
     let end = Bytes::from(format!("\r\n--{boundary}--\r\n"));
-    let length =
-        sections.iter().map(|(head, part)| head.len() as u64 + part.end - part.start).sum::<u64>() + end.len() as u64;
+    let sections_length: u64 = sections.iter().map(|(head, part)| head.len() as u64 + part.end - part.start).sum();
+    let length = sections_length + end.len() as u64;
 
     // The first part is opened here, while an error can still be reported.
     let mut opened = None;
@@ -282,8 +286,8 @@ async fn multipart(
         }
     });
     let body = sections.try_flatten().chain(stream::once(future::ready(Ok(end))));
-    answer.insert_header((header::CONTENT_TYPE, format!("multipart/byteranges; boundary={boundary}")));
-    Ok(answer.body(SizedStream::new(length, body)))
+    response.insert_header((header::CONTENT_TYPE, format!("multipart/byteranges; boundary={boundary}")));
+    Ok(response.body(SizedStream::new(length, body)))
 }
 
 fn content_range(part: &Range<u64>, size: u64) -> String {

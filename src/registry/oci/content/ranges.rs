@@ -12,7 +12,7 @@ pub(crate) enum RequestedRanges {
     Whole,
     /// These parts, in the requested order; never empty.
     Parts(Vec<Range<u64>>),
-    /// Only bytes that do not exist.
+    /// The header only requests bytes that do not exist.
     Unsatisfiable,
 }
 
@@ -29,39 +29,45 @@ pub(crate) fn parse(header: &str, size: u64) -> RequestedRanges {
     if specs.is_empty() || specs.len() > RANGES_MAX {
         return RequestedRanges::Whole;
     }
-    let Some(specs) = specs.into_iter().map(Spec::parse).collect::<Option<Vec<_>>>() else {
+    let Some(specs) = specs.into_iter().map(RangeSpec::parse).collect::<Option<Vec<_>>>() else {
         return RequestedRanges::Whole;
     };
+
     let parts: Vec<_> = specs.into_iter().filter_map(|spec| spec.within(size)).collect();
-    let total = parts.iter().try_fold(0_u64, |total, part| total.checked_add(part.end - part.start));
-    match parts.is_empty() {
-        true => RequestedRanges::Unsatisfiable,
-        false if total.is_none_or(|total| total > size) => RequestedRanges::Whole,
-        false => RequestedRanges::Parts(parts),
+    if parts.is_empty() {
+        return RequestedRanges::Unsatisfiable;
     }
+    let total = parts.iter().try_fold(0_u64, |total, part| total.checked_add(part.end - part.start));
+    if total.is_none_or(|total| total > size) {
+        return RequestedRanges::Whole;
+    }
+    RequestedRanges::Parts(parts)
 }
 
-enum Spec {
-    /// The first and the last byte. Without a last byte, the range reaches to the end.
-    From(u64, Option<u64>),
-    /// This many bytes at the end.
+/// One range in a `Range` header.
+enum RangeSpec {
+    /// The bytes from `first` to `last`, both inclusive. Without `last`, the range reaches to the end of the content.
+    From { first: u64, last: Option<u64> },
+    /// This many bytes at the end of the content.
     Suffix(u64),
 }
 
-impl Spec {
+impl RangeSpec {
     fn parse(text: &str) -> Option<Self> {
         let (first, last) = text.split_once('-')?;
         match (first, last) {
             ("", length) => Some(Self::Suffix(number(length)?)),
-            (first, "") => Some(Self::From(number(first)?, None)),
-            (first, last) => Some(Self::From(number(first)?, Some(number(last)?))),
+            (first, "") => Some(Self::From { first: number(first)?, last: None }),
+            (first, last) => Some(Self::From { first: number(first)?, last: Some(number(last)?) }),
         }
     }
 
-    /// The bytes that exist; `None` if there are none, or if the range ends before it begins.
+    /// The part of the range that exists in content of `size` bytes; `None` if that part is empty, or if the range ends
+    /// before it begins.
     fn within(self, size: u64) -> Option<Range<u64>> {
         let range = match self {
-            Self::From(first, last) => first..last.map_or(size, |last| last.saturating_add(1)).min(size),
+            Self::From { first, last: None } => first..size,
+            Self::From { first, last: Some(last) } => first..last.saturating_add(1).min(size),
             Self::Suffix(length) => size.saturating_sub(length)..size,
         };
         (range.start < range.end).then_some(range)

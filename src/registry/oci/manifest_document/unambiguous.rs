@@ -18,9 +18,9 @@ const DEPTH_MAX: usize = 64;
 /// What is wrong with a document.
 #[derive(Debug)]
 pub(super) enum Flaw {
-    /// It is not JSON.
+    /// The document is not JSON.
     NotJson(String),
-    /// Parsers may read it differently.
+    /// Parsers may read the document differently.
     Ambiguous(String),
 }
 
@@ -48,6 +48,7 @@ struct Value<'a> {
 struct Key<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl Value<'_> {
+    /// The reader for a value inside this list or object.
     fn inner<E: de::Error>(&mut self) -> Result<Value<'_>, E> {
         if self.depth == DEPTH_MAX {
             return Err(E::custom(format_args!("lists and objects are nested more than {DEPTH_MAX} levels deep")));
@@ -109,8 +110,10 @@ impl<'de> Visitor<'de> for Value<'_> {
     }
 
     fn visit_str<E>(self, text: &str) -> Result<(), E> {
-        if self.digests.len() <= DESCRIPTORS_MAX {
-            self.digests.extend(text.parse::<Digest>().ok());
+        if self.digests.len() <= DESCRIPTORS_MAX
+            && let Ok(digest) = text.parse::<Digest>()
+        {
+            self.digests.insert(digest);
         }
         Ok(())
     }

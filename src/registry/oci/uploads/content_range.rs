@@ -3,18 +3,22 @@
 
 /// The position of a chunk in its blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ChunkRange {
+pub(crate) struct ChunkRange {
     first: u64,
     length: u64,
 }
 
 impl ChunkRange {
-    /// `None` if the text does not match the grammar, ends before it begins, or contains a number that is too large.
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    /// Parses a `Content-Range`. Returns `None` if the text does not match the grammar, the range ends before it
+    /// begins, or a number is too large.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let range = match text.strip_prefix("bytes ") {
             Some(rest) => {
                 let (range, total) = rest.split_once('/')?;
-                (total == "*" || number(total).is_some()).then_some(range)?
+                if total != "*" && number(total).is_none() {
+                    return None;
+                }
+                range
             }
             None => text,
         };
@@ -26,19 +30,22 @@ impl ChunkRange {
     }
 
     /// The position of the first byte.
-    pub(super) fn first(self) -> u64 {
+    pub(crate) fn first(self) -> u64 {
         self.first
     }
 
     /// The length in bytes.
-    pub(super) fn length(self) -> u64 {
+    pub(crate) fn length(self) -> u64 {
         self.length
     }
 }
 
-/// Accepts only digits; `u64::from_str` would accept a sign.
+/// Parses a number that consists only of digits. `u64::from_str` would also accept a sign.
 fn number(text: &str) -> Option<u64> {
-    text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 #[cfg(test)]

@@ -27,17 +27,19 @@ use crate::registry::uploads::{UploadError, Uploads};
 const QUEUED_PIECES: usize = 2;
 
 /// How often to check that the other node is still reachable.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const REACHABILITY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The largest body of a response, in bytes, and how long it may take. These bodies are errors or empty.
-const ANSWER_MAX: u64 = 64 * 1024;
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The largest response body that is relayed, in bytes. The owner's responses are empty or contain an error.
+const RESPONSE_MAX: u64 = 64 * 1024;
+
+/// How long the body of the owner's response may take to arrive.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The request headers that the other node needs.
 const REQUEST_HEADERS: [HeaderName; 3] = [CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE];
 
 /// The response headers that the client needs.
-const ANSWER_HEADERS: [HeaderName; 7] =
+const RESPONSE_HEADERS: [HeaderName; 7] =
     [LOCATION, RANGE, DOCKER_UPLOAD_UUID, DOCKER_CONTENT_DIGEST, FLOTILLA_REVISION, CONTENT_TYPE, RETRY_AFTER];
 
 /// The result of forwarding a request.
@@ -45,9 +47,9 @@ pub(super) enum Forwarded {
     /// The owner's response.
     Answered(HttpResponse),
     /// The owner is not a member or cannot be reached, so the session counts as lost.
-    Away,
+    Unreachable,
     /// The connection was lost during the request. The owner may have processed it.
-    BrokenOff,
+    Interrupted,
 }
 
 /// Forwards a request to the owner of the session.
@@ -62,28 +64,31 @@ pub(super) async fn forward(
     owner: NodeId,
     payload: web::Payload,
 ) -> Result<Forwarded, HttpError> {
-    let members = uploads.blobs().consensus().members();
-    let owner = members.iter().find(|member| member.id == owner && uploads.blobs().consensus().reachable(owner));
-    let Some(owner) = owner else { return Ok(Forwarded::Away) };
+    let consensus = uploads.blobs().consensus();
+    let members = consensus.members();
+    let owner = members.iter().find(|member| member.id == owner && consensus.reachable(owner));
+    let Some(owner) = owner else { return Ok(Forwarded::Unreachable) };
     let target = UploadTarget { repository, upload, query: request.query_string() };
-    let answer = tokio::select! {
-        answer = exchange(uploads, request, &target, owner, payload) => answer?,
-        () = lost(uploads, owner.id) => return Ok(Forwarded::BrokenOff),
+    let response = tokio::select! {
+        response = exchange(uploads, request, &target, owner, payload) => response?,
+        () = until_unreachable(uploads, owner.id) => return Ok(Forwarded::Interrupted),
     };
-    match answer {
-        Ok(answer) => relay(answer).await.map(Forwarded::Answered),
+    match response {
+        Ok(response) => relay(response).await.map(Forwarded::Answered),
         Err(error) => {
             tracing::debug!(%error, %upload, "cannot forward a request to the node of its upload");
             match error {
-                PeerError::Unreachable { source, .. } if source.is_connect() => Ok(Forwarded::Away),
-                PeerError::Refused { .. } => Ok(Forwarded::Away),
-                _ => Ok(Forwarded::BrokenOff),
+                PeerError::Unreachable { source, .. } if source.is_connect() => Ok(Forwarded::Unreachable),
+                PeerError::Refused { .. } => Ok(Forwarded::Unreachable),
+                _ => Ok(Forwarded::Interrupted),
             }
         }
     }
 }
 
 /// Sends the request with its body. Returns the response as soon as it arrives, even before the end of the body.
+///
+/// The outer error concerns the client's body, and the inner error concerns the connection to the owner.
 async fn exchange(
     uploads: &Uploads,
     request: &HttpRequest,
@@ -92,27 +97,29 @@ async fn exchange(
     payload: web::Payload,
 ) -> Result<Result<reqwest::Response, PeerError>, HttpError> {
     let method = reqwest_method(request.method());
-    let mut headers = copied(request.headers(), &REQUEST_HEADERS);
+    let mut headers = reqwest_headers(request.headers(), &REQUEST_HEADERS);
     if let Ok(actor) = reqwest::header::HeaderValue::from_bytes(actor::current().as_bytes()) {
         headers.insert(reqwest::header::HeaderName::from_static(FLOTILLA_ACTOR), actor);
     }
     if !has_body(request) {
         return Ok(uploads.blobs().peers().forward_upload(owner, method, target, headers, None).await);
     }
+
     let (pieces, queued) = mpsc::channel(QUEUED_PIECES);
     let body = reqwest::Body::wrap_stream(ReceiverStream::new(queued));
     let sent = uploads.blobs().peers().forward_upload(owner, method, target, headers, Some(body));
     let mut sent = std::pin::pin!(sent);
     tokio::select! {
-        answer = &mut sent => Ok(answer),
+        response = &mut sent => Ok(response),
         pumped = pump(uploads.blobs().pieces(payload.into_inner()), pieces) => match pumped {
             Ok(()) => Ok(sent.await),
-            Err(error) => Err(super::refuse(UploadError::Body(error), None)),
+            Err(error) => Err(super::http_error(UploadError::Body(error), None)),
         },
     }
 }
 
-/// Sends the client's body on. If it breaks off, so does the request, and the owner discards what arrived.
+/// Passes the client's body on. If the body breaks off, the forwarded request fails too, and the owner discards the
+/// bytes that have arrived.
 async fn pump<S, E>(mut body: Pieces<S>, pieces: mpsc::Sender<std::io::Result<Bytes>>) -> Result<(), BodyError>
 where
     S: futures::Stream<Item = Result<Bytes, E>> + Unpin,
@@ -133,49 +140,52 @@ where
 }
 
 /// Returns when the node is no longer reachable.
-async fn lost(uploads: &Uploads, node: NodeId) {
+async fn until_unreachable(uploads: &Uploads, node: NodeId) {
     while uploads.blobs().consensus().reachable(node) {
-        sleep(LOOK_EVERY).await;
+        sleep(REACHABILITY_INTERVAL).await;
     }
 }
 
-async fn relay(answer: reqwest::Response) -> Result<HttpResponse, HttpError> {
+/// Turns the owner's response into the response for the client.
+async fn relay(response: reqwest::Response) -> Result<HttpResponse, HttpError> {
     let broken = || {
         HttpError::new(StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable, "lost the connection to the upload's node")
     };
-    let mut response = HttpResponseBuilder::new(
-        StatusCode::from_u16(answer.status().as_u16()).unwrap_or(StatusCode::SERVICE_UNAVAILABLE),
-    );
-    for name in &ANSWER_HEADERS {
-        if let Some(value) = answer.headers().get(name.as_str()) {
-            response.insert_header((name.clone(), value.as_bytes()));
+    let status = StatusCode::from_u16(response.status().as_u16()).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
+    let mut relayed = HttpResponseBuilder::new(status);
+    for name in &RESPONSE_HEADERS {
+        if let Some(value) = response.headers().get(name.as_str()) {
+            relayed.insert_header((name.clone(), value.as_bytes()));
         }
     }
-    if answer.content_length().is_none_or(|length| length > ANSWER_MAX) {
-        return Ok(response.finish());
+    if response.content_length().is_none_or(|length| length > RESPONSE_MAX) {
+        return Ok(relayed.finish());
     }
-    let body = timeout(ANSWER_TIMEOUT, answer.bytes()).await;
-    let body = body.map_err(|_| broken())?.map_err(|_| broken())?;
-    Ok(if body.is_empty() { response.finish() } else { response.body(body) })
+
+    let Ok(Ok(body)) = timeout(RESPONSE_TIMEOUT, response.bytes()).await else { return Err(broken()) };
+    Ok(if body.is_empty() { relayed.finish() } else { relayed.body(body) })
 }
 
-/// Without a length and without chunks, there is no body (RFC 9112).
+/// Whether a request has a body. It has none without a length and without chunks (RFC 9112).
 fn has_body(request: &HttpRequest) -> bool {
     let headers = request.headers();
     let empty = headers.get(CONTENT_LENGTH).is_none_or(|length| length == "0");
     !empty || headers.contains_key(actix_web::http::header::TRANSFER_ENCODING)
 }
 
-// actix-web and reqwest use different versions of the `http` crate.
+/// Converts a method for reqwest. actix-web and reqwest use different versions of the `http` crate.
 fn reqwest_method(method: &Method) -> reqwest::Method {
     reqwest::Method::from_bytes(method.as_str().as_bytes()).unwrap_or_default()
 }
 
-fn copied(headers: &HeaderMap, names: &[HeaderName]) -> reqwest::header::HeaderMap {
+/// Copies the headers with these names into a header map for reqwest.
+fn reqwest_headers(headers: &HeaderMap, names: &[HeaderName]) -> reqwest::header::HeaderMap {
     let mut copied = reqwest::header::HeaderMap::new();
     for name in names {
-        let value = headers.get(name).and_then(|value| reqwest::header::HeaderValue::from_bytes(value.as_bytes()).ok());
-        if let (Some(value), Ok(name)) = (value, reqwest::header::HeaderName::from_bytes(name.as_str().as_bytes())) {
+        if let Some(value) = headers.get(name)
+            && let Ok(value) = reqwest::header::HeaderValue::from_bytes(value.as_bytes())
+            && let Ok(name) = reqwest::header::HeaderName::from_bytes(name.as_str().as_bytes())
+        {
             copied.insert(name, value);
         }
     }
