@@ -14,13 +14,14 @@ use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
 
 /// Whether a node stopped because its data needs another release.
-pub(crate) fn is_reason(problem: &anyhow::Error) -> bool {
-    matches!(problem.downcast_ref(), Some(StorageError::Incompatible { .. }))
-        || matches!(problem.downcast_ref(), Some(StartError::Storage(StorageError::Incompatible { .. })))
-        || matches!(problem.downcast_ref(), Some(Stopped::Incompatible(_)))
+pub(crate) fn is_reason(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(StorageError::Incompatible { .. }))
+        || matches!(error.downcast_ref(), Some(StartError::Storage(StorageError::Incompatible { .. })))
+        || matches!(error.downcast_ref(), Some(Stopped::Incompatible(_)))
 }
 
-/// Answers the probes on the client port until the process is told to stop: alive, but not ready for this reason.
+/// Serves the client port until the process is told to stop. The probes report that the node is alive but not ready.
+/// All requests except the startup and liveness probes get 503 with `reason`.
 pub(crate) async fn explain(
     listener: TcpListener,
     certificate: Option<Arc<PortCertificate>>,

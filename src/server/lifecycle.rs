@@ -41,10 +41,10 @@ use crate::server::ports::{self, Ports, bind};
 const SERVE_ALONE_AFTER: Duration = Duration::from_secs(30);
 
 /// How often a node that starts without a quorum asks its peers which cluster they belong to.
-const RECOGNISED_EVERY: Duration = Duration::from_secs(2);
+const CLUSTER_CHECKED_EVERY: Duration = Duration::from_secs(2);
 
 /// How long Kubernetes may take to mount a Secret that exists. It only mounts a new one when it starts a container.
-const MOUNTED_WITHIN: Duration = Duration::from_secs(2);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often to check whether the log and the state still work. If not, every request fails.
 const STORAGE_CHECKED_EVERY: Duration = Duration::from_millis(100);
@@ -52,10 +52,37 @@ const STORAGE_CHECKED_EVERY: Duration = Duration::from_millis(100);
 /// How often to check whether something else fills the disk.
 const RESERVE_CHECKED_EVERY: Duration = Duration::from_secs(1);
 
+/// The contents of an opened data directory.
+struct OpenedDataDir {
+    /// Keeps other processes from using the directory.
+    lock: durable_file::Lock,
+    node_id: NodeId,
+    clusters: ClusterIds,
+    disk: BlobStore,
+}
+
+/// The cluster ids that a data directory records.
+struct ClusterIds {
+    /// The cluster that the node belongs to.
+    current: Option<Uuid>,
+    /// The cluster from which the data was recovered.
+    former: Option<Uuid>,
+}
+
+/// The files, besides its log, state and blobs, that a node opens at its start.
+struct StartFiles {
+    secret: ClusterSecret,
+    certificates: Certificates,
+    /// The audit log; `None` with `auth = off`.
+    audit: Option<AuditLog>,
+    /// The policies in `admission.policies`. An error only stops a node that has no state yet.
+    first_policies: anyhow::Result<Option<Vec<Document>>>,
+}
+
 /// Runs a node until it is told to stop.
 ///
 /// # Errors
-/// Something cannot be opened or bound, or the node had to stop by itself.
+/// A file cannot be opened, an address cannot be bound, or the node had to stop by itself.
 pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let stop_request = signals::stop_request()?;
     ports::raise_file_limit();
@@ -63,25 +90,25 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let kept = config.clone();
     match serve(config, &stop_request).await {
         Err(reason) if incompatible::is_reason(&reason) => {
-            let starting = exit_on(&stop_request);
+            let exit_guard = exit_on_signal(&stop_request);
             // The probes use HTTPS, too.
             let certificate =
                 tokio::task::spawn_blocking(move || client_certificate(&kept, &ClusterSecret::open(&kept)?)).await?;
-            let certificate = certificate.unwrap_or_else(|problem| {
-                tracing::error!(reason = format!("{problem:#}"), "cannot serve HTTPS");
+            let certificate = certificate.unwrap_or_else(|error| {
+                tracing::error!(reason = format!("{error:#}"), "cannot serve HTTPS");
                 None
             });
             let listener = bind(listen, "listen").await?;
-            drop(starting);
+            drop(exit_guard);
             incompatible::explain(listener, certificate, &reason, stop_request).await
         }
         ended => ended,
     }
 }
 
-/// Until the handle is dropped, a signal ends the process at once, whatever it is waiting for. A node that serves no port has
-/// nothing to hand over, and every step of its start must survive a power cut anyway.
-fn exit_on(stop_request: &CancellationToken) -> AbortOnDropHandle<()> {
+/// Makes a signal end the process at once, whatever it is waiting for, until the handle is dropped. A node that serves
+/// no port has nothing to hand over, and every step of its start must survive a power cut anyway.
+fn exit_on_signal(stop_request: &CancellationToken) -> AbortOnDropHandle<()> {
     let requested = stop_request.clone().cancelled_owned();
     AbortOnDropHandle::new(tokio::spawn(async {
         requested.await;
@@ -91,30 +118,28 @@ fn exit_on(stop_request: &CancellationToken) -> AbortOnDropHandle<()> {
 }
 
 async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Result<()> {
-    let starting = exit_on(stop_request);
+    let exit_guard = exit_on_signal(stop_request);
     let config = Arc::new(config);
-    // Only checks the address. Opening a large state takes many seconds, and clients only try another node if this one refuses.
+    // The client address is only checked here, and not kept. Opening a large state takes many seconds, and clients only
+    // try another node if this one refuses their connection.
     drop(bind(config.listen, "listen").await?);
     let peer_listener = bind(config.peer_listen, "peer_listen").await?;
-    let (lock, node_id, clusters, disk) = {
+    let OpenedDataDir { lock, node_id, clusters, disk } = {
         let config = config.clone();
-        tokio::task::spawn_blocking(move || open(&config).map_err(|problem| with_remedy(problem, &config))).await??
+        tokio::task::spawn_blocking(move || open(&config).map_err(|error| with_remedy(error, &config))).await??
     };
-    let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
-    tracing::info!(node_id = node_id_text(node_id), name = config.name, version = env!("CARGO_PKG_VERSION"), data_dir = %data_dir.display(), "starting");
-    if config.listen.ip().is_loopback() {
-        tracing::info!("listening on a loopback address: clients on other machines cannot connect");
-    } else if config.auth == Auth::Off {
-        tracing::warn!("auth = off: anyone who can reach this node can pull, push, delete and change policies");
-    }
+    log_start(&config, node_id);
+
     let installation = match &config.kubernetes_release {
         Some(name) => Installation::connect(name, config.kubeconfig.as_deref()).await?,
         None => None,
     };
-    let installation = installation.map(|it| it.with_optional_role(config.kubernetes.role_optional));
-    if let Some(installation) = installation.as_ref().filter(|_| !config.secret_file.exists()) {
+    let installation = installation.map(|found| found.with_optional_role(config.kubernetes.role_optional));
+    if let Some(installation) = &installation
+        && !config.secret_file.exists()
+    {
         installation.provide_secret(|| secret::generate_for(&config)).await?;
-        let mounted = tokio::time::timeout(MOUNTED_WITHIN, async {
+        let mounted = tokio::time::timeout(MOUNT_TIMEOUT, async {
             while !config.secret_file.exists() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -124,38 +149,34 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
             return Ok(());
         }
     }
-    let (secret, certificates, audit, first_policies) = {
+
+    let StartFiles { secret, certificates, audit, first_policies } = {
         let config = config.clone();
-        let read = move || {
-            let secret = ClusterSecret::open(&config)?;
-            let webhooks = config.admission.listen.map(|_| certificate(config.admission.tls(), &config, &secret));
-            let webhooks = webhooks.transpose().context("admission")?;
-            let certificates = Certificates { clients: client_certificate(&config, &secret)?, webhooks };
-            let audit = || AuditLog::start(&config.data_dir.join("audit"), &config.name, &config.audit);
-            let audit = (config.auth != Auth::Off).then(audit).transpose().context("cannot start the audit log")?;
-            anyhow::Ok((secret, certificates, audit, first_policies(&config.admission)))
-        };
-        blocking(read).await??
+        blocking(move || open_start_files(&config)).await??
     };
-    if let (Some(installation), Some(certificate), None) = (&installation, &certificates.clients, config.tls.files()) {
+    if let Some(installation) = &installation
+        && let Some(certificate) = &certificates.clients
+        && config.tls.files().is_none()
+    {
         add_service_addresses(installation, &config.name, certificate.clone()).await?;
     }
     let kubernetes = match Kubernetes::connect(config.kubeconfig.as_deref(), config.kubernetes_release.as_deref()).await
     {
-        // No login depends on it.
+        // Without authentication, no login depends on Kubernetes.
         Err(error) if config.auth == Auth::Off => {
             tracing::warn!(error = format!("{error:#}"), "cannot connect to Kubernetes");
             None
         }
         connected => connected?,
     };
+
     let dialer = secret.dialer()?;
     let started = Consensus::start(options(&config, node_id, clusters), &dialer).await;
-    let consensus = started.map_err(|problem| with_remedy(problem.into(), &config))?;
+    let consensus = started.map_err(|error| with_remedy(error.into(), &config))?;
     let blobs = Blobs::new(consensus.clone(), disk, config.clone(), PeerClient::new(&dialer)?);
     let node = web::Data::new(Node::new(blobs, secret, certificates, audit, kubernetes, installation));
 
-    drop(starting);
+    drop(exit_guard);
     let ports = Ports::serve(&node, peer_listener).await?;
     match first_policies {
         Ok(None) => {}
@@ -163,13 +184,13 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
             node.tasks
                 .spawn("initial policies", |task| documents::initial_policies::put(consensus.clone(), policies, task));
         }
-        Err(problem) if consensus.is_empty() => return Err(problem),
+        Err(error) if consensus.is_empty() => return Err(error),
         // Later starts do not need this file. If the cluster never got a policy, its webhooks deny everything.
-        Err(problem) => tracing::error!(reason = format!("{problem:#}"), "cannot read the first policies"),
+        Err(error) => tracing::error!(reason = format!("{error:#}"), "cannot read the first policies"),
     }
     start_tasks(&node);
 
-    let ended = wait(&consensus, stop_request).await.map_err(|problem| with_remedy(problem, &config));
+    let ended = wait(&consensus, stop_request).await.map_err(|error| with_remedy(error, &config));
     stop(&node, ports, ended.is_ok()).await;
     let was_removed = ended.as_ref().is_err_and(|reason| matches!(reason.downcast_ref(), Some(Stopped::Removed(_))));
     let ended = if was_removed && was_surplus(&node).await { join_at_next_start(&config).await } else { ended };
@@ -177,7 +198,42 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
     ended
 }
 
-/// Any other node that its cluster does not know must keep its state: the members may have been restored from older disks.
+fn log_start(config: &Config, node_id: NodeId) {
+    let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
+    tracing::info!(
+        node_id = node_id_text(node_id),
+        name = config.name,
+        version = env!("CARGO_PKG_VERSION"),
+        data_dir = %data_dir.display(),
+        "starting"
+    );
+    if config.listen.ip().is_loopback() {
+        tracing::info!("listening on a loopback address: clients on other machines cannot connect");
+    } else if config.auth == Auth::Off {
+        tracing::warn!("auth = off: anyone who can reach this node can pull, push, delete and change policies");
+    }
+}
+
+/// Reads the cluster secret, the certificates and the first policies, and starts the audit log. Does blocking I/O.
+fn open_start_files(config: &Config) -> anyhow::Result<StartFiles> {
+    let secret = ClusterSecret::open(config)?;
+
+    let mut webhooks = None;
+    if config.admission.listen.is_some() {
+        webhooks = Some(certificate(config.admission.tls(), config, &secret).context("admission")?);
+    }
+    let certificates = Certificates { clients: client_certificate(config, &secret)?, webhooks };
+
+    let mut audit = None;
+    if config.auth != Auth::Off {
+        let started = AuditLog::start(&config.data_dir.join("audit"), &config.name, &config.audit);
+        audit = Some(started.context("cannot start the audit log")?);
+    }
+    Ok(StartFiles { secret, certificates, audit, first_policies: first_policies(&config.admission) })
+}
+
+/// Whether Kubernetes has a note that this node was removed because it was surplus. Any other node that its cluster
+/// does not know must keep its state, because the members may have been restored from older disks.
 async fn was_surplus(node: &Node) -> bool {
     let Some(installation) = &node.installation else { return false };
     let noted = installation.was_surplus(&node.config.name, &node_id_text(node.consensus.node_id())).await;
@@ -187,7 +243,8 @@ async fn was_surplus(node: &Node) -> bool {
     })
 }
 
-/// A surplus node whose pod has returned is wanted again. Its blobs stay.
+/// Makes this node join as a new member at its next start, and keep its blobs. A surplus node whose pod has returned is
+/// wanted again.
 async fn join_at_next_start(config: &Config) -> anyhow::Result<()> {
     let data_dir = config.data_dir.clone();
     blocking(move || StartRequest::Rebuild.request(&data_dir)).await??;
@@ -197,7 +254,7 @@ async fn join_at_next_start(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts the tasks that do not need a cluster, and the one that finds it and starts the others.
+/// Starts the tasks that do not need a cluster, and the task that finds the cluster and then starts the other tasks.
 fn start_tasks(node: &web::Data<Node>) {
     let Node { tasks, config, consensus, certificates, .. } = node.get_ref();
     tasks.every("disk reserve", RESERVE_CHECKED_EVERY, config, |config| async move {
@@ -208,8 +265,13 @@ fn start_tasks(node: &web::Data<Node>) {
     node.admission.start(tasks);
     recovery::withdraw_once_healthy(tasks, consensus.clone(), config.data_dir.clone());
     node.secret.follow(tasks, consensus.clone());
-    certificates.clients.iter().for_each(|certificate| certificate.follow(tasks, "client certificate"));
-    certificates.webhooks.iter().for_each(|certificate| certificate.follow(tasks, "webhook certificate"));
+    if let Some(certificate) = &certificates.clients {
+        certificate.follow(tasks, "client certificate");
+    }
+    if let Some(certificate) = &certificates.webhooks {
+        certificate.follow(tasks, "webhook certificate");
+    }
+
     if let Some(installation) = node.installation.clone() {
         let failover = Failover {
             installation: installation.clone(),
@@ -231,37 +293,38 @@ fn start_tasks(node: &web::Data<Node>) {
     tasks.spawn("start", |task| start(node.clone(), task));
 }
 
-/// Returns the lock of the data directory, the node's id, its cluster and the former one, and its blobs.
-fn open(config: &Config) -> anyhow::Result<(durable_file::Lock, NodeId, [Option<Uuid>; 2], BlobStore)> {
+/// Locks, checks and opens the data directory, and rebuilds or recovers it if that was requested. Does blocking I/O.
+fn open(config: &Config) -> anyhow::Result<OpenedDataDir> {
     let dir = &config.data_dir;
     durable_file::create_dir_durably(dir)?;
     let lock = durable_file::lock_folder(dir)?;
     reserve::release_for_start(dir)?;
+
     let others: Vec<_> = config.peers.iter().filter(|peer| **peer != config.peer_advertise).cloned().collect();
     recovery::rebuild_if_requested(dir, &others, || ClusterSecret::open(config)?.dialer())?;
     data_dir::check(dir)?;
     self_test(dir)?;
-    let blobs =
-        BlobStore::open(dir, config.min_free.as_u64()).map_err(|problem: StorageError| anyhow::anyhow!(problem))?;
+    let blobs = BlobStore::open(dir, config.min_free.as_u64()).map_err(|error: StorageError| anyhow::anyhow!(error))?;
     recovery::recover_if_requested(dir, record(config), &blobs, || ClusterSecret::open(config)?.dialer())?;
-    let clusters = [node_id::cluster_of(dir)?, node_id::former_cluster_of(dir)?];
-    Ok((lock, node_id::load_or_make(dir)?, clusters, blobs))
+
+    let clusters = ClusterIds { current: node_id::cluster_of(dir)?, former: node_id::former_cluster_of(dir)? };
+    Ok(OpenedDataDir { lock, node_id: node_id::load_or_make(dir)?, clusters, disk: blobs })
 }
 
-/// Adds what to do if the node's own data is damaged.
-fn with_remedy(problem: anyhow::Error, config: &Config) -> anyhow::Error {
+/// Adds advice to an error if its cause is damage to the node's own data.
+fn with_remedy(error: anyhow::Error, config: &Config) -> anyhow::Error {
     use StorageError::{Corrupt, Sled, TailLost};
-    let cause = match problem.downcast_ref() {
+    let cause = match error.downcast_ref() {
         Some(StartError::Storage(cause)) => Some(cause),
-        _ => problem.downcast_ref(),
+        _ => error.downcast_ref(),
     };
     match cause {
-        Some(Corrupt { .. } | Sled { .. } | TailLost { .. }) => problem.context(remedy(&config.data_dir)),
-        _ => problem,
+        Some(Corrupt { .. } | Sled { .. } | TailLost { .. }) => error.context(remedy(&config.data_dir)),
+        _ => error,
     }
 }
 
-/// What to do if the log or the state in a data directory is damaged.
+/// The advice for an operator if the log or the state in a data directory is damaged.
 pub(crate) fn remedy(data_dir: &Path) -> String {
     format!(
         "cannot use the data in {0}. If the disk is healthy and other nodes have a quorum, run `flotilla node rebuild \
@@ -280,7 +343,8 @@ fn record(config: &Config) -> NodeRecord {
 }
 
 fn first_policies(config: &AdmissionConfig) -> anyhow::Result<Option<Vec<Document>>> {
-    config.policies.as_deref().map(documents::initial_policies::read).transpose().context("admission.policies")
+    let Some(path) = config.policies.as_deref() else { return Ok(None) };
+    documents::initial_policies::read(path).map(Some).context("admission.policies")
 }
 
 /// The certificate of a port: from its files, or else from the cluster's authority. Does blocking I/O.
@@ -289,11 +353,15 @@ fn certificate(
     config: &Config,
     secret: &ClusterSecret,
 ) -> anyhow::Result<Arc<PortCertificate>> {
-    let issued = || CertificateSource::Authority(secret.clone(), config.tls.names.clone());
-    PortCertificate::load(files.map_or_else(issued, CertificateSource::Files)).map(Arc::new)
+    let source = match files {
+        Some(files) => CertificateSource::Files(files),
+        None => CertificateSource::Authority(secret.clone(), config.tls.names.clone()),
+    };
+    PortCertificate::load(source).map(Arc::new)
 }
 
-/// Machines connect to the addresses of Services, and must accept the certificate from the first request on.
+/// Adds the addresses of the Services to an issued certificate. Machines connect to these addresses, and must accept
+/// the certificate from the first request on.
 async fn add_service_addresses(
     installation: &Installation,
     pod: &str,
@@ -310,17 +378,20 @@ async fn add_service_addresses(
 
 /// The certificate of the client port; `None` without HTTPS. Does blocking I/O.
 fn client_certificate(config: &Config, secret: &ClusterSecret) -> anyhow::Result<Option<Arc<PortCertificate>>> {
-    config.tls.enabled.then(|| certificate(config.tls.files(), config, secret)).transpose().context("tls")
+    if !config.tls.enabled {
+        return Ok(None);
+    }
+    certificate(config.tls.files(), config, secret).map(Some).context("tls")
 }
 
-fn options(config: &Config, node_id: NodeId, [cluster_id, former_cluster]: [Option<Uuid>; 2]) -> Options {
+fn options(config: &Config, node_id: NodeId, clusters: ClusterIds) -> Options {
     Options {
         data_dir: config.data_dir.clone(),
         node_id,
         record: record(config),
         peers: config.peers.clone(),
-        cluster_id,
-        former_cluster,
+        cluster_id: clusters.current,
+        former_cluster: clusters.former,
         snapshot_every: config.raft.snapshot_every,
         keep: config.raft.keep,
         heartbeat: config.raft.heartbeat,
@@ -337,22 +408,24 @@ fn options(config: &Config, node_id: NodeId, [cluster_id, former_cluster]: [Opti
     }
 }
 
-/// The steps after the ports are open: find the cluster, catch up, become ready.
+/// Runs the steps that follow the opening of the ports: finds the cluster, catches up, and becomes ready.
 async fn start(node: web::Data<Node>, task: Task) {
-    let Node { consensus, config, readiness, secret, .. } = node.get_ref();
+    let Node { consensus, config, readiness, .. } = node.get_ref();
     founding::wait_while_held(consensus).await;
     consensus.recognised().await;
     founding::join_or_found(consensus, config, readiness, node.installation.as_ref()).await;
     consensus.name_cluster().await;
+
     let registry = consensus.registry().clone();
     let dir = config.data_dir.clone();
     let kept = tokio::task::spawn_blocking(move || match registry.cluster_id()? {
         Some(cluster_id) => node_id::keep_cluster(&dir, cluster_id),
         None => Ok(()),
     });
-    if let Err(problem) = kept.await.map_err(anyhow::Error::from).and_then(|kept| kept) {
-        tracing::error!(reason = format!("{problem:#}"), "cannot store the cluster's id");
+    if let Err(error) = kept.await.map_err(anyhow::Error::from).and_then(|kept| kept) {
+        tracing::error!(reason = format!("{error:#}"), "cannot store the cluster's id");
     }
+
     node.maintenance.limit_storage(&node.tasks).await;
     node.maintenance.start(&node.tasks);
     node.uploads.start(&node.tasks);
@@ -363,32 +436,8 @@ async fn start(node: web::Data<Node>, task: Task) {
     node.second_sites.start(&node.tasks);
     declared::start(&node);
     node.tasks.spawn("zone", |task| founding::take_seat(consensus.clone(), config.zone.clone(), task));
-    let mut began = Instant::now();
-    let mut recognised = Instant::now();
-    loop {
-        if consensus.read_barrier().await.is_ok() {
-            readiness.caught_up();
-            break;
-        }
-        // Peers that did not answer at first may turn out to belong to another cluster.
-        if recognised.elapsed() > RECOGNISED_EVERY {
-            if consensus.recognised().await {
-                // Otherwise, one missed answer of theirs would make this node serve its own state.
-                began = Instant::now();
-            }
-            recognised = Instant::now();
-        }
-        // While there is a majority, the other nodes serve newer state, however long this one takes to catch up. Nodes
-        // that use another peer protocol do so, too.
-        let is_alone = began.elapsed().min(consensus.quorum_lost_for()) > SERVE_ALONE_AFTER;
-        // With another secret than all others, a node must not look ready. Otherwise, Kubernetes would stop the next one.
-        let is_stranger = secret.strangers() > 0 && secret.strangers() + 1 >= consensus.members().len();
-        if is_alone && !is_stranger && consensus.incompatible_peer().is_none() {
-            tracing::warn!("no quorum; serving this node's own state, which may be stale");
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+
+    wait_until_able_to_serve(&node).await;
     readiness.started();
     task.succeeded();
     tracing::info!(log_index = consensus.applied_index(), "ready");
@@ -397,7 +446,8 @@ async fn start(node: web::Data<Node>, task: Task) {
     {
         tracing::info!("nobody can log in yet: create the first administrator with `flotilla user add NAME --admin`");
     }
-    // A node that began alone can check pods once the others are back.
+
+    // A node that started without a quorum can only check pods once it has caught up.
     while !readiness.has_caught_up() {
         match consensus.read_barrier().await {
             Ok(()) => readiness.caught_up(),
@@ -406,13 +456,48 @@ async fn start(node: web::Data<Node>, task: Task) {
     }
 }
 
-/// Returns the first error of the log or the state: of any read or write, or a damaged row.
+/// Waits until this node has caught up, or has been without a quorum for so long that it serves its own state.
+async fn wait_until_able_to_serve(node: &Node) {
+    let Node { consensus, readiness, secret, .. } = node;
+    let mut began = Instant::now();
+    let mut last_cluster_check = Instant::now();
+    loop {
+        if consensus.read_barrier().await.is_ok() {
+            readiness.caught_up();
+            return;
+        }
+
+        // Peers that did not answer at first may turn out to belong to another cluster.
+        if last_cluster_check.elapsed() > CLUSTER_CHECKED_EVERY {
+            let has_waited = consensus.recognised().await;
+            if has_waited {
+                // Otherwise, one missed answer of those peers would make this node serve its own state.
+                began = Instant::now();
+            }
+            last_cluster_check = Instant::now();
+        }
+
+        // While there is a majority, the other nodes serve newer state, however long this one takes to catch up. Nodes
+        // that use another peer protocol do so, too.
+        let is_alone = began.elapsed().min(consensus.quorum_lost_for()) > SERVE_ALONE_AFTER;
+        // A node whose secret differs from that of all other nodes must not look ready. Otherwise, Kubernetes would
+        // stop the next node.
+        let has_other_secret = secret.strangers() > 0 && secret.strangers() + 1 >= consensus.members().len();
+        if is_alone && !has_other_secret && consensus.incompatible_peer().is_none() {
+            tracing::warn!("no quorum; serving this node's own state, which may be stale");
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Waits for the first error of the log or the state: a failed read or write, or a damaged row.
 async fn storage_failed(consensus: &Consensus) -> StorageError {
     let mut ticks = tokio::time::interval(STORAGE_CHECKED_EVERY);
     loop {
         ticks.tick().await;
-        if let Err(problem) = consensus.storage_busy_for() {
-            return problem;
+        if let Err(error) = consensus.storage_busy_for() {
+            return error;
         }
     }
 }
@@ -421,9 +506,9 @@ async fn storage_failed(consensus: &Consensus) -> StorageError {
 async fn wait(consensus: &Consensus, stop_request: &CancellationToken) -> anyhow::Result<()> {
     tokio::select! {
         () = stop_request.cancelled() => Ok(()),
-        problem = storage_failed(consensus) => Err(problem.into()),
+        error = storage_failed(consensus) => Err(error.into()),
         reason = consensus.stopped() => {
-            // If storage is the reason, openraft only has a text.
+            // Prefer the storage error, if there is one, because openraft only reports it as text.
             consensus.storage_busy_for()?;
             Err(anyhow::Error::new(reason).context("the node cannot continue"))
         }
@@ -489,9 +574,13 @@ async fn stop(node: &Node, ports: Ports, is_graceful: bool) {
     let consensus = &node.consensus;
     let limit = node.config.shutdown_timeout;
     tracing::info!("stopping");
-    if let Some(installation) = node.installation.as_ref().filter(|_| is_graceful && !is_waiting_for_quorum(node)) {
+    if let Some(installation) = &node.installation
+        && is_graceful
+        && !is_waiting_for_quorum(node)
+    {
         wait_for_others(node, installation, limit).await;
     }
+
     node.departure.announce();
     node.readiness.stop();
     node.tasks.stop();
@@ -504,6 +593,7 @@ async fn stop(node: &Node, ports: Ports, is_graceful: bool) {
         // With five voters, a leader that is stopping too may have chosen this node in the meantime.
         consensus.hand_over().await;
     }
+
     ports.clients.stop(false).await;
     if let Some(webhooks) = ports.webhooks {
         // Each call has its own, short deadline.

@@ -39,18 +39,20 @@ const KEEP_ALIVE: Duration = Duration::from_secs(620);
 /// How many connections may wait to be accepted.
 const BACKLOG: i32 = 4096;
 
-/// How long a client may go on sending a body that its response has refused, so that it can read that response.
+/// How long a client may go on sending a body after its request was refused, so that it can read the response.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// The most connections of other nodes at a time.
 const PEER_CONNECTIONS_MAX: usize = 50_000;
 
 /// How long a review in progress may delay the stop of a node.
-const WEBHOOK_MAX: Duration = Duration::from_secs(5);
+const WEBHOOK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long to wait for an address that is in use, and how often to try.
-const IN_USE_MAX: Duration = Duration::from_secs(5);
-const IN_USE_TRIED_EACH: Duration = Duration::from_millis(50);
+/// How long to wait for an address that is in use.
+const BIND_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often to retry an address that is in use.
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The servers of a node.
 pub(crate) struct Ports {
@@ -66,8 +68,11 @@ impl Ports {
         let peers = serve_peers(peers, node.clone())?;
         let clients = serve_clients(clients, node.clone())?;
         let mut webhooks = None;
-        if let (Some(listen), Some(certificate)) = (node.config.admission.listen, &node.certificates.webhooks) {
-            webhooks = Some(serve_webhooks(bind(listen, "admission.listen").await?, node.clone(), certificate)?);
+        if let Some(listen) = node.config.admission.listen
+            && let Some(certificate) = &node.certificates.webhooks
+        {
+            let listener = bind(listen, "admission.listen").await?;
+            webhooks = Some(serve_webhooks(listener, node.clone(), certificate)?);
         }
         Ok(Self { clients, peers, webhooks })
     }
@@ -83,11 +88,12 @@ pub(crate) async fn bind(address: SocketAddr, option: &str) -> anyhow::Result<Tc
     let mut is_logged = false;
     loop {
         match listen(address) {
-            Err(error) if error.kind() == ErrorKind::AddrInUse && began.elapsed() < IN_USE_MAX => {
-                if !std::mem::replace(&mut is_logged, true) {
-                    tracing::warn!(%address, "the address is in use; trying again for {IN_USE_MAX:?}");
+            Err(error) if error.kind() == ErrorKind::AddrInUse && began.elapsed() < BIND_TIMEOUT => {
+                if !is_logged {
+                    is_logged = true;
+                    tracing::warn!(%address, "the address is in use; trying again for {BIND_TIMEOUT:?}");
                 }
-                tokio::time::sleep(IN_USE_TRIED_EACH).await;
+                tokio::time::sleep(BIND_RETRY_INTERVAL).await;
             }
             Err(error) => {
                 let advice = match error.kind() {
@@ -105,17 +111,17 @@ pub(crate) async fn bind(address: SocketAddr, option: &str) -> anyhow::Result<Tc
     }
 }
 
-/// `[::]` stands for all addresses of both families, or for those of IPv4 if the kernel has no IPv6.
+/// Opens a listening socket. `[::]` stands for all IPv4 and IPv6 addresses, or only for IPv4 if the kernel has no IPv6.
 fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
-    let is_both = address.ip() == Ipv6Addr::UNSPECIFIED;
+    let is_dual_stack = address.ip() == Ipv6Addr::UNSPECIFIED;
     let socket = match Socket::new(Domain::for_address(address), Type::STREAM, None) {
-        Err(error) if is_both && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+        Err(error) if is_dual_stack && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
             tracing::info!(port = address.port(), "this machine has no IPv6; listening on IPv4 only");
             return listen((Ipv4Addr::UNSPECIFIED, address.port()).into());
         }
         socket => socket?,
     };
-    if is_both {
+    if is_dual_stack {
         // The default depends on the sysctl net.ipv6.bindv6only.
         socket.set_only_v6(false)?;
     }
@@ -135,7 +141,7 @@ pub(crate) fn raise_file_limit() {
 }
 
 fn serve_peers(listener: TcpListener, node: Data<Node>) -> anyhow::Result<ServerHandle> {
-    let accepting = node.secret.clone();
+    let secret = node.secret.clone();
     let tls = node.secret.server_config()?;
     let app = move || App::new().app_data(node.clone()).wrap(from_fn(peer_api::guard)).configure(peer_api::routes);
     let server = HttpServer::new(app)
@@ -144,28 +150,30 @@ fn serve_peers(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Server
         .max_connections(PEER_CONNECTIONS_MAX / workers())
         .tcp_nodelay(true)
         .disable_signals()
-        .on_connect(move |connection, data| accepting.remember(connection, data))
+        .on_connect(move |connection, data| secret.remember(connection, data))
         .listen_rustls_0_23(listener, tls)?;
-    Ok(spawned(server.run()))
+    Ok(spawn_server(server.run()))
 }
 
-/// Puts together what `HttpServer` would, which cannot use a connection of our own (ADR 0020).
+/// Serves the client port. The server is assembled by hand, because `HttpServer` cannot use our own connection type
+/// (ADR 0020).
 fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<ServerHandle> {
-    let pause = node.config.body_timeout;
+    let body_timeout = node.config.body_timeout;
     let tls = node.certificates.clients.as_ref().map(|certificate| {
         let mut config = certificate.server_config();
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         TlsAcceptor::from(Arc::new(config))
     });
     let connections = node.guard.pools().connections.clone();
+
     let app = move || {
         App::new()
             .app_data(node.clone())
-            // `http` lies below the node, so its middleware only knows this part.
+            // The module `http` must not depend on `Node`, so its middleware gets the guard separately.
             .app_data(node.guard.clone())
             .wrap(from_fn(guard))
             .wrap(from_fn(pages::finish))
-            // First, because all other routes are compared with the path one by one.
+            // `/v2` comes first, because all other routes are compared with the path one by one.
             .service(web::scope("/v2").default_service(web::to(distribution)))
             .into_utoipa_app()
             .configure(api::configure)
@@ -173,14 +181,15 @@ fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Serv
             .configure(pages::configure)
             .default_service(web::to(distribution))
     };
+
     let workers = workers();
     let connections_max = connections.with_reserve();
     let service = move || {
         let connections = connections.clone();
         let tls = tls.clone();
         let accept = fn_service(move |stream: TcpStream| {
-            end_when_stalled(&stream, pause);
-            // Before the handshake, so that connections which never finish it count towards their address.
+            end_when_stalled(&stream, body_timeout);
+            // The connection counts towards its address before the handshake, which it may never finish.
             let seat = connections.seat(&stream);
             let tls = tls.clone();
             async move {
@@ -192,14 +201,21 @@ fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Serv
         });
         let http = HttpService::build()
             .keep_alive(KEEP_ALIVE)
-            .client_request_timeout(pause)
+            .client_request_timeout(body_timeout)
             .client_disconnect_timeout(LINGER)
-            .on_connect_ext(|socket: &ClientSocket, data| drop(data.insert(socket.clone())))
+            .on_connect_ext(|socket: &ClientSocket, data| {
+                data.insert(socket.clone());
+            })
             .h1(map_config(app(), |()| AppConfig::default()));
         accept.and_then(http)
     };
-    let server = Server::build().workers(workers).max_concurrent_connections(connections_max.div_ceil(workers));
-    Ok(spawned(server.disable_signals().listen("clients", listener, service)?.run()))
+
+    let server = Server::build()
+        .workers(workers)
+        .max_concurrent_connections(connections_max.div_ceil(workers))
+        .disable_signals()
+        .listen("clients", listener, service)?;
+    Ok(spawn_server(server.run()))
 }
 
 fn serve_webhooks(
@@ -207,7 +223,7 @@ fn serve_webhooks(
     node: Data<Node>,
     certificate: &Arc<PortCertificate>,
 ) -> anyhow::Result<ServerHandle> {
-    // Anyone can connect, and must not take the open files of the other ports.
+    // Anyone can connect to this port, so its connections must not use up the open files that the other ports need.
     let connections_max = node.guard.pools().connections.limit() / 4;
     let validate = |node: Data<Node>, request, body| webhooks::validate(node.admission.clone(), request, body);
     let confirm = |node: Data<Node>, request, body| webhooks::confirm(node.admission.clone(), request, body);
@@ -229,17 +245,18 @@ fn serve_webhooks(
         .max_connections(connections_max.div_ceil(workers()))
         .tcp_nodelay(true)
         .disable_signals()
-        .shutdown_timeout(WEBHOOK_MAX.as_secs())
+        .shutdown_timeout(WEBHOOK_SHUTDOWN_TIMEOUT.as_secs())
         .listen_rustls_0_23(listener, certificate.server_config())?;
-    Ok(spawned(server.run()))
+    Ok(spawn_server(server.run()))
 }
 
-fn spawned(server: Server) -> ServerHandle {
+fn spawn_server(server: Server) -> ServerHandle {
     let handle = server.handle();
     tokio::spawn(server);
     handle
 }
 
+/// The number of worker threads of a port: one for each core, and at least two.
 fn workers() -> usize {
     std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2))
 }

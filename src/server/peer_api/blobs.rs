@@ -18,7 +18,7 @@ use crate::process::problems::disk_errors;
 
 #[derive(Deserialize)]
 pub(super) struct GetQuery {
-    /// Only send bytes that are compared with checksums.
+    /// Whether to send only bytes that have been verified against their checksums.
     #[serde(default)]
     checked: bool,
 }
@@ -35,10 +35,11 @@ pub(super) async fn get_blob(
         Ok(None) => return HttpResponse::NotFound().finish(),
         Err(error) => return disk_failed(&error),
     };
-    let asked = request.headers().get(RANGE).and_then(|range| range.to_str().ok());
-    let Some(range) = asked.map_or(Some(0..size), |asked| parse_range(asked, size)) else {
-        return HttpResponse::RangeNotSatisfiable().finish();
+    let range = match request.headers().get(RANGE).and_then(|range| range.to_str().ok()) {
+        Some(requested) => parse_range(requested, size),
+        None => Some(0..size),
     };
+    let Some(range) = range else { return HttpResponse::RangeNotSatisfiable().finish() };
     let length = range.end - range.start;
     match node.blobs.read_local(&digest, range.clone(), query.checked).await {
         Ok(Some(stream)) => HttpResponse::PartialContent()
@@ -64,10 +65,10 @@ pub(super) async fn head_blob(
     if query.layout.is_some_and(|layout| layout != node.consensus.layout_revision()) {
         return HttpResponse::Conflict().finish();
     }
-    // Promise first, then look: see `Promises`.
+    // The promise must come before the lookup of the file: see `Promises`.
     let promised = node.consensus.promises().promise(&digest);
     match size(&node, digest).await {
-        // The other node will rely on this copy.
+        // The other node would rely on this copy, so an unreadable one counts as missing.
         Ok(Some(_)) if node.blobs.disk().is_unreadable(&digest) => HttpResponse::NotFound().finish(),
         Ok(Some(size)) => HttpResponse::Ok()
             .insert_header((PROMISED_HEADER, promised))
@@ -78,7 +79,7 @@ pub(super) async fn head_blob(
     }
 }
 
-/// Another node reports that this node's copy is damaged.
+/// Handles another node's report that this node's copy is damaged.
 pub(super) async fn check_blob(node: web::Data<Node>, path: web::Path<String>) -> HttpResponse {
     let Ok(digest) = path.parse::<Digest>() else { return HttpResponse::BadRequest().finish() };
     node.blobs.suspect(digest);
@@ -89,13 +90,16 @@ pub(super) async fn check_blob(node: web::Data<Node>, path: web::Path<String>) -
 async fn size(node: &Node, digest: Digest) -> Result<Option<u64>, StorageError> {
     let disk = node.blobs.disk().clone();
     let registry = node.consensus.registry().clone();
-    let looked = blocking(move || Ok::<_, StorageError>((disk.size(&digest)?, registry.file_blob(&digest)?)));
-    let (found, wanted) = looked.await??;
-    if found.zip(wanted).is_some_and(|(found, wanted)| found != wanted) {
+    let lookup = blocking(move || Ok::<_, StorageError>((disk.size(&digest)?, registry.file_blob(&digest)?)));
+    let (on_disk, expected) = lookup.await??;
+    if let Some(on_disk) = on_disk
+        && let Some(expected) = expected
+        && on_disk != expected
+    {
         node.blobs.suspect(digest);
         return Ok(None);
     }
-    Ok(found)
+    Ok(on_disk)
 }
 
 /// Stores a whole blob. 201 means that it is durable.
@@ -142,10 +146,8 @@ pub(super) async fn seal_copy(node: web::Data<Node>, path: web::Path<Uuid>, seal
 }
 
 pub(super) async fn delete_copy(node: web::Data<Node>, path: web::Path<Uuid>) -> HttpResponse {
-    match node.blobs.copies().remove(*path) {
-        true => HttpResponse::NoContent().finish(),
-        false => HttpResponse::NotFound().finish(),
-    }
+    let was_removed = node.blobs.copies().remove(*path);
+    if was_removed { HttpResponse::NoContent().finish() } else { HttpResponse::NotFound().finish() }
 }
 
 fn refused(error: &CopyError) -> HttpResponse {
@@ -168,7 +170,7 @@ fn disk_failed(error: &dyn std::error::Error) -> HttpResponse {
     failed(error)
 }
 
-/// 500: the reason is only logged on this node.
+/// Logs an error and responds with 500. The other node does not learn the reason.
 pub(super) fn failed(error: &dyn std::error::Error) -> HttpResponse {
     tracing::error!(error = %error, "a request from another node failed");
     HttpResponse::InternalServerError().finish()

@@ -1,4 +1,4 @@
-//! Serves the other nodes. `routes.rs` lists everything that they may ask; `peer_client.rs` is the other side.
+//! Serves the other nodes. `routes.rs` lists everything that they may ask; `src/peers/client.rs` makes the calls.
 
 mod blobs;
 mod raft;
@@ -25,29 +25,44 @@ pub(crate) async fn guard(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<impl MessageBody>, Error> {
-    // Forwarded uploads belong to clients.
+    // Forwarded uploads are requests of clients, so a stopping node waits for them.
     let readiness = request.path().starts_with("/peer/v1/uploads/").then_some(&node.readiness);
-    let mut answer = keep_body(readiness, request, async |request| match refusal(&request, node.consensus.node_id()) {
-        Some((status, reason)) => Ok(request.into_response(HttpResponse::build(status).body(reason))),
-        None => Ok(next.call(request).await?.map_into_boxed_body()),
-    })
-    .await?;
-    // So no connection is left to break when the other lines of the secret are deleted.
-    if !node.secret.is_current(answer.request()) {
-        answer.response_mut().head_mut().set_connection_type(ConnectionType::Close);
+    let mut response =
+        keep_body(readiness, request, async |request| match refusal(&request, node.consensus.node_id()) {
+            Some(PeerRefusal { status, reason }) => Ok(request.into_response(HttpResponse::build(status).body(reason))),
+            None => Ok(next.call(request).await?.map_into_boxed_body()),
+        })
+        .await?;
+    // Close connections that do not use the current line of the secret, so that none breaks when the other lines are
+    // deleted.
+    if !node.secret.is_current(response.request()) {
+        response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
     }
-    Ok(answer)
+    Ok(response)
+}
+
+/// The response to a request that the peer port refuses.
+#[derive(Debug, PartialEq, Eq)]
+struct PeerRefusal {
+    status: StatusCode,
+    reason: String,
 }
 
 /// Refuses requests of another peer protocol, and names both versions, because two releases must not misread each
 /// other. Also refuses requests for a node that had this address before.
-fn refusal(request: &ServiceRequest, own: NodeId) -> Option<(StatusCode, String)> {
+fn refusal(request: &ServiceRequest, own: NodeId) -> Option<PeerRefusal> {
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
     if let Some(reason) = network::other_protocol(header(PROTOCOL_HEADER)) {
-        return Some((StatusCode::from_u16(OTHER_PROTOCOL).expect("426 is a status"), reason));
+        let status = StatusCode::from_u16(OTHER_PROTOCOL).expect("426 is a status");
+        return Some(PeerRefusal { status, reason });
     }
-    let meant = u64::from_str_radix(header(TO_HEADER)?, 16).ok().filter(|meant| *meant != own)?;
-    Some((StatusCode::MISDIRECTED_REQUEST, format!("this node is {own:012x}, not {meant:012x}")))
+
+    let addressee = u64::from_str_radix(header(TO_HEADER)?, 16).ok()?;
+    if addressee == own {
+        return None;
+    }
+    let reason = format!("this node is {own:012x}, not {addressee:012x}");
+    Some(PeerRefusal { status: StatusCode::MISDIRECTED_REQUEST, reason })
 }
 
 #[cfg(test)]
@@ -63,8 +78,8 @@ mod tests {
             refusal(&request.to_srv_request(), 0xa)
         };
         assert_eq!(asked(network::PROTOCOL, "a"), None);
-        assert_eq!(asked(network::PROTOCOL, "b").unwrap().0, StatusCode::MISDIRECTED_REQUEST);
-        let (status, reason) = asked(99, "a").unwrap();
+        assert_eq!(asked(network::PROTOCOL, "b").unwrap().status, StatusCode::MISDIRECTED_REQUEST);
+        let PeerRefusal { status, reason } = asked(99, "a").unwrap();
         assert!(status == OTHER_PROTOCOL && reason.contains("protocol 99"), "{status} {reason}");
     }
 }

@@ -19,33 +19,36 @@ pub(super) async fn call(
     let Some(call) = Call::named(&name) else {
         return HttpResponse::NotFound().body("this version of Flotilla does not support this call");
     };
-    match read(body).await {
-        Ok(body) => answer(node.consensus.serve(call, &body, request.peer_addr().map(|from| from.ip())).await),
-        Err(problem) => HttpResponse::BadRequest().body(problem),
+    match read_message(body).await {
+        Ok(body) => {
+            let from = request.peer_addr().map(|from| from.ip());
+            response(node.consensus.serve(call, &body, from).await)
+        }
+        Err(error) => HttpResponse::BadRequest().body(error),
     }
 }
 
-async fn read(mut body: web::Payload) -> Result<BytesMut, String> {
-    let mut read = BytesMut::new();
+async fn read_message(mut body: web::Payload) -> Result<BytesMut, String> {
+    let mut message = BytesMut::new();
     while let Some(piece) = body.next().await {
-        let piece = piece.map_err(|problem| problem.to_string())?;
-        if (read.len() + piece.len()) as u64 > MESSAGE_MAX {
+        let piece = piece.map_err(|error| error.to_string())?;
+        if (message.len() + piece.len()) as u64 > MESSAGE_MAX {
             return Err(format!("the message is larger than {MESSAGE_MAX} bytes"));
         }
-        read.extend_from_slice(&piece);
+        message.extend_from_slice(&piece);
     }
-    Ok(read)
+    Ok(message)
 }
 
-fn answer(result: Result<Vec<u8>, ServeError>) -> HttpResponse {
+fn response(result: Result<Vec<u8>, ServeError>) -> HttpResponse {
     match result {
         Ok(body) => HttpResponse::Ok().body(body),
-        Err(problem) => HttpResponse::build(status(&problem)).body(problem.to_string()),
+        Err(error) => HttpResponse::build(status(&error)).body(error.to_string()),
     }
 }
 
-fn status(problem: &ServeError) -> StatusCode {
-    match problem {
+fn status(error: &ServeError) -> StatusCode {
+    match error {
         ServeError::Unreadable(_) => StatusCode::BAD_REQUEST,
         ServeError::Stopped(_) | ServeError::Held => StatusCode::SERVICE_UNAVAILABLE,
     }

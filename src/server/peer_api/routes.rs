@@ -1,7 +1,7 @@
 //! Every route of the peer port.
 //!
 //! During an upgrade, nodes of two releases call each other. So a route, with its parameters and statuses, stays as it
-//! is, and the caller of a new one must expect 404.
+//! is, and the caller of a new route must expect 404.
 
 use actix_web::web::{Data, Json, Path, ServiceConfig, delete, get, head, post, put, route};
 use actix_web::{HttpRequest, HttpResponse, Responder};
@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::{blobs, raft};
 use crate::api;
-use crate::cache::serve as upstream;
+use crate::cache;
 use crate::http::error::HttpError;
 use crate::http::request::query;
 use crate::node::Node;
@@ -20,12 +20,14 @@ use crate::registry::oci;
 
 /// Registers the routes.
 pub(crate) fn routes(routes: &mut ServiceConfig) {
-    let upload = |node: Data<Node>, head, path, body| oci::uploads::forwarded(node.uploads.clone(), head, path, body);
-    let upstream_manifest = |node: Data<Node>, path, query| upstream::manifest(node.fetcher.clone(), path, query);
-    let upstream_blob = |node: Data<Node>, path, query| upstream::blob(node.fetcher.clone(), path, query);
-    let upstream_tags = |node: Data<Node>, query| upstream::list(node.fetcher.clone(), None, query);
-    let upstream_referrers =
-        |node: Data<Node>, subject: Path<Digest>, query| upstream::list(node.fetcher.clone(), Some(*subject), query);
+    let upload =
+        |node: Data<Node>, request, path, body| oci::uploads::forwarded(node.uploads.clone(), request, path, body);
+    let upstream_manifest = |node: Data<Node>, path, query| cache::serve::manifest(node.fetcher.clone(), path, query);
+    let upstream_blob = |node: Data<Node>, path, query| cache::serve::blob(node.fetcher.clone(), path, query);
+    let upstream_tags = |node: Data<Node>, query| cache::serve::list(node.fetcher.clone(), None, query);
+    let upstream_referrers = |node: Data<Node>, subject: Path<Digest>, query| {
+        cache::serve::list(node.fetcher.clone(), Some(*subject), query)
+    };
     routes
         // Votes, the log, pings, proposals and members: `flotilla_raft::network::Call` has the names.
         .route("/peer/v1/raft/{call}", post().to(raft::call))
@@ -88,7 +90,10 @@ async fn collect_orphans(node: Data<Node>) -> impl Responder {
 
 async fn report_pulls(node: Data<Node>) -> impl Responder {
     let reported = node.maintenance.pulls().report(&node.consensus).await;
-    reported.map(|()| HttpResponse::Ok().finish()).map_err(|error| HttpError::unavailable(error.to_string()))
+    match reported {
+        Ok(()) => Ok(HttpResponse::Ok().finish()),
+        Err(error) => Err(HttpError::unavailable(error.to_string())),
+    }
 }
 
 async fn audit(node: Data<Node>, request: HttpRequest) -> impl Responder {
