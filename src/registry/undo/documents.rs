@@ -6,38 +6,46 @@ use flotilla_storage::StorageError;
 use super::incident::{Incident, account};
 use super::summary::TouchedDocument;
 
-/// Those that still differ from what they were before. Does blocking I/O.
+/// Lists the documents that an incident has changed, and that still differ from what they were before it. Does blocking
+/// I/O.
 pub(super) fn changed_by(registry: &Registry, incident: &Incident) -> Result<Vec<TouchedDocument>, StorageError> {
     registry.document_names()?.iter().filter_map(|name| changed(registry, incident, name).transpose()).collect()
 }
 
+/// Describes how to roll back one document; `None` if the incident has not changed it, or no rollback is necessary.
 fn changed(
     registry: &Registry,
     incident: &Incident,
     name: &DocumentName,
 ) -> Result<Option<TouchedDocument>, StorageError> {
-    let mut first = None;
+    // Goes through the versions from the newest to the oldest.
+    let mut first_change = None;
     let mut before = None;
-    let mut count = 0;
-    let mut other = None;
+    let mut versions_read = 0;
+    let mut last_other_account = None;
     let mut changed_since_by = None;
     while let Some((revision, version)) = registry.document_version(name, before)?
         && version.time_ms >= *incident.times_ms.start()
     {
         if incident.includes_copy(revision, version.time_ms, &version.actor, version.provenance) {
-            (first, changed_since_by) = (Some(revision), other.clone());
+            first_change = Some(revision);
+            changed_since_by = last_other_account.clone();
         } else {
-            other.get_or_insert_with(|| account(&version.actor).to_owned());
+            last_other_account.get_or_insert_with(|| account(&version.actor).to_owned());
         }
-        (before, count) = (Some(revision), count + 1);
+        before = Some(revision);
+        versions_read += 1;
     }
-    let Some(first) = first else { return Ok(None) };
-    let now = registry.document_at(name, u64::MAX)?.and_then(|(_, version)| version.text);
-    let command = match registry.document_at(name, first - 1)? {
-        Some((_, earlier)) if earlier.text == now => return Ok(None),
+    let Some(first_change) = first_change else { return Ok(None) };
+
+    let current_text = registry.document_at(name, u64::MAX)?.and_then(|(_, version)| version.text);
+    let command = match registry.document_at(name, first_change - 1)? {
+        Some((_, earlier)) if earlier.text == current_text => return Ok(None),
         Some((revision, _)) => format!("flotilla rollback {name} --to {revision}"),
-        None if count >= VERSIONS_MAX => format!("flotilla history {name}  # the version before is no longer kept"),
-        None if now.is_none() => return Ok(None),
+        None if versions_read >= VERSIONS_MAX => {
+            format!("flotilla history {name}  # the version before is no longer kept")
+        }
+        None if current_text.is_none() => return Ok(None),
         None => format!("flotilla delete {name}"),
     };
     Ok(Some(TouchedDocument { document: name.to_string(), command, changed_since_by }))

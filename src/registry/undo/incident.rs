@@ -1,4 +1,4 @@
-//! Which changes are to be taken back, and which tags and manifests they touched.
+//! Selects the changes to undo, and finds the tags and manifests that they touched.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -16,29 +16,30 @@ pub(super) const PAGE: usize = 1000;
 /// The most tags and manifests of one undo.
 const TOUCHED_MAX: usize = 250_000;
 
-/// The most other accounts that are named, for somebody who has misspelled one.
+/// The most other accounts that a report names, to help a user who has misspelled the account.
 const ACCOUNTS_MAX: usize = 20;
 
-/// The changes to take back.
+/// The changes to undo.
 #[derive(Clone)]
 pub(crate) struct Incident {
-    /// Who made them; `None` for anybody. Then the plan leaves out documents and other accounts.
+    /// The account that made the changes; `None` for any account. Without an account, the plan leaves out documents and
+    /// other accounts.
     pub(crate) actor: Option<String>,
-    /// When, in milliseconds since the Unix epoch.
+    /// When the changes were made, in milliseconds since the Unix epoch.
     pub(crate) times_ms: RangeInclusive<u64>,
     pub(crate) revisions: RangeInclusive<u64>,
-    /// Where; empty for everywhere.
+    /// The repositories in which the changes were made; empty for all repositories.
     pub(crate) repositories: Vec<GlobMatcher>,
 }
 
 impl Incident {
-    /// Whether a change in one of its repositories is part of it, by its time at this site.
+    /// Whether a change in a covered repository is part of the incident, judged by its time at this site.
     pub(super) fn includes(&self, revision: u64, time_ms: u64, actor: &str) -> bool {
         self.includes_copy(revision, time_ms, actor, Provenance::Own)
     }
 
-    /// As [`Incident::includes`], for a change that may be a copy. That belongs to the follower at the time when it arrived, and to
-    /// the account that has first made it at the time when it did.
+    /// Whether a change that may have been copied from another site is part of the incident. A copied change counts for
+    /// the follower at the time when it arrived, and for the original account at the time when it was first made.
     pub(super) fn includes_copy(&self, revision: u64, time_ms: u64, actor: &str, provenance: Provenance) -> bool {
         let time_ms = match self.actor.as_deref() {
             None => time_ms,
@@ -49,7 +50,7 @@ impl Incident {
         self.revisions.contains(&revision) && self.times_ms.contains(&time_ms)
     }
 
-    /// Whether a version of a tag is part of it.
+    /// Whether a version of a tag is part of the incident.
     pub(super) fn includes_version(&self, revision: u64, version: &TagVersion) -> bool {
         self.includes_copy(revision, version.time_ms, &version.actor, version.lineage.provenance)
     }
@@ -59,7 +60,7 @@ impl Incident {
     }
 }
 
-/// The name of an actor for people.
+/// The name under which an actor is shown to people.
 pub(super) fn account(actor: &str) -> &str {
     if actor.is_empty() { ANONYMOUS } else { actor }
 }
@@ -67,19 +68,20 @@ pub(super) fn account(actor: &str) -> &str {
 /// What has happened to a manifest in a repository since an incident first touched it.
 #[derive(Default)]
 pub(super) struct ManifestHistory {
-    /// If the incident began by adding it: when.
+    /// When the incident added the manifest, if that was the incident's first change to it.
     pub(super) added_ms: Option<u64>,
-    /// When somebody else last added it.
+    /// When somebody else last added the manifest.
     pub(super) added_again_ms: Option<u64>,
-    /// Whether the incident has deleted it.
+    /// Whether the incident has deleted the manifest.
     pub(super) was_deleted: bool,
-    /// Who has deleted it last, unless that was the incident.
+    /// The account that last deleted the manifest, if that happened after the incident's last change to it.
     pub(super) deleted_again_by: Option<String>,
 }
 
 impl ManifestHistory {
-    /// Whether the incident has brought it here. `time_ms` is that of its record, which an undo does not change.
-    pub(super) fn is_own(&self, time_ms: Option<u64>) -> bool {
+    /// Whether the repository got the manifest from the incident. `time_ms` is the time in the manifest's record, which
+    /// an undo does not change.
+    pub(super) fn is_added_by_incident(&self, time_ms: Option<u64>) -> bool {
         self.added_ms.is_some() && (self.added_again_ms.is_none() || self.added_again_ms != time_ms)
     }
 }
@@ -87,18 +89,18 @@ impl ManifestHistory {
 /// What an incident has touched.
 #[derive(Default)]
 pub(super) struct Touched {
-    /// Tags, with the revision at which it last changed each.
+    /// The tags, each with the revision at which the incident last changed it.
     pub(super) tags: BTreeMap<(RepositoryName, Tag), u64>,
     pub(super) manifests: BTreeMap<(RepositoryName, Digest), ManifestHistory>,
-    /// For each manifest that it has added: the repositories that got it from then on, from anybody.
+    /// For each manifest that the incident has added, the repositories that got it from then on, from any account.
     pub(super) spread: BTreeMap<Digest, BTreeSet<RepositoryName>>,
     /// Some other accounts that made changes at the same time.
-    pub(super) others: BTreeSet<String>,
-    /// A repository that the account has changed, but that is not covered.
-    pub(super) elsewhere: Option<RepositoryName>,
+    pub(super) other_accounts: BTreeSet<String>,
+    /// A repository that the account has changed, but that the incident does not cover.
+    pub(super) uncovered_repository: Option<RepositoryName>,
     /// Changes up to this revision are forgotten.
     pub(super) floor: u64,
-    /// If the incident may have begun among those: the time of the first change that is known.
+    /// The time of the oldest known change, if the incident may have begun among the forgotten changes.
     pub(super) known_since_ms: Option<u64>,
 }
 
@@ -106,7 +108,7 @@ impl Touched {
     /// Reads all changes since the beginning of an incident. Does blocking I/O.
     ///
     /// # Errors
-    /// Damaged data, or 400 if there are too many.
+    /// 400 if the incident has touched too many tags and manifests.
     pub(super) fn by(registry: &Registry, incident: &Incident) -> Result<Self, HttpError> {
         let mut touched = Self::default();
         let mut after = Place::after(revision_before(registry, incident)?);
@@ -134,18 +136,27 @@ impl Touched {
     fn add(&mut self, incident: &Incident, revision: u64, change: Change) {
         let Change { what, repository, tag, digest, actor, time_ms, notes, .. } = change;
         let is_covered = incident.covers(&repository);
-        let is_part = incident.includes_copy(revision, time_ms, &actor, notes.provenance);
-        let is_included = is_covered && is_part;
-        if is_covered && !is_included && incident.times_ms.contains(&time_ms) && self.others.len() < ACCOUNTS_MAX {
-            self.others.insert(account(actor::original(&actor)).to_owned());
+        let is_selected = incident.includes_copy(revision, time_ms, &actor, notes.provenance);
+        let is_included = is_covered && is_selected;
+
+        if is_covered
+            && !is_included
+            && incident.times_ms.contains(&time_ms)
+            && self.other_accounts.len() < ACCOUNTS_MAX
+        {
+            self.other_accounts.insert(account(actor::original(&actor)).to_owned());
         }
-        if !is_covered && is_part {
-            self.elsewhere = Some(repository.clone());
+        if !is_covered && is_selected {
+            self.uncovered_repository = Some(repository.clone());
         }
+
         if let Some(tag) = tag {
-            self.tags.extend(is_included.then_some(((repository, tag), revision)));
+            if is_included {
+                self.tags.insert((repository, tag), revision);
+            }
             return;
         }
+
         let Some(digest) = digest else { return };
         let is_added = what == Changed::ManifestPut;
         let key = (repository.clone(), digest);
@@ -163,43 +174,61 @@ impl Touched {
             }
         } else if let Some(history) = self.manifests.get_mut(&key) {
             if is_added {
-                history.added_again_ms = Some(time_ms)
+                history.added_again_ms = Some(time_ms);
             } else {
-                history.deleted_again_by = Some(actor::original(&actor).to_owned())
+                history.deleted_again_by = Some(actor::original(&actor).to_owned());
             }
-        } else if let Some(repositories) = self.spread.get_mut(&digest).filter(|_| is_added) {
+        } else if is_added && let Some(repositories) = self.spread.get_mut(&digest) {
             repositories.insert(repository);
         }
     }
 
-    /// Adds the tags that are still as the incident left them, although that change is forgotten.
+    /// Adds the tags that are still as the incident left them, although the history has forgotten that change.
     fn add_forgotten(&mut self, registry: &Registry, incident: &Incident) -> Result<(), StorageError> {
         let oldest = registry.changes(Place::default(), 1)?.pop();
         self.floor = registry.forgotten_until()?;
         let known_ms = oldest.map_or(registry.last_change_ms(), |(_, change)| Ok(change.time_ms))?;
-        if self.floor == 0 || self.floor < *incident.revisions.start() || known_ms <= *incident.times_ms.start() {
+        let is_history_complete =
+            self.floor == 0 || self.floor < *incident.revisions.start() || known_ms <= *incident.times_ms.start();
+        if is_history_complete {
             return Ok(());
         }
+
         self.known_since_ms = Some(known_ms);
         let mut page = registry.repositories(None, PAGE)?;
         while let Some(last) = page.last().cloned() {
-            for repository in page.into_iter().filter(|repository| incident.covers(repository)) {
-                let mut tags = registry.tag_records(&repository, None, PAGE)?;
-                while let Some((last, _)) = tags.last().cloned().filter(|_| self.tags.len() < TOUCHED_MAX) {
-                    tags.retain(|(_, it)| {
-                        it.revision <= self.floor && incident.includes(it.revision, it.time_ms, &it.actor)
-                    });
-                    self.tags.extend(tags.into_iter().map(|(tag, it)| ((repository.clone(), tag), it.revision)));
-                    tags = registry.tag_records(&repository, Some(&last), PAGE)?;
-                }
+            for repository in page.iter().filter(|repository| incident.covers(repository)) {
+                self.add_forgotten_in(registry, incident, repository)?;
             }
             page = registry.repositories(Some(last.as_str()), PAGE)?;
         }
         Ok(())
     }
+
+    /// Adds the tags of one repository whose last change is forgotten and is part of the incident.
+    fn add_forgotten_in(
+        &mut self,
+        registry: &Registry,
+        incident: &Incident,
+        repository: &RepositoryName,
+    ) -> Result<(), StorageError> {
+        let mut page = registry.tag_records(repository, None, PAGE)?;
+        while self.tags.len() < TOUCHED_MAX
+            && let Some((last, _)) = page.last().cloned()
+        {
+            for (tag, record) in page {
+                if record.revision <= self.floor && incident.includes(record.revision, record.time_ms, &record.actor) {
+                    self.tags.insert((repository.clone(), tag), record.revision);
+                }
+            }
+            page = registry.tag_records(repository, Some(&last), PAGE)?;
+        }
+        Ok(())
+    }
 }
 
-/// A revision after which all changes of an incident follow. The clock of the state never goes back.
+/// Finds a revision that precedes all changes of an incident. A binary search works because the clock of the state
+/// never goes back.
 fn revision_before(registry: &Registry, incident: &Incident) -> Result<u64, StorageError> {
     let mut low = incident.revisions.start().saturating_sub(1);
     let mut high = *incident.revisions.end();

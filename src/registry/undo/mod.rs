@@ -1,7 +1,8 @@
-//! Takes back what one account did, or the deletion of a repository (docs/adr/0025).
+//! Undoes the changes of one account, or the deletion of a repository (docs/adr/0025).
 //!
-//! `incident.rs` finds what was touched, `plan.rs` compares that with the present, and apply checks each step again. Nothing is
-//! stored about an undo itself: after an interruption, the next plan has the rest.
+//! `incident.rs` finds what was touched, `plan.rs` compares that with the current state, and the state machine checks
+//! each step again. Nothing is stored about an undo itself: after an interruption, the next plan has the remaining
+//! steps.
 
 mod documents;
 mod incident;
@@ -16,25 +17,24 @@ use std::time::Duration;
 use flotilla_raft::{Command, Consensus, Outcome, UndoStep, WholeState as _, actor};
 use uuid::Uuid;
 
-use crate::documents::access::ANONYMOUS;
 use crate::http::error::{HttpError, blocking_http};
 use crate::registry::maintenance::{Maintenance, RETENTION_ACTOR};
 use crate::values::timestamp::rfc3339;
 pub(crate) use incident::Incident;
-use incident::Touched;
+use incident::{Touched, account};
 use plan::UndoPlan;
 pub(crate) use summary::{PushedKind, PushedManifest, Reversal, UndoReport};
 
 /// The most steps in one log entry, because other entries wait while it is applied.
-const ONE_ENTRY: usize = 200;
+const STEPS_PER_ENTRY: usize = 200;
 
-/// How long a warning about retention may delay an undo. It needs the lists of Kubernetes.
-const WARN_WITHIN: Duration = Duration::from_secs(5);
+/// How long an undo waits to find out whether to warn about retention. That check lists what runs in Kubernetes.
+const RETENTION_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Plans the undo of an incident, and carries it out unless it `is_dry_run`.
+/// Plans the undo of an incident, and carries it out unless `is_dry_run` is set.
 ///
 /// # Errors
-/// 400 if it is too large, 409 if retention would delete the tags again, 503 without a quorum.
+/// 400 if the undo is too large, 409 if retention would delete the tags again, 503 without a quorum.
 pub(crate) async fn undo(
     consensus: &Consensus,
     maintenance: &Maintenance,
@@ -42,10 +42,12 @@ pub(crate) async fn undo(
     is_dry_run: bool,
 ) -> Result<UndoReport, HttpError> {
     consensus.read_barrier().await?;
-    // Nothing can return to a repository while it is being deleted.
+    // Nothing can be restored in a repository while the repository is being deleted.
     maintenance.finish_deletions().await?;
     consensus.read_barrier().await?;
-    incident.revisions = *incident.revisions.start()..=consensus.applied_index().min(*incident.revisions.end());
+
+    let last_revision = consensus.applied_index().min(*incident.revisions.end());
+    incident.revisions = *incident.revisions.start()..=last_revision;
     let mut plan = make_plan(consensus, &incident).await?;
     check_retention(maintenance, &incident, &mut plan).await?;
     let UndoPlan { steps, mut report, .. } = plan;
@@ -55,32 +57,40 @@ pub(crate) async fn undo(
     if let Some(refusal) = report.refusal {
         return Err(HttpError::conflict(refusal));
     }
-    take_steps(consensus, &steps).await?;
+
+    apply_steps(consensus, &steps).await?;
     if has_continued(consensus, &incident).await? {
-        report
-            .warnings
-            .push("the account has made further changes since the plan: stop it, and run this again".to_owned());
+        let warning = "the account has made further changes since the plan: stop it, and run this again";
+        report.warnings.push(warning.to_owned());
     }
-    let by =
-        Some(actor::current()).filter(|name| !name.is_empty()).map_or(ANONYMOUS.to_owned(), |name| name.to_string());
+
+    let by = account(&actor::current()).to_owned();
     let until = rfc3339(consensus.registry().last_change_ms()?);
-    report.reversal = Some(Reversal { by, since: report.unchanged_since.clone().min(until.clone()), until });
-    let rest = make_plan(consensus, &incident).await?;
+    let since = report.unchanged_since.clone().min(until.clone());
+    report.reversal = Some(Reversal { by, since, until });
+
+    // Whatever a new plan still contains was skipped.
+    let remaining = make_plan(consensus, &incident).await?;
     let registry = consensus.registry().clone();
     let rules = consensus.rules();
-    report.settle(blocking_http(move || skipped::conflicts(&registry, &rules, rest)).await?);
+    let conflicts = blocking_http(move || skipped::conflicts(&registry, &rules, remaining)).await?;
+    report.settle(conflicts);
     Ok(report)
 }
 
-/// Whether the account of an incident has changed more after its last revision. One that takes back its own changes always has.
+/// Whether the account of an incident has made changes after the incident's last revision. Returns `false` for an
+/// account that undoes its own changes, because the undo itself would count.
 async fn has_continued(consensus: &Consensus, incident: &Incident) -> Result<bool, HttpError> {
     if incident.actor.as_deref().is_none_or(|name| *name == *actor::current()) {
         return Ok(false);
     }
     let later = Incident { revisions: incident.revisions.end() + 1..=consensus.applied_index(), ..incident.clone() };
     let registry = consensus.registry().clone();
-    blocking_http(move || Touched::by(&registry, &later).map(|it| !it.tags.is_empty() || !it.manifests.is_empty()))
-        .await
+    blocking_http(move || {
+        let touched = Touched::by(&registry, &later)?;
+        Ok::<_, HttpError>(!touched.tags.is_empty() || !touched.manifests.is_empty())
+    })
+    .await
 }
 
 async fn make_plan(consensus: &Consensus, incident: &Incident) -> Result<UndoPlan, HttpError> {
@@ -90,14 +100,18 @@ async fn make_plan(consensus: &Consensus, incident: &Incident) -> Result<UndoPla
     blocking_http(move || UndoPlan::of(&registry, &rules, &incident)).await
 }
 
-/// Adds a refusal or a warning if the rules in force would delete some of the tags that return.
+/// Adds a refusal or a warning to the plan if the retention rules in force would delete some of the restored tags.
 async fn check_retention(maintenance: &Maintenance, incident: &Incident, plan: &mut UndoPlan) -> Result<(), HttpError> {
     let is_retention = incident.actor.as_deref() == Some(RETENTION_ACTOR);
     let expired = maintenance.expired_after(std::mem::take(&mut plan.tags));
     let expired = if is_retention {
         expired.await?
     } else {
-        tokio::time::timeout(WARN_WITHIN, expired).await.ok().and_then(Result::ok).unwrap_or_default()
+        // A failure or a timeout only costs the warning.
+        match tokio::time::timeout(RETENTION_CHECK_TIMEOUT, expired).await {
+            Ok(Ok(expired)) => expired,
+            Ok(Err(_)) | Err(_) => Vec::new(),
+        }
     };
     let Some(first) = expired.first() else { return Ok(()) };
     let text = format!("the retention rules in force would delete {} of these tags, such as {first}", expired.len());
@@ -110,11 +124,13 @@ async fn check_retention(maintenance: &Maintenance, incident: &Incident, plan: &
     Ok(())
 }
 
-async fn take_steps(consensus: &Consensus, steps: &[UndoStep]) -> Result<(), HttpError> {
-    for some in steps.chunks(ONE_ENTRY) {
-        // Each entry takes at least one step.
-        for _ in some {
-            if consensus.propose(Uuid::new_v4(), Command::Undo(some.to_vec())).await?.result? != Outcome::Unfinished {
+/// Proposes the steps in batches, and waits for the nodes to apply them.
+async fn apply_steps(consensus: &Consensus, steps: &[UndoStep]) -> Result<(), HttpError> {
+    for batch in steps.chunks(STEPS_PER_ENTRY) {
+        // Each log entry completes at least one step, so this many attempts are enough.
+        for _ in 0..batch.len() {
+            let outcome = consensus.propose(Uuid::new_v4(), Command::Undo(batch.to_vec())).await?.result?;
+            if outcome != Outcome::Unfinished {
                 break;
             }
         }

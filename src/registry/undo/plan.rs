@@ -1,13 +1,13 @@
-//! Compares what an incident has touched with the present, and finds the steps that take it back.
+//! Compares what an incident has touched with the current state, and plans the steps that undo it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::rules::Rules;
-use flotilla_raft::{Registry, RepositoryName, Tag, TagPush, TagRecord, UndoAction, UndoStep};
+use flotilla_raft::{Registry, RepositoryDeletion, RepositoryName, Tag, TagPush, TagRecord, UndoAction, UndoStep};
 use flotilla_storage::{Digest, StorageError};
 
 use super::incident::{Incident, ManifestHistory, PAGE, Touched, account};
-use super::summary::{RevertedTag, UndoConflict, UndoReport};
+use super::summary::{PushedManifest, RevertedTag, UndoConflict, UndoReport};
 use super::versions::Untouched;
 use super::{documents, pushed};
 use crate::http::error::HttpError;
@@ -15,21 +15,55 @@ use crate::registry::image::ImageGraph;
 use crate::registry::maintenance::{PlannedTags, RETENTION_ACTOR};
 use crate::values::timestamp::rfc3339;
 
-/// How many of the tags that stay on a pushed image are named.
+/// The most tags that the report names for a pushed image, in one repository.
 const TAGS_NAMED: usize = 10;
 
-/// Why something is left alone; `None` if it is not.
-type Conflict = Result<Option<String>, StorageError>;
+/// The revision that stands for a tag without a version. Reverting a tag to this revision deletes the tag.
+const NO_VERSION: u64 = 0;
 
-/// The steps of an undo, and what they mean.
+/// The result of planning the undo of one tag or manifest.
+#[must_use]
+enum PlanOutcome {
+    /// The plan has the necessary steps.
+    Planned,
+    /// No step is necessary.
+    NothingToDo,
+    /// The tag or manifest is left as it is, and the report gives this reason.
+    Conflict(String),
+}
+
+/// The order in which steps are applied. No tag is restored before its image and the signatures of that image.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum UndoPhase {
+    RestoreManifests,
+    /// Restores tags such as `sha256-….sig`.
+    RestoreCompanionTags,
+    RevertImageTags,
+    /// Deletes companion tags and referrers, and forgets the deletions of repositories.
+    CleanUp,
+}
+
+impl UndoPhase {
+    fn of(step: &UndoStep) -> Self {
+        match &step.action {
+            UndoAction::Revive(_) => Self::RestoreManifests,
+            UndoAction::Revert { tag, .. } if tag.companion_of().is_none() => Self::RevertImageTags,
+            UndoAction::Revert { to, .. } if *to != NO_VERSION => Self::RestoreCompanionTags,
+            UndoAction::Revert { .. } | UndoAction::Withdraw(_) | UndoAction::ForgetDeletion(_) => Self::CleanUp,
+        }
+    }
+}
+
+/// The steps of an undo, and the report that describes them.
 #[derive(Default)]
 pub(super) struct UndoPlan {
     pub(super) steps: Vec<UndoStep>,
     pub(super) report: UndoReport,
-    /// What the tags become.
+    /// The value that each reverted tag will have after the undo.
     pub(super) tags: PlannedTags,
 }
 
+/// Builds an [`UndoPlan`], one tag or manifest at a time.
 struct UndoPlanner<'a> {
     registry: &'a Registry,
     rules: &'a Rules,
@@ -38,7 +72,7 @@ struct UndoPlanner<'a> {
     plan: UndoPlan,
     /// The manifests that have a step.
     planned: BTreeSet<(RepositoryName, Digest)>,
-    /// The tags that return to each manifest.
+    /// For each manifest, the tags that the undo points at it again.
     returning: BTreeMap<(RepositoryName, Digest), Vec<String>>,
 }
 
@@ -58,178 +92,227 @@ impl UndoPlan {
             planned: BTreeSet::new(),
             returning: BTreeMap::new(),
         };
-        for ((repository, tag), last) in &touched.tags {
-            let hindrance = planner.unless_followed(repository, |planner| planner.revert(repository, tag, *last))?;
-            planner.note(format!("{repository}:{tag}"), hindrance);
+
+        for ((repository, tag), last_change) in &touched.tags {
+            let outcome =
+                planner.unless_followed(repository, |planner| planner.revert(repository, tag, *last_change))?;
+            planner.report_conflict(format!("{repository}:{tag}"), outcome);
         }
         for ((repository, digest), history) in &touched.manifests {
-            let hindrance =
-                planner.unless_followed(repository, |planner| planner.take_back(repository, *digest, history))?;
-            planner.note(format!("{repository}@{digest}"), hindrance);
+            let outcome =
+                planner.unless_followed(repository, |planner| planner.undo_manifest(repository, *digest, history))?;
+            planner.report_conflict(format!("{repository}@{digest}"), outcome);
         }
-        planner.end_deletions()?;
+        planner.restore_repositories()?;
         planner.warn_of_blocks()?;
         if incident.actor.is_some() {
             planner.describe_account()?;
         }
-        // No tag returns before its image and the signatures of that. The sort is stable, so parts stay before their indexes.
-        planner.plan.steps.sort_by_key(|step| match &step.action {
-            UndoAction::Revive(_) => 0,
-            UndoAction::Revert { tag, to: 1.., .. } if tag.companion_of().is_some() => 1,
-            UndoAction::Revert { tag, .. } if tag.companion_of().is_none() => 2,
-            _ => 3,
-        });
+
+        // The sort is stable, so the parts of an image stay before their indexes.
+        planner.plan.steps.sort_by_key(UndoPhase::of);
         Ok(planner.plan)
     }
 }
 
 impl UndoPlanner<'_> {
-    fn note(&mut self, name: String, hindrance: Option<String>) {
-        self.plan.report.conflicts.extend(hindrance.map(|reason| UndoConflict { name, reason }));
+    /// Adds the tag or manifest `name` to the conflicts of the report, if its outcome is a conflict.
+    fn report_conflict(&mut self, name: String, outcome: PlanOutcome) {
+        if let PlanOutcome::Conflict(reason) = outcome {
+            self.plan.report.conflicts.push(UndoConflict { name, reason });
+        }
     }
 
-    fn unless_followed(&mut self, repository: &RepositoryName, plan: impl FnOnce(&mut Self) -> Conflict) -> Conflict {
+    /// Calls `plan`, unless the repository follows another site, which is a conflict.
+    fn unless_followed(
+        &mut self,
+        repository: &RepositoryName,
+        plan: impl FnOnce(&mut Self) -> Result<PlanOutcome, StorageError>,
+    ) -> Result<PlanOutcome, StorageError> {
         match self.registry.follow_of(repository)? {
-            Some(record) => Ok(Some(format!("it follows another site ({})", record.name))),
+            Some(record) => Ok(PlanOutcome::Conflict(format!("it follows another site ({})", record.name))),
             None => plan(self),
         }
     }
 
-    fn step(&mut self, repository: &RepositoryName, action: UndoAction) {
+    fn add_step(&mut self, repository: &RepositoryName, action: UndoAction) {
         self.plan.steps.push(UndoStep { repository: repository.clone(), action });
     }
 
-    /// Plans the return of a tag, which the incident last changed at the revision `last`.
-    fn revert(&mut self, repository: &RepositoryName, tag: &Tag, last: u64) -> Conflict {
-        let version_at =
-            |revision: u64| Ok(self.registry.tag_history(repository, tag, revision.checked_add(1), 1)?.pop());
-        let floor = || Ok(self.registry.changes_floor()?.max(self.touched.floor));
-        let from = version_at(u64::MAX)?.map_or(0, |(revision, _)| revision);
-        let (to, wanted) = match Untouched::find(self.incident, from, version_at, floor)? {
-            Untouched::Forgotten => return Ok(Some("its earlier version is older than `history`".to_owned())),
-            Untouched::Absent => (0, None),
-            Untouched::Version(revision, version) if revision > last => {
-                let is_repaired = Untouched::find(self.incident, last, version_at, floor)?.digest() == version.digest;
+    /// Plans to revert a tag that the incident last changed at the revision `last_change`.
+    fn revert(
+        &mut self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        last_change: u64,
+    ) -> Result<PlanOutcome, StorageError> {
+        let version_at = |revision: u64| {
+            let mut versions = self.registry.tag_history(repository, tag, revision.checked_add(1), 1)?;
+            Ok::<_, StorageError>(versions.pop())
+        };
+        let floor = || Ok::<_, StorageError>(self.registry.changes_floor()?.max(self.touched.floor));
+        let newest = version_at(u64::MAX)?.map_or(NO_VERSION, |(revision, _)| revision);
+
+        match Untouched::find(self.incident, newest, version_at, floor)? {
+            Untouched::Forgotten => Ok(PlanOutcome::Conflict("its earlier version is older than `history`".to_owned())),
+            Untouched::Absent => self.revert_to(repository, tag, newest, NO_VERSION, None),
+            // Somebody else has changed the tag after the incident.
+            Untouched::Version(revision, version) if revision > last_change => {
+                let before_incident = Untouched::find(self.incident, last_change, version_at, floor)?;
+                let is_repaired = before_incident.digest() == version.digest;
+                if is_repaired {
+                    return Ok(PlanOutcome::NothingToDo);
+                }
                 let verb = if version.digest.is_some() { "changed" } else { "deleted" };
-                return Ok((!is_repaired).then(|| {
-                    format!("{} has {verb} it since, at {}", account(&version.actor), rfc3339(version.time_ms))
-                }));
+                let reason =
+                    format!("{} has {verb} it since, at {}", account(&version.actor), rfc3339(version.time_ms));
+                Ok(PlanOutcome::Conflict(reason))
             }
             Untouched::Version(revision, version) => {
-                (revision, version.digest.map(|digest| (digest, version.push(revision))))
+                let wanted = version.digest.map(|digest| tag_record(digest, version.push(revision)));
+                self.revert_to(repository, tag, newest, revision, wanted)
             }
-        };
+        }
+    }
+
+    /// Plans to revert a tag from its version at the revision `from` to its version at the revision `to`. `wanted` is
+    /// the value of the tag afterwards, or `None` to delete the tag.
+    fn revert_to(
+        &mut self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        from: u64,
+        to: u64,
+        wanted: Option<TagRecord>,
+    ) -> Result<PlanOutcome, StorageError> {
         let current = self.registry.tag(repository, tag)?;
-        let now = current.as_ref().map(|record| record.digest);
-        let then = wanted.as_ref().map(|(digest, _)| *digest);
-        if now == then
-            && current.map(|record| record.pushed_revision()) == wanted.as_ref().map(|(_, push)| push.revision)
-        {
-            return Ok(None);
+        let current_digest = current.as_ref().map(|record| record.digest);
+        let wanted_digest = wanted.as_ref().map(|record| record.digest);
+        let current_push = current.as_ref().map(TagRecord::pushed_revision);
+        let wanted_push = wanted.as_ref().map(|record| record.revision);
+        if current_digest == wanted_digest && current_push == wanted_push {
+            return Ok(PlanOutcome::NothingToDo);
         }
-        let rule =
-            if then.is_some() { self.rules.immovable(repository, tag) } else { self.rules.immutable(repository, tag) };
-        if let Some(rule) = rule.filter(|_| now.is_some() && now != then) {
-            return Ok(Some(format!("it is immutable (rule '{rule}')")));
+
+        let rule = if wanted.is_some() {
+            self.rules.immovable(repository, tag)
+        } else {
+            self.rules.immutable(repository, tag)
+        };
+        let leaves_its_manifest = current_digest.is_some() && current_digest != wanted_digest;
+        if leaves_its_manifest && let Some(rule) = rule {
+            return Ok(PlanOutcome::Conflict(format!("it is immutable (rule '{rule}')")));
         }
-        if let Some(digest) = then {
-            if let Some(hindrance) = self.revive(repository, digest)? {
-                return Ok(Some(hindrance));
+
+        if let Some(digest) = wanted_digest {
+            if let PlanOutcome::Conflict(reason) = self.revive(repository, digest)? {
+                return Ok(PlanOutcome::Conflict(reason));
             }
             self.returning.entry((repository.clone(), digest)).or_default().push(tag.to_string());
         }
-        self.step(repository, UndoAction::Revert { tag: tag.clone(), from, to });
+        self.add_step(repository, UndoAction::Revert { tag: tag.clone(), from, to });
         self.plan.report.tags.push(RevertedTag {
             repository: repository.clone(),
             tag: tag.clone(),
-            from: now,
-            to: then,
+            from: current_digest,
+            to: wanted_digest,
         });
-        let record = |(digest, TagPush { time_ms, revision, actor })| TagRecord {
-            digest,
-            revision,
-            time_ms,
-            actor,
-            restored_from: None,
-        };
-        self.plan.tags.entry(repository.clone()).or_default().insert(tag.clone(), wanted.map(record));
-        Ok(None)
+        self.plan.tags.entry(repository.clone()).or_default().insert(tag.clone(), wanted);
+        Ok(PlanOutcome::Planned)
     }
 
-    /// Plans the return of a manifest with everything below it, unless it is here.
-    fn revive(&mut self, repository: &RepositoryName, digest: Digest) -> Conflict {
+    /// Plans to restore a manifest with everything below it, unless the repository has the manifest.
+    fn revive(&mut self, repository: &RepositoryName, digest: Digest) -> Result<PlanOutcome, StorageError> {
         if self.planned.contains(&(repository.clone(), digest))
             || self.registry.manifest(repository, &digest)?.is_some()
         {
-            return Ok(None);
+            return Ok(PlanOutcome::NothingToDo);
         }
         let Some(former) = self.registry.former_manifest(repository, &digest)? else {
-            return Ok(Some("its manifest is no longer kept".to_owned()));
+            return Ok(PlanOutcome::Conflict("its manifest is no longer kept".to_owned()));
         };
         if let Some(deletion) = self.registry.deletion(repository)?
             && deletion.ended >= former.deleted_at
-            && !self.incident.includes(deletion.began, deletion.time_ms, &deletion.actor)
+            && !self.is_part_of_incident(&deletion)
         {
             let by = account(&deletion.actor);
-            return Ok(Some(format!(
+            return Ok(PlanOutcome::Conflict(format!(
                 "{by} has deleted the repository: run `flotilla repository restore {repository}` first"
             )));
         }
+
         for (part, _) in ImageGraph::new(self.registry, repository).deleted_parts(digest)? {
             if self.planned.insert((repository.clone(), part)) {
-                self.step(repository, UndoAction::Revive(part));
+                self.add_step(repository, UndoAction::Revive(part));
                 self.plan.report.restored.push(format!("{repository}@{part}"));
             }
         }
-        Ok(None)
+        Ok(PlanOutcome::Planned)
     }
 
-    /// Plans the return of a manifest that the incident has deleted, or the deletion of a referrer that it has added.
-    fn take_back(&mut self, repository: &RepositoryName, digest: Digest, history: &ManifestHistory) -> Conflict {
+    /// Plans to restore a manifest that the incident has deleted, or to delete a referrer that the incident has added.
+    fn undo_manifest(
+        &mut self,
+        repository: &RepositoryName,
+        digest: Digest,
+        history: &ManifestHistory,
+    ) -> Result<PlanOutcome, StorageError> {
         let images = ImageGraph::new(self.registry, repository);
-        if history.is_own(images.with_deleted().record(&digest)?.map(|record| record.time_ms)) {
-            return if images.subject_of(&digest)?.is_some() { self.withdraw(repository, digest) } else { Ok(None) };
+        let stored_ms = images.with_deleted().record(&digest)?.map(|record| record.time_ms);
+        if history.is_added_by_incident(stored_ms) {
+            let is_referrer = images.subject_of(&digest)?.is_some();
+            return if is_referrer { self.withdraw(repository, digest) } else { Ok(PlanOutcome::NothingToDo) };
         }
-        let is_back = self.planned.contains(&(repository.clone(), digest)) || images.record(&digest)?.is_some();
+
+        let is_restored = self.planned.contains(&(repository.clone(), digest)) || images.record(&digest)?.is_some();
         let remains = self.registry.former_manifest(repository, &digest)?.and_then(|former| former.remains);
-        match history.deleted_again_by.as_deref().filter(|_| !remains.is_some_and(|it| it.is_withdrawn)) {
-            _ if is_back || !history.was_deleted => Ok(None),
+        if is_restored || !history.was_deleted {
+            return Ok(PlanOutcome::NothingToDo);
+        }
+        if remains.is_some_and(|remains| remains.is_withdrawn) {
+            return self.revive(repository, digest);
+        }
+        match history.deleted_again_by.as_deref() {
             None => self.revive(repository, digest),
-            Some(RETENTION_ACTOR) => Ok(None),
-            Some(other) => Ok(Some(format!("{} has deleted it again since", account(other)))),
+            Some(RETENTION_ACTOR) => Ok(PlanOutcome::NothingToDo),
+            Some(other) => Ok(PlanOutcome::Conflict(format!("{} has deleted it again since", account(other)))),
         }
     }
 
-    /// Plans the deletion of a referrer, after the indexes of referrers in which the incident has listed it.
-    fn withdraw(&mut self, repository: &RepositoryName, digest: Digest) -> Conflict {
+    /// Plans to delete a referrer. The indexes of referrers in which the incident has listed it are deleted first.
+    fn withdraw(&mut self, repository: &RepositoryName, referrer: Digest) -> Result<PlanOutcome, StorageError> {
         let images = ImageGraph::new(self.registry, repository);
-        let all = Vec::from_iter(images.containers(digest, PAGE)?.into_iter().rev().chain([digest]));
-        for one in &all {
-            if self.touched.manifests.get(&(repository.clone(), *one)).is_none_or(|history| history.added_ms.is_none())
-            {
-                return Ok(Some("an index of somebody else lists it".to_owned()));
+        let mut outermost_first = images.containers(referrer, PAGE)?;
+        outermost_first.reverse();
+        outermost_first.push(referrer);
+
+        for digest in &outermost_first {
+            let history = self.touched.manifests.get(&(repository.clone(), *digest));
+            if history.is_none_or(|history| history.added_ms.is_none()) {
+                return Ok(PlanOutcome::Conflict("an index of somebody else lists it".to_owned()));
             }
             // BuildKit's attestations are parts of their image.
-            if *one != digest && !images.is_index_of_referrers(one)? {
-                return Ok(None);
+            if *digest != referrer && !images.is_index_of_referrers(digest)? {
+                return Ok(PlanOutcome::NothingToDo);
             }
-            if images.has_blocked(*one)? {
-                return Ok(Some("a block keeps it as evidence".to_owned()));
+            if images.has_blocked(*digest)? {
+                return Ok(PlanOutcome::Conflict("a block keeps it as evidence".to_owned()));
             }
-            if let Some(tag) = self.tags_after(repository, *one)?.first() {
-                return Ok(Some(format!("the tag {tag} needs it")));
-            }
-        }
-        for one in all {
-            if self.planned.insert((repository.clone(), one)) {
-                self.step(repository, UndoAction::Withdraw(one));
-                self.plan.report.removed.push(format!("{repository}@{one}"));
+            if let Some(tag) = self.tags_after(repository, *digest)?.first() {
+                return Ok(PlanOutcome::Conflict(format!("the tag {tag} needs it")));
             }
         }
-        Ok(None)
+
+        for digest in outermost_first {
+            if self.planned.insert((repository.clone(), digest)) {
+                self.add_step(repository, UndoAction::Withdraw(digest));
+                self.plan.report.removed.push(format!("{repository}@{digest}"));
+            }
+        }
+        Ok(PlanOutcome::Planned)
     }
 
-    /// Some of the tags that point at a manifest after the undo.
+    /// Returns up to [`TAGS_NAMED`] of the tags that will point at a manifest after the undo.
     fn tags_after(&self, repository: &RepositoryName, digest: Digest) -> Result<Vec<String>, StorageError> {
         let mut tags = self.returning.get(&(repository.clone(), digest)).cloned().unwrap_or_default();
         let stays = |tag: &&Tag| self.plan.tags.get(repository).is_none_or(|planned| !planned.contains_key(tag));
@@ -242,33 +325,16 @@ impl UndoPlanner<'_> {
         Ok(tags)
     }
 
-    /// Plans that the repositories which the incident has deleted no longer count as deleted.
-    fn end_deletions(&mut self) -> Result<(), StorageError> {
+    /// Plans to restore the repositories that the incident has deleted.
+    fn restore_repositories(&mut self) -> Result<(), StorageError> {
         let mut page = self.registry.deleted_repositories(None, PAGE)?;
         while let Some((last, _)) = page.last() {
             for (repository, deletion) in &page {
                 if self.incident.covers(repository)
                     && self.registry.follow_of(repository)?.is_none()
-                    && self.incident.includes(deletion.began, deletion.time_ms, &deletion.actor)
+                    && self.is_part_of_incident(deletion)
                 {
-                    let returns = |step: &UndoStep| step.repository == *repository;
-                    if !self.plan.steps.iter().any(returns)
-                        && self.registry.manifests_beginning(repository, &[], 1)?.is_empty()
-                    {
-                        self.plan
-                            .report
-                            .warnings
-                            .push(format!("{repository} stays deleted, because it has no image that would return"));
-                        continue;
-                    }
-                    self.step(repository, UndoAction::ForgetDeletion(deletion.began));
-                    for earlier in self.registry.earlier_deletions(repository)? {
-                        if !self.incident.includes(earlier.began, earlier.time_ms, &earlier.actor) {
-                            break;
-                        }
-                        self.step(repository, UndoAction::ForgetDeletion(earlier.began));
-                    }
-                    self.plan.report.repositories.push(repository.to_string());
+                    self.restore_repository(repository, deletion)?;
                 }
             }
             page = self.registry.deleted_repositories(Some(last), PAGE)?;
@@ -276,6 +342,35 @@ impl UndoPlanner<'_> {
         Ok(())
     }
 
+    /// Plans to forget the last deletion of a repository, and the deletions by the incident that directly precede it.
+    fn restore_repository(
+        &mut self,
+        repository: &RepositoryName,
+        deletion: &RepositoryDeletion,
+    ) -> Result<(), StorageError> {
+        let has_steps = self.plan.steps.iter().any(|step| step.repository == *repository);
+        if !has_steps && self.registry.manifests_beginning(repository, &[], 1)?.is_empty() {
+            let warning = format!("{repository} stays deleted, because it has no image that would return");
+            self.plan.report.warnings.push(warning);
+            return Ok(());
+        }
+
+        self.add_step(repository, UndoAction::ForgetDeletion(deletion.began));
+        for earlier in self.registry.earlier_deletions(repository)? {
+            if !self.is_part_of_incident(&earlier) {
+                break;
+            }
+            self.add_step(repository, UndoAction::ForgetDeletion(earlier.began));
+        }
+        self.plan.report.repositories.push(repository.to_string());
+        Ok(())
+    }
+
+    fn is_part_of_incident(&self, deletion: &RepositoryDeletion) -> bool {
+        self.incident.includes(deletion.began, deletion.time_ms, &deletion.actor)
+    }
+
+    /// Adds a warning if reverted tags will point at a blocked image.
     fn warn_of_blocks(&mut self) -> Result<(), StorageError> {
         let mut blocked = Vec::new();
         for ((repository, digest), tags) in &self.returning {
@@ -283,59 +378,92 @@ impl UndoPlanner<'_> {
                 blocked.extend(tags.iter().map(|tag| format!("{repository}:{tag} ({block})")));
             }
         }
-        self.plan.report.warnings.extend(blocked.first().map(|first| {
-            format!(
+        if let Some(first) = blocked.first() {
+            self.plan.report.warnings.push(format!(
                 "{} of these tags will point at a blocked image, and cannot be pulled, such as {first}",
                 blocked.len()
-            )
-        }));
+            ));
+        }
         Ok(())
     }
 
-    /// Adds what the account has done that an undo does not take back.
+    /// Adds to the report what the account has done that an undo does not revert.
     fn describe_account(&mut self) -> Result<(), StorageError> {
+        self.plan.report.pushed = self.pushed_manifests()?;
+        self.warn_of_restored_images();
+        self.plan.report.documents = documents::changed_by(self.registry, self.incident)?;
+        self.warn_of_short_history()?;
+        self.warn_if_nothing_changed();
+        Ok(())
+    }
+
+    /// Lists the manifests that the account has pushed, each with the tags that will point at it after the undo.
+    fn pushed_manifests(&self) -> Result<Vec<PushedManifest>, StorageError> {
         let mut pushed = pushed::list(self.registry, self.touched)?;
-        for one in &mut pushed {
-            one.tags = self.tags_after(&one.repository, one.digest)?;
-            // Somebody may have promoted it, and a block would stop those tags, too.
-            for other in self.touched.spread.get(&one.digest).into_iter().flatten().take(TAGS_NAMED) {
-                if !self.touched.manifests.contains_key(&(other.clone(), one.digest)) {
-                    one.tags.extend(self.tags_after(other, one.digest)?.iter().map(|tag| format!("{other}:{tag}")));
+        for manifest in &mut pushed {
+            manifest.tags = self.tags_after(&manifest.repository, manifest.digest)?;
+            // Somebody may have promoted the image to other repositories, and a block would stop their tags, too.
+            let Some(repositories) = self.touched.spread.get(&manifest.digest) else { continue };
+            for other in repositories.iter().take(TAGS_NAMED) {
+                if !self.touched.manifests.contains_key(&(other.clone(), manifest.digest)) {
+                    let tags = self.tags_after(other, manifest.digest)?;
+                    manifest.tags.extend(tags.iter().map(|tag| format!("{other}:{tag}")));
                 }
             }
         }
-        let listed = BTreeSet::from_iter(pushed.iter().map(|one| (one.repository.clone(), one.digest)));
-        let mut added =
-            self.touched.manifests.iter().filter(|(_, history)| history.added_ms.is_some() && !history.was_deleted);
-        if let Some(((repository, _), _)) = added.find(|(key, _)| !listed.contains(key) && !self.planned.contains(key))
+        Ok(pushed)
+    }
+
+    /// Adds a warning if the account has added a manifest that the report does not list as pushed, and that stays.
+    fn warn_of_restored_images(&mut self) {
+        let pushed = &self.plan.report.pushed;
+        let listed = BTreeSet::from_iter(pushed.iter().map(|manifest| (manifest.repository.clone(), manifest.digest)));
+        for (key, history) in &self.touched.manifests {
+            let is_added = history.added_ms.is_some() && !history.was_deleted;
+            if is_added && !listed.contains(key) && !self.planned.contains(key) {
+                let (repository, _) = key;
+                self.plan.report.warnings.push(format!(
+                    "images that this account has restored, as in {repository}, stay available by digest, because pods may run them"
+                ));
+                return;
+            }
+        }
+    }
+
+    /// Adds a warning if the incident may have begun before the history does.
+    fn warn_of_short_history(&mut self) -> Result<(), StorageError> {
+        // On a quiet registry, the oldest known change can be much newer than the beginning of the history.
+        let kept_since_ms = self.registry.last_change_ms()?.saturating_sub(self.rules.history_ms());
+        if let Some(time_ms) = self.touched.known_since_ms
+            && *self.incident.times_ms.start() < kept_since_ms.max(self.rules.since_ms())
         {
             self.plan.report.warnings.push(format!(
-                "images that this account has restored, as in {repository}, stay available by digest, because pods may run them"
-            ));
-        }
-        let report = &mut self.plan.report;
-        let Touched { tags, manifests, others, known_since_ms, .. } = self.touched;
-        report.pushed = pushed;
-        report.documents = documents::changed_by(self.registry, self.incident)?;
-        // A quiet registry has no change for a long time, although it has forgotten none of that time.
-        let kept_since_ms = self.registry.last_change_ms()?.saturating_sub(self.rules.history_ms());
-        if let Some(time_ms) =
-            known_since_ms.filter(|_| *self.incident.times_ms.start() < kept_since_ms.max(self.rules.since_ms()))
-        {
-            report.warnings.push(format!(
                 "the history begins at {}: earlier changes cannot be undone, and may not be listed",
                 rfc3339(time_ms)
             ));
         }
-        if tags.is_empty()
-            && manifests.is_empty()
-            && let Some(other) = &self.touched.elsewhere
-        {
-            report.warnings.push(format!("this account only changed other repositories, such as {other}: a pattern for all below a path ends with /**"));
-        } else if tags.is_empty() && manifests.is_empty() && !others.is_empty() {
-            let others = Vec::from_iter(others.iter().map(String::as_str)).join(", ");
-            report.warnings.push(format!("this account changed no image in that time, but these did: {others}"));
-        }
         Ok(())
     }
+
+    /// If the incident has touched nothing, adds a warning that helps to correct the repositories or the account.
+    fn warn_if_nothing_changed(&mut self) {
+        let touched = self.touched;
+        if !touched.tags.is_empty() || !touched.manifests.is_empty() {
+            return;
+        }
+        let warnings = &mut self.plan.report.warnings;
+        if let Some(other) = &touched.uncovered_repository {
+            warnings.push(format!(
+                "this account only changed other repositories, such as {other}: a pattern for all below a path ends with /**"
+            ));
+        } else if !touched.other_accounts.is_empty() {
+            let others = Vec::from_iter(touched.other_accounts.iter().map(String::as_str)).join(", ");
+            warnings.push(format!("this account changed no image in that time, but these did: {others}"));
+        }
+    }
+}
+
+/// The value of a tag that got the manifest `digest` with this push.
+fn tag_record(digest: Digest, push: TagPush) -> TagRecord {
+    TagRecord { digest, revision: push.revision, time_ms: push.time_ms, actor: push.actor, restored_from: None }
 }

@@ -1,4 +1,5 @@
-//! Why a step of an undo had no effect. Apply skips a step that is not possible, so the reason is read from the state.
+//! Explains why a step of an undo had no effect. The state machine skips a step that is not possible without giving a
+//! reason, so the reason is read from the state.
 
 use flotilla_raft::rules::Rules;
 use flotilla_raft::{Refusal, Registry, RepositoryName, UndoAction};
@@ -8,13 +9,18 @@ use super::plan::UndoPlan;
 use super::summary::UndoConflict;
 use crate::registry::image::ImageGraph;
 
-/// The reason for a step that is possible now.
+/// The reason for a step that was skipped although nothing prevents it any longer.
 const CHANGED: &str = "it was changed during the undo: run this again";
 
-/// Everything that an undo has not achieved, according to a plan that was made right after it. Does blocking I/O.
-pub(super) fn conflicts(registry: &Registry, rules: &Rules, rest: UndoPlan) -> Result<Vec<UndoConflict>, StorageError> {
+/// Lists everything that an undo has not achieved. `remaining` is a plan that was made right after the undo. Does
+/// blocking I/O.
+pub(super) fn conflicts(
+    registry: &Registry,
+    rules: &Rules,
+    remaining: UndoPlan,
+) -> Result<Vec<UndoConflict>, StorageError> {
     let deleting = registry.deletions()?;
-    let mut conflicts = rest.report.conflicts;
+    let mut conflicts = remaining.report.conflicts;
     let mut add = |repository: &RepositoryName, name: String, reason: Option<String>| {
         let reason = if deleting.contains(repository) {
             "the repository is being deleted".to_owned()
@@ -23,14 +29,14 @@ pub(super) fn conflicts(registry: &Registry, rules: &Rules, rest: UndoPlan) -> R
         };
         conflicts.push(UndoConflict { name, reason });
     };
-    for tag in &rest.report.tags {
+    for tag in &remaining.report.tags {
         let reason = match tag.to {
             Some(image) => why_not_revived(registry, rules, &tag.repository, image)?,
             None => None,
         };
         add(&tag.repository, tag.name(), reason);
     }
-    for step in &rest.steps {
+    for step in &remaining.steps {
         let repository = &step.repository;
         let (digest, reason) = match &step.action {
             UndoAction::Revive(digest) => (digest, why_not_revived(registry, rules, repository, *digest)?),
@@ -42,7 +48,7 @@ pub(super) fn conflicts(registry: &Registry, rules: &Rules, rest: UndoPlan) -> R
     Ok(conflicts)
 }
 
-/// What keeps a deleted image from returning. Its innermost part has the cause.
+/// Why a deleted image cannot be restored; `None` if it can. The cause is found in its innermost deleted part.
 fn why_not_revived(
     registry: &Registry,
     rules: &Rules,
@@ -60,7 +66,7 @@ fn why_not_revived(
     })
 }
 
-/// What keeps an attachment from being deleted.
+/// Why an attachment cannot be deleted; `None` if it can.
 fn why_not_withdrawn(
     registry: &Registry,
     repository: &RepositoryName,

@@ -1,4 +1,4 @@
-//! What operators are told about an undo.
+//! The report that operators get about an undo.
 
 use std::collections::BTreeSet;
 
@@ -103,19 +103,20 @@ pub(crate) struct Reversal {
 }
 
 impl RevertedTag {
-    /// `REPOSITORY:TAG`
+    /// The name of the tag, as `REPOSITORY:TAG`.
     pub(crate) fn name(&self) -> String {
         format!("{}:{}", self.repository, self.tag)
     }
 }
 
 impl UndoReport {
-    /// Whether it changes nothing.
+    /// Whether the undo changes nothing.
     pub(crate) fn is_empty(&self) -> bool {
         self.tags.is_empty() && self.restored.is_empty() && self.removed.is_empty() && self.repositories.is_empty()
     }
 
-    /// Turns a plan into a result: everything was done but these.
+    /// Turns the report of a plan into the report of a completed undo, in which everything was done except for
+    /// `conflicts`.
     pub(crate) fn settle(&mut self, conflicts: Vec<UndoConflict>) {
         let names = BTreeSet::from_iter(conflicts.iter().map(|conflict| &conflict.name));
         self.tags.retain(|tag| !names.contains(&tag.name()));

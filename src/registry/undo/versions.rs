@@ -6,21 +6,23 @@ use flotilla_storage::{Digest, StorageError};
 use super::incident::Incident;
 use crate::registry::maintenance::RETENTION_ACTOR;
 
-/// The value of a tag without an incident.
+/// The value that a tag would have without an incident.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Untouched {
-    /// That of the version which began at this revision.
+    /// The tag would have this version, which began at this revision.
     Version(u64, Box<TagVersion>),
-    /// It would never have existed.
+    /// The tag would never have existed.
     Absent,
     /// The history does not reach back far enough.
     Forgotten,
 }
 
 impl Untouched {
-    /// Goes back from `revision` until a version is not part of the incident. One that an earlier undo has put back stands for its
-    /// original, so undos can follow each other. `version_at` reads the version at a revision, and `floor` up to which revision
-    /// changes are forgotten by now.
+    /// Goes back from `revision` to the newest version that is not part of the incident. A version that an earlier undo
+    /// has restored stands for its original, so one undo can follow another.
+    ///
+    /// `version_at` reads the version that was in force at a revision. `floor` returns the revision up to which changes
+    /// are forgotten at the time of the call.
     pub(super) fn find(
         incident: &Incident,
         revision: u64,
@@ -30,16 +32,21 @@ impl Untouched {
         let Some(mut current) = version_at(revision)? else { return Ok(Self::Forgotten) };
         loop {
             let (revision, version) = current;
-            // If retention has deleted what the incident pushed, nobody has made a decision that deserves respect.
-            let expired = if actor::original(&version.actor) == RETENTION_ACTOR {
+            // If retention has deleted what the incident pushed, the deletion is not a person's decision, and is undone
+            // as well.
+            let expired_version = if actor::original(&version.actor) == RETENTION_ACTOR {
                 version_at(revision.saturating_sub(1))?
             } else {
                 None
             };
             let is_included = incident.includes_version(revision, &version)
-                || expired.is_some_and(|(revision, it)| incident.includes_version(revision, &it));
-            let earlier =
-                if is_included { revision.checked_sub(1) } else { version.lineage.repeats.filter(|it| *it < revision) };
+                || expired_version.is_some_and(|(revision, expired)| incident.includes_version(revision, &expired));
+
+            let earlier = if is_included {
+                revision.checked_sub(1)
+            } else {
+                version.lineage.repeats.filter(|original| *original < revision)
+            };
             let Some(earlier) = earlier else { return Ok(Self::Version(revision, Box::new(version))) };
             current = match version_at(earlier)? {
                 Some(found) => found,
@@ -59,7 +66,8 @@ impl Untouched {
 mod tests {
     use super::*;
 
-    /// The versions have the revisions 1, 2, …. Each is its actor, and `=N` if it repeats another. Returns 0 for no version.
+    /// The versions have the revisions 1, 2, …. Each is its actor, and `=N` if it repeats another. Returns 0 for no
+    /// version.
     fn untouched(actor: &str, versions: &str, floor: u64) -> Option<u64> {
         let incident =
             Incident { actor: Some(actor.into()), times_ms: 0..=9, revisions: 0..=9, repositories: Vec::new() };
