@@ -7,8 +7,9 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::attached_file::ReportList;
+use super::attached_file::{AttachedFile, ReportList};
 use super::attachments::{Attachments, PlacedFile};
+use super::outline::PlatformManifest;
 use super::search::Wanted;
 use super::summary::platform_name;
 use super::{Examiner, Unread};
@@ -19,8 +20,9 @@ use crate::values::timestamp::rfc3339;
 /// Which rows of the reports to list.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WantedRows {
-    /// Those that contain this text; `None` for no list.
+    /// Lists the findings that contain this text; `None` lists no findings.
     pub(crate) findings: Option<String>,
+    /// Lists the packages that contain this text; `None` lists no packages.
     pub(crate) packages: Option<String>,
     /// The most rows of each list.
     pub(crate) limit: usize,
@@ -70,7 +72,7 @@ pub(crate) struct ReportMatch {
     pub(crate) signers: Vec<String>,
 }
 
-/// What the reports of an image say to a question.
+/// The answer that the reports of an image give to a question.
 #[derive(Debug, Default)]
 pub(crate) struct ImageAnswer {
     pub(crate) matches: Vec<ReportMatch>,
@@ -78,14 +80,21 @@ pub(crate) struct ImageAnswer {
     pub(crate) unknown: Option<String>,
     /// Whether some platform only has unverified reports.
     pub(crate) is_unverified: bool,
-    /// When the platform that has waited longest got its last report, in milliseconds since the Unix epoch.
+    /// The time of the oldest among the platforms' latest reports, in milliseconds since the Unix epoch.
     pub(crate) reported_ms: Option<u64>,
     /// Whether the report of some platform does not say when it was made.
     pub(crate) is_undated: bool,
 }
 
+/// The first rows of a list.
+pub(super) struct ListedRows<V> {
+    pub(super) rows: Vec<V>,
+    /// Whether further rows were left out.
+    pub(super) has_more: bool,
+}
+
 impl Examiner {
-    /// Asks the reports of an image, as far as they concern machines of these platforms.
+    /// Searches the reports of an image, as far as they concern the platforms in `machines`.
     pub(crate) fn answer(
         &self,
         repository: Option<&RepositoryName>,
@@ -94,149 +103,208 @@ impl Examiner {
         machines: &[Platform],
     ) -> ImageAnswer {
         let found = self.attachments(repository, image, Wanted::Newest);
-        let is_here = repository.is_some_and(|it| self.registry().manifest(it, &image).is_ok_and(|it| it.is_some()));
-        let is_used = |own: &Option<Platform>| own.as_ref().is_none_or(|own| machines.iter().any(|it| it.covers(own)));
-        let mut used = Vec::from_iter(found.platforms.iter().filter(|(_, own)| is_used(own)).cloned());
-        if used.is_empty() {
-            used.clone_from(&found.platforms);
-        }
+        let is_here =
+            repository.is_some_and(|repository| matches!(self.registry().manifest(repository, &image), Ok(Some(_))));
+        let mut used = used_platforms(&found.platforms, machines);
+        let used_digests = Vec::from_iter(used.iter().map(|part| part.digest));
         let is_package = matches!(question, Question::Package(..));
         let list = if is_package { ReportList::Packages } else { ReportList::Findings };
-        let gap = found.gap(list, &Vec::from_iter(used.iter().map(|(part, _)| *part)));
-        let mut answer = ImageAnswer { unknown: gap, ..ImageAnswer::default() };
-        // A package with a finding is in the image, even if no report lists all packages.
-        let is_current = |one: &&PlacedFile| one.has_current_findings || (is_package && one.has_current_packages);
-        let reports = found.all.iter().filter(is_current);
-        for one in reports.filter(|one| used.iter().any(|(part, _)| one.platforms.contains(part))) {
-            let Some(layer) = &one.file.layer else { continue };
-            match self.rows_for(&one.file.repository, layer, question) {
-                Ok(rows) => answer.add(one, &rows),
-                Err(Unread(reason)) => _ = answer.unknown.get_or_insert(reason),
+        let mut answer = ImageAnswer { unknown: found.gap(list, &used_digests), ..ImageAnswer::default() };
+
+        // Collect the matches.
+        for placed in &found.all {
+            // A package with a finding is in the image, even if no report lists all packages.
+            let is_current = placed.has_current_findings || (is_package && placed.has_current_packages);
+            if !is_current || !used_digests.iter().any(|digest| placed.platforms.contains(digest)) {
+                continue;
+            }
+            let Some(layer) = &placed.file.layer else { continue };
+            match self.rows_for(&placed.file.repository, layer, question) {
+                Ok(rows) => answer.add_matches(&placed.file, &rows),
+                Err(Unread(reason)) => {
+                    answer.unknown.get_or_insert(reason);
+                }
             }
         }
-        // An image of another registry may be an index with all platforms.
+
+        // An image in another registry may be an index with all platforms.
         if !is_here && machines.is_empty() {
             answer.unknown.get_or_insert_with(|| "the platforms of the machines are not known".to_owned());
         } else if !is_here {
-            used = machines.iter().map(|machine| (image, Some(machine.clone()))).collect();
+            let for_machine = |machine: &Platform| PlatformManifest { digest: image, platform: Some(machine.clone()) };
+            used = machines.iter().map(for_machine).collect();
         }
-        for (part, platform) in &used {
-            let fits = |one: &&PlacedFile| {
-                let stated = one.file.report.as_ref().and_then(|report| report.platform.as_ref());
-                let is_for = stated.zip(platform.as_ref()).map_or(machines.len() == 1, |(it, own)| it.resembles(own));
-                one.is_current(list) && one.covers(part) && (is_here || is_for)
+
+        // Check that each platform has a complete report.
+        let names_platforms = found.platforms.len() > 1 || (!is_here && !found.all.is_empty());
+        for part in &used {
+            let fits = |placed: &&PlacedFile| {
+                let stated = placed.file.report.as_ref().and_then(|report| report.platform.as_ref());
+                let is_for_platform = match (stated, &part.platform) {
+                    (Some(stated), Some(own)) => stated.resembles(own),
+                    _ => machines.len() == 1,
+                };
+                placed.is_current(list) && placed.covers(&part.digest) && (is_here || is_for_platform)
             };
-            // Among equals, the first is the newest.
-            let best = found.all.iter().filter(fits).min_by_key(|one| (!one.file.is_verified(), one.file.is_undated()));
-            let Some(best) = best else {
-                let what = if is_package { "no list of packages" } else { "no scan" };
-                let name = platform_name(platform.as_ref())
-                    .filter(|_| found.platforms.len() > 1 || !found.all.is_empty() && !is_here);
-                answer.unknown.get_or_insert(name.map_or(what.to_owned(), |name| format!("{what} for {name}")));
-                continue;
-            };
-            answer.is_unverified |= !best.file.is_verified();
-            if best.file.is_undated() {
-                answer.is_undated = true;
-            } else {
-                answer.reported_ms = answer.reported_ms.into_iter().chain([best.file.time_ms()]).min();
+            // Verified reports are preferred, and then dated reports. Among equals, the first is the newest.
+            let reports = found.all.iter().filter(fits).map(|placed| &placed.file);
+            match reports.min_by_key(|file| (!file.is_verified(), file.is_undated())) {
+                Some(best) => answer.add_best_report(best),
+                None => {
+                    let missing = if is_package { "no list of packages" } else { "no scan" };
+                    let reason = match platform_name(part.platform.as_ref()) {
+                        Some(name) if names_platforms => format!("{missing} for {name}"),
+                        _ => missing.to_owned(),
+                    };
+                    answer.unknown.get_or_insert(reason);
+                }
             }
         }
         answer
     }
 
-    /// Calls `each` with the tables of the wanted reports, the verified ones first.
-    fn each_table(
-        &self,
-        found: &mut Attachments,
-        is_wanted: fn(&PlacedFile) -> bool,
-        mut each: impl FnMut(&Tables, bool),
-    ) {
-        for PlacedFile { file, .. } in found.all.iter().filter(|one| is_wanted(one)) {
-            match file.layer.as_ref().map(|layer| self.tables(&file.repository, layer)) {
-                Some(Ok(tables)) => each(&tables, file.is_verified()),
-                Some(Err(Unread(reason))) => _ = found.unread.get_or_insert(reason),
-                None => {}
+    /// Calls `each` with the tables of every report whose `list` is current, and with whether that report is verified.
+    /// The verified reports come first.
+    fn each_table(&self, found: &mut Attachments, list: ReportList, mut each: impl FnMut(&Tables, bool)) {
+        for PlacedFile { file, .. } in found.all.iter().filter(|placed| placed.is_current(list)) {
+            let Some(layer) = &file.layer else { continue };
+            match self.tables(&file.repository, layer) {
+                Ok(tables) => each(&tables, file.is_verified()),
+                Err(Unread(reason)) => {
+                    found.unread.get_or_insert(reason);
+                }
             }
         }
     }
 
-    /// The first findings, and whether there are more. Unverified ones come last, so they cannot push others off a page.
-    pub(super) fn findings(&self, found: &mut Attachments, listing: &WantedRows) -> (Vec<ListedFinding>, bool) {
-        let Some(search) = listing.findings.as_deref().map(str::to_lowercase) else { return (Vec::new(), false) };
+    /// Lists the first findings. Unverified findings come last, so that they cannot push verified findings off a page.
+    pub(super) fn findings(&self, found: &mut Attachments, listing: &WantedRows) -> ListedRows<ListedFinding> {
+        let Some(search) = listing.findings.as_deref().map(str::to_lowercase) else { return ListedRows::empty() };
         let mut first = FirstRows::new(listing.limit);
-        self.each_table(
-            found,
-            |one| one.has_current_findings,
-            |tables, is_verified| {
-                for one in tables.findings() {
-                    let severity = one.severity;
-                    if !has(&search, [one.id, one.aliases, one.package]) && search != severity.to_string() {
-                        continue;
-                    }
-                    let [id, aliases, package, version, fixed] =
-                        [one.id, one.aliases, one.package, one.version, one.fixed].map(str::to_owned);
-                    let key =
-                        |is_verified: bool| (!is_verified, severity, id.clone(), package.clone(), version.clone());
-                    if !first.rows.contains_key(&key(true)) {
-                        first.add(
-                            key(is_verified),
-                            ListedFinding { severity, id, aliases, package, version, fixed, is_verified },
-                        );
-                    }
+        self.each_table(found, ReportList::Findings, |tables, is_verified| {
+            for finding in tables.findings() {
+                let severity = finding.severity;
+                let is_match = any_contains(&[finding.id, finding.aliases, finding.package], &search)
+                    || search == severity.to_string();
+                if !is_match {
+                    continue;
                 }
-            },
-        );
+                let row = ListedFinding {
+                    severity,
+                    id: finding.id.to_owned(),
+                    aliases: finding.aliases.to_owned(),
+                    package: finding.package.to_owned(),
+                    version: finding.version.to_owned(),
+                    fixed: finding.fixed.to_owned(),
+                    is_verified,
+                };
+                let sort_key = |is_verified: bool| {
+                    (!is_verified, severity, row.id.clone(), row.package.clone(), row.version.clone())
+                };
+                let is_listed_as_verified = first.rows.contains_key(&sort_key(true));
+                if !is_listed_as_verified {
+                    first.add(sort_key(is_verified), row);
+                }
+            }
+        });
         first.finish()
     }
 
-    /// The first packages by name, and whether there are more.
-    pub(super) fn packages(&self, found: &mut Attachments, listing: &WantedRows) -> (Vec<ListedPackage>, bool) {
-        let Some(search) = listing.packages.as_deref().map(str::to_lowercase) else { return (Vec::new(), false) };
+    /// Lists the first packages by name. Unverified packages come last.
+    pub(super) fn packages(&self, found: &mut Attachments, listing: &WantedRows) -> ListedRows<ListedPackage> {
+        let Some(search) = listing.packages.as_deref().map(str::to_lowercase) else { return ListedRows::empty() };
         let mut first = FirstRows::new(listing.limit);
-        self.each_table(
-            found,
-            |one| one.has_current_packages,
-            |tables, is_verified| {
-                for one in tables.packages().filter(|one| has(&search, [one.name, one.source])) {
-                    let [name, version, kind] = [one.name, one.version, one.kind].map(str::to_owned);
-                    let key = |is_verified: bool| (!is_verified, name.clone(), version.clone());
-                    if !first.rows.contains_key(&key(true)) {
-                        first.add(key(is_verified), ListedPackage { name, version, kind, is_verified });
-                    }
+        self.each_table(found, ReportList::Packages, |tables, is_verified| {
+            for package in tables.packages() {
+                if !any_contains(&[package.name, package.source], &search) {
+                    continue;
                 }
-            },
-        );
+                let row = ListedPackage {
+                    name: package.name.to_owned(),
+                    version: package.version.to_owned(),
+                    kind: package.kind.to_owned(),
+                    is_verified,
+                };
+                let sort_key = |is_verified: bool| (!is_verified, row.name.clone(), row.version.clone());
+                let is_listed_as_verified = first.rows.contains_key(&sort_key(true));
+                if !is_listed_as_verified {
+                    first.add(sort_key(is_verified), row);
+                }
+            }
+        });
         first.finish()
     }
 }
 
-fn has<const N: usize>(search: &str, cells: [&str; N]) -> bool {
+/// The platforms of an image that some of the `machines` may run, or all of its platforms if the machines run none.
+fn used_platforms(all: &[PlatformManifest], machines: &[Platform]) -> Vec<PlatformManifest> {
+    let is_used = |part: &&PlatformManifest| {
+        part.platform.as_ref().is_none_or(|own| machines.iter().any(|machine| machine.covers(own)))
+    };
+    let used = Vec::from_iter(all.iter().filter(is_used).cloned());
+    if used.is_empty() { all.to_vec() } else { used }
+}
+
+/// Whether any of the cells contains `search`, ignoring the case of the cells. `search` must be in lower case.
+fn any_contains(cells: &[&str], search: &str) -> bool {
     search.is_empty() || cells.iter().any(|cell| cell.to_lowercase().contains(search))
 }
 
 impl ImageAnswer {
-    fn add(&mut self, PlacedFile { file, .. }: &PlacedFile, rows: &Tables) {
-        let findings = rows.findings().map(|one| (one.package, one.version, Some(one.severity), one.fixed));
-        for (package, version, severity, fixed) in
-            findings.chain(rows.packages().map(|it| (it.name, it.version, None, "")))
-        {
-            // Another tool may rate it worse.
-            let is_known = |known: &ReportMatch| {
-                known.package == package && known.version == version && known.severity <= severity
-            };
-            if !self.matches.iter().any(is_known) {
-                let [package, version, fixed] = [package, version, fixed].map(str::to_owned);
-                let time = rfc3339(file.time_ms());
-                let signers = file.signers.clone();
-                let is_undated = file.is_undated();
-                self.matches.push(ReportMatch { package, version, severity, fixed, time, is_undated, signers });
-            }
+    /// Adds the findings and the packages in `rows`, which come from the report in `file`.
+    fn add_matches(&mut self, file: &AttachedFile, rows: &Tables) {
+        for finding in rows.findings() {
+            self.add_match(file, finding.package, finding.version, Some(finding.severity), finding.fixed);
+        }
+        for package in rows.packages() {
+            self.add_match(file, package.name, package.version, None, "");
+        }
+    }
+
+    fn add_match(
+        &mut self,
+        file: &AttachedFile,
+        package: &str,
+        version: &str,
+        severity: Option<Severity>,
+        fixed: &str,
+    ) {
+        // A package is listed again if another tool rates it worse. Worse severities sort first.
+        let is_known =
+            |known: &ReportMatch| known.package == package && known.version == version && known.severity <= severity;
+        if self.matches.iter().any(is_known) {
+            return;
+        }
+        self.matches.push(ReportMatch {
+            package: package.to_owned(),
+            version: version.to_owned(),
+            severity,
+            fixed: fixed.to_owned(),
+            time: rfc3339(file.time_ms()),
+            is_undated: file.is_undated(),
+            signers: file.signers.clone(),
+        });
+    }
+
+    /// Records how trustworthy and how old the best report of one platform is.
+    fn add_best_report(&mut self, file: &AttachedFile) {
+        self.is_unverified |= !file.is_verified();
+        if file.is_undated() {
+            self.is_undated = true;
+        } else {
+            let time_ms = file.time_ms();
+            self.reported_ms = Some(self.reported_ms.map_or(time_ms, |oldest_ms| oldest_ms.min(time_ms)));
         }
     }
 }
 
-/// The rows with the lowest keys. The first row with a key stays.
+impl<V> ListedRows<V> {
+    fn empty() -> Self {
+        Self { rows: Vec::new(), has_more: false }
+    }
+}
+
+/// Collects the `limit` rows with the lowest keys. Of several rows with the same key, the first is kept.
 struct FirstRows<K, V> {
     rows: BTreeMap<K, V>,
     limit: usize,
@@ -256,7 +324,7 @@ impl<K: Ord, V> FirstRows<K, V> {
         }
     }
 
-    fn finish(self) -> (Vec<V>, bool) {
-        (self.rows.into_values().collect(), self.has_more)
+    fn finish(self) -> ListedRows<V> {
+        ListedRows { rows: self.rows.into_values().collect(), has_more: self.has_more }
     }
 }

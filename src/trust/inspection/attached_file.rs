@@ -25,19 +25,19 @@ pub(super) enum ReportList {
 #[derive(Debug, Clone)]
 pub(super) struct AttachedFile {
     pub(super) repository: RepositoryName,
-    /// The manifest that contains it.
+    /// The manifest that contains the file.
     pub(super) manifest: Digest,
-    /// The manifest that it is attached to.
+    /// The manifest that the file is attached to.
     pub(super) subject: Digest,
-    /// `None` if its manifest has no layers.
+    /// The layer with the file's content; `None` if the manifest has no layers.
     pub(super) layer: Option<Descriptor>,
     pub(super) label: Label,
-    /// When it was here at the latest, in milliseconds since the Unix epoch.
+    /// The latest time at which the file can have arrived here, in milliseconds since the Unix epoch.
     pub(super) arrived_ms: u64,
     pub(super) statement: Option<Arc<Statement>>,
-    /// The signers of its statement, or else of a manifest that contains it.
+    /// The signers of the file's statement, or else the signers of a manifest that contains the file.
     pub(super) signers: Vec<String>,
-    /// Why it does not count.
+    /// Why the file does not count; `None` if it does.
     pub(super) objection: Option<String>,
     pub(super) report: Option<Arc<ReportSummary>>,
 }
@@ -47,47 +47,63 @@ impl AttachedFile {
         !self.signers.is_empty()
     }
 
-    /// Whether it is a valid signature of its subject, by anybody.
+    /// Whether the file is a valid signature of its subject, by anybody.
     pub(super) fn is_signature(&self) -> bool {
         self.objection.is_none() && self.statement.as_ref().is_some_and(|statement| statement.kind == APPROVAL)
     }
 
-    /// The type of its statement, as far as that is known or claimed.
+    /// The type of the file's statement, as far as that is known or claimed; empty otherwise.
     pub(super) fn kind(&self) -> &str {
+        let of_statement = self.statement.as_ref().map(|statement| &statement.kind);
         let of_report = self.report.as_ref().map(|report| &report.statement_type).filter(|kind| !kind.is_empty());
-        let known = self.statement.as_ref().map(|statement| &statement.kind).or(of_report);
-        known.or(self.label.hint.as_ref()).map_or("", String::as_str)
+        let claimed = self.label.hint.as_ref();
+        of_statement.or(of_report).or(claimed).map_or("", String::as_str)
     }
 
-    /// The type of its statement, or else that of its content.
+    /// The type of the file's statement, or else the media type of its content.
     pub(super) fn kind_or_media_type(&self) -> &str {
         if self.kind().is_empty() { &self.label.media_type } else { self.kind() }
     }
 
-    /// When it was made at the latest, in milliseconds since the Unix epoch. Nothing is newer than its arrival.
+    /// The latest time at which the file can have been made, in milliseconds since the Unix epoch. No file is newer
+    /// than its arrival.
     pub(super) fn time_ms(&self) -> u64 {
         self.stated_ms().min(self.arrived_ms)
     }
 
-    /// Whether it is a scan or an SBOM that does not say when it was made. It may be far older than its signature and its arrival.
-    pub(super) fn is_undated(&self) -> bool {
-        let has_list = self.report.as_ref().is_some_and(|it| it.findings.is_some() || it.packages.is_some());
-        has_list && self.written_ms().is_none()
+    /// Whether the file has a report with this list.
+    pub(super) fn has_list(&self, list: ReportList) -> bool {
+        self.report.as_ref().is_some_and(|report| match list {
+            ReportList::Findings => report.findings.is_some(),
+            ReportList::Packages => report.packages.is_some(),
+        })
     }
 
-    /// When it was written or else signed; the largest number if it says neither.
+    /// Whether the file has a report that lists findings or packages.
+    pub(super) fn has_any_list(&self) -> bool {
+        self.has_list(ReportList::Findings) || self.has_list(ReportList::Packages)
+    }
+
+    /// Whether the file is a scan or an SBOM that does not say when it was made. Such a report may be far older than
+    /// its signature and its arrival.
+    pub(super) fn is_undated(&self) -> bool {
+        self.has_any_list() && self.written_ms().is_none()
+    }
+
+    /// When the file says that it was written, or else when it was signed; `u64::MAX` if it says neither.
     pub(super) fn stated_ms(&self) -> u64 {
         self.written_ms().or(self.statement.as_deref().and_then(Statement::made_ms)).unwrap_or(u64::MAX)
     }
 
-    /// The time in its text. A statement can be newer than the report in it.
+    /// The earliest time that the file's content states. A statement can be newer than the report in it.
     fn written_ms(&self) -> Option<u64> {
         let of_statement = self.statement.as_ref().and_then(|statement| statement.time_ms);
         let of_report = self.report.as_ref().and_then(|report| report.made_ms);
         of_statement.into_iter().chain(of_report).min()
     }
 
-    /// Why it cannot be read, if it may have this list. Asking again does not change that.
+    /// Why the file cannot be read, if it may contain this list. The reason is permanent, so asking again does not
+    /// help.
     pub(super) fn why_unreadable(&self, list: ReportList) -> Option<String> {
         let layer = self.layer.as_ref()?;
         if self.report.as_ref().is_some_and(|report| report.is_too_costly) {
@@ -106,7 +122,7 @@ impl AttachedFile {
         Some("it has no result in a supported format".to_owned())
     }
 
-    /// Whether its types or its name suggest a report with this list.
+    /// Whether the file's types or its name suggest a report with this list.
     pub(super) fn is_labelled_as(&self, list: ReportList) -> bool {
         self.has_in_label(|word| match list {
             ReportList::Findings => matches!(word, "trivy" | "grype" | "scan") || word.starts_with("vuln"),
@@ -114,12 +130,17 @@ impl AttachedFile {
         })
     }
 
+    /// Whether `is_wanted` accepts any word of the file's types or name. The words are passed in lower case.
     fn has_in_label(&self, is_wanted: impl Fn(&str) -> bool) -> bool {
         let mut labels = vec![self.kind(), &self.label.media_type];
         if let Some(layer) = &self.layer {
             labels.extend([&layer.media_type, layer.annotation(TITLE)]);
         }
-        let text = String::from_iter(labels.iter().flat_map(|label| label.chars().take(LABEL_MAX).chain([' '])));
+        let mut text = String::new();
+        for label in labels {
+            text.extend(label.chars().take(LABEL_MAX));
+            text.push(' ');
+        }
         text.to_lowercase().split(|letter: char| !letter.is_ascii_alphabetic()).any(is_wanted)
     }
 }
@@ -127,9 +148,9 @@ impl AttachedFile {
 /// What an attachment says about itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Label {
-    /// Its artifact type, or the media type of its layer.
+    /// The artifact type of the attachment, or the media type of its layer.
     pub(super) media_type: String,
-    /// The type of its statement, according to its annotations.
+    /// The type of the attachment's statement, according to its annotations.
     pub(super) hint: Option<String>,
 }
 

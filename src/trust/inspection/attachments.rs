@@ -1,4 +1,4 @@
-//! The attachments of a whole image: which platforms each describes, and which reports count.
+//! Collects the attachments of a whole image, and decides which platforms each describes and which reports count.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -6,25 +6,28 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 
-use super::attached_file::AttachedFile;
-use super::outline::ImageManifests;
+use super::attached_file::{AttachedFile, ReportList};
+use super::outline::{BuildAttestation, ImageManifests, PlatformManifest};
 use super::search::{Search, SearchResult, Wanted};
 use super::summary::platform_name;
 use super::{Examiner, Unread};
-use crate::registry::image::{ImageGraph, Platform};
-use crate::trust::scans::ReportSummary;
+use crate::registry::image::ImageGraph;
+
+/// How much of a digest stands in for the name of a platform: `sha256:` and 12 digits.
+const SHORT_DIGEST_CHARS: usize = 19;
 
 /// What is attached to an image, to its platforms, and to the indexes that contain it.
 #[derive(Debug, Default)]
 pub(super) struct Attachments {
-    /// The verified ones first, and then the newest.
+    /// All attachments. The verified ones come first, and each group is sorted from the newest to the oldest.
     pub(super) all: Vec<PlacedFile>,
     /// The manifests of the image that are not indexes.
-    pub(super) platforms: Vec<(Digest, Option<Platform>)>,
-    /// The indexes that are part of it.
+    pub(super) platforms: Vec<PlatformManifest>,
+    /// The indexes that are part of the image.
     pub(super) indexes: Vec<Digest>,
+    /// How many attachments were left out because there are newer ones.
     pub(super) older: u64,
-    /// Why something may be missing.
+    /// Why attachments may be missing.
     pub(super) unread: Option<String>,
 }
 
@@ -32,22 +35,25 @@ pub(super) struct Attachments {
 #[derive(Debug)]
 pub(super) struct PlacedFile {
     pub(super) file: AttachedFile,
-    /// The manifests that it may describe. A report on an index that does not name its platform may describe any.
+    /// The manifests that the file may describe. A report on an index that does not name its platform may describe any
+    /// platform.
     pub(super) platforms: Vec<Digest>,
-    /// Whether no newer report has replaced its findings, and its packages.
+    /// Whether the file lists findings that no newer report has replaced.
     pub(super) has_current_findings: bool,
+    /// Whether the file lists packages that no newer report has replaced.
     pub(super) has_current_packages: bool,
 }
 
 impl PlacedFile {
-    /// Whether it is certain to describe all of this manifest.
+    /// Whether the file is certain to describe all of this manifest.
     pub(super) fn covers(&self, platform: &Digest) -> bool {
         self.platforms == [*platform] && self.file.report.as_ref().is_some_and(|report| !report.is_partial)
     }
 }
 
 impl Examiner {
-    /// The attachments of an image. Without a repository, it is in another registry, and only signers may have some here.
+    /// Finds the attachments of an image. Without a `repository`, the image is in another registry, and only the
+    /// repositories of signers can have attachments for it.
     pub(super) fn attachments(
         &self,
         repository: Option<&RepositoryName>,
@@ -58,100 +64,158 @@ impl Examiner {
         let mut placed = Vec::new();
         let repository = repository.filter(|repository| self.sees(repository));
         let of_signers = self.signers.iter().filter_map(|signer| signer.repository.as_ref());
-        let repositories = BTreeSet::from_iter(repository.into_iter().chain(of_signers.filter(|it| self.sees(it))));
-        let layout_of = |digest: &Digest, result: &mut SearchResult| {
-            let layout = repository.and_then(|repository| result.note(self.layout(repository, digest)));
-            if layout.as_ref().is_some_and(|layout| layout.is_cut) {
-                result.note::<()>(Err(Unread("it has too many platforms".to_owned())));
+        let of_signers = of_signers.filter(|repository| self.sees(repository));
+        let repositories = BTreeSet::from_iter(repository.into_iter().chain(of_signers));
+        let own = self.known_manifests(repository, &image, &mut result);
+        let containers = match repository {
+            Some(repository) => {
+                let read = ImageGraph::new(self.registry(), repository).containers(image, ImageGraph::SIGNING_MAX);
+                result.note(read.map_err(Unread::from)).unwrap_or_default()
             }
-            layout.unwrap_or_else(|| ImageManifests { platforms: vec![(*digest, None)], ..ImageManifests::default() })
+            None => Vec::new(),
         };
-        let own = layout_of(&image, &mut result);
-        let containers = repository.map(|repository| {
-            ImageGraph::new(self.registry(), repository)
-                .containers(image, ImageGraph::SIGNING_MAX)
-                .map_err(Unread::from)
-        });
-        let containers = containers.and_then(|containers| result.note(containers)).unwrap_or_default();
-        let is_own = |part: &Digest| own.platforms.iter().any(|(own, _)| own == part);
-        // BuildKit's attestations and their images, with the signers of the indexes that say so.
-        let mut built = BTreeMap::<(Digest, Digest), Vec<String>>::new();
+
+        // Search the indexes. The signers of an index vouch for the attestations that BuildKit has listed in it.
+        let mut attestation_signers = BTreeMap::<BuildAttestation, Vec<String>>::new();
         for index in containers.iter().chain(&own.indexes) {
-            let ImageManifests { platforms, attestations, .. } = layout_of(index, &mut result);
+            let ImageManifests { platforms, attestations, .. } = self.known_manifests(repository, index, &mut result);
             for repository in &repositories {
-                Search::new(self, (repository, *index), wanted, platforms.len(), &mut result).run();
+                Search::new(self, repository, *index, wanted, platforms.len(), &mut result).run();
             }
             let signatures = result.files.iter().filter(|file| file.is_signature());
-            for (attestation, part) in attestations.into_iter().filter(|(_, part)| is_own(part)) {
-                built
-                    .entry((attestation, part))
-                    .or_default()
-                    .extend(signatures.clone().flat_map(|it| it.signers.clone()));
+            let signers = Vec::from_iter(signatures.flat_map(|signature| signature.signers.clone()));
+            for attestation in attestations {
+                if own.has_platform(&attestation.image) {
+                    attestation_signers.entry(attestation).or_default().extend_from_slice(&signers);
+                }
             }
             placed.extend(result.files.drain(..).map(|file| place(file, &platforms)));
         }
-        if let Some(repository) = repository.filter(|_| wanted == Wanted::Newest) {
-            for ((attestation, part), signers) in built {
-                Search::new(self, (repository, part), wanted, 1, &mut result).run_on(attestation, signers);
+
+        // Search BuildKit's attestations and the platforms.
+        if wanted == Wanted::Newest
+            && let Some(repository) = repository
+        {
+            for (attestation, signers) in attestation_signers {
+                let search = Search::new(self, repository, attestation.image, wanted, 1, &mut result);
+                search.run_on(attestation.manifest, signers);
             }
         }
-        for (part, _) in &own.platforms {
+        for part in &own.platforms {
             for repository in &repositories {
-                Search::new(self, (repository, *part), wanted, 1, &mut result).run();
+                Search::new(self, repository, part.digest, wanted, 1, &mut result).run();
             }
         }
         placed.extend(result.files.drain(..).map(|file| place_by_subject(file, &own)));
-        placed.retain(|one| !containers.contains(&one.file.subject) || one.platforms.iter().any(is_own));
-        for PlacedFile { file, platforms, .. } in &mut placed {
-            let named = file.report.as_ref().map_or(&[][..], |report| &report.image);
-            let is_named = |digest: &Digest| named.contains(digest);
-            let has_config = |part: &Digest| {
-                let record = repository.and_then(|repository| self.registry().manifest(repository, part).ok()?);
-                record.is_some_and(|record| record.blobs.iter().any(is_named))
-            };
-            let mut manifests =
-                [&file.subject, &image].into_iter().chain(&containers).chain(&own.indexes).chain(&*platforms);
-            if !named.is_empty() && !manifests.any(is_named) && !platforms.iter().any(has_config) {
-                file.objection.get_or_insert_with(|| "it describes another image".to_owned());
+
+        // An index that contains the image may also have attachments that only describe its other platforms.
+        placed.retain(|attachment| {
+            !containers.contains(&attachment.file.subject)
+                || attachment.platforms.iter().any(|part| own.has_platform(part))
+        });
+        let mut related = vec![image];
+        related.extend_from_slice(&containers);
+        related.extend_from_slice(&own.indexes);
+        for attachment in &mut placed {
+            if self.describes_another_image(repository, attachment, &related) {
+                attachment.file.objection.get_or_insert_with(|| "it describes another image".to_owned());
             }
         }
-        placed.sort_by_key(|one| Reverse((one.file.time_ms(), one.file.arrived_ms)));
-        mark_current(&mut placed, |report| report.findings.is_some(), |one| one.has_current_findings = true);
-        mark_current(&mut placed, |report| report.packages.is_some(), |one| one.has_current_packages = true);
-        placed.sort_by_key(|one| !one.file.is_verified());
+
+        placed.sort_by_key(|attachment| Reverse((attachment.file.time_ms(), attachment.file.arrived_ms)));
+        mark_current(&mut placed, ReportList::Findings);
+        mark_current(&mut placed, ReportList::Packages);
+        placed.sort_by_key(|attachment| !attachment.file.is_verified());
         let SearchResult { older, unread, .. } = result;
         Attachments { all: placed, platforms: own.platforms, indexes: own.indexes, older, unread }
     }
+
+    /// Lists the manifests of an image, and records in `result` why some may be missing. An image that is in another
+    /// registry, or cannot be read, counts as a single manifest with an unknown platform.
+    fn known_manifests(
+        &self,
+        repository: Option<&RepositoryName>,
+        image: &Digest,
+        result: &mut SearchResult,
+    ) -> ImageManifests {
+        if let Some(repository) = repository
+            && let Some(manifests) = result.note(self.image_manifests(repository, image))
+        {
+            if manifests.is_truncated {
+                result.note_unread("it has too many platforms".to_owned());
+            }
+            return manifests;
+        }
+        let itself = PlatformManifest { digest: *image, platform: None };
+        ImageManifests { platforms: vec![itself], ..ImageManifests::default() }
+    }
+
+    /// Whether a report names the image that it describes, and that is another image. `related` has the image, its
+    /// indexes, and the indexes that contain it. A report may also name a platform, or the configuration of a platform.
+    fn describes_another_image(
+        &self,
+        repository: Option<&RepositoryName>,
+        placed: &PlacedFile,
+        related: &[Digest],
+    ) -> bool {
+        let Some(report) = &placed.file.report else { return false };
+        if report.image.is_empty() {
+            return false;
+        }
+        let is_named = |digest: &Digest| report.image.contains(digest);
+        if is_named(&placed.file.subject) || related.iter().chain(&placed.platforms).any(is_named) {
+            return false;
+        }
+        let has_named_blob = |part: &Digest| {
+            let record = repository.and_then(|repository| self.registry().manifest(repository, part).ok().flatten());
+            record.is_some_and(|record| record.blobs.iter().any(is_named))
+        };
+        !placed.platforms.iter().any(has_named_blob)
+    }
 }
 
+/// Places a file that is attached to the manifest of one platform.
 fn place_by_subject(file: AttachedFile, image: &ImageManifests) -> PlacedFile {
-    let subject = Vec::from_iter(image.platforms.iter().filter(|(part, _)| *part == file.subject).cloned());
+    let subject = Vec::from_iter(image.platforms.iter().filter(|part| part.digest == file.subject).cloned());
     place(file, &subject)
 }
 
 /// Finds out which of the platforms of its subject a file describes.
-fn place(mut file: AttachedFile, platforms: &[(Digest, Option<Platform>)]) -> PlacedFile {
+fn place(mut file: AttachedFile, of_subject: &[PlatformManifest]) -> PlacedFile {
     let stated = file.report.as_ref().and_then(|report| report.platform.clone());
-    let fits =
-        |own: &Option<Platform>| own.as_ref().zip(stated.as_ref()).is_none_or(|(own, stated)| own.resembles(stated));
-    let platforms = Vec::from_iter(platforms.iter().filter(|(_, own)| fits(own)).map(|(part, _)| *part));
-    if let Some(stated) = stated.filter(|_| platforms.is_empty()) {
+    let fits = |part: &&PlatformManifest| match (&part.platform, &stated) {
+        (Some(own), Some(stated)) => own.resembles(stated),
+        _ => true,
+    };
+    let platforms = Vec::from_iter(of_subject.iter().filter(fits).map(|part| part.digest));
+    if platforms.is_empty()
+        && let Some(stated) = stated
+    {
         file.objection = Some(format!("it describes an image for {stated}"));
     }
     PlacedFile { file, platforms, has_current_findings: false, has_current_packages: false }
 }
 
-/// Marks the newest report of each tool, signer and type for each platform: a search for secrets looks like a clean scan, but
-/// has a type of its own. An unverified one is also replaced by a newer verified one, but never the other way round.
-/// A report without a time only replaces others without one. `newest_first` is sorted by time.
-fn mark_current(newest_first: &mut [PlacedFile], has: impl Fn(&ReportSummary) -> bool, mark: impl Fn(&mut PlacedFile)) {
+/// Marks the reports whose `list` is current: for each platform, the newest report of each tool, signer and type.
+///
+/// The type matters because a search for secrets looks like a clean scan, but has a type of its own. A newer verified
+/// report also replaces an unverified report, but never the other way round. A report without a time only replaces
+/// other reports without a time. `newest_first` must be sorted by time.
+fn mark_current(newest_first: &mut [PlacedFile], list: ReportList) {
     let mut current = HashMap::<(Vec<Digest>, String), Vec<AttachedFile>>::new();
-    for one in newest_first.iter_mut().filter(|one| one.file.objection.is_none()) {
-        let Some(report) = one.file.report.as_ref().filter(|report| has(report)) else { continue };
-        let of_same_tool = current.entry((one.platforms.clone(), report.tool.clone())).or_default();
-        if !of_same_tool.iter().any(|newer| replaces(newer, &one.file)) {
-            of_same_tool.push(one.file.clone());
-            mark(one);
+    for placed in newest_first {
+        if placed.file.objection.is_some() || !placed.file.has_list(list) {
+            continue;
+        }
+        let Some(report) = &placed.file.report else { continue };
+        let of_same_tool = current.entry((placed.platforms.clone(), report.tool.clone())).or_default();
+        if of_same_tool.iter().any(|newer| replaces(newer, &placed.file)) {
+            continue;
+        }
+        of_same_tool.push(placed.file.clone());
+        match list {
+            ReportList::Findings => placed.has_current_findings = true,
+            ReportList::Packages => placed.has_current_packages = true,
         }
     }
 }
@@ -170,18 +234,17 @@ fn replaces(newer: &AttachedFile, older: &AttachedFile) -> bool {
 }
 
 impl PlacedFile {
-    /// The part of an image that it describes, in words; empty for all of it.
+    /// Names the part of an image that the file describes; empty if the file describes the whole image.
     pub(super) fn about(&self, all: &Attachments, image: Digest) -> String {
-        let is_report = self.file.report.as_ref().is_some_and(|it| it.findings.is_some() || it.packages.is_some());
+        let is_report = self.file.has_any_list();
         let subject = self.file.subject;
-        let is_part = all.platforms.iter().any(|(part, _)| *part == subject);
+        let is_part = all.platforms.iter().any(|part| part.digest == subject);
         match self.platforms[..] {
             [_, _, ..] if is_report => "an unstated platform".to_owned(),
-            [one] if (is_report || is_part) && all.platforms.len() > 1 => {
-                let platform = all.platforms.iter().find(|(part, _)| *part == one);
-                platform
-                    .and_then(|(_, it)| platform_name(it.as_ref()))
-                    .unwrap_or_else(|| format!("{:.19}", one.to_string()))
+            [digest] if (is_report || is_part) && all.platforms.len() > 1 => {
+                let part = all.platforms.iter().find(|part| part.digest == digest);
+                let name = part.and_then(|part| platform_name(part.platform.as_ref()));
+                name.unwrap_or_else(|| format!("{:.SHORT_DIGEST_CHARS$}", digest.to_string()))
             }
             _ if subject == image || is_report => String::new(),
             _ if is_part => "its only platform".to_owned(),

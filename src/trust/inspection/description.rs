@@ -1,4 +1,4 @@
-//! What clients are told about an image.
+//! The description of an image that clients receive.
 
 use flotilla_raft::Tag;
 use flotilla_storage::{Digest, StorageError};
@@ -136,7 +136,7 @@ pub(crate) struct Attachment {
 }
 
 impl Examiner {
-    /// Describes an image, except for what uses it. `tag` is the one by which it was named.
+    /// Describes an image, except for the workloads that use it. `tag` is the tag by which the client named the image.
     pub(crate) fn inspect(
         &self,
         repository: &Repository,
@@ -145,30 +145,44 @@ impl Examiner {
         listing: &WantedRows,
     ) -> Result<Inspection, StorageError> {
         let name = repository.name();
-        let registry = self.registry();
         let mut found = self.attachments(Some(name), digest, wanted);
-        let (findings, has_more_findings) = self.findings(&mut found, listing);
-        let (packages, has_more_packages) = self.packages(&mut found, listing);
-        let mut blocked = None;
-        let mut pulled_ms = None;
+        let findings = self.findings(&mut found, listing);
+        let packages = self.packages(&mut found, listing);
+
+        let mut blocked: Option<String> = None;
+        let mut pulled_ms: Option<u64> = None;
         for part in repository.images().digests(digest)? {
-            let refusal = self.shared.oci.block_refusal(&part)?;
-            let of_part = |refusal| if part == digest { refusal } else { format!("{refusal} (one of its platforms)") };
-            blocked = blocked.or(refusal.map(of_part));
-            let noted_ms = self.shared.maintenance.pulls().has(name, &part).then(|| self.shared.consensus.now_ms());
-            pulled_ms = pulled_ms.max(noted_ms).max(registry.pulled_ms(name, &part)?);
+            if let Some(refusal) = self.shared.oci.block_refusal(&part)?
+                && blocked.is_none()
+            {
+                blocked = Some(if part == digest { refusal } else { format!("{refusal} (one of its platforms)") });
+            }
+            // The latest pulls from this node are not in the state yet.
+            if self.shared.maintenance.pulls().has(name, &part) {
+                pulled_ms = pulled_ms.max(Some(self.shared.consensus.now_ms()));
+            }
+            pulled_ms = pulled_ms.max(self.registry().pulled_ms(name, &part)?);
         }
-        let tagged = tag.map(|tag| repository.tag(tag)).transpose()?.flatten();
-        let stored = repository.manifest(&digest)?;
+
+        let tag_record = match tag {
+            Some(tag) => repository.tag(tag)?,
+            None => None,
+        };
+        let stored_ms = repository.manifest(&digest)?.map(|record| record.time_ms);
+        let pushed_ms = tag_record.as_ref().map(|record| record.time_ms).or(stored_ms).unwrap_or_default();
+        // Anonymous clients do not see who pushed, because the names of accounts may be e-mail addresses.
+        let is_anonymous = self.view.as_ref().is_some_and(|view| view.client().is_anonymous());
+        let pushed_by = match tag_record {
+            Some(record) if !is_anonymous => record.actor,
+            _ => String::new(),
+        };
+
         let about = self.about(name, &digest);
         let summary = ImageSummary::of(repository, &digest)?;
-        let has_scan = |part: &Digest| found.all.iter().any(|one| one.has_current_findings && one.covers(part));
-        let has_gap = |part: &Digest| found.gap(ReportList::Findings, &[*part]).is_some();
-        let unscanned = found.platforms.iter().filter(|(part, _)| !has_scan(part) || has_gap(part));
-        let parts = Vec::from_iter(found.platforms.iter().map(|(part, _)| *part));
-        // Names may be e-mail addresses.
-        let is_anonymous = self.view.as_ref().is_some_and(|view| view.client().is_anonymous());
-        let mut builds = Vec::from_iter(self.outlines(name, &digest).iter().filter_map(|it| it.build.clone()));
+        let parts = Vec::from_iter(found.platforms.iter().map(|part| part.digest));
+        let mut builds =
+            Vec::from_iter(self.outlines(name, &digest).iter().filter_map(|outline| outline.build.clone()));
+        // A build that names its commit is preferred.
         builds.sort_by_key(|build| build.commit.is_empty());
         Ok(Inspection {
             repository: name.to_string(),
@@ -178,25 +192,48 @@ impl Examiner {
             description: about.description,
             platforms: summary.platforms,
             bytes: summary.bytes,
-            pushed: rfc3339(tagged.as_ref().map(|it| it.time_ms).or(stored.map(|it| it.time_ms)).unwrap_or_default()),
-            pushed_by: tagged.filter(|_| !is_anonymous).map(|record| record.actor).unwrap_or_default(),
+            pushed: rfc3339(pushed_ms),
+            pushed_by,
             blocked,
             last_pulled: pulled_ms.map(rfc3339),
             used_by: None,
             use_unknown: None,
             labelled_build: builds.into_iter().next(),
-            attachments: found.all.iter().map(|one| Attachment::of(one, &found, digest)).collect(),
+            attachments: found.all.iter().map(|placed| Attachment::of(placed, &found, digest)).collect(),
             older_attachments: found.older,
-            unscanned: unscanned.map(|(_, it)| platform_name(it.as_ref()).unwrap_or("this image".to_owned())).collect(),
+            unscanned: unscanned_platforms(&found),
             findings_gap: found.gap(ReportList::Findings, &parts),
             packages_gap: found.gap(ReportList::Packages, &parts),
             unread: found.unread,
-            findings,
-            packages,
-            has_more_findings,
-            has_more_packages,
+            findings: findings.rows,
+            packages: packages.rows,
+            has_more_findings: findings.has_more,
+            has_more_packages: packages.has_more,
         })
     }
+}
+
+/// The names of the platforms that have no complete scan, or that have a scan which cannot be read.
+fn unscanned_platforms(found: &Attachments) -> Vec<String> {
+    let mut names = Vec::new();
+    for part in &found.platforms {
+        let has_scan = found.all.iter().any(|placed| placed.has_current_findings && placed.covers(&part.digest));
+        if !has_scan || found.gap(ReportList::Findings, &[part.digest]).is_some() {
+            names.push(platform_name(part.platform.as_ref()).unwrap_or_else(|| "this image".to_owned()));
+        }
+    }
+    names
+}
+
+/// The build that the certificate of a signature names, if it names a commit.
+fn certified_build(file: &AttachedFile) -> Option<Build> {
+    // The certificate of a scan describes the job that scanned, and not the build.
+    if !file.is_signature() {
+        return None;
+    }
+    let certificate = file.statement.as_ref()?.certificate.as_ref()?;
+    let claim = |name| certificate.claims.get(name).map_or("", String::as_str);
+    Build::new(claim("repository"), claim("commit"), claim("workflow")).filter(|build| !build.commit.is_empty())
 }
 
 impl Attachment {
@@ -204,12 +241,7 @@ impl Attachment {
         let file = &placed.file;
         let report = file.report.as_deref().cloned().unwrap_or_default();
         let certificate = file.statement.as_ref().and_then(|statement| statement.certificate.as_ref());
-        // The certificate of a scan is that of the job that scanned.
-        let certified_build = certificate.filter(|_| file.is_signature()).and_then(|certificate| {
-            let claim = |name| certificate.claims.get(name).map_or("", String::as_str);
-            Build::new(claim("repository"), claim("commit"), claim("workflow")).filter(|it| !it.commit.is_empty())
-        });
-        let (role, title) = named(file);
+        let (role, title) = role_and_title(file);
         let has_statement = file.statement.is_some() || !report.statement_type.is_empty();
         Self {
             role,
@@ -234,38 +266,41 @@ impl Attachment {
             tool: report.tool,
             findings: report.findings,
             packages: report.packages,
-            build: report.build.or(certified_build),
+            build: report.build.or_else(|| certified_build(file)),
             is_partial: report.is_partial,
             is_current: placed.has_current_findings || (role == AttachmentRole::Sbom && placed.has_current_packages),
         }
     }
 }
 
-/// What a file is, by its content or else by its labels.
-fn named(file: &AttachedFile) -> (AttachmentRole, String) {
+/// Classifies a file by its content, or else by its labels, and gives it a title.
+fn role_and_title(file: &AttachedFile) -> (AttachmentRole, String) {
     let report = file.report.as_deref().cloned().unwrap_or_default();
-    let is_signed = file.layer.as_ref().and_then(Layer::of).is_some();
-    let name = file.layer.as_ref().map(|layer| layer.annotation(TITLE)).filter(|name| !name.is_empty());
-    match short_type(file.kind()) {
-        _ if report.findings.is_some() => (AttachmentRole::Scan, format!("Scan ({})", report.format)),
-        _ if report.packages.is_some() && report.format != "Trivy" => {
-            (AttachmentRole::Sbom, format!("SBOM ({})", report.format))
-        }
-        _ if report.format == "SLSA" => (AttachmentRole::Provenance, "Provenance (SLSA)".to_owned()),
-        kind if kind == APPROVAL || (kind.is_empty() && is_signed) => {
-            (AttachmentRole::Signature, "Signature".to_owned())
-        }
-        kind if kind == "vuln" || report.format == "Trivy" => {
-            (AttachmentRole::Scan, "Scan without a readable result".to_owned())
-        }
-        _ if report.format.is_empty() && file.is_labelled_as(ReportList::Findings) => {
-            (AttachmentRole::Scan, "Scan without a readable result".to_owned())
-        }
-        "" => {
-            let of_layer = file.layer.as_ref().map(|layer| layer.media_type.as_str()).unwrap_or("Attachment");
-            let kind = if file.label.media_type.is_empty() { of_layer } else { &file.label.media_type };
-            (AttachmentRole::Other, name.unwrap_or(kind).chars().take(TITLE_MAX).collect())
-        }
-        kind => (AttachmentRole::Other, format!("Attestation ({kind})")),
+    if report.findings.is_some() {
+        return (AttachmentRole::Scan, format!("Scan ({})", report.format));
     }
+    if report.packages.is_some() && report.format != "Trivy" {
+        return (AttachmentRole::Sbom, format!("SBOM ({})", report.format));
+    }
+    if report.format == "SLSA" {
+        return (AttachmentRole::Provenance, "Provenance (SLSA)".to_owned());
+    }
+
+    let kind = short_type(file.kind());
+    let is_signed = file.layer.as_ref().and_then(Layer::of).is_some();
+    if kind == APPROVAL || (kind.is_empty() && is_signed) {
+        return (AttachmentRole::Signature, "Signature".to_owned());
+    }
+    let looks_like_scan = report.format.is_empty() && file.is_labelled_as(ReportList::Findings);
+    if kind == "vuln" || report.format == "Trivy" || looks_like_scan {
+        return (AttachmentRole::Scan, "Scan without a readable result".to_owned());
+    }
+    if !kind.is_empty() {
+        return (AttachmentRole::Other, format!("Attestation ({kind})"));
+    }
+
+    let file_name = file.layer.as_ref().map(|layer| layer.annotation(TITLE)).filter(|name| !name.is_empty());
+    let layer_type = file.layer.as_ref().map_or("Attachment", |layer| layer.media_type.as_str());
+    let media_type = if file.label.media_type.is_empty() { layer_type } else { file.label.media_type.as_str() };
+    (AttachmentRole::Other, file_name.unwrap_or(media_type).chars().take(TITLE_MAX).collect())
 }

@@ -1,19 +1,22 @@
-//! An inspection in plain words, for the pages and the command line alike.
+//! Puts an inspection into plain words, for both the pages and the command line.
 
 use super::description::{Attachment, AttachmentRole, Inspection};
-use crate::trust::scans::Build;
+use crate::trust::scans::{Build, SeverityCounts};
 
 /// How many digits of a commit are shown where there is little room.
 const COMMIT_DIGITS: usize = 7;
 
-/// How much a statement is worth.
+/// How many severities the brief form of a scan names.
+const BRIEF_SEVERITIES: usize = 2;
+
+/// How far a statement can be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Assurance {
-    /// A signer of this registry vouches for it.
+    /// A signer of this registry vouches for the statement.
     Verified,
-    /// Anybody who may push could have written it.
+    /// Anybody who may push could have written the statement.
     Unverified,
-    /// The registry knows it itself.
+    /// The statement comes from the registry itself.
     Known,
     /// Nothing is known.
     Missing,
@@ -33,17 +36,17 @@ impl Assurance {
 /// One answer about an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fact {
-    /// Such as `Signed`. Several facts can have the same.
+    /// The heading, such as `Signed`. Several facts can have the same topic.
     pub(crate) topic: &'static str,
     pub(crate) text: String,
-    /// A few words that stand without the topic, for lists; empty if a list can do without it.
+    /// A few words that make sense without the topic, for lists; empty if lists leave the fact out.
     pub(crate) brief: String,
     /// The time that follows the text, in RFC 3339 format.
     pub(crate) time: Option<String>,
-    /// Whether that is only when a report was attached, which may be long after it was made.
+    /// Whether `time` is only when a report was attached, which may be long after the report was made.
     pub(crate) is_undated: bool,
     pub(crate) assurance: Assurance,
-    /// Whether it is bad news.
+    /// Whether the fact is bad news.
     pub(crate) is_alarming: bool,
 }
 
@@ -65,22 +68,31 @@ impl Fact {
     }
 }
 
+/// What an attachment or a label says about how an image was built.
+struct BuildClaim<'a> {
+    build: &'a Build,
+    /// Where the claim comes from, such as `label`.
+    origin: String,
+    assurance: Assurance,
+}
+
 impl Attachment {
     pub(crate) fn assurance(&self) -> Assurance {
         if self.signers.is_empty() { Assurance::Unverified } else { Assurance::Verified }
     }
 
-    /// Who vouches for it, as in `by release`.
+    /// Who vouches for the attachment, as in `by release`.
     pub(crate) fn author(&self) -> String {
         let signers = self.signers.join(" and ");
-        match (&self.identity, signers.is_empty()) {
-            (Some(identity), false) if self.is_certified => format!("by {signers} as {identity}"),
-            (_, false) if self.is_signed => format!("by {signers}"),
-            (_, false) => format!("in a manifest signed by {signers}"),
-            (Some(identity), true) if self.is_certified => format!("by {identity}, who is not a signer here"),
-            (Some(identity), true) => format!("by somebody who claims to be {identity}"),
-            (None, true) if self.is_signed => "with an unknown key".to_owned(),
-            (None, true) => "not signed".to_owned(),
+        let is_verified = !signers.is_empty();
+        match &self.identity {
+            Some(identity) if is_verified && self.is_certified => format!("by {signers} as {identity}"),
+            _ if is_verified && self.is_signed => format!("by {signers}"),
+            _ if is_verified => format!("in a manifest signed by {signers}"),
+            Some(identity) if self.is_certified => format!("by {identity}, who is not a signer here"),
+            Some(identity) => format!("by somebody who claims to be {identity}"),
+            None if self.is_signed => "with an unknown key".to_owned(),
+            None => "not signed".to_owned(),
         }
     }
 
@@ -90,16 +102,17 @@ impl Attachment {
         if self.tool.is_empty() { author } else { format!("{}, {author}", self.tool) }
     }
 
+    /// Names the part of the image that the attachment describes, as in ` for linux/arm64`; empty for the whole image.
     fn suffix(&self) -> String {
         if self.about.is_empty() { String::new() } else { format!(" for {}", self.about) }
     }
 }
 
 impl Inspection {
-    /// The answers to what people ask before they run an image.
+    /// Answers the questions that people ask before they run an image.
     pub(crate) fn facts(&self) -> Vec<Fact> {
         let mut facts = [self.signed(), self.built(), self.scanned(), self.listed()].concat();
-        // Charts and models rarely have any of these, and nobody misses them.
+        // Charts and models rarely have provenance, scans or SBOMs, so their absence is not worth a mention.
         facts.retain(|fact| {
             self.kind == "image"
                 || fact.assurance != Assurance::Missing
@@ -112,17 +125,7 @@ impl Inspection {
             }
             None => Fact::new("Blocked", "no", "", Assurance::Known),
         });
-        facts.extend(match (self.used_by.as_deref(), &self.use_unknown) {
-            (Some([]), _) => {
-                Some(Fact::new("Runs", "in no Kubernetes cluster that this registry knows", "", Assurance::Known))
-            }
-            (Some(all @ [first, others @ ..]), _) => {
-                let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-                Some(Fact::new("Runs", all.join(", "), format!("runs: {first}{more}"), Assurance::Known))
-            }
-            (None, Some(reason)) => Some(Fact::new("Runs", format!("unknown: {reason}"), "", Assurance::Missing)),
-            (None, None) => None,
-        });
+        facts.extend(self.runs());
         facts.push(match &self.last_pulled {
             Some(time) => Fact::new("Last pulled", "", "pulled", Assurance::Known).at(time),
             None => Fact::new("Last pulled", "no pull is recorded", "not pulled", Assurance::Missing),
@@ -130,184 +133,230 @@ impl Inspection {
         facts
     }
 
-    fn valid(&self, role: AttachmentRole) -> impl Iterator<Item = &Attachment> {
-        self.attachments.iter().filter(move |one| one.role == role && one.objection.is_none())
+    /// Where the image runs; `None` if that was not looked up.
+    fn runs(&self) -> Option<Fact> {
+        let Some(workloads) = &self.used_by else {
+            let reason = self.use_unknown.as_ref()?;
+            return Some(Fact::new("Runs", format!("unknown: {reason}"), "", Assurance::Missing));
+        };
+        let Some((first, others)) = workloads.split_first() else {
+            return Some(Fact::new("Runs", "in no Kubernetes cluster that this registry knows", "", Assurance::Known));
+        };
+        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        Some(Fact::new("Runs", workloads.join(", "), format!("runs: {first}{more}"), Assurance::Known))
     }
 
-    /// The fact that there is nothing, unless something could not be read.
-    fn lack(&self, topic: &'static str, text: &str, [none, unknown]: [&str; 2]) -> Fact {
+    /// The attachments with this role that count.
+    fn valid(&self, role: AttachmentRole) -> impl Iterator<Item = &Attachment> {
+        self.attachments.iter().filter(move |attachment| attachment.role == role && attachment.objection.is_none())
+    }
+
+    /// The fact that nothing was found for a topic. If some attachments could not be read, the fact says instead that
+    /// the answer is unknown, and has the brief form `brief_if_unknown`.
+    fn nothing_found(&self, topic: &'static str, text: &str, brief: &str, brief_if_unknown: &str) -> Fact {
         match &self.unread {
-            Some(reason) => Fact::new(topic, format!("unknown: {reason}"), unknown, Assurance::Missing),
-            None => Fact::new(topic, text, none, Assurance::Missing),
+            Some(reason) => Fact::new(topic, format!("unknown: {reason}"), brief_if_unknown, Assurance::Missing),
+            None => Fact::new(topic, text, brief, Assurance::Missing),
         }
     }
 
-    /// Who has signed it, the verified signatures first. There is always at least one fact.
+    /// Who has signed the image, with the verified signatures first. There is always at least one fact.
     pub(crate) fn signed(&self) -> Vec<Fact> {
         let mut signatures = Vec::from_iter(self.valid(AttachmentRole::Signature));
-        signatures.sort_by_key(|one| (one.signers.is_empty(), !one.about.is_empty()));
+        signatures.sort_by_key(|signature| (signature.signers.is_empty(), !signature.about.is_empty()));
         let mut facts = Vec::<Fact>::new();
-        let mut whole = Vec::new();
-        for one in signatures {
-            let author = one.author();
+        let mut authors_of_whole_image = Vec::new();
+        for signature in signatures {
+            let author = signature.author();
             // `cosign sign --recursive` signs each platform as well.
-            if whole.contains(&author) {
+            if authors_of_whole_image.contains(&author) {
                 continue;
             }
-            let (text, brief) = match (one.about.as_str(), one.signers.join(" and ")) {
-                ("", signers) if !signers.is_empty() => (author.clone(), format!("signed by {signers}")),
-                (part, signers) if !signers.is_empty() => {
-                    (format!("{part}, {author}"), format!("{part} signed by {signers}"))
-                }
-                ("", _) => (author.clone(), "signed".to_owned()),
-                (part, _) => (format!("{part}, {author}"), format!("{part} signed")),
-            };
+            let part = &signature.about;
+            let text = if part.is_empty() { author.clone() } else { format!("{part}, {author}") };
             if facts.iter().all(|fact| fact.text != text) {
-                facts.push(Fact::new(
-                    "Signed",
-                    text,
-                    if facts.is_empty() { brief } else { String::new() },
-                    one.assurance(),
-                ));
+                let brief = if facts.is_empty() { brief_signature(signature) } else { String::new() };
+                facts.push(Fact::new("Signed", text, brief, signature.assurance()));
             }
-            whole.extend(one.about.is_empty().then_some(author));
+            if part.is_empty() {
+                authors_of_whole_image.push(author);
+            }
         }
+
         if facts.is_empty() {
-            let mut invalid = self.attachments.iter().filter(|one| one.role == AttachmentRole::Signature);
-            let text = invalid
-                .find_map(|one| one.objection.as_ref())
-                .map(|why| format!("no: a signature does not count, because {why}"));
-            facts.push(self.lack("Signed", text.as_deref().unwrap_or("no"), ["not signed", "signature unknown"]));
+            let mut invalid = self.attachments.iter().filter(|attachment| attachment.role == AttachmentRole::Signature);
+            let text = match invalid.find_map(|signature| signature.objection.as_ref()) {
+                Some(objection) => format!("no: a signature does not count, because {objection}"),
+                None => "no".to_owned(),
+            };
+            facts.push(self.nothing_found("Signed", &text, "not signed", "signature unknown"));
         }
         facts
     }
 
+    /// From which commit, and by which workflow, the image was built.
     fn built(&self) -> Vec<Fact> {
-        let attested = self.attachments.iter().filter(|one| one.objection.is_none()).filter_map(|one| {
-            let origin = match one.role {
-                AttachmentRole::Signature => format!("certificate of the signature {}", one.author()),
-                _ => format!("provenance, {}", one.origin()),
-            };
-            Some((one.build.as_ref()?, origin, one.assurance()))
-        });
-        let labelled = self.labelled_build.iter().map(|build| (build, "label".to_owned(), Assurance::Unverified));
         let mut facts = Vec::new();
         let mut known = Vec::<&Build>::new();
-        for (build, origin, assurance) in attested.chain(labelled) {
-            let Build { source, commit, workflow } = build;
-            // Only what adds something, or contradicts the others.
-            let has = |other: &&Build| {
-                if commit.is_empty() { !other.source.is_empty() } else { other.commit.starts_with(commit) }
+        for BuildClaim { build, origin, assurance } in self.build_claims() {
+            let commit = &build.commit;
+            // A claim is only shown if it adds something, or contradicts the earlier claims.
+            let is_repeated = if commit.is_empty() {
+                known.iter().any(|other| !other.source.is_empty())
+            } else {
+                known.iter().any(|other| other.commit.starts_with(commit))
             };
-            if known.iter().any(has) {
+            if is_repeated {
                 continue;
             }
-            let from = match (commit.is_empty(), source.is_empty()) {
-                (false, false) => format!("from commit {commit} of {source} "),
-                (false, true) => format!("from commit {commit} "),
-                (true, false) => format!("from an unstated commit of {source} "),
-                (true, true) => "from an unstated commit ".to_owned(),
-            };
-            let by = if workflow.is_empty() { String::new() } else { format!("by {workflow} ") };
-            let file = workflow.split('@').next().unwrap_or_default().rsplit('/').next().unwrap_or_default();
-            let of =
-                if file.ends_with(".yml") || file.ends_with(".yaml") { format!(" by {file}") } else { String::new() };
-            let is_first = !commit.is_empty() && known.iter().all(|other| other.commit.is_empty());
-            let brief = if is_first { format!("commit {commit:.COMMIT_DIGITS$}{of}") } else { String::new() };
-            facts.push(Fact::new("Built", format!("{from}{by}({origin})"), brief, assurance));
+            let is_first_commit = !commit.is_empty() && known.iter().all(|other| other.commit.is_empty());
+            let brief = if is_first_commit { brief_build(build) } else { String::new() };
+            facts.push(Fact::new("Built", format!("{} ({origin})", describe_build(build)), brief, assurance));
             known.push(build);
         }
         if facts.is_empty() {
-            facts.push(self.lack("Built", "no provenance or label names a commit", ["", ""]));
+            facts.push(self.nothing_found("Built", "no provenance or label names a commit", "", ""));
         }
         facts
     }
 
+    /// What the valid attachments say about the build, followed by what the labels say.
+    fn build_claims(&self) -> Vec<BuildClaim<'_>> {
+        let mut claims = Vec::new();
+        for attachment in self.attachments.iter().filter(|attachment| attachment.objection.is_none()) {
+            let Some(build) = &attachment.build else { continue };
+            let origin = match attachment.role {
+                AttachmentRole::Signature => format!("certificate of the signature {}", attachment.author()),
+                _ => format!("provenance, {}", attachment.origin()),
+            };
+            claims.push(BuildClaim { build, origin, assurance: attachment.assurance() });
+        }
+        if let Some(build) = &self.labelled_build {
+            claims.push(BuildClaim { build, origin: "label".to_owned(), assurance: Assurance::Unverified });
+        }
+        claims
+    }
+
+    /// What the current scans have found, and why that may be incomplete.
     fn scanned(&self) -> Vec<Fact> {
         let mut facts = Vec::new();
         let mut has_findings = false;
-        for (one, counts) in
-            self.valid(AttachmentRole::Scan).filter(|one| one.is_current).filter_map(|one| Some((one, one.findings?)))
-        {
-            let result = match (one.is_partial, counts.each().next()) {
-                (true, None) => "no readable findings".to_owned(),
-                (true, Some(_)) => format!("at least {counts}"),
-                (false, _) => counts.to_string(),
-            };
-            let worst = Vec::from_iter(counts.each().take(2).map(|(severity, count)| format!("{count} {severity}")));
-            let brief =
-                if counts.each().count() > 2 { format!("{} and more", worst.join(", ")) } else { result.clone() };
-            let text = format!("{result}{} ({})", one.suffix(), one.origin());
-            let fact = Fact::new("Scanned", text, format!("{brief}{}", one.suffix()), one.assurance());
+        for scan in self.valid(AttachmentRole::Scan).filter(|scan| scan.is_current) {
+            let Some(counts) = scan.findings else { continue };
             has_findings |= counts.each().next().is_some();
-            let is_alarming = counts.critical + counts.high > 0;
-            facts.push(Fact { is_alarming, is_undated: one.is_undated, ..fact.at(&one.time) });
+            facts.push(scan_fact(scan, counts));
         }
-        let mut unreadable = self
-            .attachments
-            .iter()
-            .filter(|one| one.role == AttachmentRole::Scan && (one.findings.is_none() || one.objection.is_some()));
-        let is_newer = |one: &&Attachment| {
-            let mut rivals =
-                facts.iter().filter(|fact| one.signers.is_empty() || fact.assurance == Assurance::Verified);
-            rivals.all(|fact| fact.time.as_ref() < Some(&one.time))
-        };
         let has_scans = !facts.is_empty();
-        // A node of an earlier release only sends the second.
-        let gap = self.findings_gap.as_ref().or(self.unread.as_ref());
-        if gap.is_none()
-            && let Some(one) = unreadable.find(is_newer)
-        {
-            let reason = one.objection.as_deref().unwrap_or("it has no result that can be read");
-            let text = format!("unknown: the last scan does not count, because {reason}");
-            facts.push(Fact::new("Scanned", text, "last scan unusable", Assurance::Missing));
-        }
-        if let Some(reason) = gap {
+
+        // A node of an earlier release sends only `unread`, and no `findings_gap`.
+        if let Some(reason) = self.findings_gap.as_ref().or(self.unread.as_ref()) {
             if has_findings {
                 let text = format!("there may be more: {reason}");
                 facts.push(Fact::new("Scanned", text, "scans incomplete", Assurance::Missing));
             } else {
-                // First, so that nobody stops reading at "no findings".
+                // This fact comes first, so that nobody stops reading at "no findings".
                 facts.insert(0, Fact::new("Scanned", format!("unknown: {reason}"), "scan unknown", Assurance::Missing));
             }
-        } else if facts.is_empty() {
+            return facts;
+        }
+
+        if let Some(scan) = self.newer_unusable_scan(&facts) {
+            let reason = scan.objection.as_deref().unwrap_or("it has no result that can be read");
+            let text = format!("unknown: the last scan does not count, because {reason}");
+            facts.push(Fact::new("Scanned", text, "last scan unusable", Assurance::Missing));
+        }
+        if facts.is_empty() {
             facts.push(Fact::new("Scanned", "unknown: no scan is attached", "not scanned", Assurance::Missing));
         } else if has_scans && !self.unscanned.is_empty() {
-            let names = self.unscanned.join(", ");
-            facts.push(Fact::new(
-                "Scanned",
-                format!("unknown for {names}"),
-                format!("unknown for {names}"),
-                Assurance::Missing,
-            ));
+            let text = format!("unknown for {}", self.unscanned.join(", "));
+            facts.push(Fact::new("Scanned", text.clone(), text, Assurance::Missing));
         }
         facts
     }
 
+    /// Finds a scan that does not count, and that is newer than the scans in `usable`. A verified scan is only compared
+    /// with verified scans.
+    fn newer_unusable_scan(&self, usable: &[Fact]) -> Option<&Attachment> {
+        let is_unusable = |attachment: &&Attachment| {
+            attachment.role == AttachmentRole::Scan && (attachment.findings.is_none() || attachment.objection.is_some())
+        };
+        let is_newer = |scan: &&Attachment| {
+            let mut compared =
+                usable.iter().filter(|fact| scan.signers.is_empty() || fact.assurance == Assurance::Verified);
+            compared.all(|fact| fact.time.as_ref() < Some(&scan.time))
+        };
+        self.attachments.iter().filter(is_unusable).find(is_newer)
+    }
+
+    /// How many packages the current reports list.
     fn listed(&self) -> Vec<Fact> {
         let mut facts = Vec::new();
-        // A scan can list all packages, too.
+        // A scan can list all packages, too. It is shown if there is no SBOM, or if it is verified and no SBOM is.
         let is_needed = |scan: &&Attachment| {
             self.valid(AttachmentRole::Sbom).all(|sbom| sbom.signers.is_empty() && !scan.signers.is_empty())
         };
         let lists = self.valid(AttachmentRole::Scan).filter(is_needed).chain(self.valid(AttachmentRole::Sbom));
-        for one in lists.filter(|one| one.is_current && one.packages.is_some()) {
-            let count = one.packages.unwrap_or_default();
-            let least = if one.is_partial { "at least " } else { "" };
-            let text = format!(
-                "{least}{count} package{}{} ({})",
-                if count == 1 { "" } else { "s" },
-                one.suffix(),
-                one.origin()
-            );
-            facts.push(Fact::new("SBOM", text, "", one.assurance()));
+        for report in lists.filter(|report| report.is_current) {
+            let Some(count) = report.packages else { continue };
+            let at_least = if report.is_partial { "at least " } else { "" };
+            let noun = if count == 1 { "package" } else { "packages" };
+            let text = format!("{at_least}{count} {noun}{} ({})", report.suffix(), report.origin());
+            facts.push(Fact::new("SBOM", text, "", report.assurance()));
         }
         if let Some(reason) = &self.packages_gap {
             let text = if facts.is_empty() { "unknown" } else { "there may be more" };
             facts.push(Fact::new("SBOM", format!("{text}: {reason}"), "", Assurance::Missing));
         } else if facts.is_empty() {
-            facts.push(self.lack("SBOM", "none", ["", ""]));
+            facts.push(self.nothing_found("SBOM", "none", "", ""));
         }
         facts
     }
+}
+
+/// The brief form of a signature, as in `linux/arm64 signed by release`.
+fn brief_signature(signature: &Attachment) -> String {
+    let signers = signature.signers.join(" and ");
+    let signed = if signers.is_empty() { "signed".to_owned() } else { format!("signed by {signers}") };
+    if signature.about.is_empty() { signed } else { format!("{} {signed}", signature.about) }
+}
+
+/// Describes a build, as in `from commit COMMIT of SOURCE by WORKFLOW`.
+fn describe_build(build: &Build) -> String {
+    let Build { source, commit, workflow } = build;
+    let commit = if commit.is_empty() { "an unstated commit".to_owned() } else { format!("commit {commit}") };
+    let of_source = if source.is_empty() { String::new() } else { format!(" of {source}") };
+    let by_workflow = if workflow.is_empty() { String::new() } else { format!(" by {workflow}") };
+    format!("from {commit}{of_source}{by_workflow}")
+}
+
+/// The brief form of a build, as in `commit 0123abc by release.yml`.
+fn brief_build(build: &Build) -> String {
+    let Build { commit, workflow, .. } = build;
+    let path = workflow.split('@').next().unwrap_or_default();
+    let file = path.rsplit('/').next().unwrap_or_default();
+    let is_yaml = file.ends_with(".yml") || file.ends_with(".yaml");
+    let by_file = if is_yaml { format!(" by {file}") } else { String::new() };
+    format!("commit {commit:.COMMIT_DIGITS$}{by_file}")
+}
+
+/// Describes one current scan. `counts` are its findings.
+fn scan_fact(scan: &Attachment, counts: SeverityCounts) -> Fact {
+    let severities = Vec::from_iter(counts.each().map(|(severity, count)| format!("{count} {severity}")));
+    let result = if !scan.is_partial {
+        counts.to_string()
+    } else if severities.is_empty() {
+        "no readable findings".to_owned()
+    } else {
+        format!("at least {counts}")
+    };
+    let brief = if severities.len() > BRIEF_SEVERITIES {
+        format!("{} and more", severities[..BRIEF_SEVERITIES].join(", "))
+    } else {
+        result.clone()
+    };
+
+    let suffix = scan.suffix();
+    let text = format!("{result}{suffix} ({})", scan.origin());
+    let fact = Fact::new("Scanned", text, format!("{brief}{suffix}"), scan.assurance()).at(&scan.time);
+    Fact { is_alarming: counts.critical + counts.high > 0, is_undated: scan.is_undated, ..fact }
 }

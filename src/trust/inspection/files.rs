@@ -18,8 +18,10 @@ use crate::trust::scans::{self, Question, Report, ReportSummary, Tables};
 use crate::trust::signatures::formats::{Format, Layer, SIZE_MAX, payload};
 use crate::trust::signatures::search::Files;
 
-/// The memory for parsing a manifest or a configuration, and a report, as a multiple of its size.
+/// The memory for parsing a manifest or a configuration, as a multiple of its size.
 pub(super) const DOCUMENT_MEMORY: usize = 12;
+
+/// The memory for parsing a report, as a multiple of its size.
 const REPORT_MEMORY: usize = 1 + scans::KEPT_PER_BYTE;
 
 /// The most rows of one report that answer a question.
@@ -28,7 +30,7 @@ const ANSWERS_MAX: usize = 100;
 impl Files for Examiner {
     fn read(&self, digest: &Digest, size: u64, factor: usize) -> Result<(Bytes, Share), String> {
         let deadline = self.waiter.deadline;
-        // A timeout polls once, which would begin every read.
+        // An expired timeout still polls its future once, which would start the read.
         if Instant::now() >= deadline {
             return Err(Unread::late().0);
         }
@@ -41,7 +43,8 @@ impl Files for Examiner {
                 std::task::Poll::Pending => waiting.await,
             };
             let memory = memory.map_err(|error| error.message())?;
-            Ok((self.shared.oci.read_file(digest, size).await.map_err(|error| error.message())?, memory))
+            let content = self.shared.oci.read_file(digest, size).await.map_err(|error| error.message())?;
+            Ok((content, memory))
         };
         self.runtime.block_on(async { timeout_at(deadline, read).await }).map_err(|_| Unread::late().0)?
     }
@@ -52,6 +55,8 @@ impl Files for Examiner {
 }
 
 impl Examiner {
+    /// Passes the content of a manifest or a blob to `read`. Reading from a file reserves `factor` times `size` bytes
+    /// of memory.
     fn with_content<T>(
         &self,
         digest: &Digest,
@@ -66,40 +71,47 @@ impl Examiner {
         Ok(read(&body))
     }
 
-    /// A manifest; `None` if the repository does not have it.
+    /// Reads a manifest; `None` if the repository does not have it.
     pub(super) fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Manifest>, Unread> {
         let record = self.registry().manifest(repository, digest)?;
         record.map(|record| self.with_content(digest, record.size, DOCUMENT_MEMORY, Manifest::read)).transpose()
     }
 
-    /// What `read` makes of a blob; `None` if it has more than `limit` bytes.
+    /// Passes the content of a blob to `read`; `None` if the blob has more than `limit` bytes. `factor` is the memory
+    /// that `read` needs, as a multiple of the blob's size.
     pub(super) fn with_blob<T>(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
-        (limit, factor): (u64, usize),
+        limit: u64,
+        factor: usize,
         read: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>, Unread> {
         let size = self.size(repository, digest)?;
-        (size <= limit).then(|| self.with_content(digest, size, factor, read)).transpose()
+        if size > limit {
+            return Ok(None);
+        }
+        self.with_content(digest, size, factor, read).map(Some)
     }
 
-    /// A manifest may name blobs of other repositories, so this comes before any remembered result.
+    /// The size of a blob. Fails if the repository does not hold the blob. A manifest may name blobs of other
+    /// repositories, so this check must come before any remembered result is used.
     fn size(&self, repository: &RepositoryName, blob: &Digest) -> Result<u64, Unread> {
         let link = self.registry().link(repository, blob)?;
-        Ok(link.ok_or_else(|| Unread(format!("the blob {blob} is not stored here")))?.size)
+        let link = link.ok_or_else(|| Unread(format!("the blob {blob} is not stored here")))?;
+        Ok(link.size)
     }
 
-    fn report(&self, repository: &RepositoryName, (digest, format): ReportKey) -> Result<Report, Unread> {
+    fn report(&self, repository: &RepositoryName, key: ReportKey) -> Result<Report, Unread> {
         // Only what is signed counts: anybody can add fields beside the payload of an envelope.
-        let read = |content: &[u8]| match format {
+        let read = |content: &[u8]| match key.format {
             Some(format) => scans::read(&payload(format, content).unwrap_or_default()),
             None => scans::read(content),
         };
-        Ok(self.with_blob(repository, &digest, (SIZE_MAX, REPORT_MEMORY), read)?.unwrap_or_default())
+        Ok(self.with_blob(repository, &key.blob, SIZE_MAX, REPORT_MEMORY, read)?.unwrap_or_default())
     }
 
-    /// What the report in a layer says, in short.
+    /// The summary of the report in a layer. Reading the report also remembers its tables.
     pub(super) fn summary(
         &self,
         repository: &RepositoryName,
@@ -109,9 +121,9 @@ impl Examiner {
         let key = key_of(layer);
         self.shared.summaries.get(&key, &self.waiter, || {
             let Report { summary, tables, .. } = self.report(repository, key)?;
-            let build = summary.build.as_ref().map_or(0, |build| build.source.len() + build.workflow.len());
-            let named = build + size_of_val(summary.image.as_slice());
-            let bytes = named + summary.statement_type.len() + summary.tool.len();
+            let build_bytes = summary.build.as_ref().map_or(0, |build| build.source.len() + build.workflow.len());
+            let image_bytes = size_of_val(summary.image.as_slice());
+            let bytes = build_bytes + image_bytes + summary.statement_type.len() + summary.tool.len();
             let table_bytes = tables.bytes();
             self.shared.tables.put(key, tables, table_bytes);
             Ok((summary, bytes))
@@ -124,7 +136,7 @@ impl Examiner {
         self.shared.tables.get(&key, &self.waiter, || Ok(with_size(self.report(repository, key)?.tables)))
     }
 
-    /// Those of their rows that answer a question.
+    /// The rows of a layer's tables that answer a question.
     pub(super) fn rows_for(
         &self,
         repository: &RepositoryName,
@@ -138,13 +150,13 @@ impl Examiner {
     /// The predicate of the statement in a blob, which may be in an envelope or a bundle.
     ///
     /// # Errors
-    /// 404 if it has none, 503 if it cannot be read.
+    /// 404 if the blob has no predicate, 503 if the blob cannot be read.
     pub(crate) fn predicate(&self, repository: &Repository, blob: &Digest) -> Result<Bytes, HttpError> {
         let read = |content: &[u8]| {
             let statement = [Format::Bundle, Format::Envelope].into_iter().find_map(|format| payload(format, content));
             scans::predicate(statement.as_deref().unwrap_or(content))
         };
-        let read = self.with_blob(repository.name(), blob, (SIZE_MAX, REPORT_MEMORY), read);
+        let read = self.with_blob(repository.name(), blob, SIZE_MAX, REPORT_MEMORY, read);
         let predicate = read.map_err(|Unread(reason)| HttpError::unavailable(reason))?.flatten();
         let predicate =
             predicate.ok_or_else(|| HttpError::not_found(Code::BlobUnknown, "this blob is no attestation"))?;
@@ -153,7 +165,7 @@ impl Examiner {
 }
 
 fn key_of(layer: &Descriptor) -> ReportKey {
-    (layer.digest, Layer::of(layer).map(|signed| signed.format()))
+    ReportKey { blob: layer.digest, format: Layer::of(layer).map(|signed| signed.format()) }
 }
 
 fn with_size(tables: Tables) -> (Tables, usize) {

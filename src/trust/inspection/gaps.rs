@@ -1,5 +1,5 @@
-//! Says why the reports of an image may not list everything. No other report makes up for one that cannot be read, because that
-//! may be by another tool.
+//! Explains why the reports of an image may be incomplete. No other report makes up for an unreadable report, because
+//! the unreadable report may come from another tool.
 
 use flotilla_storage::Digest;
 
@@ -9,13 +9,16 @@ use super::attachments::{Attachments, PlacedFile};
 impl Attachments {
     /// Why this list may lack something for one of these platforms, whatever other reports there are.
     pub(super) fn gap(&self, list: ReportList, platforms: &[Digest]) -> Option<String> {
-        let mut relevant = self.all.iter().filter(|one| one.platforms.iter().any(|part| platforms.contains(part)));
-        self.unread.clone().or_else(|| relevant.find_map(|one| one.gap(list)))
+        if self.unread.is_some() {
+            return self.unread.clone();
+        }
+        let is_relevant = |placed: &&PlacedFile| placed.platforms.iter().any(|part| platforms.contains(part));
+        self.all.iter().filter(is_relevant).find_map(|placed| placed.gap(list))
     }
 }
 
 impl PlacedFile {
-    /// Whether it has this list, and no newer report has replaced it.
+    /// Whether the file has this list, and no newer report has replaced it.
     pub(super) fn is_current(&self, list: ReportList) -> bool {
         match list {
             ReportList::Findings => self.has_current_findings,
@@ -29,7 +32,7 @@ impl PlacedFile {
         } else {
             self.file.why_unreadable(list)?
         };
-        // With the whole digest, by which it can be deleted.
+        // The message has the whole digest, so that a user can delete the report.
         Some(format!("the report {} is unreadable, because {reason}", self.file.manifest))
     }
 }

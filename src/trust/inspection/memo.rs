@@ -1,4 +1,4 @@
-//! Remembers results within a number of bytes.
+//! A cache of results whose size is limited in bytes.
 
 use std::hash::Hash;
 use std::sync::Arc;
@@ -13,25 +13,42 @@ use super::waiting::Waiter;
 /// The memory of an entry without its texts, in bytes.
 const ENTRY_BYTES: u64 = 400;
 
-pub(super) struct Memo<K, V>(Cache<K, (Arc<V>, usize), ByBytes>);
+/// The number of entries that the cache is told to expect. With so few, it has one shard, in which the largest value
+/// fits.
+const EXPECTED_ENTRIES: usize = 16;
+
+pub(super) struct Memo<K, V>(Cache<K, MemoEntry<V>, ByBytes>);
+
+struct MemoEntry<V> {
+    value: Arc<V>,
+    /// The size of the texts in the value, in bytes.
+    text_bytes: usize,
+}
+
+// A derived implementation would require `V: Clone`.
+impl<V> Clone for MemoEntry<V> {
+    fn clone(&self) -> Self {
+        Self { value: self.value.clone(), text_bytes: self.text_bytes }
+    }
+}
 
 #[derive(Clone)]
 struct ByBytes;
 
-impl<K, V> Weighter<K, (Arc<V>, usize)> for ByBytes {
-    fn weight(&self, _: &K, (_, bytes): &(Arc<V>, usize)) -> u64 {
-        ENTRY_BYTES + *bytes as u64
+impl<K, V> Weighter<K, MemoEntry<V>> for ByBytes {
+    fn weight(&self, _: &K, entry: &MemoEntry<V>) -> u64 {
+        ENTRY_BYTES + entry.text_bytes as u64
     }
 }
 
 impl<K: Eq + Hash + Clone, V> Memo<K, V> {
     pub(super) fn new(max_bytes: u64) -> Self {
-        // With few expected items, the cache has one shard, in which the largest value fits.
-        Self(Cache::with_weighter(16, max_bytes, ByBytes))
+        Self(Cache::with_weighter(EXPECTED_ENTRIES, max_bytes, ByBytes))
     }
 
-    /// The value for a key. `make` returns it with the size of its texts in bytes. Others wait for the same key, each for as long
-    /// as its `waiter` may. Errors are not remembered.
+    /// Returns the value for a key, and calls `make` if there is none. `make` returns the value with the size of its
+    /// texts in bytes. Meanwhile, other requests for the same key wait, each for as long as its `waiter` allows. Errors
+    /// are not remembered.
     pub(super) fn get<E: From<Unread>>(
         &self,
         key: &K,
@@ -43,12 +60,12 @@ impl<K: Eq + Hash + Clone, V> Memo<K, V> {
             found => found,
         };
         match found {
-            GuardResult::Value((value, _)) => Ok(value),
+            GuardResult::Value(entry) => Ok(entry.value),
             GuardResult::Guard(guard) => {
-                let (value, bytes) = make()?;
+                let (value, text_bytes) = make()?;
                 let value = Arc::new(value);
                 // This fails if `put` has stored a value in the meantime.
-                let _ = guard.insert((value.clone(), bytes));
+                let _ = guard.insert(MemoEntry { value: value.clone(), text_bytes });
                 Ok(value)
             }
             GuardResult::Timeout => Err(Unread::late().into()),
@@ -57,10 +74,10 @@ impl<K: Eq + Hash + Clone, V> Memo<K, V> {
 
     /// The value for a key, if it is remembered.
     pub(super) fn known(&self, key: &K) -> Option<Arc<V>> {
-        self.0.get(key).map(|(value, _)| value)
+        self.0.get(key).map(|entry| entry.value)
     }
 
-    pub(super) fn put(&self, key: K, value: V, bytes: usize) {
-        self.0.insert(key, (Arc::new(value), bytes));
+    pub(super) fn put(&self, key: K, value: V, text_bytes: usize) {
+        self.0.insert(key, MemoEntry { value: Arc::new(value), text_bytes });
     }
 }

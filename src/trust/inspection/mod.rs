@@ -1,8 +1,8 @@
 //! What is known about an image: who signed it, how it was built, and what scans and SBOMs say (ADR 0024).
 //!
-//! [`search`] finds what is attached to one manifest and verifies it, [`attachments`] does that for a whole image and decides
-//! which reports count, and [`description`] and [`facts`] put the result into words. Everything is read on request and only
-//! remembered in memory. Nothing here asks an upstream, or affects a pull or an admission.
+//! [`search`] finds what is attached to one manifest and verifies it, [`attachments`] does that for a whole image and
+//! decides which reports count, and [`description`] and [`facts`] put the result into words. Everything is read on
+//! request and only remembered in memory. Nothing here asks an upstream, or affects a pull or an admission.
 
 mod about;
 mod answers;
@@ -42,6 +42,7 @@ use crate::trust::scans::{Question, ReportSummary, Tables};
 use crate::trust::signatures::VerifiedStatements;
 use crate::trust::signatures::formats::Format;
 pub(crate) use about::About;
+use about::NewestTagKey;
 pub(crate) use answers::{ReportMatch, WantedRows};
 pub(crate) use description::{Attachment, AttachmentRole, Inspection};
 pub(crate) use facts::{Assurance, Fact};
@@ -53,11 +54,14 @@ pub(crate) use search::Wanted;
 pub(crate) use summary::{ImageSummary, platform_name};
 use waiting::{WAITING_MAX, Waiter};
 
-/// The most memory for reading and parsing, in bytes. It is not that of the webhooks, so that no page can delay a review.
+/// The most memory for reading and parsing, in bytes. The webhooks have a separate budget, so that no page can delay an
+/// admission review.
 const READING_MAX: usize = 128 << 20;
 
-/// The most memory for the tables of reports, and for each other kind of result, in bytes.
+/// The most memory for the remembered tables of reports, in bytes.
 const TABLES_MAX: u64 = 32 << 20;
+
+/// The most memory for each kind of remembered result other than tables, in bytes.
 const OTHERS_MAX: u64 = 8 << 20;
 
 /// How many verified signatures are remembered.
@@ -66,14 +70,16 @@ const VERIFIED_MAX: usize = 20_000;
 /// How long a request about one image may read files.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// How much longer it may take for what is in memory.
+/// How long after its deadline a request may continue with results that are already in memory.
 const EXTRA_TIME: Duration = Duration::from_secs(2);
 
 /// How long a request may read files.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReadTimeouts {
+    /// The timeout for all reads of the request.
     pub(crate) all: Duration,
-    /// For older reports that have never been read. It is shorter, so that those of one image leave time for the newest of others.
+    /// The timeout for older reports that have never been read. It is shorter than `all`, so that the older reports of
+    /// one image leave time for the newest reports of other images.
     pub(crate) older: Duration,
 }
 
@@ -83,8 +89,13 @@ impl From<Duration> for ReadTimeouts {
     }
 }
 
-/// A blob, and how it is signed.
-type ReportKey = (Digest, Option<Format>);
+/// Identifies a report in the memos.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct ReportKey {
+    blob: Digest,
+    /// How the report is signed; `None` if it is not.
+    format: Option<Format>,
+}
 
 /// Inspects images. Cheap to clone.
 #[derive(Clone)]
@@ -95,18 +106,18 @@ struct InspectorInner {
     oci: Arc<Oci>,
     maintenance: Maintenance,
     memory: Budget,
-    /// One permit for each request that may wait for another.
+    /// Has one permit for each request that may wait for another request.
     waiting: Arc<Semaphore>,
     verified: VerifiedStatements,
     older_files: OlderFiles,
     hasher: RandomState,
     summaries: Memo<ReportKey, ReportSummary>,
     tables: Memo<ReportKey, Tables>,
-    /// These stay when the tables of all images that run do not fit into memory.
+    /// The rows that answer a question. They stay in memory even if the tables of all running images do not fit.
     answers: Memo<(ReportKey, Question), Tables>,
     outlines: Memo<(RepositoryName, Digest), Outline>,
-    /// By the size of the repository and the time of its last push.
-    newest_tags: Memo<(RepositoryName, u64, u64), Option<Tag>>,
+    /// The newest tag of each repository; `None` for a repository without images.
+    newest_tags: Memo<NewestTagKey, Option<Tag>>,
 }
 
 impl Inspector {
@@ -128,11 +139,11 @@ impl Inspector {
         }))
     }
 
-    /// Runs `work` on a blocking thread, with what a client may see. Files that cannot be read within `timeouts` count as
-    /// unknown. What was read is remembered, so the next request gets further.
+    /// Runs `work` on a blocking thread, with what a client may see. Files that cannot be read within `timeouts` count
+    /// as unknown. What was read is remembered, so the next request gets further.
     ///
     /// # Errors
-    /// Those of `work`, or 429 if the node is busy.
+    /// Returns the error of `work`, or 429 if the node is busy.
     pub(crate) async fn examine<T: Send + 'static>(
         &self,
         view: &View,
@@ -142,6 +153,7 @@ impl Inspector {
         self.examine_for(Some(view.clone()), timeouts.into(), work).await
     }
 
+    /// Implements [`Inspector::examine`]. Without a `view`, `work` sees all repositories.
     async fn examine_for<T: Send + 'static>(
         &self,
         view: Option<View>,
@@ -153,8 +165,8 @@ impl Inspector {
         let turn = fairness::turn().await?;
         let examined = blocking_in_turn(None, move || {
             let signers = shared.maintenance.documents().signers(shared.consensus.registry())?;
-            let signers_hash =
-                shared.hasher.hash_one(Vec::from_iter(signers.iter().map(|it| (&it.name, it.fingerprint()))));
+            let credentials = Vec::from_iter(signers.iter().map(|signer| (&signer.name, signer.fingerprint())));
+            let signers_hash = shared.hasher.hash_one(credentials);
             let began = Instant::now();
             let waiter = Waiter::new(turn, shared.waiting.clone(), began + timeouts.all);
             let older_deadline = began + timeouts.older;
@@ -162,21 +174,22 @@ impl Inspector {
             // The turn ends when the result has been taken, so that results cannot pile up.
             Ok::<_, HttpError>((work(&examiner)?, examiner.waiter))
         });
-        Ok(examined.await?.0)
+        let (result, _waiter) = examined.await?;
+        Ok(result)
     }
 }
 
 /// Reads images for one request. Its methods block.
 pub(crate) struct Examiner {
     shared: Arc<InspectorInner>,
-    /// `None` for the node's own tasks.
+    /// What the client may see; `None` for the node's own tasks.
     view: Option<View>,
     signers: Vec<Arc<Signer>>,
-    /// Changes with the names and the credentials of the signers.
+    /// A hash of the names and the credentials of the signers.
     signers_hash: u64,
     runtime: Handle,
     waiter: Waiter,
-    /// No older report is read for the first time after this.
+    /// After this time, no older report is read for the first time.
     older_deadline: Instant,
 }
 

@@ -21,8 +21,10 @@ use crate::http::error::HttpError;
 use crate::registry::image::ImageGraph;
 use crate::registry::maintenance::RETENTION_ACTOR;
 
-/// How often the leader looks for old scans, and how long one search may read reports.
+/// How often the leader looks for old scans.
 const LOOK_EVERY: Duration = Duration::from_secs(10 * 60);
+
+/// How long one search for old scans may read reports.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// How long to wait until this node has applied a deletion.
@@ -34,9 +36,9 @@ const FOUND_MAX: usize = 50_000;
 /// The scans that no rule keeps.
 #[derive(Debug, Default)]
 pub(crate) struct OldScans {
-    /// Their manifests.
+    /// The manifests that contain the scans.
     pub(crate) manifests: Vec<(RepositoryName, Digest)>,
-    /// Whether there may be more, because not all could be read.
+    /// Whether there may be more old scans, because not all scans could be read.
     pub(crate) is_incomplete: bool,
 }
 
@@ -54,7 +56,7 @@ impl Inspector {
         });
     }
 
-    /// The scans that these rules, or else those in force, do not keep.
+    /// Finds the scans that `rules` do not keep. Without `rules`, the rules in force apply.
     pub(crate) async fn old_scans(&self, rules: Option<Arc<RetentionRules>>) -> Result<OldScans, HttpError> {
         let rules = match rules {
             Some(rules) => rules,
@@ -66,10 +68,11 @@ impl Inspector {
         self.examine_for(None, SEARCH_TIMEOUT.into(), move |examiner| Ok(examiner.old_scans(&rules)?)).await
     }
 
-    /// Deletes the scans that the rules in force do not keep, unless these change in the meantime. Returns how many.
+    /// Deletes the scans that the rules in force do not keep, and returns how many were deleted. Stops early if the
+    /// rules change.
     ///
     /// # Errors
-    /// There is no quorum.
+    /// Fails without a quorum.
     pub(crate) async fn delete_old_scans(&self) -> Result<u64, HttpError> {
         let consensus = &self.0.consensus;
         let rules = self.0.maintenance.current_rules().await?;
@@ -83,16 +86,18 @@ impl Inspector {
                 let repository = repository.clone();
                 Command::DeleteUnneededManifest { repository, digest, retention_revision: rules.revision }
             } else if consensus.registry().kind_revision(DocumentKind::Block)? == blocks_revision {
-                // This spares a scan that has got a tag, but does not notice a block of its image.
+                // This command spares a scan that has been tagged in the meantime, but does not notice a block of its
+                // image.
                 Command::Undo(vec![UndoStep { repository: repository.clone(), action: UndoAction::Withdraw(digest) }])
             } else {
                 break;
             };
-            let answer =
-                actor::on_behalf_of(RETENTION_ACTOR.into(), consensus.propose(Uuid::new_v4(), command)).await?;
+            let proposal = consensus.propose(Uuid::new_v4(), command);
+            let answer = actor::on_behalf_of(RETENTION_ACTOR.into(), proposal).await?;
             consensus.wait_applied(answer.revision, APPLIED_WITHIN).await;
-            deleted +=
-                u64::from(answer.result.is_ok() && consensus.registry().manifest(&repository, &digest)?.is_none());
+            if answer.result.is_ok() && consensus.registry().manifest(&repository, &digest)?.is_none() {
+                deleted += 1;
+            }
         }
         Ok(deleted)
     }
@@ -117,7 +122,7 @@ impl Examiner {
         Ok(old)
     }
 
-    /// The manifests that have more than this many referrers in a repository.
+    /// The manifests that have more than `count` referrers in a repository.
     fn subjects_with_more(&self, repository: &RepositoryName, count: usize) -> Result<Vec<Digest>, StorageError> {
         let mut counts = BTreeMap::<Digest, usize>::new();
         for manifest in self.registry().walk_manifests(repository) {
@@ -130,7 +135,7 @@ impl Examiner {
         Ok(counts.into_keys().collect())
     }
 
-    /// A scan only competes with those of its [`Series`].
+    /// Adds the scans of `subject` to `old`, except for the newest `kept` scans of each [`Series`].
     fn add_old_scans(
         &self,
         repository: &RepositoryName,
@@ -139,33 +144,42 @@ impl Examiner {
         old: &mut OldScans,
     ) -> Result<(), StorageError> {
         let mut result = SearchResult::default();
-        Search::new(self, (repository, subject), Wanted::AllReferrers, 1, &mut result).run();
+        Search::new(self, repository, subject, Wanted::AllReferrers, 1, &mut result).run();
         old.is_incomplete |= result.unread.is_some();
         result.files.sort_by_key(|file| Reverse((file.time_ms(), file.arrived_ms)));
-        let mut counts = HashMap::new();
-        let mut unneeded = HashMap::<Digest, usize>::new();
+
+        let mut scans_in_series = HashMap::new();
+        let mut old_layers = HashMap::<Digest, usize>::new();
         for file in result.files.iter().filter(|file| is_scan(file)) {
-            let count = counts.entry(Series::of(file)).or_insert(0);
+            let count = scans_in_series.entry(Series::of(file)).or_insert(0);
             *count += 1;
-            *unneeded.entry(file.manifest).or_default() += usize::from(*count > kept);
+            if *count > kept {
+                *old_layers.entry(file.manifest).or_default() += 1;
+            }
         }
+
         let registry = self.registry();
-        let images = ImageGraph::new(self.registry(), repository);
-        for (digest, layers) in unneeded.into_iter().filter(|(_, layers)| *layers > 0) {
-            let is_whole =
-                self.manifest(repository, &digest).is_ok_and(|it| it.is_some_and(|it| it.layers.len() == layers));
+        let images = ImageGraph::new(registry, repository);
+        for (digest, count) in old_layers {
+            let manifest = self.manifest(repository, &digest).ok().flatten();
+            let has_only_old_scans = manifest.is_some_and(|manifest| manifest.layers.len() == count);
             let is_needed = !registry.tags_of(repository, &digest, None, 1)?.is_empty()
                 || images.is_listed(&digest)?
                 || images.has_blocked(subject)?
                 || images.has_blocked(digest)?
                 || registry.is_fetched(repository, &digest)?;
-            old.manifests.extend((is_whole && !is_needed).then(|| (repository.clone(), digest)));
+            if has_only_old_scans && !is_needed {
+                old.manifests.push((repository.clone(), digest));
+            }
         }
         Ok(())
     }
 }
 
 fn is_scan(file: &AttachedFile) -> bool {
-    let Some(report) = file.report.as_ref().filter(|_| file.objection.is_none()) else { return false };
+    if file.objection.is_some() {
+        return false;
+    }
+    let Some(report) = &file.report else { return false };
     report.findings.is_some() || short_type(file.kind()) == "vuln"
 }

@@ -1,4 +1,4 @@
-//! What a manifest and its configuration say about themselves, and which platforms an image has.
+//! Reads what a manifest and its configuration say about an image, and which platforms the image has.
 
 use std::sync::Arc;
 
@@ -8,13 +8,13 @@ use serde_json::Value;
 
 use super::files::DOCUMENT_MEMORY;
 use super::{Examiner, Unread};
-use crate::registry::image::{Artifact, Descent, Manifest, Platform};
+use crate::registry::image::{Artifact, Descent, Descriptor, Manifest, Platform};
 use crate::trust::scans::Build;
 
 /// The largest configuration that is read, in bytes.
 const CONFIG_MAX: u64 = 1 << 20;
 
-/// The most entries of an index, and the most manifests of an image, that are looked at.
+/// The most manifests of an image that are examined. The same limit applies to the entries of each index.
 const MANIFESTS_MAX: usize = 128;
 
 /// The most characters of a description.
@@ -25,7 +25,7 @@ const DESCRIPTION_MAX: usize = 300;
 pub(super) struct Outline {
     pub(super) artifact: Artifact,
     pub(super) description: String,
-    /// What its annotations or labels claim.
+    /// What the manifest's annotations, or the labels in its configuration, claim about the build.
     pub(super) build: Option<Build>,
     platform: Option<Platform>,
     entries: Vec<Entry>,
@@ -35,76 +35,152 @@ pub(super) struct Outline {
 #[derive(Debug)]
 enum Entry {
     Index(Digest),
-    Image(Digest, Option<Platform>),
-    /// BuildKit's attestation, and the image that it describes.
-    Attestation(Digest, Digest),
+    Image {
+        digest: Digest,
+        platform: Option<Platform>,
+    },
+    /// An attestation by BuildKit, which describes `image`.
+    Attestation {
+        digest: Digest,
+        image: Digest,
+    },
+}
+
+/// Why there is no outline that can be remembered.
+enum OutlineError {
+    /// The repository does not have the manifest.
+    ManifestMissing,
+    /// The configuration cannot be read, so this outline is only based on the manifest.
+    ConfigUnread(Arc<Outline>),
+    Unread(Unread),
+}
+
+impl From<Unread> for OutlineError {
+    fn from(unread: Unread) -> Self {
+        Self::Unread(unread)
+    }
+}
+
+/// A manifest of an image that is not an index.
+#[derive(Debug, Clone)]
+pub(super) struct PlatformManifest {
+    pub(super) digest: Digest,
+    /// `None` if the platform is not known.
+    pub(super) platform: Option<Platform>,
+}
+
+/// An attestation that BuildKit has listed in an index.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct BuildAttestation {
+    pub(super) manifest: Digest,
+    /// The manifest that the attestation describes.
+    pub(super) image: Digest,
 }
 
 /// The manifests of an image.
 #[derive(Debug, Default)]
 pub(super) struct ImageManifests {
     pub(super) indexes: Vec<Digest>,
-    /// The manifests that are not indexes, whether or not they are here.
-    pub(super) platforms: Vec<(Digest, Option<Platform>)>,
-    /// BuildKit's attestations, each with its image.
-    pub(super) attestations: Vec<(Digest, Digest)>,
-    /// Whether the image has further manifests.
-    pub(super) is_cut: bool,
+    /// The manifests that are not indexes, whether or not the repository has them.
+    pub(super) platforms: Vec<PlatformManifest>,
+    pub(super) attestations: Vec<BuildAttestation>,
+    /// Whether the image has further manifests, beyond the limit.
+    pub(super) is_truncated: bool,
+}
+
+impl ImageManifests {
+    /// Whether `digest` is the manifest of one of the platforms.
+    pub(super) fn has_platform(&self, digest: &Digest) -> bool {
+        self.platforms.iter().any(|part| part.digest == *digest)
+    }
 }
 
 impl Examiner {
-    /// `None` if the repository does not have the manifest.
+    /// The outline of a manifest; `None` if the repository does not have the manifest.
     pub(super) fn outline(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Arc<Outline>>, Unread> {
-        let mut partial = None;
-        let read = self.shared.outlines.get(&(repository.clone(), *digest), &self.waiter, || {
-            let Some(manifest) = self.manifest(repository, digest).map_err(Some)? else { return Err(None) };
-            let json = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
-            let config = manifest.config.as_ref().map_or(Ok(None), |config| {
-                self.with_blob(repository, &config.digest, (CONFIG_MAX, DOCUMENT_MEMORY), json)
-            });
-            let outline = Outline::of(&manifest, config.as_ref().ok().and_then(Option::as_ref).unwrap_or(&Value::Null));
-            // A cache may get the configuration later.
-            if config.is_err() {
-                partial = Some(Arc::new(outline));
-                return Err(None);
-            }
-            let bytes = 2 * DESCRIPTION_MAX + outline.entries.len() * size_of::<Entry>();
-            Ok((outline, bytes))
-        });
-        read.map(Some).or_else(|unread| unread.map_or(Ok(partial), Err))
+        let key = (repository.clone(), *digest);
+        match self.shared.outlines.get(&key, &self.waiter, || self.read_outline(repository, digest)) {
+            Ok(outline) | Err(OutlineError::ConfigUnread(outline)) => Ok(Some(outline)),
+            Err(OutlineError::ManifestMissing) => Ok(None),
+            Err(OutlineError::Unread(unread)) => Err(unread),
+        }
     }
 
-    /// The outlines of an image and of its first platform. Build tools put labels on the one or the other.
+    /// Reads the outline of a manifest, and returns it with its size in bytes.
+    fn read_outline(&self, repository: &RepositoryName, digest: &Digest) -> Result<(Outline, usize), OutlineError> {
+        let Some(manifest) = self.manifest(repository, digest)? else { return Err(OutlineError::ManifestMissing) };
+        let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
+        let config = match &manifest.config {
+            Some(config) => self.with_blob(repository, &config.digest, CONFIG_MAX, DOCUMENT_MEMORY, parse),
+            None => Ok(None),
+        };
+        let Ok(config) = config else {
+            // This outline is not remembered, because a cache may get the configuration later.
+            return Err(OutlineError::ConfigUnread(Arc::new(Outline::of(&manifest, &Value::Null))));
+        };
+        let outline = Outline::of(&manifest, &config.unwrap_or(Value::Null));
+        let bytes = 2 * DESCRIPTION_MAX + outline.entries.len() * size_of::<Entry>();
+        Ok((outline, bytes))
+    }
+
+    /// The outlines of an image and of its first platform. Build tools put their labels on either of the two.
     pub(super) fn outlines(&self, repository: &RepositoryName, digest: &Digest) -> Vec<Arc<Outline>> {
-        let platforms = self.layout(repository, digest).unwrap_or_default().platforms;
+        let platforms = self.image_manifests(repository, digest).unwrap_or_default().platforms;
         let read = |digest: &Digest| self.outline(repository, digest).ok().flatten();
-        let first = platforms.iter().filter(|(part, _)| part != digest).find_map(|(part, _)| read(part));
-        read(digest).into_iter().chain(first).collect()
+        let first_platform = platforms.iter().filter(|part| part.digest != *digest).find_map(|part| read(&part.digest));
+        read(digest).into_iter().chain(first_platform).collect()
     }
 
-    pub(super) fn layout(&self, repository: &RepositoryName, image: &Digest) -> Result<ImageManifests, Unread> {
-        let mut layout = ImageManifests::default();
+    /// Lists the indexes, the platforms and BuildKit's attestations of an image.
+    pub(super) fn image_manifests(
+        &self,
+        repository: &RepositoryName,
+        image: &Digest,
+    ) -> Result<ImageManifests, Unread> {
+        let mut manifests = ImageManifests::default();
         let mut descent = Descent::new([*image]);
         while let Some(digest) = descent.next() {
             let outline = self.outline(repository, &digest)?.unwrap_or_default();
             if outline.entries.is_empty() {
-                layout.platforms.push((digest, outline.platform.clone()));
+                manifests.platforms.push(PlatformManifest { digest, platform: outline.platform.clone() });
                 continue;
             }
-            layout.indexes.push(digest);
+            manifests.indexes.push(digest);
             for entry in &outline.entries {
-                if layout.platforms.len() + layout.attestations.len() + descent.added() >= MANIFESTS_MAX {
-                    return Ok(ImageManifests { is_cut: true, ..layout });
+                if manifests.platforms.len() + manifests.attestations.len() + descent.added() >= MANIFESTS_MAX {
+                    return Ok(ImageManifests { is_truncated: true, ..manifests });
                 }
                 match entry {
                     Entry::Index(inner) => descent.add([*inner]),
-                    Entry::Image(part, _) if layout.platforms.iter().any(|(known, _)| known == part) => {}
-                    Entry::Image(part, platform) => layout.platforms.push((*part, platform.clone())),
-                    Entry::Attestation(attestation, part) => layout.attestations.push((*attestation, *part)),
+                    Entry::Image { digest, .. } if manifests.has_platform(digest) => {}
+                    Entry::Image { digest, platform } => {
+                        manifests.platforms.push(PlatformManifest { digest: *digest, platform: platform.clone() });
+                    }
+                    Entry::Attestation { digest, image } => {
+                        manifests.attestations.push(BuildAttestation { manifest: *digest, image: *image });
+                    }
                 }
             }
         }
-        Ok(layout)
+        Ok(manifests)
+    }
+}
+
+impl Entry {
+    /// Classifies an entry of an index; `None` if it names a platform that no machine has, and is not an attestation.
+    fn of(entry: &Descriptor) -> Option<Self> {
+        let digest = entry.digest;
+        if entry.is_nested_index() {
+            return Some(Self::Index(digest));
+        }
+        match (&entry.platform, entry.attested()) {
+            (Some(platform), _) if platform.is_real() => {
+                Some(Self::Image { digest, platform: Some(platform.clone().shortened()) })
+            }
+            (_, Some(image)) => Some(Self::Attestation { digest, image }),
+            (Some(_), None) => None,
+            (None, None) => Some(Self::Image { digest, platform: None }),
+        }
     }
 }
 
@@ -114,18 +190,10 @@ impl Outline {
             let name = format!("org.opencontainers.image.{name}");
             manifest.annotations.get(&name).map(String::as_str).or(config["config"]["Labels"][&name].as_str())
         };
-        // A chart has these in its configuration.
+        // A chart has its description and its source in its configuration.
         let description = label("description").or(config["description"].as_str()).unwrap_or_default();
         let source = label("source").or(config["sources"][0].as_str()).unwrap_or_default();
-        let entries = manifest.manifests.iter().take(MANIFESTS_MAX).filter_map(|entry| {
-            let platform = entry.platform.clone().filter(Platform::is_real);
-            match entry.attested() {
-                _ if entry.is_nested_index() => Some(Entry::Index(entry.digest)),
-                Some(image) if platform.is_none() => Some(Entry::Attestation(entry.digest, image)),
-                _ if platform.is_none() && entry.platform.is_some() => None,
-                _ => Some(Entry::Image(entry.digest, platform.map(Platform::shortened))),
-            }
-        });
+        let entries = manifest.manifests.iter().take(MANIFESTS_MAX).filter_map(Entry::of);
         Self {
             artifact: Artifact::of(manifest),
             description: description.trim().chars().take(DESCRIPTION_MAX).collect(),

@@ -1,8 +1,8 @@
 //! Finds what is attached to one manifest, and who vouches for it.
 //!
-//! Anybody who may push can attach anything, under any label and in any order. So only verified statements postpone others of
-//! their kind, and only those that arrived before they were signed: an old scan that is pushed again delays nothing. What is
-//! postponed is left to [`older`].
+//! Anybody who may push can attach anything, under any label and in any order. So only a verified statement postpones
+//! other statements of its kind, and only those that arrived before it was signed: an old scan that is pushed again
+//! delays nothing. [`older`] looks through the postponed attachments.
 
 mod older;
 
@@ -25,51 +25,84 @@ use older::{Newest, Postponed};
 /// How many verified statements of one kind are read first, for each platform.
 const VERIFIED_EACH: usize = 4;
 
-/// How many unverified attachments of one manifest are read first: of one kind, and in all.
+/// How many unverified attachments of one kind are read first, for one manifest.
 const UNVERIFIED_EACH: usize = 8;
+
+/// How many unverified attachments of all kinds are read first, for one manifest.
 const UNVERIFIED_MAX: usize = 64;
 
-/// The most layers of a referrer that are read, and the most earlier versions of cosign's tag for attestations.
+/// The most layers of a referrer that are read. The same limit applies to the entries under the tag for referrers.
 const LAYERS_MAX: usize = 16;
+
+/// The most earlier versions of cosign's tag for attestations that are read.
 const VERSIONS_MAX: usize = 16;
 
 /// Which attachments are of interest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wanted {
     Signatures,
-    /// The newest of each kind.
+    /// The newest attachments of each kind.
     Newest,
     /// Every referrer, but nothing under a tag.
     AllReferrers,
 }
 
-/// The result of some searches.
+/// The combined result of one or more searches.
 #[derive(Debug, Default)]
 pub(super) struct SearchResult {
     pub(super) files: Vec<AttachedFile>,
-    /// How many were left out because there are newer ones.
+    /// How many attachments were left out because there are newer ones.
     pub(super) older: u64,
-    /// Why something may be missing.
+    /// Why attachments may be missing.
     pub(super) unread: Option<String>,
     /// How often something could not be read.
     failures: usize,
-    /// The manifests that have been read, each after its subject.
-    seen: HashSet<(RepositoryName, Digest, Digest)>,
+    /// The manifests that have been read.
+    seen: HashSet<SeenManifest>,
+}
+
+/// A manifest that has been read as an attachment of `subject`.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct SeenManifest {
+    repository: RepositoryName,
+    subject: Digest,
+    manifest: Digest,
 }
 
 impl SearchResult {
+    /// Returns the value of a successful read, and records a failed read.
     pub(super) fn note<T>(&mut self, read: Result<T, Unread>) -> Option<T> {
-        self.failures += usize::from(read.is_err());
-        read.map_err(|Unread(reason)| _ = self.unread.get_or_insert(reason)).ok()
+        match read {
+            Ok(value) => Some(value),
+            Err(Unread(reason)) => {
+                self.note_unread(reason);
+                None
+            }
+        }
+    }
+
+    /// Records that something could not be read. Only the first reason is kept.
+    pub(super) fn note_unread(&mut self, reason: String) {
+        self.failures += 1;
+        self.unread.get_or_insert(reason);
     }
 }
 
 /// What has been found under one label.
 #[derive(Default)]
 struct LabelCounts {
-    /// When the verified ones were made.
+    /// When each verified attachment was made.
     verified_ms: Vec<u64>,
     unverified: usize,
+}
+
+/// A referrer that the repository holds.
+struct StoredReferrer {
+    digest: Digest,
+    label: Label,
+    /// The revision at which the referrer was added.
+    revision: u64,
+    arrived_ms: u64,
 }
 
 /// A search for the attachments of one manifest in one repository.
@@ -78,13 +111,15 @@ pub(super) struct Search<'a> {
     repository: &'a RepositoryName,
     subject: Digest,
     wanted: Wanted,
-    /// How many verified and unverified ones of each kind are enough.
-    enough: [usize; 2],
-    tallies: HashMap<Label, LabelCounts>,
+    /// How many verified attachments of each kind are enough.
+    enough_verified: usize,
+    /// How many unverified attachments of each kind are enough.
+    enough_unverified: usize,
+    label_counts: HashMap<Label, LabelCounts>,
     found: Vec<AttachedFile>,
     unverified: usize,
     postponed: Vec<Postponed>,
-    /// By the hash of their series.
+    /// The newest file of each series, by the hash of the series.
     newest: HashMap<u64, Newest>,
     /// How many of the postponed reports count although they are not verified.
     older_unverified: usize,
@@ -92,10 +127,11 @@ pub(super) struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// `platforms` is the number of images in the subject.
+    /// Prepares a search that adds to `result`. `platforms` is the number of images in the subject.
     pub(super) fn new(
         examiner: &'a Examiner,
-        (repository, subject): (&'a RepositoryName, Digest),
+        repository: &'a RepositoryName,
+        subject: Digest,
         wanted: Wanted,
         platforms: usize,
         result: &'a mut SearchResult,
@@ -106,8 +142,9 @@ impl<'a> Search<'a> {
             repository,
             subject,
             wanted,
-            enough: [verified, verified.max(UNVERIFIED_EACH)],
-            tallies: HashMap::new(),
+            enough_verified: verified,
+            enough_unverified: verified.max(UNVERIFIED_EACH),
+            label_counts: HashMap::new(),
             found: Vec::new(),
             unverified: 0,
             postponed: Vec::new(),
@@ -117,15 +154,15 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Adds the referrers, and what is under cosign's tags.
+    /// Adds the referrers of the subject, and the attachments under cosign's tags.
     pub(super) fn run(mut self) {
-        // The tags first: however many referrers there are, they cannot use up the time.
+        // The tags come first, so that any number of referrers cannot use up their time.
         let searched = self.add_companions().and_then(|()| self.add_referrers());
         self.result.note(searched);
         self.finish();
     }
 
-    /// Adds BuildKit's attestation. Those who have signed its index vouch for it.
+    /// Adds an attestation by BuildKit. `signers` have signed its index, and therefore vouch for it.
     pub(super) fn run_on(mut self, attestation: Digest, mut signers: Vec<String>) {
         let searched = self.approvers(&attestation).and_then(|own| {
             signers.extend(own);
@@ -149,40 +186,26 @@ impl<'a> Search<'a> {
         SignatureSearch { registry, revision: u64::MAX, signers, verified, files: examiner, repository }
     }
 
+    /// Adds the referrers of the subject, the newest first, and postpones those that can wait.
     fn add_referrers(&mut self) -> Result<(), Unread> {
         let images = self.images();
-        let mut listed = images.referrers(&self.subject, |digest, referrer| {
-            let hint = hint(referrer.annotations.iter().map(|(name, value)| (name, value)));
-            (digest, Label::new(referrer.artifact_type.as_deref().unwrap_or_default(), hint))
-        })?;
-        if listed.len() >= ImageGraph::REFERRERS_MAX {
-            self.result.note::<()>(Err(Unread(format!("it has more than {} attachments", listed.len() - 1))));
-        }
-        let index =
-            images.companion(&self.subject, Companion::Referrers)?.filter(|_| self.wanted != Wanted::AllReferrers);
-        if let Some(index) = index.map(|index| images.record(&index)).transpose()?.flatten() {
-            let known: HashSet<Digest> = listed.iter().map(|(digest, _)| *digest).collect();
-            let mut others = images.entries(&index)?.into_iter().filter(|entry| !known.contains(entry));
-            // The tag of an image can look like this one. Admission reads such entries, too, but only their signatures.
-            let is_signed = |entry: &Digest| {
-                let manifest = self.examiner.manifest(self.repository, entry).ok().flatten().unwrap_or_default();
-                manifest.layers.iter().any(|layer| Layer::of(layer).is_some())
-            };
-            listed.extend(others.by_ref().take(LAYERS_MAX).filter(is_signed).map(|entry| (entry, Label::default())));
-            if others.next().is_some() {
-                self.result.note::<()>(Err(Unread("its tag for referrers lists too many".to_owned())));
+        let listed = self.list_referrers()?;
+        let mut referrers = Vec::new();
+        for (digest, label) in listed {
+            if self.is_wanted(&label)
+                && let Some(record) = images.record(&digest)?
+            {
+                referrers.push(StoredReferrer { digest, label, revision: record.revision, arrived_ms: record.time_ms });
             }
         }
-        let mut newest = Vec::new();
-        for (digest, label) in listed.into_iter().filter(|(_, label)| self.is_wanted(label)) {
-            newest.extend(images.record(&digest)?.map(|record| (record.revision, record.time_ms, digest, label)));
-        }
-        newest.sort_by_key(|(revision, ..)| Reverse(*revision));
-        for (_, arrived_ms, digest, label) in newest {
-            let may_be_signed = is_signed_type(Some(&label.media_type)) != Some(false);
+        referrers.sort_by_key(|referrer| Reverse(referrer.revision));
+
+        for StoredReferrer { digest, label, arrived_ms, .. } in referrers {
+            // Looking for signatures is slow, so it is skipped if the referrer could wait even if it were verified.
             if !self.can_wait(&label, arrived_ms, true) {
                 let signers = self.approvers(&digest)?;
-                if !self.can_wait(&label, arrived_ms, may_be_signed || !signers.is_empty()) {
+                let may_be_verified = may_be_signed(&label) || !signers.is_empty();
+                if !self.can_wait(&label, arrived_ms, may_be_verified) {
                     self.add_manifest(digest, &label, &signers)?;
                     continue;
                 }
@@ -192,48 +215,102 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    fn is_wanted(&self, label: &Label) -> bool {
-        self.wanted != Wanted::Signatures
-            || (label.hint.as_ref().is_none_or(|hint| hint == APPROVAL)
-                && is_signed_type(Some(&label.media_type)) != Some(false))
+    /// Lists the manifests that name the subject, and the signed manifests under the subject's tag for referrers.
+    fn list_referrers(&mut self) -> Result<Vec<(Digest, Label)>, Unread> {
+        let images = self.images();
+        let mut listed = images.referrers(&self.subject, |digest, referrer| {
+            let hint = hint(referrer.annotations.iter().map(|(name, value)| (name, value)));
+            (digest, Label::new(referrer.artifact_type.as_deref().unwrap_or_default(), hint))
+        })?;
+        if listed.len() >= ImageGraph::REFERRERS_MAX {
+            self.result.note_unread(format!("it has more than {} attachments", listed.len() - 1));
+        }
+
+        if let Some(index) = images.companion(&self.subject, Companion::Referrers)?
+            && self.wanted != Wanted::AllReferrers
+            && let Some(index) = images.record(&index)?
+        {
+            let known: HashSet<Digest> = listed.iter().map(|(digest, _)| *digest).collect();
+            let mut others = images.entries(&index)?;
+            others.retain(|entry| !known.contains(entry));
+            for entry in others.iter().take(LAYERS_MAX) {
+                // The tag of an ordinary image can look like the tag for referrers. Admission reads such entries, too,
+                // but only their signatures.
+                if self.has_signed_layer(entry) {
+                    listed.push((*entry, Label::default()));
+                }
+            }
+            if others.len() > LAYERS_MAX {
+                self.result.note_unread("its tag for referrers lists too many".to_owned());
+            }
+        }
+        Ok(listed)
     }
 
-    /// Whether enough newer ones have been found.
+    fn has_signed_layer(&self, manifest: &Digest) -> bool {
+        let manifest = self.examiner.manifest(self.repository, manifest).ok().flatten().unwrap_or_default();
+        manifest.layers.iter().any(|layer| Layer::of(layer).is_some())
+    }
+
+    fn is_wanted(&self, label: &Label) -> bool {
+        if self.wanted != Wanted::Signatures {
+            return true;
+        }
+        label.hint.as_ref().is_none_or(|hint| hint == APPROVAL) && may_be_signed(label)
+    }
+
+    /// Whether an attachment can be postponed, because enough newer attachments with its label have been found.
     fn can_wait(&self, label: &Label, arrived_ms: u64, may_be_verified: bool) -> bool {
-        let Some(tally) = self.tallies.get(label) else { return false };
-        let is_outdated = self.wanted != Wanted::AllReferrers
-            && tally.verified_ms.iter().filter(|made_ms| **made_ms > arrived_ms).nth(self.enough[0] - 1).is_some();
-        let cannot_count = !may_be_verified || self.examiner.signers.is_empty();
-        is_outdated || (cannot_count && tally.unverified >= self.enough[1])
+        let Some(counts) = self.label_counts.get(label) else { return false };
+        if self.wanted != Wanted::AllReferrers {
+            let newer_verified = counts.verified_ms.iter().filter(|made_ms| **made_ms > arrived_ms);
+            if newer_verified.take(self.enough_verified).count() == self.enough_verified {
+                return true;
+            }
+        }
+        let is_unverifiable = !may_be_verified || self.examiner.signers.is_empty();
+        is_unverifiable && counts.unverified >= self.enough_unverified
     }
 
     /// The signers who have signed an attachment as they would sign an image.
     fn approvers(&self, manifest: &Digest) -> Result<Vec<String>, Unread> {
         let mut signers = Vec::new();
-        // Without a subject, it could be listed for any image.
+        // An attachment that does not name the subject could be listed for any image.
         if !self.examiner.signers.is_empty()
             && self.wanted != Wanted::Signatures
             && self.images().subject_of(manifest)? == Some(self.subject)
         {
             self.signatures().any(manifest, APPROVAL, |attached| {
-                let statement =
-                    attached.statement.ok().filter(|it| it.kind == APPROVAL && it.subjects.contains(manifest));
-                signers.extend(statement.iter().flat_map(|statement| statement.signers.clone()));
+                if let Ok(statement) = attached.statement
+                    && statement.kind == APPROVAL
+                    && statement.subjects.contains(manifest)
+                {
+                    signers.extend(statement.signers.clone());
+                }
                 !signers.is_empty()
             })?;
         }
         Ok(signers)
     }
 
-    /// A manifest with the time of its arrival; `None` if it is missing, withheld from the client, or has been read.
+    /// Reads a manifest, and returns it with the time of its arrival. Returns `None` if the manifest is missing, is
+    /// withheld from the client, or has already been read.
     fn open(&mut self, digest: Digest) -> Result<Option<(Manifest, u64)>, Unread> {
         self.examiner.check_time()?;
-        let is_withheld = self.examiner.view.as_ref().map_or(Ok(false), |view| view.withholds(&digest))?;
-        if is_withheld || !self.result.seen.insert((self.repository.clone(), self.subject, digest)) {
+        if let Some(view) = &self.examiner.view
+            && view.withholds(&digest)?
+        {
             return Ok(None);
         }
-        let manifest = self.result.note(self.examiner.manifest(self.repository, &digest)).flatten();
-        Ok(manifest.zip(self.images().record(&digest)?.map(|record| record.time_ms)))
+        let seen = SeenManifest { repository: self.repository.clone(), subject: self.subject, manifest: digest };
+        if !self.result.seen.insert(seen) {
+            return Ok(None);
+        }
+
+        let read = self.examiner.manifest(self.repository, &digest);
+        let manifest = self.result.note(read).flatten();
+        let arrived_ms = self.images().record(&digest)?.map(|record| record.time_ms);
+        Ok(manifest.zip(arrived_ms))
     }
 
     fn add_manifest(&mut self, digest: Digest, label: &Label, signers: &[String]) -> Result<(), Unread> {
@@ -243,19 +320,21 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// The layers of a manifest, verified if they are signed.
+    /// Returns a file for each layer of a manifest, or a single file without a layer if there are none. Signed layers
+    /// are verified.
     fn files_of(&mut self, digest: Digest, label: &Label, signers: &[String]) -> Result<Vec<AttachedFile>, Unread> {
         let Some((manifest, arrived_ms)) = self.open(digest)? else { return Ok(Vec::new()) };
         if !manifest.layers.iter().skip(LAYERS_MAX).all(is_compressed) {
-            self.result.note::<()>(Err(Unread(format!("an attachment has more than {LAYERS_MAX} files"))));
+            self.result.note_unread(format!("an attachment has more than {LAYERS_MAX} files"));
         }
         let mut layers = Vec::from_iter(manifest.layers.into_iter().take(LAYERS_MAX).map(Some));
         if layers.is_empty() {
             layers.push(None);
         }
-        layers.into_iter().map(|layer| self.examined(digest, layer, label.clone(), arrived_ms, signers)).collect()
+        layers.into_iter().map(|layer| self.examine_layer(digest, layer, label.clone(), arrived_ms, signers)).collect()
     }
 
+    /// Adds the attachments under cosign's tags.
     fn add_companions(&mut self) -> Result<(), Unread> {
         let kinds: &[Companion] = match self.wanted {
             Wanted::Signatures => &[Companion::Signatures],
@@ -273,11 +352,14 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Whoever may push can replace all attestations under the tag. That must not hide the last verified scan.
+    /// Adds the last verified scan from the history of the tag for attestations, unless a verified scan has been found.
+    /// Anybody who may push can replace all attestations under that tag, which must not hide the scan.
     fn add_replaced_scan(&mut self) -> Result<(), Unread> {
         let is_scan = |file: &AttachedFile| file.is_verified() && short_type(file.kind()) == "vuln";
-        let tag = Companion::Attestations.tag(&self.subject).filter(|_| !self.examiner.signers.is_empty());
-        let Some(tag) = tag.filter(|_| !self.found.iter().any(is_scan)) else { return Ok(()) };
+        let Some(tag) = Companion::Attestations.tag(&self.subject) else { return Ok(()) };
+        if self.examiner.signers.is_empty() || self.found.iter().any(is_scan) {
+            return Ok(());
+        }
         let history = self.examiner.registry().tag_history(self.repository, &tag, None, VERSIONS_MAX)?;
         for digest in history.into_iter().map_while(|(_, version)| version.digest) {
             if !self.found.iter().any(is_scan) {
@@ -287,24 +369,27 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Adds those layers under one of cosign's tags that `keeps` accepts. The pusher decides their order, but not their age.
+    /// Adds the layers of a manifest under one of cosign's tags, if `keeps` accepts them. The layers are taken by their
+    /// age, because the client that pushes them can choose their order, but not their age.
     fn add_layers(&mut self, digest: Digest, keeps: fn(&AttachedFile) -> bool) -> Result<(), Unread> {
         let Some((manifest, stored_ms)) = self.open(digest)? else { return Ok(()) };
         let mut layers = Vec::new();
         for layer in manifest.layers.into_iter().rev() {
             let link = self.examiner.registry().link(self.repository, &layer.digest)?;
-            // This time begins with the upload, and only grows.
+            // `unused_since_ms` starts at the time of the upload, and only grows.
             let linked_ms = link.map(|link| link.unused_since_ms).filter(|linked_ms| *linked_ms > 0);
-            layers.push((linked_ms.unwrap_or(stored_ms).min(stored_ms), layer));
+            let arrived_ms = linked_ms.unwrap_or(stored_ms).min(stored_ms);
+            layers.push((arrived_ms, layer));
         }
         layers.sort_by_key(|(arrived_ms, _)| Reverse(*arrived_ms));
+
         for (arrived_ms, layer) in layers {
             let label = Label::new(&layer.media_type, hint(&layer.annotations));
             if self.can_wait(&label, arrived_ms, Layer::of(&layer).is_some()) {
                 self.postponed.push(Postponed::Layer { manifest: digest, layer, label, arrived_ms, keeps });
                 continue;
             }
-            let file = self.examined(digest, Some(layer), label, arrived_ms, &[])?;
+            let file = self.examine_layer(digest, Some(layer), label, arrived_ms, &[])?;
             if keeps(&file) {
                 self.add(file);
             }
@@ -312,8 +397,8 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Verifies a layer, if it is signed.
-    fn examined(
+    /// Describes a layer as an attached file, and verifies the layer if it is signed.
+    fn examine_layer(
         &mut self,
         manifest: Digest,
         layer: Option<Descriptor>,
@@ -325,17 +410,23 @@ impl<'a> Search<'a> {
         let mut signers = signers.to_vec();
         let mut statement = None;
         let mut objection = None;
-        match layer.as_ref().and_then(Layer::of).map(|signed| self.signatures().statement(&signed)).transpose()? {
+        let verification = match layer.as_ref().and_then(Layer::of) {
+            Some(signed) => Some(self.signatures().statement(&signed)?),
+            None => None,
+        };
+        match verification {
             None => {}
             Some(Ok(read)) => {
                 signers.clone_from(&read.signers);
-                objection = (!read.subjects.contains(&self.subject)).then(|| "it is about another image".to_owned());
+                if !read.subjects.contains(&self.subject) {
+                    objection = Some("it is about another image".to_owned());
+                }
                 statement = Some(read);
             }
             Some(Err(Unusable::Invalid(reason))) => objection = Some(reason),
             Some(Err(Unusable::Unread(reason))) => {
                 objection = Some(reason.clone());
-                self.result.note::<()>(Err(Unread(reason)));
+                self.result.note_unread(reason);
             }
         }
         if objection.is_some() {
@@ -357,16 +448,20 @@ impl<'a> Search<'a> {
         })
     }
 
+    /// Counts a file under its label and adds it, or postpones it if there are too many unverified files.
     fn add(&mut self, file: AttachedFile) {
-        let tally = self.tallies.entry(file.label.clone()).or_default();
+        let counts = self.label_counts.entry(file.label.clone()).or_default();
         if file.is_verified() {
-            let is_labelled = file.statement.as_ref().is_none_or(|it| Some(&it.kind) == file.label.hint.as_ref());
-            tally.verified_ms.extend((is_labelled && !file.is_signature()).then(|| file.time_ms()));
+            let has_true_label =
+                file.statement.as_ref().is_none_or(|statement| Some(&statement.kind) == file.label.hint.as_ref());
+            if has_true_label && !file.is_signature() {
+                counts.verified_ms.push(file.time_ms());
+            }
         } else {
-            tally.unverified += 1;
+            counts.unverified += 1;
             self.unverified += 1;
-            // The first under each label stays, because it may be the only report.
-            if self.wanted != Wanted::AllReferrers && self.unverified > UNVERIFIED_MAX && tally.unverified > 1 {
+            // The first file under each label is kept, because it may be the only report.
+            if self.wanted != Wanted::AllReferrers && self.unverified > UNVERIFIED_MAX && counts.unverified > 1 {
                 self.postponed.push(Postponed::File(file));
                 return;
             }
@@ -374,31 +469,39 @@ impl<'a> Search<'a> {
         self.found.push(file);
     }
 
-    /// Reads the reports: first those in the newest statements of each kind, and then the others.
+    /// Reads the reports: first the reports in the newest statements of each kind, and then the postponed reports.
     fn finish(mut self) {
         let mut found = std::mem::take(&mut self.found);
         found.sort_by_key(|file| (!file.is_verified(), Reverse(file.time_ms())));
-        let mut counts = HashMap::new();
+
+        let mut statements_of_kind = HashMap::<_, usize>::new();
         let mut unverified = 0;
         let mut older = Vec::new();
         for mut file in found {
-            let count = counts.entry((file.kind().to_owned(), file.signers.clone())).or_insert(0);
-            *count += usize::from(file.statement.is_some());
-            let is_older = file.statement.is_some() && *count > self.enough[usize::from(!file.is_verified())];
-            unverified += usize::from(!is_older && !file.is_verified());
-            if is_older || (self.wanted != Wanted::AllReferrers && unverified > 2 * UNVERIFIED_MAX) {
+            let mut is_older = false;
+            if file.statement.is_some() {
+                let count = statements_of_kind.entry((file.kind().to_owned(), file.signers.clone())).or_insert(0);
+                *count += 1;
+                let enough = if file.is_verified() { self.enough_verified } else { self.enough_unverified };
+                is_older = *count > enough;
+            }
+            if !is_older && !file.is_verified() {
+                unverified += 1;
+            }
+            let has_too_many_unverified = self.wanted != Wanted::AllReferrers && unverified > 2 * UNVERIFIED_MAX;
+            if is_older || has_too_many_unverified {
                 older.push(Postponed::File(file));
             } else {
                 self.read_report(&mut file);
                 self.keep(file);
             }
         }
-        // These are newer than those that were not even opened.
+        // The files in `older` go first, because they are newer than the attachments that were not even opened.
         self.postponed.splice(..0, older);
         self.add_postponed();
     }
 
-    /// Adds to a file what its report says, or why that cannot be read.
+    /// Reads the report in a file, and stores in the file either its summary or why it cannot be read.
     fn read_report(&mut self, file: &mut AttachedFile) {
         if self.wanted == Wanted::Signatures || file.objection.is_some() || file.is_signature() {
             return;
@@ -416,6 +519,11 @@ impl<'a> Search<'a> {
             file.report = self.result.note(read);
         }
     }
+}
+
+/// Whether the media type of an attachment leaves it possible that the attachment is signed.
+fn may_be_signed(label: &Label) -> bool {
+    is_signed_type(Some(&label.media_type)) != Some(false)
 }
 
 fn is_compressed(layer: &Descriptor) -> bool {

@@ -1,19 +1,21 @@
-//! Which attachments can replace each other. The search for attachments and the deletion of old scans both go by this.
+//! Decides which attachments can replace each other. Both the search for attachments and the deletion of old scans use
+//! this rule.
 
 use flotilla_storage::Digest;
 
 use super::attached_file::{AttachedFile, ReportList};
 
-/// What the attachments of a manifest must have in common for the newest to say all that counts. So no tool replaces the scans of
-/// another, nobody replaces a verified scan by attaching others, and a policy keeps the one that it depends on.
+/// The properties that attachments of one manifest must share for the newest to replace the others. As a result, no
+/// tool replaces the scans of another tool, nobody replaces a verified scan by attaching unverified scans, and a policy
+/// keeps the scan that it depends on.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct Series<'a> {
     signers: &'a [String],
     is_signed: bool,
-    /// The issuer in its certificate.
+    /// The issuer in the file's certificate.
     issuer: Option<&'a str>,
     kind: &'a str,
-    /// A report without a time may be older than any other.
+    /// Whether the report lacks a time. Such a report may be older than any other.
     is_undated: bool,
     has_objection: bool,
     may_be_unreadable_scan: bool,

@@ -12,14 +12,14 @@ use crate::registry::view::Repository;
 #[derive(Debug, Default)]
 pub(crate) struct ImageSummary {
     pub(crate) platforms: Vec<String>,
-    /// The size of its blobs, in bytes. For an index, of those of all platforms. `None` if the manifest is too large to be
+    /// The size of the image's blobs in bytes, for all platforms of an index. `None` if the manifest is too large to be
     /// read for a list.
     pub(crate) bytes: Option<u64>,
     pub(crate) artifact: Artifact,
 }
 
 impl ImageSummary {
-    /// Reads a manifest and, for an index, those below it. Does blocking I/O.
+    /// Reads a manifest and, for an index, the manifests below it. Does blocking I/O.
     pub(crate) fn of(repository: &Repository, digest: &Digest) -> Result<Self, StorageError> {
         let document = json_body(repository, digest)?;
         if document.is_null() {
@@ -40,18 +40,21 @@ impl ImageSummary {
         }
         let bytes = sizes.into_values().fold(0, u64::saturating_add);
         if let Some(config) = &manifest.config {
-            platforms.extend(platform_name(Platform::of(&json_body(repository, &config.digest)?).as_ref()));
+            let platform = Platform::of(&json_body(repository, &config.digest)?);
+            platforms.extend(platform_name(platform.as_ref()));
         }
         Ok(Self { platforms, bytes: Some(bytes), artifact: Artifact::of(&manifest) })
     }
 }
 
-/// A manifest or a configuration; null if the repository does not hold it, or it is too large to be stored in the state.
+/// Reads a manifest or a configuration as JSON; null if the repository does not hold it, or if it is too large to be
+/// stored in the state.
 fn json_body(repository: &Repository, digest: &Digest) -> Result<Value, StorageError> {
-    Ok(repository.body_for_summary(digest)?.and_then(|body| serde_json::from_slice(&body).ok()).unwrap_or_default())
+    let Some(body) = repository.body_for_summary(digest)? else { return Ok(Value::Null) };
+    Ok(serde_json::from_slice(&body).unwrap_or_default())
 }
 
-/// The name of a platform. Attestations have none, and say «unknown».
+/// The name of a platform; `None` for the platform `unknown`, under which attestations are listed.
 pub(crate) fn platform_name(platform: Option<&Platform>) -> Option<String> {
     let platform = platform.filter(|platform| platform.is_real())?.clone().shortened();
     Some(format!("{platform} {}", platform.os_version).trim_end().to_owned())

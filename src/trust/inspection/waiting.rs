@@ -1,4 +1,5 @@
-//! Lets a request wait for what another one is reading, without keeping lists and pages from everybody else.
+//! Lets a request wait for a file that another request is reading, without blocking the lists and pages of other
+//! clients.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -9,12 +10,12 @@ use tokio::time::Instant;
 
 use crate::access::fairness::turns::Turn;
 
-/// How many requests may have given up their turns. Each keeps a thread of the blocking pool.
+/// How many requests may have given up their turns in order to wait. Each occupies a thread of the blocking pool.
 pub(super) const WAITING_MAX: usize = 32;
 
-/// A request that may have to wait for others.
+/// A request that may have to wait for other requests.
 pub(super) struct Waiter {
-    /// It reads no file and waits for nobody after this.
+    /// After this time, the request reads no file and waits for no other request.
     pub(super) deadline: Instant,
     places: Arc<Semaphore>,
     held: RefCell<Held>,
@@ -24,17 +25,19 @@ pub(super) struct Waiter {
 #[expect(dead_code, reason = "both are returned when they are dropped")]
 enum Held {
     Turn(Option<Turn>),
-    /// It keeps this until its end, so that it does not have to wait for a second turn.
+    /// A place among the waiting requests. The request keeps the place until it ends, so that it does not have to wait
+    /// for a second turn.
     Place(OwnedSemaphorePermit),
 }
 
 impl Waiter {
-    /// `places` has one permit for each request that may wait.
+    /// Creates a waiter that holds `turn`. `places` has one permit for each request that may wait.
     pub(super) fn new(turn: Option<Turn>, places: Arc<Semaphore>, deadline: Instant) -> Self {
         Self { deadline, places, held: RefCell::new(Held::Turn(turn)) }
     }
 
-    /// Passes its turn on, and returns how long it may wait. That is zero if it is late, or too many are waiting.
+    /// Gives up the request's turn, and returns how long the request may wait. Returns zero, and keeps the turn, if the
+    /// deadline has passed or too many requests are waiting.
     pub(super) fn step_aside(&self) -> Duration {
         let left = self.deadline.saturating_duration_since(Instant::now());
         let mut held = self.held.borrow_mut();

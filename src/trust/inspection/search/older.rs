@@ -1,7 +1,7 @@
 //! Looks through the attachments that a search has postponed because there are enough newer ones with the same label.
 //!
-//! A label does not say which tool wrote a report, so each has to be read once. After that, a few bytes of memory are enough to
-//! tell that a newer one has replaced it.
+//! A label does not say which tool wrote a report, so each report has to be read once. After that, a few bytes of
+//! memory are enough to tell that a newer report has replaced it.
 
 use std::hash::{BuildHasher as _, Hash, RandomState};
 
@@ -20,7 +20,7 @@ const REMEMBERED_MAX: usize = 250_000;
 /// The most older reports of one manifest that are shown although no signer vouches for them.
 const UNVERIFIED_MAX: usize = 64;
 
-/// An attachment that is looked at after all newer ones.
+/// An attachment that is examined after all newer attachments.
 pub(super) enum Postponed {
     Referrer {
         digest: Digest,
@@ -47,19 +47,21 @@ pub(super) struct Newest {
     manifest: Digest,
 }
 
-/// What is remembered about older attachments. Keys and series are hashed with a secret, so nobody can make two collide.
+/// What is remembered about older attachments. Keys and series are hashed with a secret, so that nobody can cause a
+/// collision.
 pub(in crate::trust::inspection) struct OlderFiles {
     known: Cache<u64, OlderFile>,
     hasher: RandomState,
 }
 
+/// What is needed to tell whether a newer file replaces an attached file.
 #[derive(Clone, Copy)]
 struct OlderFile {
-    /// `None` if it has neither findings nor packages.
+    /// The hash of the file's series; `None` if the file has neither findings nor packages.
     series: Option<u64>,
-    /// As [`AttachedFile::stated_ms`].
+    /// The time that the file states; see [`AttachedFile::stated_ms`].
     stated_ms: u64,
-    /// Whether it is a signed statement.
+    /// Whether the file is a signed statement.
     is_signed: bool,
 }
 
@@ -71,30 +73,30 @@ impl Default for OlderFiles {
 
 impl OlderFiles {
     fn describe(&self, file: &AttachedFile) -> OlderFile {
-        let has_list = file.report.as_ref().is_some_and(|it| it.findings.is_some() || it.packages.is_some());
         let lists = [ReportList::Findings, ReportList::Packages];
-        let is_report = has_list || lists.into_iter().any(|list| file.why_unreadable(list).is_some());
+        let is_report = file.has_any_list() || lists.into_iter().any(|list| file.why_unreadable(list).is_some());
         let series = if is_report { Some(self.hasher.hash_one(Series::of(file))) } else { None };
         OlderFile { series, stated_ms: file.stated_ms(), is_signed: file.statement.is_some() }
     }
 }
 
 impl<'a> Search<'a> {
-    /// Adds the postponed reports that no newer one of their series replaces.
+    /// Adds the postponed reports that no newer report of their series replaces.
     pub(super) fn add_postponed(&mut self) {
         let postponed = std::mem::take(&mut self.postponed);
         if self.wanted != Wanted::Newest {
             self.result.older += postponed.len() as u64;
             return;
         }
-        for one in postponed {
-            let added = self.add_older(one);
-            self.result.older += u64::from(added.is_err());
-            self.result.note(added);
+        for attachment in postponed {
+            if let Err(Unread(reason)) = self.add_older(attachment) {
+                self.result.older += 1;
+                self.result.note_unread(reason);
+            }
         }
     }
 
-    /// Makes a file a part of the result.
+    /// Adds a file to the result, and records whether it is the newest of its series.
     pub(super) fn keep(&mut self, file: AttachedFile) {
         if let Some(series) = self.older_files().describe(&file).series {
             let this = Newest { time_ms: file.time_ms(), arrived_ms: file.arrived_ms, manifest: file.manifest };
@@ -110,11 +112,12 @@ impl<'a> Search<'a> {
         &self.examiner.shared.older_files
     }
 
-    fn add_older(&mut self, one: Postponed) -> Result<(), Unread> {
+    fn add_older(&mut self, attachment: Postponed) -> Result<(), Unread> {
         self.examiner.check_time()?;
-        match one {
+        match attachment {
             Postponed::Referrer { digest, label, arrived_ms } => {
-                // Looking for signatures of the manifest takes longer than all the rest, and a statement does not need them.
+                // Looking for signatures of the manifest takes longer than all the rest, and a statement does not need
+                // them.
                 let mut signers = Vec::new();
                 let known = self.older_files().known.get(&self.key((digest, &label, &signers)));
                 if !known.is_some_and(|known| known.is_signed) {
@@ -126,7 +129,7 @@ impl<'a> Search<'a> {
             Postponed::Layer { manifest, layer, label, arrived_ms, keeps } => {
                 let key = self.key((layer.digest, layer.size, &label, &layer.annotations));
                 self.add_unless_known(key, manifest, arrived_ms, |search| {
-                    let file = search.examined(manifest, Some(layer), label, arrived_ms, &[])?;
+                    let file = search.examine_layer(manifest, Some(layer), label, arrived_ms, &[])?;
                     Ok(if keeps(&file) { vec![file] } else { Vec::new() })
                 })
             }
@@ -143,7 +146,8 @@ impl<'a> Search<'a> {
         self.older_files().hasher.hash_one((self.repository, self.subject, self.examiner.signers_hash, attachment))
     }
 
-    /// `open` returns the files of an attachment, and is only called if they may count.
+    /// Adds the files of an attachment, unless it is known to be replaced. `open` returns the files, and is only called
+    /// if they may count.
     fn add_unless_known(
         &mut self,
         key: u64,
@@ -160,33 +164,37 @@ impl<'a> Search<'a> {
             Some(_) => {}
             None => self.examiner.check_time_for_older()?,
         }
-        let failures = self.result.failures;
+        let failures_before = self.result.failures;
         let files = open(self)?;
         let is_only_file = files.len() == 1;
         for mut file in files {
             self.read_report(&mut file);
             let described = older_files.describe(&file);
-            if is_only_file && self.result.failures == failures {
+            if is_only_file && self.result.failures == failures_before {
                 older_files.known.insert(key, described);
             }
             if self.is_replaced(described, manifest, arrived_ms) {
                 self.result.older += 1;
                 continue;
             }
-            self.older_unverified += usize::from(!file.is_verified());
-            if !file.is_verified() && self.older_unverified > UNVERIFIED_MAX {
-                return Err(Unread("it has too many different reports".to_owned()));
+            if !file.is_verified() {
+                self.older_unverified += 1;
+                if self.older_unverified > UNVERIFIED_MAX {
+                    return Err(Unread("it has too many different reports".to_owned()));
+                }
             }
             self.keep(file);
         }
         Ok(())
     }
 
-    /// Whether an older file adds nothing to those that have been found. The unsigned layers of a manifest do not replace each other.
+    /// Whether an older file adds nothing to the files that have been found. The unsigned layers of one manifest do not
+    /// replace each other.
     fn is_replaced(&self, file: OlderFile, manifest: Digest, arrived_ms: u64) -> bool {
         let Some(series) = file.series else { return true };
         let Some(newest) = self.newest.get(&series) else { return false };
         let is_sibling = !file.is_signed && newest.manifest == manifest;
-        !is_sibling && (newest.time_ms, newest.arrived_ms) >= (file.stated_ms.min(arrived_ms), arrived_ms)
+        let time_ms = file.stated_ms.min(arrived_ms);
+        !is_sibling && (newest.time_ms, newest.arrived_ms) >= (time_ms, arrived_ms)
     }
 }
