@@ -1,5 +1,5 @@
-//! Tells other programs what has changed in the registry. [`hooks`] posts events to their URLs, and [`watch`] streams them to clients
-//! that subscribe.
+//! Reports changes in the registry to other programs. [`hooks`] posts events to their URLs, and [`watch`] streams
+//! events to clients that subscribe.
 //!
 //! Both read changes that are already committed. They **never** delay or refuse a push.
 

@@ -1,7 +1,7 @@
 //! Sends the events of one hook, one after the other (I37).
 //!
-//! An event is only sent once all earlier ones were accepted, and the cursor never passes one that was not. So the first
-//! arrivals are in order, even while a former leader is still sending.
+//! An event is only sent once all earlier events were accepted, and the cursor never passes an event that was not
+//! accepted. So events first arrive in order, even while a former leader is still sending.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,21 +22,25 @@ use crate::process::backoff::Backoff;
 use crate::process::blocking::blocking;
 use crate::values::timestamp::duration;
 
-/// The pauses after failures double from the first of these to the second.
+/// The pause after the first failure. The pause doubles with each further failure.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
+
+/// The longest pause after a failure, unless the receiver asks for a longer one.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// The longest pause that a receiver can ask for. It may be repaired long before it said.
+/// The longest pause that a receiver can ask for. A receiver may recover long before the time that it has announced.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(5 * 60);
 
-/// How soon the cursor is stored after a delivery. The next leader repeats what was sent since.
+/// How soon the cursor is stored after a delivery. The next leader repeats the events after the stored cursor.
 const SAVED_WITHIN: Duration = Duration::from_secs(1);
 
-/// The same if only the reason of a failure has changed. It may contain the time.
+/// How soon the cursor is stored if only the reason of a failure has changed. A reason may contain the time, and then
+/// changes with each attempt.
 const REASON_SAVED_WITHIN: Duration = Duration::from_secs(30);
 
-/// The same after changes that the hook does not want. Otherwise, the next leader would take them for a gap.
-const PASSED_SAVED_WITHIN: Duration = Duration::from_secs(60 * 60);
+/// How soon the cursor is stored after changes that the hook does not want. If it were never stored, the next leader
+/// would take those changes for a gap.
+const SKIPPED_SAVED_WITHIN: Duration = Duration::from_secs(60 * 60);
 
 /// How often a busy registry is read for a hook that wants none of its changes.
 const READ_EVERY: Duration = Duration::from_millis(20);
@@ -48,11 +52,13 @@ pub(super) struct Delivery {
     hook: Arc<Hook>,
     /// The revision of the hook's document.
     revision: u64,
-    /// Ahead of the stored one.
+    /// The cursor in memory, which may be ahead of the stored cursor.
     cursor: Cursor,
+    /// When the cursor has to be stored; `None` if there is nothing to store.
     save_at: Option<Instant>,
     /// The pauses after failures.
     backoff: Backoff,
+    /// No event is sent before this time.
     retry_at: Instant,
 }
 
@@ -75,7 +81,7 @@ impl Worker for Delivery {
 }
 
 impl Delivery {
-    /// It reads its cursor when it begins to work.
+    /// Creates the delivery of a hook. The stored cursor is only read when the work begins.
     pub(super) fn new(hooks: Hooks, name: DocumentName, hook: Versioned<Hook>) -> Self {
         Self {
             hooks,
@@ -89,13 +95,14 @@ impl Delivery {
         }
     }
 
+    /// Sends events until the hook is deleted.
     async fn deliver(&mut self) -> anyhow::Result<()> {
         let sender = Sender::new(self.hook.clone(), &self.hooks.config.secrets_dir).await?;
         loop {
             let applied = self.hooks.consensus.applied_index();
             let pending = self.read(applied).await?;
             let Some(stored) = &pending.stored else { return Ok(()) };
-            // At the start, after a skip, or if another node has been the leader.
+            // The stored cursor is ahead at the start, after a skip, or if another node has been the leader.
             if stored.place > self.cursor.place {
                 self.cursor = stored.clone();
                 self.backoff.reset();
@@ -103,102 +110,128 @@ impl Delivery {
             }
             self.note_gap(pending.floor);
             self.note_forgotten_blocks(pending.blocks_floor);
+
             let is_done = Instant::now() >= self.retry_at && self.send_all(&sender, &pending).await?;
             self.save_if_due().await;
             if !is_done {
-                // Not for the whole pause, because somebody may skip the event.
-                sleep(self.retry_at.saturating_duration_since(Instant::now()).min(SAVED_WITHIN)).await;
+                // Wake up before the pause ends, because an operator may skip the event.
+                let remaining_pause = self.retry_at.saturating_duration_since(Instant::now());
+                sleep(remaining_pause.min(SAVED_WITHIN)).await;
             } else if !pending.has_more {
-                sleep(if pending.events.is_empty() { READ_EVERY } else { Duration::ZERO }).await;
+                let pause = if pending.events.is_empty() { READ_EVERY } else { Duration::ZERO };
+                sleep(pause).await;
                 self.hooks.consensus.wait_applied(applied + 1, SAVED_WITHIN).await;
             }
         }
     }
 
     async fn read(&self, applied: u64) -> anyhow::Result<Pending> {
-        let _turn = self.hooks.reading.acquire().await?;
+        let _permit = self.hooks.reading.acquire().await?;
         let hooks = self.hooks.clone();
         let name = self.name.clone();
         let hook = self.hook.clone();
         let after = self.cursor.place;
-        let read =
-            move || events::pending(hooks.consensus.registry(), &hooks.documents, (&name, &hook), after, applied);
+        let read = move || events::pending(hooks.consensus.registry(), &hooks.documents, &name, &hook, after, applied);
         Ok(blocking(read).await??)
     }
 
+    /// Records a gap, and moves the cursor past it, if the history has forgotten changes that the hook has not sent.
     fn note_gap(&mut self, floor: u64) {
-        let Place { revision, number } = self.cursor.place;
-        if self.cursor.place < Place::after(floor) {
-            let first = revision + u64::from(number == u32::MAX);
-            // While the receiver is down, the gap grows.
-            let first = self.cursor.gap.filter(|gap| gap.last + 1 == first).map_or(first, |gap| gap.first);
-            tracing::error!(hook = self.hook.name, first, last = floor, "a hook has fallen behind the history");
-            self.cursor.gap = Some(RevisionGap { first, last: floor, time_ms: self.hooks.consensus.now_ms() });
-            self.cursor.place = Place::after(floor);
-            self.save_within(SAVED_WITHIN);
+        if self.cursor.place >= Place::after(floor) {
+            return;
         }
+        let next = self.next_revision();
+        let first = match self.cursor.gap {
+            // While the receiver is down, the last gap grows.
+            Some(gap) if gap.last + 1 == next => gap.first,
+            _ => next,
+        };
+        tracing::error!(hook = self.hook.name, first, last = floor, "a hook has fallen behind the history");
+        self.cursor.gap = Some(RevisionGap { first, last: floor, time_ms: self.hooks.consensus.now_ms() });
+        self.cursor.place = Place::after(floor);
+        self.save_within(SAVED_WITHIN);
     }
 
-    /// Reports events that were lost with old versions of blocks. The cursor stays, because the other events are still there.
+    /// The first revision that the cursor has not passed completely.
+    fn next_revision(&self) -> u64 {
+        let place = self.cursor.place;
+        if place == Place::after(place.revision) { place.revision + 1 } else { place.revision }
+    }
+
+    /// Reports events that were lost with old versions of blocks. The cursor stays, because the other events are still
+    /// there.
     fn note_forgotten_blocks(&mut self, floor: u64) {
         let is_reported = self.cursor.gap.is_some_and(|gap| gap.last >= floor);
         if self.cursor.place >= Place::after(floor) || is_reported {
             return;
         }
-        let Place { revision, number } = self.cursor.place;
-        let first = revision + u64::from(number == u32::MAX);
+        let first = self.next_revision();
         tracing::error!(hook = self.hook.name, first, last = floor, "a hook has missed changes of blocks");
         self.cursor.gap = Some(RevisionGap { first, last: floor, time_ms: self.hooks.consensus.now_ms() });
         self.save_within(SAVED_WITHIN);
     }
 
-    /// Returns whether the receiver has accepted all events.
+    /// Sends the pending events in order. Returns whether the receiver has accepted all of them.
     async fn send_all(&mut self, sender: &Sender, pending: &Pending) -> anyhow::Result<bool> {
-        let done = pending.events.partition_point(|event| event.place <= self.cursor.place);
-        let mut events = pending.events[done..].iter().peekable();
+        let already_sent = pending.events.partition_point(|event| event.place <= self.cursor.place);
+        let mut events = pending.events[already_sent..].iter().peekable();
         if events.peek().is_none() {
-            self.pass(pending);
+            self.finish_batch(pending);
             return Ok(true);
         }
-        let origin = self.hooks.origin(&self.hook).await?;
+
+        let source = self.hooks.event_source(&self.hook).await?;
         while let Some(event) = events.next() {
-            let notification = Notification::new(self.hook.format, event, origin.id(event), &origin.registry);
+            let notification = Notification::new(self.hook.format, event, source.id(event), &source.registry);
             let mut sending = pin!(sender.send(&notification));
             let (sent, is_slow) = match timeout(SAVED_WITHIN, &mut sending).await {
                 Ok(sent) => (sent, false),
-                Err(_) => (tokio::join!(sending, self.report_waiting(event)).0, true),
+                Err(_) => {
+                    let (sent, ()) = tokio::join!(sending, self.report_waiting(event));
+                    (sent, true)
+                }
             };
             if let Err(undelivered) = sent {
                 self.stall(event, undelivered);
                 return Ok(false);
             }
+
             if self.cursor.stall.take().is_some() {
                 tracing::info!(hook = self.hook.name, "the receiver of a hook accepts events again");
             }
             self.cursor.place = event.place;
             self.backoff.reset();
-            let next = events.peek().copied().or(pending.has_more.then_some(event));
-            self.cursor.waiting_since_ms = next.map(|next| next.time.as_millis() as u64);
+            let waiting = match events.peek() {
+                Some(next) => Some(*next),
+                // The next batch has not been read yet, so this event stands in for its first event.
+                None if pending.has_more => Some(event),
+                None => None,
+            };
+            self.cursor.waiting_since_ms = waiting.map(|waiting| waiting.time.as_millis() as u64);
             self.save_within(SAVED_WITHIN);
-            // With a slow receiver, the batch may take long, and somebody may skip the rest.
-            if (self.save_if_due().await || is_slow) && events.peek().is_some() {
+
+            // With a slow receiver, the batch may take long, and an operator may skip the rest of it.
+            let was_save_due = self.save_if_due().await;
+            if (was_save_due || is_slow) && events.peek().is_some() {
                 return Ok(false);
             }
         }
-        self.pass(pending);
+        self.finish_batch(pending);
         Ok(true)
     }
 
-    /// Shows the lag while the receiver has not answered yet.
+    /// Stores that an event is waiting, so that the lag is visible while the receiver has not answered yet.
     async fn report_waiting(&mut self, event: &HookEvent) {
-        if self.cursor.waiting_since_ms.replace(event.time.as_millis() as u64).is_none() {
+        let was_waiting = self.cursor.waiting_since_ms.is_some();
+        self.cursor.waiting_since_ms = Some(event.time.as_millis() as u64);
+        if !was_waiting {
             self.save_within(Duration::ZERO);
         }
         self.save_if_due().await;
     }
 
-    /// Moves to the end of a batch that has no more events.
-    fn pass(&mut self, pending: &Pending) {
+    /// Moves the cursor to the end of a batch that has no more events to send.
+    fn finish_batch(&mut self, pending: &Pending) {
         self.cursor.place = self.cursor.place.max(pending.end);
         // The filters may no longer include the event that was waiting.
         if !pending.has_more && self.cursor.waiting_since_ms.take().is_some() {
@@ -207,14 +240,15 @@ impl Delivery {
         }
         if pending.has_changes {
             let history = Duration::from_millis(self.hooks.consensus.rules().history_ms());
-            self.save_within(PASSED_SAVED_WITHIN.min(history / 4));
+            self.save_within(SKIPPED_SAVED_WITHIN.min(history / 4));
         }
     }
 
+    /// Records that the receiver has not accepted an event, and schedules the retry.
     fn stall(&mut self, event: &HookEvent, Undelivered { reason, retry_after }: Undelivered) {
-        let asked = retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
-        let reason = if asked > PAUSE_MAX {
-            format!("{reason} (retried after {} because of Retry-After)", duration(asked))
+        let requested_pause = retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
+        let reason = if requested_pause > PAUSE_MAX {
+            format!("{reason} (retried after {} because of Retry-After)", duration(requested_pause))
         } else {
             reason
         };
@@ -230,15 +264,16 @@ impl Delivery {
         let since_ms = before.map_or(self.hooks.consensus.now_ms(), |before| before.since_ms);
         self.cursor.stall = Some(Stall { place: event.place, since_ms, reason });
         self.cursor.waiting_since_ms = Some(event.time.as_millis() as u64);
-        self.retry_at = Instant::now() + self.backoff.advance().max(asked);
+        self.retry_at = Instant::now() + self.backoff.advance().max(requested_pause);
     }
 
+    /// Schedules the cursor to be stored after `time`, unless it is scheduled for earlier.
     fn save_within(&mut self, time: Duration) {
         let at = Instant::now() + time;
         self.save_at = Some(self.save_at.map_or(at, |earlier| earlier.min(at)));
     }
 
-    /// Returns whether it was due. Without a quorum, the cursor is stored later.
+    /// Stores the cursor if that is due, and returns whether it was due. Without a quorum, the cursor is stored later.
     async fn save_if_due(&mut self) -> bool {
         let is_due = self.save_at.take_if(|at| *at <= Instant::now()).is_some();
         if is_due {

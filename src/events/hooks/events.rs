@@ -22,7 +22,7 @@ pub(super) struct HookEvent {
     pub(super) kind: EventType,
     pub(super) about: About,
     pub(super) actor: String,
-    /// Since the Unix epoch.
+    /// When the change was made, as the time since the Unix epoch.
     pub(super) time: Duration,
     pub(super) provenance: Provenance,
 }
@@ -30,26 +30,27 @@ pub(super) struct HookEvent {
 /// What an event concerns.
 #[derive(Debug, Clone)]
 pub(super) enum About {
-    /// `digest` is `None` if the tag was deleted, and `previous` if it is new.
+    /// A change of a tag. `digest` is `None` if the tag was deleted, and `previous` is `None` if the tag is new.
     Tag { repository: RepositoryName, tag: Tag, digest: Option<Digest>, previous: Option<Digest> },
-    /// `block` is `None` if it was lifted.
+    /// A change of a block. `block` is `None` if the block was lifted.
     Block { name: String, block: Option<Box<Block>> },
 }
 
 impl HookEvent {
-    /// A copied change is announced under the account that has first made it.
+    /// Creates an event. A copied change is reported under the account that originally made it.
     fn new(place: Place, kind: EventType, about: About, actor: &str, time_ms: u64, provenance: Provenance) -> Self {
         let actor = actor::original(actor).to_owned();
         Self { place, kind, about, actor, time: Duration::from_millis(time_ms), provenance }
     }
 
-    /// Whether a hook wants it. Without settings, no repository belongs to the cache.
+    /// Whether the event passes the filters of a hook. Without `settings`, no repository counts as cached.
     fn passes(&self, hook: &Hook, settings: Option<&Settings>) -> bool {
         let is_covered = match &self.about {
             About::Tag { repository, tag, .. } => {
-                let mut upstreams = settings.iter().flat_map(|settings| settings.upstreams.iter());
-                hook.covers(repository, tag)
-                    && (hook.includes_cache || !upstreams.any(|upstream| upstream.remote(repository).is_some()))
+                let is_cached = |settings: &Settings| {
+                    settings.upstreams.iter().any(|upstream| upstream.remote(repository).is_some())
+                };
+                hook.covers(repository, tag) && (hook.includes_cache || !settings.is_some_and(is_cached))
             }
             About::Block { .. } => true,
         };
@@ -62,11 +63,21 @@ impl HookEvent {
     }
 }
 
-/// The earlier versions of a document, with the revisions at which each was in force. `None` stands for one that is deleted,
-/// unreadable or forgotten.
-struct Superseded<T>(Vec<(Range<u64>, Option<T>)>);
+/// The earlier versions of a document.
+struct Superseded<T> {
+    versions: Vec<SupersededVersion<T>>,
+}
+
+/// A version of a document that a newer version has replaced.
+struct SupersededVersion<T> {
+    /// The revisions at which the version was in force.
+    revisions: Range<u64>,
+    /// `None` if the document was deleted, or if the version is unreadable or forgotten.
+    content: Option<T>,
+}
 
 impl<T> Superseded<T> {
+    /// Reads the earlier versions of a document that were in force at any of `revisions`.
     fn read(
         registry: &Registry,
         name: &DocumentName,
@@ -76,19 +87,22 @@ impl<T> Superseded<T> {
         let mut versions = Vec::new();
         let mut until = registry.document_version(name, None)?.map_or(0, |(began, _)| began);
         while until > revisions.start {
-            let version = registry.document_version(name, Some(until))?;
-            let (began, text) = version.map_or((0, None), |(began, version)| (began, version.text));
+            let (began, text) = match registry.document_version(name, Some(until))? {
+                Some((began, version)) => (began, version.text),
+                None => (0, None),
+            };
             if began < revisions.end {
-                versions.push((began..until, text.as_deref().and_then(parse)));
+                let content = text.as_deref().and_then(parse);
+                versions.push(SupersededVersion { revisions: began..until, content });
             }
             until = began;
         }
-        Ok(Self(versions))
+        Ok(Self { versions })
     }
 
-    /// `None` if the current version was in force already.
-    fn at(&self, revision: u64) -> Option<Option<&T>> {
-        self.0.iter().find(|(revisions, _)| revisions.contains(&revision)).map(|(_, content)| content.as_ref())
+    /// The version that was in force at a revision; `None` if that is the current version.
+    fn at(&self, revision: u64) -> Option<&SupersededVersion<T>> {
+        self.versions.iter().find(|version| version.revisions.contains(&revision))
     }
 }
 
@@ -97,11 +111,11 @@ pub(super) struct Pending {
     /// The stored cursor; `None` if the hook has been deleted.
     pub(super) stored: Option<Cursor>,
     pub(super) events: Vec<HookEvent>,
-    /// There are no other events up to here.
+    /// The place up to which `events` is complete.
     pub(super) end: Place,
-    /// Whether there were any changes, wanted or not.
+    /// Whether there were any changes, including changes that the hook does not want.
     pub(super) has_changes: bool,
-    /// Whether further changes follow.
+    /// Whether further changes follow after `end`.
     pub(super) has_more: bool,
     /// The changes up to this revision have been forgotten.
     pub(super) floor: u64,
@@ -109,11 +123,13 @@ pub(super) struct Pending {
     pub(super) blocks_floor: u64,
 }
 
-/// The events after a place, or after the stored cursor if that is further. `applied` must have been applied. Does blocking I/O.
+/// Reads the events of a hook that follow `after`, or that follow the stored cursor if that is further ahead. This node
+/// must have applied the revision `applied`. Does blocking I/O.
 pub(super) fn pending(
     registry: &Registry,
     documents: &InForce,
-    (name, hook): (&DocumentName, &Hook),
+    name: &DocumentName,
+    hook: &Hook,
     after: Place,
     applied: u64,
 ) -> Result<Pending, StorageError> {
@@ -121,48 +137,60 @@ pub(super) fn pending(
     let after = stored.as_ref().map_or(after, |stored| after.max(stored.place));
     let mut changes = registry.changes(after, BATCH_MAX)?;
     changes.retain(|(place, _)| place.revision <= applied);
-    let last = changes.last().map(|(place, _)| *place).filter(|_| changes.len() == BATCH_MAX);
-    let end = last.unwrap_or(Place::after(applied)).max(after);
+    let has_more = changes.len() == BATCH_MAX;
+    let end = match changes.last() {
+        Some((last, _)) if has_more => after.max(*last),
+        _ => after.max(Place::after(applied)),
+    };
+
     let has_blocks = Place::after(registry.kind_revision(DocumentKind::Block)?) > after;
     let has_changes = has_blocks || !changes.is_empty();
-    let mut events = if has_blocks { of_blocks(registry, after, end)? } else { Vec::new() };
+    let mut events = if has_blocks { block_events(registry, after, end)? } else { Vec::new() };
     for (place, Change { what, repository, tag, digest, previous, actor, time_ms, notes }) in changes {
         let Some(tag) = tag else { continue };
         let kind = if what == Changed::TagPut { EventType::TagPut } else { EventType::TagDelete };
         let about = About::Tag { repository, tag, digest, previous };
         events.push(HookEvent::new(place, kind, about, &actor, time_ms, notes.provenance));
     }
+
     events.retain(|event| event.passes(hook, None));
     if !events.is_empty() {
-        // What an event is follows from the documents of its time. Otherwise, a new upstream would drop a push that is waiting,
-        // and a wider filter would send whatever lies behind the stored cursor.
+        // Each event is also judged by the documents that were in force at its revision. Otherwise, a new upstream
+        // would drop a push that is waiting, and a wider filter would send old changes that follow the stored cursor.
         let revisions = after.revision..end.revision + 1;
-        let hooks = Superseded::read(registry, name, &revisions, |text| Hook::parse(text).ok())?;
-        let settings = DocumentName::default_of(DocumentKind::Settings);
-        let settings = Superseded::read(registry, &settings, &revisions, |text| Settings::parse(text).ok())?;
-        let current = documents.settings(registry).ok();
+        let earlier_hooks = Superseded::read(registry, name, &revisions, |text| Hook::parse(text).ok())?;
+        let settings_name = DocumentName::default_of(DocumentKind::Settings);
+        let earlier_settings =
+            Superseded::read(registry, &settings_name, &revisions, |text| Settings::parse(text).ok())?;
+        let current_settings = documents.settings(registry).ok();
         events.retain(|event| {
-            let then = settings.at(event.place.revision).unwrap_or(current.as_deref());
-            event.passes(hook, then)
-                && hooks.at(event.place.revision).flatten().is_none_or(|hook| event.passes(hook, then))
+            let settings = match earlier_settings.at(event.place.revision) {
+                Some(version) => version.content.as_ref(),
+                None => current_settings.as_deref(),
+            };
+            let earlier_hook = earlier_hooks.at(event.place.revision).and_then(|version| version.content.as_ref());
+            event.passes(hook, settings) && earlier_hook.is_none_or(|earlier| event.passes(earlier, settings))
         });
     }
     events.sort_by_key(|event| event.place);
-    // Read last, because changes may have been forgotten in the meantime.
+
+    // The floors are read last, because changes may have been forgotten in the meantime.
     let floor = registry.changes_floor()?;
     let wants_blocks = hook.events.contains(&EventType::BlockPut) || hook.events.contains(&EventType::BlockDelete);
     let blocks_floor = if wants_blocks { registry.blocks_floor()? } else { 0 };
-    Ok(Pending { stored, events, end, has_changes, has_more: last.is_some(), floor, blocks_floor })
+    Ok(Pending { stored, events, end, has_changes, has_more, floor, blocks_floor })
 }
 
-/// The changes of blocks between two places. Their revisions change no tags, so they are numbered from 0, by name.
-fn of_blocks(registry: &Registry, after: Place, end: Place) -> Result<Vec<HookEvent>, StorageError> {
+/// Reads the changes of blocks between two places. A revision that changes blocks changes no tags, so its events are
+/// numbered from 0, in the order of the blocks' names.
+fn block_events(registry: &Registry, after: Place, end: Place) -> Result<Vec<HookEvent>, StorageError> {
     let mut events: Vec<HookEvent> = Vec::new();
     for name in registry.document_names()?.into_iter().filter(|name| name.kind() == DocumentKind::Block) {
         let mut before = end.revision.checked_add(1);
-        while let Some((revision, DocumentVersion { text, time_ms, actor, provenance })) =
-            registry.document_version(&name, before)?.filter(|(revision, _)| Place::after(*revision) > after)
+        while let Some((revision, version)) = registry.document_version(&name, before)?
+            && Place::after(revision) > after
         {
+            let DocumentVersion { text, time_ms, actor, provenance } = version;
             before = Some(revision);
             let number = events.iter().filter(|event| event.place.revision == revision).count() as u32;
             let kind = if text.is_some() { EventType::BlockPut } else { EventType::BlockDelete };

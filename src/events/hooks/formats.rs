@@ -9,25 +9,25 @@ use crate::values::timestamp::rfc3339;
 
 /// A request, before it is signed.
 pub(super) struct Notification {
-    /// The same for each attempt and for the copies of the event at other sites, and for no other event.
+    /// Identifies the event. The id is the same in each attempt, and for the copies of the event at other sites.
     pub(super) id: String,
     pub(super) content_type: &'static str,
     pub(super) body: String,
 }
 
 impl Notification {
-    /// `registry` is the beginning of the names of images.
+    /// Formats an event. `registry` is the name of the registry, with which the names of its images begin.
     pub(super) fn new(format: HookFormat, event: &HookEvent, id: String, registry: &str) -> Self {
         let (content_type, body) = match format {
             HookFormat::CloudEvents => ("application/cloudevents+json", cloud_event(event, &id, registry)),
             HookFormat::Harbor => ("application/json", harbor(event, registry)),
-            HookFormat::Slack => ("application/json", json!({ "text": sentence(event, registry) })),
+            HookFormat::Slack => ("application/json", json!({ "text": chat_message(event, registry) })),
         };
         Self { id, content_type, body: body.to_string() }
     }
 }
 
-/// The structured mode of CloudEvents 1.0.
+/// Formats an event in the structured mode of CloudEvents 1.0.
 fn cloud_event(event: &HookEvent, id: &str, registry: &str) -> Value {
     let revision = event.place.revision;
     let actor = &event.actor;
@@ -35,30 +35,41 @@ fn cloud_event(event: &HookEvent, id: &str, registry: &str) -> Value {
         About::Tag { repository, tag, digest, previous } => (
             format!("{repository}:{tag}"),
             json!({
-                "revision": revision, "actor": actor, "image": format!("{registry}/{repository}:{tag}"),
-                "repository": repository, "tag": tag,
-                "digest": digest.map(|digest| digest.to_string()), "previous": previous.map(|digest| digest.to_string()),
+                "revision": revision,
+                "actor": actor,
+                "image": format!("{registry}/{repository}:{tag}"),
+                "repository": repository,
+                "tag": tag,
+                "digest": digest.map(|digest| digest.to_string()),
+                "previous": previous.map(|digest| digest.to_string()),
             }),
         ),
         About::Block { name, block } => {
             let mut data = json!({"revision": revision, "actor": actor, "block": name});
             if let Some(block) = block {
-                (data["image"], data["reason"]) = (json!(block.image), json!(block.reason));
+                data["image"] = json!(block.image);
+                data["reason"] = json!(block.reason);
                 data["digests"] = block.digests.iter().map(ToString::to_string).collect();
             }
             (format!("block/{name}"), data)
         }
     };
     json!({
-        "specversion": "1.0", "id": id, "source": format!("//{registry}"),
-        "type": format!("dev.flotilla.{}", json!(event.kind).as_str().unwrap_or_default()), "subject": subject,
-        "time": rfc3339(event.time.as_millis() as u64), "datacontenttype": "application/json", "data": data,
+        "specversion": "1.0",
+        "id": id,
+        "source": format!("//{registry}"),
+        "type": format!("dev.flotilla.{}", json!(event.kind).as_str().unwrap_or_default()),
+        "subject": subject,
+        "time": rfc3339(event.time.as_millis() as u64),
+        "datacontenttype": "application/json",
+        "data": data,
     })
 }
 
-/// One tag in each request, because Argo CD Image Updater only reads the first. Keel takes the tag from the URL.
+/// Formats an event as Harbor does. Each request has one tag, because Argo CD Image Updater only reads the first. Keel
+/// takes the tag from the URL.
 fn harbor(event: &HookEvent, registry: &str) -> Value {
-    // The document of such a hook cannot ask for blocks.
+    // A hook with this format cannot ask for the events of blocks.
     let About::Tag { repository, tag, digest, previous } = &event.about else { return Value::Null };
     let (namespace, name) = repository.as_str().split_once('/').unwrap_or(("", repository.as_str()));
     json!({
@@ -67,7 +78,8 @@ fn harbor(event: &HookEvent, registry: &str) -> Value {
         "operator": event.actor,
         "event_data": {
             "resources": [{
-                "digest": digest.or(*previous).map(|digest| digest.to_string()), "tag": tag,
+                "digest": digest.or(*previous).map(|digest| digest.to_string()),
+                "tag": tag,
                 "resource_url": format!("{registry}/{repository}:{tag}"),
             }],
             "repository": {"name": name, "namespace": namespace, "repo_full_name": repository},
@@ -75,8 +87,8 @@ fn harbor(event: &HookEvent, registry: &str) -> Value {
     })
 }
 
-/// The message for a chat. Every part that somebody could choose goes through [`code_span`].
-fn sentence(event: &HookEvent, registry: &str) -> String {
+/// Formats an event as a chat message. Every part that a user could choose goes through [`code_span`].
+fn chat_message(event: &HookEvent, registry: &str) -> String {
     let what = match &event.about {
         About::Tag { repository, tag, digest, previous } => {
             let image = code_span(&format!("{registry}/{repository}:{tag}"));
@@ -94,8 +106,8 @@ fn sentence(event: &HookEvent, registry: &str) -> String {
     if event.actor.is_empty() { what } else { format!("{what} by {}", code_span(&event.actor)) }
 }
 
-/// Keeps a text from acting in a chat. Outside of code, Mattermost makes a link of `[a](b)`, and calls everybody for
-/// `@channel`. Slack does that for `<!channel>`, even in code.
+/// Quotes a text as code, so that a chat does not interpret it. Outside of code, Mattermost turns `[a](b)` into a link,
+/// and notifies everybody for `@channel`. Slack notifies everybody for `<!channel>`, even in code.
 fn code_span(text: &str) -> String {
     let text = escape::line(text).replace('`', r"\u0060");
     format!("`{}`", text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"))

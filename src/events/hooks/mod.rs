@@ -1,5 +1,5 @@
-//! Hooks post the events of the registry to other programs. The leader sends them, and the position of each hook is in the
-//! replicated state (ADR 0022).
+//! Hooks post the events of the registry to other programs. The leader sends them, and the position of each hook is in
+//! the replicated state (ADR 0022).
 //!
 //! Trace: [`events`] reads the state → [`delivery`] keeps the order → [`formats`] → [`sender`].
 
@@ -41,18 +41,20 @@ pub(crate) struct Hooks {
     documents: InForce,
     config: Arc<Config>,
     supervisor: Supervisor,
-    /// All hooks together read the state on one thread, however many there are.
+    /// Has one permit, so that all hooks together use one thread to read the state, however many hooks there are.
     reading: Arc<Semaphore>,
 }
 
 /// What all notifications of a hook say about this registry.
 struct EventSource {
     cluster: Uuid,
+    /// The name of the registry, with which the names of its images begin.
     registry: String,
 }
 
 impl EventSource {
-    /// Revisions begin anew after a restore, and Standard Webhooks allows no dot. A copy has the id of its original.
+    /// The id of an event. It includes the id of the cluster, because revisions begin anew after a restore, and has no
+    /// dot, which Standard Webhooks forbids. A copied event has the id of its original.
     fn id(&self, event: &HookEvent) -> String {
         let (cluster, Place { revision, number }) = match event.provenance {
             Provenance::Copied(original) => (original.site, original.place),
@@ -63,7 +65,7 @@ impl EventSource {
 }
 
 impl Hooks {
-    /// Nothing is sent until [`Hooks::start`].
+    /// Creates the hooks of a node. Nothing is sent until [`Hooks::start`] is called.
     pub(crate) fn new(consensus: Consensus, peers: PeerClient, documents: InForce, config: Arc<Config>) -> Self {
         let supervisor = Supervisor::new(consensus.clone(), peers);
         Self { consensus, documents, config, supervisor, reading: Arc::new(Semaphore::new(1)) }
@@ -78,7 +80,7 @@ impl Hooks {
         });
     }
 
-    /// Knows which hooks cannot run.
+    /// The supervisor, which knows which hooks cannot run.
     pub(crate) fn supervisor(&self) -> &Supervisor {
         &self.supervisor
     }
@@ -87,12 +89,14 @@ impl Hooks {
     pub(crate) fn statuses(&self) -> Result<Vec<HookStatus>, StorageError> {
         let registry = self.consensus.registry();
         let now_ms = self.consensus.now_ms();
-        let hooks = self.documents.hooks(registry)?.into_iter();
-        let status = |name: DocumentName| {
+        let mut statuses = Vec::new();
+        for (name, _) in self.documents.hooks(registry)? {
             let failure = self.supervisor.failure(&name);
-            Ok(registry.cursor(&name)?.map(|cursor| HookStatus::new(name.name(), &cursor, failure, now_ms)))
-        };
-        hooks.filter_map(|(name, _)| status(name).transpose()).collect()
+            if let Some(cursor) = registry.cursor(&name)? {
+                statuses.push(HookStatus::new(name.name(), &cursor, failure, now_ms));
+            }
+        }
+        Ok(statuses)
     }
 
     /// The problems of all hooks. Does blocking I/O.
@@ -113,13 +117,15 @@ impl Hooks {
     pub(crate) fn find(&self, name: &DocumentName) -> Result<Option<(Arc<Hook>, Cursor)>, StorageError> {
         let registry = self.consensus.registry();
         let hook = self.documents.hooks(registry)?.into_iter().find(|(other, _)| other == name);
-        Ok(hook.map(|(_, hook)| hook.content).zip(registry.cursor(name)?))
+        let hook = hook.map(|(_, versioned)| versioned.content);
+        let cursor = registry.cursor(name)?;
+        Ok(hook.zip(cursor))
     }
 
-    /// Sends an invented push of `flotilla/test:test` from this node.
+    /// Sends a test event from this node: a made-up push of `flotilla/test:test`.
     ///
     /// # Errors
-    /// Why the receiver has not accepted it.
+    /// Fails with the reason if the receiver does not accept the event.
     pub(crate) async fn test(&self, hook: Arc<Hook>, actor: String) -> anyhow::Result<()> {
         let repository = "flotilla/test".parse()?;
         let tag = "test".parse()?;
@@ -133,21 +139,27 @@ impl Hooks {
             provenance: Provenance::Own,
         };
         let id = format!("test_{}", Uuid::new_v4().simple());
-        let origin = self.origin(&hook).await?;
-        let notification = Notification::new(hook.format, &event, id, &origin.registry);
-        let sent = Sender::new(hook, &self.config.secrets_dir).await?.send(&notification).await;
-        sent.map_err(|undelivered| anyhow::anyhow!(undelivered.reason))
+        let source = self.event_source(&hook).await?;
+        let notification = Notification::new(hook.format, &event, id, &source.registry);
+        let sender = Sender::new(hook, &self.config.secrets_dir).await?;
+        sender.send(&notification).await.map_err(|undelivered| anyhow::anyhow!(undelivered.reason))
     }
 
-    async fn origin(&self, hook: &Hook) -> anyhow::Result<EventSource> {
+    /// Describes this registry for a hook. The registry's name comes from the hook, or else from the settings, or else
+    /// from the URL of this node.
+    async fn event_source(&self, hook: &Hook) -> anyhow::Result<EventSource> {
         let hooks = self.clone();
-        let named = hook.registry.clone();
+        let name_in_hook = hook.registry.clone();
         let read = move || {
             let state = hooks.consensus.registry();
-            let listed = || hooks.documents.settings(state).ok()?.registry_names.first().cloned();
-            let own = || hooks.config.advertise_url.rsplit("://").next().unwrap_or_default().trim_end_matches('/');
-            let registry = named.or_else(listed).unwrap_or_else(|| own().to_owned());
-            Ok(EventSource { cluster: state.cluster_id()?.context("the cluster has no id")?, registry })
+            let name_in_settings = || hooks.documents.settings(state).ok()?.registry_names.first().cloned();
+            let name_in_url = || {
+                let without_scheme = hooks.config.advertise_url.rsplit("://").next().unwrap_or_default();
+                without_scheme.trim_end_matches('/').to_owned()
+            };
+            let registry = name_in_hook.or_else(name_in_settings).unwrap_or_else(name_in_url);
+            let cluster = state.cluster_id()?.context("the cluster has no id")?;
+            Ok(EventSource { cluster, registry })
         };
         blocking(read).await?
     }

@@ -25,15 +25,15 @@ use crate::values::timestamp::now;
 use crate::values::{text, url};
 
 /// How long a receiver may take for one request.
-const REQUEST_LIMIT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How much of a response is read, in bytes.
 const RESPONSE_MAX: usize = 16 << 10;
 
-/// How many characters of a refusal are shown.
+/// How many characters of an error response are shown.
 const EXCERPT_MAX: usize = 100;
 
-/// The shortest part of a URL or a header that is hidden in an excerpt, in bytes. Shorter ones are ordinary words.
+/// The shortest part of a URL or a header that is hidden in an excerpt, in bytes. Shorter parts are ordinary words.
 const HIDDEN_MIN: usize = 6;
 
 /// The shortest key that Standard Webhooks allows, in bytes.
@@ -43,18 +43,18 @@ const KEY_MIN: usize = 24;
 pub(super) struct Sender {
     hook: Arc<Hook>,
     /// The directory with the files that hooks name.
-    secrets: PathBuf,
+    secrets_dir: PathBuf,
     http: reqwest::Client,
 }
 
-/// Why a receiver has not accepted a request. The reason has no secret.
+/// Why a receiver has not accepted a request. The reason contains no secret.
 #[derive(Debug)]
 pub(super) struct Undelivered {
     pub(super) reason: String,
     pub(super) retry_after: Option<Duration>,
 }
 
-/// What the files of a hook contain.
+/// The URL and the credentials of a hook, as read from its document and its files.
 struct Secrets {
     url: Url,
     authorization: Option<String>,
@@ -62,27 +62,31 @@ struct Secrets {
 }
 
 impl Sender {
+    /// Creates the HTTP client for a hook.
+    ///
     /// # Errors
-    /// The `ca` of the hook is invalid.
+    /// Fails if the `ca` of the hook is invalid.
     pub(super) async fn new(hook: Arc<Hook>, secrets_dir: &Path) -> anyhow::Result<Self> {
         let authorities = authorities::certificates(hook.ca.as_deref())?;
         let configure = |builder: ClientBuilder| {
-            builder.redirect(Policy::none()).dns_resolver(Arc::new(NoLinkLocal)).timeout(REQUEST_LIMIT)
+            builder.redirect(Policy::none()).dns_resolver(Arc::new(NoLinkLocal)).timeout(REQUEST_TIMEOUT)
         };
         let http = blocking(move || outgoing::client(authorities, configure)).await??;
-        Ok(Self { hook, secrets: secrets_dir.join("hooks"), http })
+        Ok(Self { hook, secrets_dir: secrets_dir.join("hooks"), http })
     }
 
-    /// Makes one attempt. The files are read for each, so a corrected one takes effect at once.
+    /// Makes one attempt to deliver a notification. The hook's files are read for each attempt, so a corrected file
+    /// takes effect at once.
     ///
     /// # Errors
-    /// The receiver has not answered with a status of 2xx.
+    /// Fails unless the receiver answers with a 2xx status.
     pub(super) async fn send(&self, notification: &Notification) -> Result<(), Undelivered> {
         let failed = |reason: String| Undelivered { reason, retry_after: None };
         let hook = self.hook.clone();
-        let folder = self.secrets.clone();
+        let folder = self.secrets_dir.clone();
         let secrets = blocking(move || Secrets::read(&hook, &folder)).await.map_err(anyhow::Error::from);
         let secrets = secrets.flatten().map_err(|error| failed(format!("{error:#}")))?;
+
         let Notification { id, content_type, body } = notification;
         let timestamp = now().as_secs();
         let mut request = self.http.post(secrets.url.clone()).header(CONTENT_TYPE, *content_type);
@@ -93,13 +97,15 @@ impl Sender {
         if let Some(authorization) = &secrets.authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
+
         let response = request.body(body.clone()).send().await;
         let response =
             response.map_err(|error| failed(outgoing::explain(&ConnectionFailure::of(&error.without_url()))))?;
         let status = response.status();
         let retry_after = retry_after(&response);
-        // Also after a success, or the connection could not be used again.
-        let excerpt = secrets.excerpt(&beginning(response).await);
+        // The body is read after a success as well, because the connection could not be reused otherwise.
+        let response_body = read_beginning(response).await;
+        let excerpt = secrets.excerpt(&response_body);
         let reason = match status.as_u16() {
             200..300 => return Ok(()),
             300..400 => format!("it answers {status}, but redirects are not followed: use the final URL"),
@@ -111,11 +117,12 @@ impl Sender {
 }
 
 impl Secrets {
-    /// Does blocking I/O.
+    /// Reads the files that a hook names from `folder`. Does blocking I/O.
     fn read(hook: &Hook, folder: &Path) -> anyhow::Result<Self> {
         fn parsed<T>(folder: &Path, name: &str, parse: fn(&str) -> Result<T, String>) -> anyhow::Result<T> {
             let file = folder.join(name);
-            parse(text::read(&file)?.trim()).map_err(|reason| anyhow!(reason)).context(file.display().to_string())
+            let content = text::read(&file)?;
+            parse(content.trim()).map_err(|reason| anyhow!(reason)).context(file.display().to_string())
         }
         let url = match &hook.destination {
             Destination::Url(url) => url.clone(),
@@ -126,14 +133,19 @@ impl Secrets {
         Ok(Self { url, authorization, key })
     }
 
-    /// The beginning of a response. Error pages often repeat the path or the token of a request.
+    /// The beginning of a response body, on one line and without secrets. Error pages often repeat the path or the
+    /// token of a request.
     fn excerpt(&self, body: &str) -> String {
-        let body = self.hidden().iter().fold(body.to_owned(), |body, secret| body.replace(secret, "***"));
-        body.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(EXCERPT_MAX).collect()
+        let mut redacted = body.to_owned();
+        for secret in &self.hidden() {
+            redacted = redacted.replace(secret, "***");
+        }
+        let words: Vec<&str> = redacted.split_whitespace().collect();
+        words.join(" ").chars().take(EXCERPT_MAX).collect()
     }
 
-    /// What an excerpt must not repeat, both as it is sent and as a receiver decodes it. The longest come first, because
-    /// they may contain others.
+    /// The texts that an excerpt must not repeat, both as they are sent and as a receiver decodes them. The longest
+    /// texts come first, because they may contain shorter ones.
     fn hidden(&self) -> Vec<String> {
         let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let mut hidden = Vec::new();
@@ -144,16 +156,21 @@ impl Secrets {
         }
         if let Some(authorization) = &self.authorization {
             hidden.extend(authorization.split(' ').map(str::to_owned));
-            logins.extend(decode_basic(authorization.as_bytes()).map(|(name, password)| format!("{name}:{password}")));
+            if let Some((name, password)) = decode_basic(authorization.as_bytes()) {
+                logins.push(format!("{name}:{password}"));
+            }
         }
         for part in self.url.as_str().split(['/', '?', '&', '=', ':', '@']) {
             hidden.extend([part.to_owned(), decoded(part)]);
         }
         hidden.extend(logins.iter().map(|login| STANDARD.encode(login)));
-        // Receivers escape the punctuation of Base64 in JSON, HTML and URLs, but not what is between it.
+
+        // Receivers escape the punctuation of Base64 in JSON, HTML and URLs, but not the pieces between the
+        // punctuation.
         let pieces = Vec::from_iter(hidden.iter().flat_map(|text| text.split(['+', '/', '='])).map(str::to_owned));
         hidden.extend(pieces);
         hidden.retain(|text| text.len() >= HIDDEN_MIN);
+
         // A password is secret however short it is.
         let passwords = logins.iter().filter_map(|login| login.split_once(':')).map(|(_, password)| password);
         hidden.extend(passwords.filter(|password| !password.is_empty()).map(str::to_owned));
@@ -163,28 +180,37 @@ impl Secrets {
 }
 
 fn header(text: &str) -> Result<String, String> {
-    let is_valid = !text.is_empty() && HeaderValue::from_str(text).is_ok();
-    is_valid.then(|| text.to_owned()).ok_or_else(|| "expected the value of a header, in one line".to_owned())
+    if text.is_empty() || HeaderValue::from_str(text).is_err() {
+        return Err("expected the value of a header, in one line".to_owned());
+    }
+    Ok(text.to_owned())
 }
 
 fn signing_key(text: &str) -> Result<hmac::Key, String> {
-    let key = STANDARD.decode(text.strip_prefix("whsec_").unwrap_or(text)).ok().filter(|key| key.len() >= KEY_MIN);
+    let encoded = text.strip_prefix("whsec_").unwrap_or(text);
+    let key = STANDARD.decode(encoded).ok().filter(|key| key.len() >= KEY_MIN);
     let key = key.ok_or("expected whsec_ and at least 24 bytes in Base64, as `openssl rand -base64 32` prints them")?;
     Ok(hmac::Key::new(hmac::HMAC_SHA256, &key))
 }
 
-/// See <https://www.standardwebhooks.com>.
+/// The value of the `webhook-signature` header, as <https://www.standardwebhooks.com> defines it.
 fn signature(key: &hmac::Key, id: &str, timestamp: u64, body: &str) -> String {
-    format!("v1,{}", STANDARD.encode(hmac::sign(key, format!("{id}.{timestamp}.{body}").as_bytes())))
+    let signed = format!("{id}.{timestamp}.{body}");
+    format!("v1,{}", STANDARD.encode(hmac::sign(key, signed.as_bytes())))
 }
 
+/// The pause that the `Retry-After` header asks for, which is either a number of seconds or a date.
 fn retry_after(response: &Response) -> Option<Duration> {
     let value = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
-    let until = || SystemTime::from(value.parse::<HttpDate>().ok()?).duration_since(SystemTime::now()).ok();
-    value.parse().ok().map(Duration::from_secs).or_else(until)
+    if let Ok(seconds) = value.parse::<u64>() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let date = value.parse::<HttpDate>().ok()?;
+    SystemTime::from(date).duration_since(SystemTime::now()).ok()
 }
 
-async fn beginning(mut response: Response) -> String {
+/// Reads a response body until it ends, fails, or has reached [`RESPONSE_MAX`] bytes.
+async fn read_beginning(mut response: Response) -> String {
     let mut body = Vec::new();
     while body.len() < RESPONSE_MAX
         && let Ok(Some(piece)) = response.chunk().await

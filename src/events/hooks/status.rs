@@ -1,4 +1,4 @@
-//! What the cursors of hooks and their supervisor say about them. Every node shows the same.
+//! The status of each hook, from its cursor and its supervisor. Every node shows the same status.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::peers::supervisor::WorkerFailure;
 use crate::process::problems::{Problem, ProblemKind};
 use crate::values::timestamp::{duration, rfc3339};
 
-/// A receiver that restarts is no problem. One that fails for this long is.
+/// How long a hook must fail before that is a problem. The restart of a receiver is not a problem.
 const FAILS_AFTER: Duration = Duration::from_secs(10);
 
-/// A receiver that is slower than the events is a problem from this lag on.
+/// The lag from which a receiver that cannot keep up with the events is a problem.
 const LAGS_AFTER: Duration = Duration::from_secs(5 * 60);
 
 /// How long lost events are reported.
@@ -59,13 +59,13 @@ pub(crate) struct HookGap {
 
 impl HookStatus {
     pub(super) fn new(name: &str, cursor: &Cursor, worker: Option<WorkerFailure>, now_ms: u64) -> Self {
-        let is_recent = |gap: &RevisionGap| passed(gap.time_ms, now_ms) < GAP_REPORTED_FOR;
+        let is_recent = |gap: &RevisionGap| elapsed(gap.time_ms, now_ms) < GAP_REPORTED_FOR;
         // A worker that does not run cannot tell whether events are waiting.
         let failing_since_ms = worker.as_ref().map(|failure| failure.since_ms);
         let waiting_since_ms = cursor.waiting_since_ms.into_iter().chain(failing_since_ms).min();
         Self {
             name: name.to_owned(),
-            lag_seconds: waiting_since_ms.map_or(0, |since_ms| passed(since_ms, now_ms).as_secs()),
+            lag_seconds: waiting_since_ms.map_or(0, |since_ms| elapsed(since_ms, now_ms).as_secs()),
             failure: cursor.stall.as_ref().map(|stall| HookFailure {
                 event: stall.place.to_string(),
                 since: rfc3339(stall.since_ms),
@@ -76,53 +76,68 @@ impl HookStatus {
         }
     }
 
-    /// The lag, for people.
+    /// The lag, formatted for people.
     pub(crate) fn lag(&self) -> String {
         if self.lag_seconds == 0 { "none".to_owned() } else { duration(Duration::from_secs(self.lag_seconds)) }
     }
 
-    /// What is wrong; empty if nothing is.
+    /// Describes what is wrong with the hook; empty if nothing is.
     pub(crate) fn trouble(&self) -> String {
-        let failure = self.failure.as_ref().map(|failure| format!("event {}: {}", failure.event, failure.reason));
-        let gap = self.gap.as_ref().map(|gap| format!("lost the events of revisions {} to {}", gap.first, gap.last));
-        let error = self.error.as_ref().map(|error| format!("cannot run: {error}"));
-        error.into_iter().chain(failure).chain(gap).collect::<Vec<_>>().join("; ")
+        let mut troubles = Vec::new();
+        if let Some(error) = &self.error {
+            troubles.push(format!("cannot run: {error}"));
+        }
+        if let Some(failure) = &self.failure {
+            troubles.push(format!("event {}: {}", failure.event, failure.reason));
+        }
+        if let Some(gap) = &self.gap {
+            troubles.push(format!("lost the events of revisions {} to {}", gap.first, gap.last));
+        }
+        troubles.join("; ")
     }
 
     pub(super) fn problems(&self) -> Vec<Problem> {
+        self.delivery_problem().into_iter().chain(self.gap_problem()).collect()
+    }
+
+    /// The problem that the hook fails or lags, if that has lasted for long enough.
+    fn delivery_problem(&self) -> Option<Problem> {
         let name = &self.name;
         let lag = Duration::from_secs(self.lag_seconds);
-        let late = match (&self.error, &self.failure) {
-            (Some(error), _) if lag >= FAILS_AFTER => Some((
+        let (message, remedy) = match (&self.error, &self.failure) {
+            (Some(error), _) if lag >= FAILS_AFTER => (
                 format!("the hook {name} cannot run: {error}"),
                 "Fix the cause on the leader, or correct the hook. It keeps trying, and its events wait".to_owned(),
-            )),
-            (_, Some(HookFailure { event, reason, .. })) if lag >= FAILS_AFTER => Some((
+            ),
+            (_, Some(HookFailure { event, reason, .. })) if lag >= FAILS_AFTER => (
                 format!("the hook {name} cannot deliver event {event}: {reason}"),
                 format!(
                     "Check the receiver, and compare it with `flotilla get hook/{name}`. The event is retried, unless you \
                      drop it with `flotilla hook skip {name}`"
                 ),
-            )),
-            _ if lag >= LAGS_AFTER => Some((
+            ),
+            _ if lag >= LAGS_AFTER => (
                 format!("the hook {name} is more than five minutes behind"),
                 "Make the receiver answer sooner, or narrow the filters of the hook".to_owned(),
-            )),
-            _ => None,
+            ),
+            _ => return None,
         };
-        let lost = self.gap.as_ref().map(|HookGap { first, last }| {
-            let message = format!(
-                "the hook {name} has missed the events of revisions {first} to {last}, or some of them, because they are no longer kept"
-            );
-            let remedy = "Let the receiver compare its state with the registry. This is reported for a day";
-            Problem::new(ProblemKind::HookGap, name, message, remedy)
-        });
-        let late = late.map(|(message, remedy)| Problem::new(ProblemKind::HookFailing, name, message, remedy));
-        late.into_iter().chain(lost).collect()
+        Some(Problem::new(ProblemKind::HookFailing, name, message, remedy))
+    }
+
+    /// The problem that the hook has recently lost events.
+    fn gap_problem(&self) -> Option<Problem> {
+        let name = &self.name;
+        let HookGap { first, last } = self.gap.as_ref()?;
+        let message = format!(
+            "the hook {name} has missed the events of revisions {first} to {last}, or some of them, because they are no longer kept"
+        );
+        let remedy = "Let the receiver compare its state with the registry. This is reported for a day";
+        Some(Problem::new(ProblemKind::HookGap, name, message, remedy))
     }
 }
 
-fn passed(since_ms: u64, now_ms: u64) -> Duration {
+fn elapsed(since_ms: u64, now_ms: u64) -> Duration {
     Duration::from_millis(now_ms.saturating_sub(since_ms))
 }
 

@@ -37,17 +37,17 @@ pub(crate) struct EventData {
     time: String,
 }
 
-/// An event that is ready to be sent. It is serialized only once for all watchers.
+/// An event that is ready to be sent. Each event is serialized only once for all watchers.
 pub(crate) struct Message {
     pub(crate) place: Place,
     pub(crate) repository: RepositoryName,
     content: MessageContent,
 }
 
-/// What a message says.
+/// The content of a [`Message`], in both forms in which watchers receive it.
 pub(crate) struct MessageContent {
     pub(crate) event: Event,
-    /// As a server-sent event.
+    /// The event, encoded as a server-sent event.
     pub(crate) text: Bytes,
 }
 
@@ -74,7 +74,7 @@ impl Message {
         Self { place, repository: change.repository, content: MessageContent { event, text } }
     }
 
-    /// What it says; `None` if the client may not pull from its repository.
+    /// The content of the message; `None` if the client may not pull from the message's repository.
     pub(crate) fn seen_by(&self, view: &View) -> Option<&MessageContent> {
         view.sees(&self.repository).then_some(&self.content)
     }

@@ -20,7 +20,7 @@ pub(crate) const BATCH_MAX: usize = 500;
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The pause after a storage error. Such an error also stops the node.
-const AFTER_ERROR: Duration = Duration::from_secs(1);
+const ERROR_PAUSE: Duration = Duration::from_secs(1);
 
 /// The source of changes for watchers. Cheap to clone.
 #[derive(Clone)]
@@ -32,9 +32,9 @@ pub(crate) struct Watches {
 impl Watches {
     /// Follows the applied log. The streams of watchers end when `stop` is cancelled.
     pub(crate) fn start(consensus: Consensus, tasks: &Tasks, stop: CancellationToken) -> Self {
-        let feed = Self { subscribers: Subscribers::default(), stop };
-        tasks.spawn("watchers", |task| feed.clone().follow(consensus, task));
-        feed
+        let watches = Self { subscribers: Subscribers::default(), stop };
+        tasks.spawn("watchers", |task| watches.clone().follow(consensus, task));
+        watches
     }
 
     /// Adds a watcher, which receives all matching changes from now on.
@@ -42,12 +42,12 @@ impl Watches {
         self.subscribers.subscribe(wanted)
     }
 
-    /// All changes up to this place have been sent to the watchers.
+    /// The place up to which all changes have been sent to the watchers.
     pub(crate) fn place(&self) -> Place {
         self.subscribers.place()
     }
 
-    /// Cancelled when the node stops.
+    /// The token that is cancelled when the node stops.
     pub(crate) fn stop(&self) -> &CancellationToken {
         &self.stop
     }
@@ -57,6 +57,7 @@ impl Watches {
         self.subscribers.watchers()
     }
 
+    /// Publishes changes as this node applies them. Never returns.
     async fn follow(self, consensus: Consensus, task: Task) {
         let mut place = Place::after(consensus.applied_index());
         let mut applied = place.revision;
@@ -68,26 +69,33 @@ impl Watches {
             applied = consensus.applied_index();
             if self.subscribers.skip_to(Place::after(applied)) {
                 place = Place::after(applied);
-            } else if let Err(error) = self.pass_on(&consensus, &mut place, Place::after(applied)).await {
+            } else if let Err(error) = self.publish_changes(&consensus, &mut place, Place::after(applied)).await {
                 task.report(Err(error));
-                tokio::time::sleep(AFTER_ERROR).await;
+                tokio::time::sleep(ERROR_PAUSE).await;
                 continue;
             }
             task.succeeded();
         }
     }
 
-    /// Sends the changes between two places, and possibly newer ones. Advances `place`.
-    async fn pass_on(&self, consensus: &Consensus, place: &mut Place, applied: Place) -> Result<(), StorageError> {
+    /// Sends the changes from `place` up to `applied`, and possibly newer changes. Advances `place`.
+    async fn publish_changes(
+        &self,
+        consensus: &Consensus,
+        place: &mut Place,
+        applied: Place,
+    ) -> Result<(), StorageError> {
         loop {
             let registry = consensus.registry().clone();
             let from = *place;
             // Read the floor after the changes, because some may have been deleted in the meantime.
             let read = move || {
-                Ok::<_, StorageError>((registry.changes(from, BATCH_MAX)?, Place::after(registry.history_floor()?)))
+                let changes = registry.changes(from, BATCH_MAX)?;
+                let floor = Place::after(registry.history_floor()?);
+                Ok::<_, StorageError>((changes, floor))
             };
             let (changes, floor) = blocking(read).await??;
-            let is_all = changes.len() < BATCH_MAX;
+            let is_last_batch = changes.len() < BATCH_MAX;
             if from < floor {
                 // The next changes have been deleted from the history, for example because the node was down for a long
                 // time.
@@ -97,9 +105,9 @@ impl Watches {
                 self.subscribers.publish(at, change);
                 *place = at;
             }
-            if is_all {
+            if is_last_batch {
                 *place = applied.max(*place);
-                self.subscribers.passed(*place);
+                self.subscribers.advance_to(*place);
                 return Ok(());
             }
         }

@@ -25,7 +25,7 @@ pub(crate) enum RepositoryFilter {
 }
 
 impl RepositoryFilter {
-    /// Parses a glob for repositories. Without wildcards, it is a name.
+    /// Parses a glob for repositories. A glob without wildcards is the name of one repository.
     pub(crate) fn parse(pattern: &str) -> Result<Self, String> {
         match pattern.parse() {
             Ok(name) => Ok(Self::Repository(name)),
@@ -44,14 +44,22 @@ impl RepositoryFilter {
 /// Watchers that asked for the same repositories, by their numbers.
 type Group = HashMap<u64, Sender<Arc<Message>>>;
 
+/// The watchers that asked for the same glob.
+struct PatternGroup {
+    glob: GlobMatcher,
+    group: Group,
+}
+
 #[derive(Default)]
 struct Subscriptions {
     /// All changes up to this place have been sent to the watchers.
     place: Place,
-    next: u64,
+    /// The number that the next watcher gets.
+    next_number: u64,
     watchers: usize,
     repositories: HashMap<RepositoryName, Group>,
-    patterns: HashMap<String, (GlobMatcher, Group)>,
+    /// The watchers that asked for a glob, by the text of the glob.
+    patterns: HashMap<String, PatternGroup>,
 }
 
 /// All watchers of this node. Cheap to clone.
@@ -63,13 +71,14 @@ impl Subscribers {
     pub(crate) fn subscribe(&self, wanted: RepositoryFilter) -> Subscription {
         let mut subscriptions = self.0.lock();
         let (sender, events) = mpsc::channel(EVENTS_MAX);
-        let number = subscriptions.next;
-        subscriptions.next += 1;
+        let number = subscriptions.next_number;
+        subscriptions.next_number += 1;
         subscriptions.watchers += 1;
         let group = match &wanted {
             RepositoryFilter::Repository(name) => subscriptions.repositories.entry(name.clone()).or_default(),
             RepositoryFilter::Pattern(text, glob) => {
-                &mut subscriptions.patterns.entry(text.clone()).or_insert_with(|| (glob.clone(), Group::new())).1
+                let new_pattern = || PatternGroup { glob: glob.clone(), group: Group::new() };
+                &mut subscriptions.patterns.entry(text.clone()).or_insert_with(new_pattern).group
             }
         };
         group.insert(number, sender);
@@ -82,7 +91,7 @@ impl Subscribers {
         self.0.lock().watchers
     }
 
-    /// All changes up to this place have been sent to the watchers.
+    /// The place up to which all changes have been sent to the watchers.
     pub(crate) fn place(&self) -> Place {
         self.0.lock().place
     }
@@ -96,8 +105,9 @@ impl Subscribers {
         subscriptions.watchers == 0
     }
 
-    /// Records that all changes up to this place have been sent. There were no more after the last one that was sent.
-    pub(crate) fn passed(&self, place: Place) {
+    /// Records that all changes up to `place` have been sent, because none lies between the last sent change and
+    /// `place`.
+    pub(crate) fn advance_to(&self, place: Place) {
         let mut subscriptions = self.0.lock();
         subscriptions.place = subscriptions.place.max(place);
     }
@@ -107,7 +117,7 @@ impl Subscribers {
     pub(crate) fn interrupt(&self) {
         let mut subscriptions = self.0.lock();
         subscriptions.repositories.values_mut().for_each(Group::clear);
-        subscriptions.patterns.values_mut().for_each(|(_, group)| group.clear());
+        subscriptions.patterns.values_mut().for_each(|pattern| pattern.group.clear());
     }
 
     /// Sends a change to all watchers that asked for it. If a watcher has fallen too far behind, its channel is closed.
@@ -115,9 +125,15 @@ impl Subscribers {
         // Locks for each change and not for a whole batch, so that new watchers need not wait.
         let mut subscriptions = self.0.lock();
         let Subscriptions { repositories, patterns, .. } = &mut *subscriptions;
-        let named = repositories.get_mut(&change.repository).into_iter();
-        let matched = patterns.values_mut().filter(|(glob, _)| glob.is_match(change.repository.as_str()));
-        let mut groups: Vec<&mut Group> = named.chain(matched.map(|(_, group)| group)).collect();
+        let mut groups: Vec<&mut Group> = Vec::new();
+        if let Some(group) = repositories.get_mut(&change.repository) {
+            groups.push(group);
+        }
+        for pattern in patterns.values_mut() {
+            if pattern.glob.is_match(change.repository.as_str()) {
+                groups.push(&mut pattern.group);
+            }
+        }
         if !groups.is_empty() {
             let message = Arc::new(Message::new(place, change));
             for group in &mut groups {
@@ -127,7 +143,7 @@ impl Subscribers {
         subscriptions.place = place;
     }
 
-    fn leave(&self, wanted: &RepositoryFilter, number: u64) {
+    fn unsubscribe(&self, wanted: &RepositoryFilter, number: u64) {
         let mut subscriptions = self.0.lock();
         subscriptions.watchers -= 1;
         match wanted {
@@ -140,7 +156,7 @@ impl Subscribers {
                 }
             }
             RepositoryFilter::Pattern(text, _) => {
-                if let Some((_, group)) = subscriptions.patterns.get_mut(text) {
+                if let Some(PatternGroup { group, .. }) = subscriptions.patterns.get_mut(text) {
                     group.remove(&number);
                     if group.is_empty() {
                         subscriptions.patterns.remove(text);
@@ -156,13 +172,13 @@ pub(crate) struct Subscription {
     subscribers: Subscribers,
     pub(crate) wanted: RepositoryFilter,
     number: u64,
-    /// Is closed if the watcher does not keep up.
+    /// The watcher's events. The channel is closed if the watcher does not keep up.
     pub(crate) events: Receiver<Arc<Message>>,
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.subscribers.leave(&self.wanted, self.number);
+        self.subscribers.unsubscribe(&self.wanted, self.number);
     }
 }
 
