@@ -12,12 +12,16 @@ const HELM_CHART: &str = "application/vnd.cncf.helm.config.v1+json";
 /// The media type of a configuration without content (OCI image specification, guidance for artifacts).
 const EMPTY: &str = "application/vnd.oci.empty.v1+json";
 
-/// How the media types of models begin: those of ModelPack and of KitOps, of Docker, and of ollama.
+/// How the media types of ModelPack's and KitOps's models begin.
 const MODELS: [&str; 2] = ["application/vnd.cncf.model.", "application/vnd.kitops."];
+
+/// How the media types of Docker's models begin.
 const DOCKER_MODEL: &str = "application/vnd.docker.ai.";
+
+/// How the media types of ollama's models begin.
 const OLLAMA_MODEL: &str = "application/vnd.ollama.";
 
-/// What something is, and how it is pulled.
+/// The kind of an artifact, which decides how it is pulled.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Artifact {
     #[default]
@@ -37,7 +41,7 @@ impl Artifact {
         let layers = &manifest.layers;
         let types = manifest.blobs().map(|blob| &blob.media_type).chain(&manifest.artifact_type).collect::<Vec<_>>();
         let has = |prefix: &str| types.iter().any(|kind| kind.starts_with(prefix));
-        // As in attestations and the signatures of cosign.
+        // Attestations and cosign's signatures have layers, but no archives of files.
         let has_no_files = || !layers.is_empty() && layers.iter().all(|layer| !layer.media_type.contains("tar"));
         match manifest.config.as_ref().map_or("", |config| &config.media_type) {
             HELM_CHART => Self::Chart,
@@ -51,7 +55,7 @@ impl Artifact {
         }
     }
 
-    /// What people call it.
+    /// The name that people use for this kind of artifact.
     pub(crate) fn kind(self) -> &'static str {
         match self {
             Self::Image => "image",
@@ -61,7 +65,7 @@ impl Artifact {
         }
     }
 
-    /// The command that pulls it.
+    /// The command that pulls the artifact `name`. `is_plain` says that the registry is reached without TLS.
     pub(crate) fn pull(self, name: &str, is_plain: bool) -> String {
         let plain = |flag| if is_plain { flag } else { "" };
         let url = format!("oci://{name}");

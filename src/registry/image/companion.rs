@@ -3,7 +3,7 @@
 use flotilla_raft::Tag;
 use flotilla_storage::Digest;
 
-/// What such a tag points at.
+/// What a companion tag points at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Companion {
     /// Signatures by cosign.
@@ -31,7 +31,7 @@ impl Companion {
             Self::Signatures => ".sig",
             Self::Attestations => ".att",
             Self::Sbom => ".sbom",
-            // The distribution specification cuts the digest off («Referrers Tag Schema»).
+            // The distribution specification truncates the digest («Referrers Tag Schema»).
             Self::Referrers => {
                 return format!("{}-{:.64}", subject.algorithm().name(), subject.hex().to_string()).parse().ok();
             }

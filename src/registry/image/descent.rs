@@ -1,10 +1,11 @@
-//! The order of a walk through manifests, for callers that read them from anywhere: the state, files or another registry.
+//! The order of a walk through manifests, for callers that read them from anywhere: the state, files or another
+//! registry.
 
 use std::collections::{HashSet, VecDeque};
 
 use flotilla_storage::Digest;
 
-/// Yields each digest that was added once, level by level. Stored indexes can be nested to any depth, and share their entries.
+/// Yields each added digest once, level by level. Stored indexes can be nested to any depth, and can share entries.
 #[derive(Debug, Default)]
 pub(crate) struct Descent {
     open: VecDeque<Digest>,
@@ -12,7 +13,7 @@ pub(crate) struct Descent {
 }
 
 impl Descent {
-    /// Begins with these manifests.
+    /// Starts a walk at the manifests in `first`.
     pub(crate) fn new(first: impl IntoIterator<Item = Digest>) -> Self {
         let mut descent = Self::default();
         descent.add(first);

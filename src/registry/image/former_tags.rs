@@ -23,7 +23,7 @@ pub(crate) fn former_tags(
     let itself = images.record(&digest)?.map(|_| digest);
     let mut tags = Vec::new();
     for manifest in indexes.into_iter().chain(itself) {
-        // In this order, a tag that moves in between is found by the second.
+        // Current tags are read first, so that a tag that moves in between is found among the former tags.
         tags.extend(registry.tags_of(repository, &manifest, None, TAGS_MAX)?);
         tags.extend(registry.former_tags_of(repository, &manifest, TAGS_MAX)?);
     }

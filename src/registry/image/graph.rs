@@ -1,4 +1,4 @@
-//! How the manifests of a repository are connected, by the state of this node.
+//! How the manifests of a repository are connected, according to the state of this node.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -36,7 +36,7 @@ impl<'a> ImageGraph<'a> {
         Self { has_deleted: true, ..self }
     }
 
-    /// A manifest, if it is here.
+    /// The record of a manifest; `None` if the repository does not have the manifest.
     pub(crate) fn record(&self, digest: &Digest) -> Read<Option<ManifestRecord>> {
         let mut record = self.registry.manifest(self.repository, digest)?;
         if record.is_none() && self.has_deleted {
@@ -54,7 +54,8 @@ impl<'a> ImageGraph<'a> {
         Ok(entries)
     }
 
-    /// A manifest and all below it: nested indexes, platforms and BuildKit's attestations. Those that are not here have no record.
+    /// A manifest and all manifests below it: nested indexes, platforms and BuildKit's attestations. A manifest that is
+    /// not here has no record.
     pub(crate) fn manifests(&self, image: Digest) -> Read<Vec<(Digest, Option<ManifestRecord>)>> {
         let mut descent = Descent::new([image]);
         let mut found = Vec::new();
@@ -68,12 +69,12 @@ impl<'a> ImageGraph<'a> {
         Ok(found)
     }
 
-    /// The digests of [`ImageGraph::manifests`].
+    /// The digests of a manifest and of all manifests below it; see [`ImageGraph::manifests`].
     pub(crate) fn digests(&self, image: Digest) -> Read<Vec<Digest>> {
         Ok(self.manifests(image)?.into_iter().map(|(digest, _)| digest).collect())
     }
 
-    /// Whether a block stops a manifest, or one below it.
+    /// Whether a block stops a manifest, or any manifest below it.
     pub(crate) fn has_blocked(&self, image: Digest) -> Read<bool> {
         if self.registry.kind_revision(DocumentKind::Block)? == 0 {
             return Ok(false);
@@ -86,7 +87,8 @@ impl<'a> ImageGraph<'a> {
         Ok(false)
     }
 
-    /// All manifests that belong to these images: those below them, and everything that is attached to any of these.
+    /// All manifests that belong to some images: the images, the manifests below them, and everything that is attached
+    /// to any of those manifests.
     pub(crate) fn whole(&self, images: impl IntoIterator<Item = Digest>) -> Read<Vec<Digest>> {
         let mut descent = Descent::new(images);
         let mut found = Vec::new();
@@ -100,7 +102,7 @@ impl<'a> ImageGraph<'a> {
         Ok(found)
     }
 
-    /// The manifests that are attached to one, in every layout.
+    /// The manifests that are attached to `subject`, as referrers or under companion tags.
     pub(crate) fn attachments(&self, subject: &Digest) -> Read<Vec<Digest>> {
         let mut found = self.referrers(subject, |digest, _| digest)?;
         for kind in Companion::ALL {
@@ -109,7 +111,8 @@ impl<'a> ImageGraph<'a> {
         Ok(found)
     }
 
-    /// What `keep` makes of each manifest that names this one as its subject. Their annotations may be too large to keep.
+    /// Maps each manifest that names `subject` with `keep`, and returns the results. The annotations of referrers may
+    /// be too large to keep.
     pub(crate) fn referrers<T>(&self, subject: &Digest, keep: impl Fn(Digest, Referrer) -> T) -> Read<Vec<T>> {
         let mut found = Vec::new();
         self.registry.referrers(self.repository, subject, None, |digest, referrer| {
@@ -137,7 +140,8 @@ impl<'a> ImageGraph<'a> {
         Ok(true)
     }
 
-    /// Whether a tag only attaches something to another manifest. Build tools also name images by a hash of their sources.
+    /// Whether a tag only attaches something to another manifest. Build tools also name images by a hash of their
+    /// sources.
     pub(crate) fn is_attachment_tag(&self, tag: &Tag, digest: &Digest) -> Read<bool> {
         match Companion::of(tag) {
             Some(Companion::Referrers) => self.is_index_of_referrers(digest),
@@ -145,7 +149,7 @@ impl<'a> ImageGraph<'a> {
         }
     }
 
-    /// The manifest that a referrer is attached to, whether or not that is here.
+    /// The manifest that a referrer is attached to, whether or not that manifest is here.
     pub(crate) fn subject_of(&self, digest: &Digest) -> Read<Option<Digest>> {
         Ok(self.record(digest)?.and_then(|record| record.subject))
     }
@@ -173,8 +177,9 @@ impl<'a> ImageGraph<'a> {
         Ok(found)
     }
 
-    /// The indexes that contain a manifest and have attachments, here or in one of the repositories of signers. cosign only
-    /// signs the index, unless it is told otherwise, so an image that is named by the digest of its platform depends on them.
+    /// The indexes that contain a manifest and have attachments, here or in one of the repositories of signers. By
+    /// default, cosign only signs the index, so an image that is named by the digest of its platform depends on these
+    /// indexes.
     pub(crate) fn signed_containers(&self, digest: Digest, of_signers: &HashSet<RepositoryName>) -> Read<Vec<Digest>> {
         let mut signed = Vec::new();
         for index in self.containers(digest, Self::SIGNING_MAX)? {
@@ -188,7 +193,8 @@ impl<'a> ImageGraph<'a> {
         Ok(signed)
     }
 
-    /// The digests that a pod can report for an image: its own, those of its platforms, and those of the indexes with it.
+    /// The digests that a pod can report for an image: the image's own digest, the digests of its platforms, and the
+    /// digests of the indexes that contain it.
     pub(crate) fn versions_in_pods(&self, image: Digest) -> Read<Vec<Digest>> {
         Ok([self.digests(image)?, self.containers(image, Self::SIGNING_MAX)?].concat())
     }

@@ -1,6 +1,6 @@
 //! A manifest or an index, for reading. Other registries and tools write fields as null, leave them out or give them
-//! another type. Such a field reads as empty here, and an entry without a valid digest is left out. What clients push is
-//! checked by `oci::manifest_document`.
+//! another type. Such a field reads as empty here, and an entry without a valid digest is left out. What clients push
+//! is checked by `oci::manifest_document`.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ const INDEX_TYPES: [&str; 2] =
 const IMAGE_TYPES: [&str; 2] =
     ["application/vnd.oci.image.manifest.v1+json", "application/vnd.docker.distribution.manifest.v2+json"];
 
-/// Whether a manifest of this type may be an index of others. Unknown types may be.
+/// Whether a manifest of this media type may be an index. An unknown type may be an index.
 pub(crate) fn is_index(media_type: &str) -> bool {
     !IMAGE_TYPES.contains(&media_type)
 }
@@ -33,7 +33,7 @@ pub(crate) struct Manifest {
     pub(crate) layers: Vec<Descriptor>,
     /// The entries of an index.
     pub(crate) manifests: Vec<Descriptor>,
-    /// The manifest that it is attached to.
+    /// The manifest that this manifest is attached to.
     pub(crate) subject: Option<Descriptor>,
     pub(crate) annotations: BTreeMap<String, String>,
 }
@@ -43,14 +43,14 @@ pub(crate) struct Manifest {
 pub(crate) struct Descriptor {
     pub(crate) media_type: String,
     pub(crate) digest: Digest,
-    /// In bytes.
+    /// The size of the content, in bytes.
     pub(crate) size: u64,
     pub(crate) platform: Option<Platform>,
     pub(crate) annotations: BTreeMap<String, String>,
 }
 
 impl Manifest {
-    /// Reads a document. That takes long if it is large, so call it on a blocking thread.
+    /// Parses a document. A large document takes long, so call this on a blocking thread.
     pub(crate) fn read(bytes: &[u8]) -> Self {
         Self::of(&serde_json::from_slice(bytes).unwrap_or_default())
     }
@@ -81,18 +81,19 @@ impl Manifest {
         Self { manifests: digests.iter().map(entry).collect(), ..Self::default() }
     }
 
-    /// Its layers and its configuration.
+    /// The layers and the configuration of the manifest.
     pub(crate) fn blobs(&self) -> impl Iterator<Item = &Descriptor> {
         self.layers.iter().chain(&self.config)
     }
 
-    /// The size of its blobs in bytes. One that it names twice counts once.
+    /// The size of the manifest's blobs in bytes. A blob that is named twice counts once.
     pub(crate) fn blob_bytes(&self) -> u64 {
         let sizes: BTreeMap<Digest, u64> = self.blobs().map(|blob| (blob.digest, blob.size)).collect();
         sizes.into_values().fold(0, u64::saturating_add)
     }
 
-    /// The entries of an index that machines of these platforms may use. containerd takes one without a platform on any.
+    /// The entries of an index that machines of these platforms may use. containerd uses an entry without a platform on
+    /// any machine.
     pub(crate) fn entries_for<'a>(&'a self, platforms: &'a [Platform]) -> impl Iterator<Item = &'a Descriptor> {
         let is_wanted = |own: &Platform| platforms.iter().any(|wanted| wanted.covers(own));
         self.manifests.iter().filter(move |entry| entry.platform.as_ref().is_none_or(is_wanted))
@@ -120,17 +121,17 @@ impl Descriptor {
         self.annotations.get(name).map_or("", String::as_str)
     }
 
-    /// Whether it says that it is an index. Entries of other types may be blobs, as in BuildKit's caches.
+    /// Whether the entry has the media type of an index. Entries of other types may be blobs, as in BuildKit's caches.
     pub(crate) fn is_nested_index(&self) -> bool {
         INDEX_TYPES.contains(&self.media_type.as_str())
     }
 
-    /// Whether it calls itself one of BuildKit's attestations.
+    /// Whether the entry is annotated as one of BuildKit's attestations.
     pub(crate) fn is_attestation(&self) -> bool {
         self.annotation("vnd.docker.reference.type") == "attestation-manifest"
     }
 
-    /// The image that it describes, if it is one of BuildKit's attestations.
+    /// The image that the entry describes, if the entry is one of BuildKit's attestations.
     pub(crate) fn attested(&self) -> Option<Digest> {
         self.annotation(ATTESTED).parse().ok()
     }

@@ -7,20 +7,18 @@ use serde_json::{Value, json};
 
 const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 
-/// A manifest with the entries of two.
+/// The manifest that has the entries of both merged manifests.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Merged {
-    /// The first has all of them.
+    /// The first manifest already has all entries.
     First,
+    /// The second manifest already has all entries.
     Second,
-    /// The first, with the others appended. One with layers has a new configuration.
-    New {
-        manifest: Vec<u8>,
-        config: Option<Vec<u8>>,
-    },
+    /// The first manifest, with the missing entries appended. A manifest with layers also gets a new configuration.
+    New { manifest: Vec<u8>, config: Option<Vec<u8>> },
 }
 
-/// `None` unless both have layers, or both are indexes. Does blocking I/O.
+/// Merges two manifests; `None` unless both have layers, or both are indexes. Call this on a blocking thread.
 pub(crate) fn merged(first: &[u8], second: &[u8]) -> Option<Merged> {
     let mut first: Value = serde_json::from_slice(first).ok()?;
     let second: Value = serde_json::from_slice(second).ok()?;

@@ -1,9 +1,9 @@
 //! What an image is: a manifest with everything below it, and everything that is attached to it.
 //!
-//! Whatever keeps, deletes, copies, blocks, checks or shows images asks this module, so that all of them agree (ADR 0018).
-//! [`Manifest`] reads a document, and [`ImageGraph`] follows the manifests of a repository: down to the parts of an image,
-//! sideways to its attachments, and up to the indexes that contain it. Nothing here decides whether a manifest is valid, or
-//! talks to another node.
+//! Whatever keeps, deletes, copies, blocks, checks or shows images asks this module, so that all of them agree (ADR
+//! 0018). [`Manifest`] reads a document, and [`ImageGraph`] follows the manifests of a repository: down to the parts of
+//! an image, sideways to its attachments, and up to the indexes that contain it. Nothing here decides whether a
+//! manifest is valid, or talks to another node.
 
 mod artifact;
 mod companion;

@@ -1,4 +1,4 @@
-//! How people name an image of this registry: by a tag, a digest, or the beginning of one.
+//! How people name an image of this registry: by a tag, a digest, or the beginning of a digest.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,27 +6,31 @@ use std::str::FromStr;
 use flotilla_raft::{InvalidName, Tag};
 use flotilla_storage::{Algorithm, Digest};
 
-/// The digits of a digest that the pages show. Fewer are refused.
+/// How many digits of a digest the pages show. A short digest with fewer digits is refused.
 const SHORT_DIGITS: usize = 12;
 
 /// The beginning of a digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShortDigest {
-    /// The lowest digest that begins like this.
+    /// The lowest digest with this beginning.
     lowest: Digest,
     digits: usize,
 }
 
 impl ShortDigest {
-    /// Reads `sha256:` and at least 12 digits. A whole digest is a beginning, too.
+    /// Parses `sha256:` followed by at least 12 digits. A whole digest is accepted, too.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (name, digits) = text.split_once(':')?;
-        let width = 2 * Algorithm::ALL.into_iter().find(|algorithm| algorithm.name() == name)?.size_bytes();
-        let lowest = format!("{name}:{digits:0<width$}").parse().ok().filter(|_| digits.len() >= SHORT_DIGITS)?;
+        if digits.len() < SHORT_DIGITS {
+            return None;
+        }
+        let algorithm = Algorithm::ALL.into_iter().find(|algorithm| algorithm.name() == name)?;
+        let width = 2 * algorithm.size_bytes();
+        let lowest = format!("{name}:{digits:0<width$}").parse().ok()?;
         Some(Self { lowest, digits: digits.len() })
     }
 
-    /// The beginning of the keys of all such digests.
+    /// The prefix that the keys of all digests with this beginning share.
     pub(crate) fn key(&self) -> Vec<u8> {
         self.lowest.to_key().into_iter().take(1 + self.digits / 2).collect()
     }
@@ -80,15 +84,15 @@ impl fmt::Display for Pointer {
 /// `PATH`, `PATH:TAG`, `PATH@DIGEST` or `PATH:TAG@DIGEST`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ImageName {
-    /// A repository, perhaps after the name of a registry. It has not been checked.
+    /// A repository, perhaps preceded by the name of a registry. The path has not been validated.
     pub(crate) path: String,
     pub(crate) tag: Option<Tag>,
-    /// Never a tag.
+    /// The whole or short digest after the `@`; never [`Pointer::Tag`].
     pub(crate) digest: Option<Pointer>,
 }
 
 impl ImageName {
-    /// What it points at. The digest counts, if there is one.
+    /// What the name points at. A digest takes precedence over a tag.
     pub(crate) fn pointer(&self) -> Option<Pointer> {
         self.digest.clone().or(self.tag.clone().map(Pointer::Tag))
     }
@@ -98,11 +102,17 @@ impl FromStr for ImageName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (name, digest) = text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
-        // As in the status of a pod, which may lack the algorithm.
-        let digest = digest.map(|it| if it.contains(':') { it.parse() } else { format!("sha256:{it}").parse() });
-        let (path, tag) = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unzip();
-        let path = path.unwrap_or(name);
+        let (name, digest) = match text.split_once('@') {
+            Some((name, digest)) if digest.contains(':') => (name, Some(digest.parse::<Pointer>())),
+            // The status of a pod may have a digest without its algorithm.
+            Some((name, digits)) => (name, Some(format!("sha256:{digits}").parse::<Pointer>())),
+            None => (text, None),
+        };
+        // A colon before the last slash belongs to the port of a registry.
+        let (path, tag) = match name.rsplit_once(':') {
+            Some((path, tag)) if !tag.contains('/') => (path, Some(tag)),
+            _ => (name, None),
+        };
         if path.is_empty() || path == "sha256" || path.ends_with(":sha256") || path.ends_with("/sha256") {
             return Err("write a digest after its repository, as in team/app@sha256:0123456789ab".to_owned());
         }

@@ -1,7 +1,7 @@
 //! Which parts of an image are here.
 //!
-//! The state only lacks a part on purpose: a cache holds what was pulled, and `missing_content` allows gaps (invariants I3
-//! and I32). A part is lost if the state has it, but no node has its file.
+//! The state only lacks a part on purpose: a cache holds what was pulled, and `missing_content` allows gaps (invariants
+//! I3 and I32). A part is lost if the state has it, but no node has its file.
 
 use std::collections::HashSet;
 
@@ -13,9 +13,9 @@ use super::graph::ImageGraph;
 /// The parts of some manifests.
 #[derive(Debug, Default)]
 pub(crate) struct ImageParts {
-    /// The manifests and blobs that the repository holds. Whether one is lost is for the nodes to say.
+    /// The manifests and blobs that the repository holds. Only the nodes can say whether any of them is lost.
     pub(crate) held: Vec<Digest>,
-    /// What they name, but the repository does not hold.
+    /// The parts that the manifests name, but that the repository does not hold.
     pub(crate) gaps: Vec<OmittedPart>,
 }
 
@@ -27,7 +27,7 @@ pub(crate) enum OmittedPart {
 }
 
 impl ImageGraph<'_> {
-    /// The parts of these manifests: themselves, their configurations and their layers.
+    /// The parts of some manifests: the manifests themselves, their configurations and their layers.
     pub(crate) fn parts(&self, manifests: impl IntoIterator<Item = Digest>) -> Result<ImageParts, StorageError> {
         let mut parts = ImageParts::default();
         for digest in manifests {
@@ -49,6 +49,7 @@ impl ImageGraph<'_> {
 
     /// The manifests of a deleted image that are only kept for history, each before the indexes that list it.
     pub(crate) fn deleted_parts(&self, image: Digest) -> Result<Vec<(Digest, ManifestRecord)>, StorageError> {
+        // A depth-first walk. A manifest is pushed again with its record, to be added after all its entries.
         let mut open = vec![(image, None)];
         let mut seen = HashSet::new();
         let mut found = Vec::new();
@@ -67,7 +68,7 @@ impl ImageGraph<'_> {
         Ok(found)
     }
 
-    /// Whether an image has all its blobs; for an index, whether that is so for any platform.
+    /// Whether an image has all its blobs. For an index, one platform with all its blobs is enough.
     pub(crate) fn has_complete_platform(&self, image: Digest) -> Result<bool, StorageError> {
         for (digest, record) in self.manifests(image)? {
             if record.is_some_and(|record| record.manifests.is_empty()) && self.parts([digest])?.gaps.is_empty() {

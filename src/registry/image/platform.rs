@@ -10,9 +10,9 @@ use serde_json::Value;
 pub(crate) struct Platform {
     os: String,
     architecture: String,
-    /// Such as `v7`; empty if it is not given.
+    /// The variant of the architecture, such as `v7`; empty if it is not given.
     variant: String,
-    /// Images for Windows only run on the same version. Empty if it is not given.
+    /// The version of the operating system; empty if it is not given. Images for Windows only run on the same version.
     pub(crate) os_version: String,
 }
 
@@ -28,17 +28,17 @@ impl Platform {
         })
     }
 
-    /// Whether any machine has it. BuildKit lists attestations under `unknown/unknown`.
+    /// Whether a machine can have this platform. BuildKit lists attestations under `unknown/unknown`.
     pub(crate) fn is_real(&self) -> bool {
         !self.os.is_empty() && self.os != "unknown"
     }
 
-    /// Whether both may be the same, as far as they say.
+    /// Whether two platforms may be the same, as far as they are specified.
     pub(crate) fn resembles(&self, other: &Self) -> bool {
         self.covers(other) || other.covers(self)
     }
 
-    /// Without the ends of overlong names, which a stranger may have written.
+    /// Truncates overlong names, which an untrusted client may have written.
     pub(crate) fn shortened(self) -> Self {
         const NAME_MAX: usize = 32;
         let cut = |name: String| name.chars().take(NAME_MAX).collect();
@@ -46,9 +46,9 @@ impl Platform {
         Self { os: cut(os), architecture: cut(architecture), variant: cut(variant), os_version: cut(os_version) }
     }
 
-    /// Whether `other` is this platform. Without a variant, this one stands for all variants.
+    /// Whether `other` is this platform. A platform without a variant covers all variants.
     pub(crate) fn covers(&self, other: &Self) -> bool {
-        // The only variant that arm64 had for a long time is usually left out.
+        // Images for arm64 usually leave out the default variant, v8.
         let variant = if other.variant.is_empty() && other.architecture == "arm64" { "v8" } else { &other.variant };
         self.os == other.os
             && self.architecture == other.architecture

@@ -1,5 +1,6 @@
-//! Tells an image that a container runtime can start from a signature, a scan or another attachment. Neither the layers nor the
-//! configuration say that alone: ORAS gives files the media type of a layer, and cosign and BuildKit write a `rootfs`.
+//! Tells an image that a container runtime can start from a signature, a scan or another attachment. Neither the layers
+//! nor the configuration say that alone: ORAS gives files the media type of a layer, and cosign and BuildKit write a
+//! `rootfs`.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +12,14 @@ use super::manifest::Manifest;
 const FILE_SYSTEMS: [&str; 2] = ["application/vnd.oci.image.layer.", "application/vnd.docker.image.rootfs."];
 
 impl Manifest {
-    /// Whether one of its layers has the media type of a file system.
+    /// Whether any layer of the manifest has the media type of a file system.
     pub(crate) fn has_file_system_layer(&self) -> bool {
         self.layers.iter().any(|layer| FILE_SYSTEMS.iter().any(|prefix| layer.media_type.starts_with(prefix)))
     }
 }
 
-/// Whether a runtime may take this for the configuration of an image. Go's parser ignores the case of keys, and accepts some JSON
-/// that ours does not.
+/// Whether a runtime may take `config` for the configuration of an image. Go's parser ignores the case of keys, and
+/// accepts some JSON that our parser does not.
 pub(crate) fn may_configure_container(config: &[u8]) -> bool {
     match serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(config) {
         Ok(fields) => fields.keys().any(|key| key.to_uppercase() == "ROOTFS"),

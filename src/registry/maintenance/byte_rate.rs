@@ -25,10 +25,10 @@ impl Rate {
     pub(crate) async fn wait(&self, bytes: usize) {
         let mut left = units(bytes as u64);
         while left > 0 {
-            let some = NonZeroU32::new(left.min(self.burst)).unwrap_or(NonZeroU32::MIN);
-            // The limiter only refuses more than a second's worth, and this is less.
-            let _ = self.limiter.until_n_ready(some).await;
-            left -= some.get();
+            let batch = NonZeroU32::new(left.min(self.burst)).unwrap_or(NonZeroU32::MIN);
+            // The limiter only refuses more than a second's worth, and a batch is never larger than that.
+            let _ = self.limiter.until_n_ready(batch).await;
+            left -= batch.get();
         }
     }
 }

@@ -23,10 +23,10 @@ const WALK_EVERY: Duration = Duration::from_secs(600);
 /// The pause after the retention rules could not be applied. An attempt may list all pods.
 const RETRY_EVERY: Duration = Duration::from_secs(60);
 
-/// The most that one log entry collects, because other entries wait while it is applied.
+/// The most items that one log entry collects, because other entries wait while it is applied.
 const ONE_ENTRY: usize = 200;
 
-/// The most unknown files that one comparison proposes. The next one finds the others.
+/// The most unknown files that one comparison proposes. The next comparison finds the rest.
 const ORPHANS_MAX: usize = 10_000;
 
 /// How many files are removed before checking for other work.
@@ -36,9 +36,6 @@ impl Maintenance {
     /// Collects everything that is due, and the unknown files of all reachable nodes. The result counts what was
     /// removed from the state; the nodes remove their files at the same time. Also returns the revision of the last
     /// entry.
-    ///
-    /// # Errors
-    /// There is no quorum, or this node's disk failed.
     pub(crate) async fn collect(&self) -> Result<(Collected, u64), CollectError> {
         let own = self.blobs.node_id();
         let members = self.consensus.members();
@@ -100,22 +97,20 @@ impl Maintenance {
     }
 
     /// Proposes this node's unknown files for collection. Returns how many there were.
-    ///
-    /// # Errors
-    /// There is no quorum, or this node's disk failed.
     pub(crate) async fn collect_orphans(&self) -> Result<u64, CollectError> {
-        let _turn = self.own.walking.lock().await;
+        let _guard = self.own.walking.lock().await;
         let maintenance = self.clone();
         let orphans = blocking(move || maintenance.orphans()).await??;
         let mut count = 0;
-        for some in orphans.chunks(ONE_ENTRY) {
-            count += self.propose_collection(some.to_vec()).await?.0.orphans;
+        for batch in orphans.chunks(ONE_ENTRY) {
+            let (collected, _) = self.propose_collection(batch.to_vec()).await?;
+            count += collected.orphans;
         }
         Ok(count)
     }
 
-    /// Files that no name in this node's state refers to. Those younger than the grace time are left out, because they
-    /// may still get a name.
+    /// Finds the files that no name in this node's state refers to. Files younger than the grace time are left out,
+    /// because they may still get a name.
     fn orphans(&self) -> Result<Vec<Digest>, StorageError> {
         let grace = Duration::from_millis(self.consensus.rules().garbage_grace_ms());
         let mut orphans = Vec::new();
@@ -137,7 +132,7 @@ impl Maintenance {
         failed.map_or(Ok(orphans), Err)
     }
 
-    /// Proposes what is due, again and again.
+    /// Periodically proposes the collection of everything that is due.
     pub(super) async fn collect_by_itself(self, task: Task) {
         let mut ticks = tokio::time::interval(LOOK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -181,7 +176,7 @@ impl Maintenance {
         }
     }
 
-    /// Deletes the tags and untagged images that the rules do not keep, again and again.
+    /// Periodically deletes the tags and untagged images that the rules do not keep.
     pub(super) async fn retain_by_itself(self, task: Task) {
         loop {
             if !self.consensus.quorum_reachable() {
@@ -200,7 +195,7 @@ impl Maintenance {
             };
             task.begin(LONG_ROUND);
             let result = match round.await {
-                // That is a problem of its own, and no failure of this task.
+                // A silent cluster is reported as a separate problem, and is not a failure of this task.
                 Err(error @ CollectError::Unreported(_)) => {
                     tracing::warn!(%error, "no image was deleted");
                     Ok(())
@@ -213,7 +208,7 @@ impl Maintenance {
         }
     }
 
-    /// Whether this node applies the retention rules by itself now: it leads, and they are not new.
+    /// Whether this node applies the retention rules by itself now: it is the leader, and the rules are not new.
     pub(crate) async fn is_due_to_retain(&self) -> Result<bool, CollectError> {
         let is_its_turn = self.consensus.quorum_reachable() && self.may_collect();
         Ok(is_its_turn && self.is_in_force_for(&self.current_rules().await?, NOTICE))
@@ -266,7 +261,7 @@ impl Maintenance {
             let taken = self.consensus.promises().remove(&digest, || self.blobs.disk().take_out(&digest));
             match taken {
                 Some(Ok(_taken)) => self.blobs.tally().forget(&digest),
-                // The next comparison of all files finds it.
+                // The next comparison of all files finds this file again.
                 Some(Err(error)) => result = Err(error),
                 None => {}
             }

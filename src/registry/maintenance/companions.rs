@@ -1,4 +1,5 @@
-//! Tags such as `sha256-….sig`, which attach something to an image. They are not releases, and last as long as that image.
+//! Tags such as `sha256-….sig`, which attach something to an image. They are not releases, and last as long as that
+//! image.
 
 use flotilla_raft::{RepositoryName, Tag, WholeState as _};
 use flotilla_storage::planted::Bug;
@@ -13,11 +14,11 @@ use crate::registry::image::ImageGraph;
 pub(super) enum TagRole {
     /// An ordinary tag.
     Release,
-    /// It belongs to an image that exists, can be restored, or is in another registry.
+    /// The tag belongs to an image that exists, can be restored, or is in another registry.
     Companion,
-    /// It belongs to an image that is gone, or has not arrived yet.
+    /// The tag belongs to an image that was deleted, or has not arrived yet.
     Orphan,
-    /// It is named like an orphan, but may be an image: build tools also name images by a hash of their sources.
+    /// The tag is named like an orphan, but may be an image: build tools also name images by a hash of their sources.
     Lookalike,
 }
 
@@ -48,8 +49,8 @@ impl Maintenance {
         Ok(if is_attachment { TagRole::Orphan } else { TagRole::Lookalike })
     }
 
-    /// Whether an orphan has waited long enough for its image, because a signature may be pushed first. `moved_ms` is when
-    /// it last moved, in milliseconds since the Unix epoch.
+    /// Whether an orphan has waited long enough for its image, because a signature may be pushed first. `moved_ms` is
+    /// when the tag last moved, in milliseconds since the Unix epoch.
     pub(super) fn has_waited(&self, repository: &RepositoryName, moved_ms: u64) -> bool {
         let rules = self.consensus.rules();
         let arrived_ms = moved_ms.saturating_add(rules.garbage_grace_ms());

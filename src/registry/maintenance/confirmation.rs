@@ -1,7 +1,7 @@
 //! Counts of missing blobs that cover everything that was committed when somebody asked for them.
 //!
-//! The counts in pings cannot show that all copies exist: they leave out entries that the node has not applied yet, and blobs
-//! that repair has not looked for.
+//! The counts in pings cannot show that all copies exist: they leave out entries that the node has not applied yet, and
+//! blobs that repair has not looked for.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -16,10 +16,11 @@ use super::Maintenance;
 use crate::blobs::Presence;
 use crate::process::blocking::blocking;
 
-/// How long a node may take to catch up, and for the copies that are on their way. The caller waits for twice as long.
+/// How long a node may take to catch up and to receive the copies that are on their way. The caller waits twice as
+/// long.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
 
-/// How often to look in the meantime.
+/// How often to check again while waiting for repair or for copies.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
 
 /// Blobs with their sizes in bytes.
@@ -28,11 +29,11 @@ pub(super) type SizedBlobs = HashMap<Digest, u64>;
 /// What repair knows about the blobs of all entries that this node has applied.
 #[derive(Clone)]
 pub(super) enum Outstanding {
-    /// A scan has to find out.
+    /// Nothing is known until a scan is complete.
     Unknown,
-    /// This node has all except perhaps these, which may arrive in a moment.
+    /// This node has all blobs except perhaps these, which may arrive in a moment.
     Few(SizedBlobs),
-    /// It lacks more than pushes leave behind.
+    /// This node lacks more blobs than pushes in progress can explain.
     Many,
 }
 
@@ -49,7 +50,7 @@ impl Questions {
         self.asked.notified().await;
     }
 
-    /// The questions so far.
+    /// Removes and returns the questions that have been asked so far.
     pub(super) fn take(&self) -> Vec<oneshot::Sender<Outstanding>> {
         std::mem::take(&mut self.waiting.lock())
     }
@@ -67,8 +68,8 @@ impl Questions {
 }
 
 impl Maintenance {
-    /// Counts this node's blobs. Those that are committed after the call has begun may be left out, so that constant pushes
-    /// do not keep the number of missing ones above zero. `None` if the node cannot tell in time.
+    /// Counts this node's blobs; `None` if the node cannot tell in time. Blobs that are committed after the call has
+    /// begun may be left out, so that constant pushes do not keep the number of missing blobs above zero.
     pub(crate) async fn confirmed_counts(&self) -> Option<BlobCounts> {
         let mut counts = None;
         if self.own.readiness.has_caught_up() {
@@ -103,11 +104,11 @@ impl Maintenance {
         }
     }
 
-    /// Those of the blobs that belong on this node and are not here. Does blocking I/O.
+    /// Filters `blobs` down to the blobs that belong on this node and are not here. Does blocking I/O.
     fn still_missing(&self, blobs: SizedBlobs) -> Result<SizedBlobs, StorageError> {
         let mut missing = SizedBlobs::new();
         for (digest, size) in blobs {
-            // It may have been collected since.
+            // The blob may have been collected in the meantime.
             if self.look_for(&digest, size)? == Presence::Missing
                 && self.consensus.registry().file_blob(&digest)?.is_some()
             {

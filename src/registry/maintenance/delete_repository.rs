@@ -12,10 +12,11 @@ use crate::process::blocking::blocking;
 const PAGE: usize = 200;
 
 impl Maintenance {
-    /// Deletes a repository with everything in it. Unless this `erases` it, or an upgrade is under way, it can be restored.
+    /// Deletes a repository with everything in it. The repository can be restored, unless `erases` is set or an upgrade
+    /// is under way.
     ///
     /// # Errors
-    /// There is no quorum. If the deletion has begun, the leader continues it.
+    /// Fails without a quorum. If the deletion has begun, the leader continues it.
     pub(crate) async fn delete_repository(&self, name: &RepositoryName, erases: bool) -> Result<Answer, ProposeError> {
         let repository = name.clone();
         let is_kept = !erases && self.consensus.level() >= level::UNDO;
@@ -24,7 +25,8 @@ impl Maintenance {
         self.delete_from(first, name).await
     }
 
-    fn next_part(&self, repository: &RepositoryName) -> Command {
+    /// The command that continues the deletion of a repository.
+    fn resume_command(&self, repository: &RepositoryName) -> Command {
         let repository = repository.clone();
         // The level that the consensus reports may be behind the rows.
         let is_shelved = !matches!(self.consensus.registry().deletion(&repository), Ok(None));
@@ -35,12 +37,16 @@ impl Maintenance {
         }
     }
 
+    /// Proposes `command`, and then continues the deletion until it is finished or refused.
     async fn delete_from(&self, mut command: Command, repository: &RepositoryName) -> Result<Answer, ProposeError> {
         let mut has_begun = false;
         loop {
             let answer = self.consensus.propose(Uuid::new_v4(), command).await?;
             match answer.result {
-                Ok(Outcome::Unfinished) => (command, has_begun) = (self.next_part(repository), true),
+                Ok(Outcome::Unfinished) => {
+                    command = self.resume_command(repository);
+                    has_begun = true;
+                }
                 // The leader, or a repeated request, has deleted the rest.
                 Err(Refusal::RepositoryUnknown) if has_begun => {
                     return Ok(Answer { result: Ok(Outcome::Done), ..answer });
@@ -59,14 +65,14 @@ impl Maintenance {
             let mut page = blocking(move || registry.deleted_repositories(after.as_ref(), PAGE)).await??;
             let Some((last, _)) = page.last() else { return Ok(()) };
             after = Some(last.clone());
-            // Its last manifests were deleted a little after the first.
-            page.retain(|(name, it)| {
-                it.kept_until_ms(name, &rules) + rules.garbage_grace_ms() < self.consensus.now_ms()
+            // The grace time allows for the last manifests of a repository being deleted a little after the first.
+            page.retain(|(name, deletion)| {
+                deletion.kept_until_ms(name, &rules) + rules.garbage_grace_ms() < self.consensus.now_ms()
             });
-            let steps = Vec::from_iter(
-                page.into_iter()
-                    .map(|(repository, it)| UndoStep { repository, action: UndoAction::ForgetDeletion(it.began) }),
-            );
+            let mut steps = Vec::new();
+            for (repository, deletion) in page {
+                steps.push(UndoStep { repository, action: UndoAction::ForgetDeletion(deletion.began) });
+            }
             if !steps.is_empty() {
                 self.consensus.propose(Uuid::new_v4(), Command::Undo(steps)).await?;
             }
@@ -78,9 +84,9 @@ impl Maintenance {
         let registry = self.consensus.registry().clone();
         for repository in blocking(move || registry.deletions()).await?? {
             let name = repository.to_string();
-            match self.delete_from(self.next_part(&repository), &repository).await?.result {
+            match self.delete_from(self.resume_command(&repository), &repository).await?.result {
                 Ok(_) => tracing::info!(repository = name, "finished the deletion of a repository"),
-                // Whoever began it was faster.
+                // The node that began the deletion has finished it first.
                 Err(Refusal::RepositoryUnknown) => {}
                 Err(refusal) => {
                     tracing::warn!(repository = name, %refusal, "cannot finish the deletion of a repository")

@@ -14,7 +14,7 @@ pub(crate) enum CollectError {
     /// This node's disk failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// It is not known which images run in Kubernetes, so none was deleted.
+    /// It is not known which images run in Kubernetes, so no image was deleted.
     #[error("cannot find out which images run in Kubernetes: {0:#}")]
     Kubernetes(anyhow::Error),
     /// These clusters have not said what they run, so no image was deleted.
@@ -23,7 +23,7 @@ pub(crate) enum CollectError {
         .0.join(", ")
     )]
     Unreported(Vec<String>),
-    /// It is not known which images were pulled lately, so none was deleted.
+    /// It is not known which images were pulled recently, so no image was deleted.
     #[error("cannot record which images were pulled: {0:#}")]
     Pulls(anyhow::Error),
     /// It is not known what the rules keep, so nothing was deleted.

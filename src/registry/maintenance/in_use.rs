@@ -19,19 +19,19 @@ use crate::registry::image::ImageGraph;
 use crate::registry::other_clusters::Reporter;
 use crate::registry::other_clusters::followers::UsedAtFollower;
 
-/// How often to check whether something deletes images, so that the permissions in Kubernetes matter.
+/// How often to check whether any rule deletes images. Only then do the permissions in Kubernetes matter.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// How often to ask for these permissions.
+/// How often to ask Kubernetes what this node may list.
 const ASK_EVERY: Duration = Duration::from_secs(60);
 
 /// How long a command waits for the reports of other clusters.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The same for the leader's own runs.
+/// How long the leader's own retention runs wait for the reports of other clusters.
 pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
-/// How long to wait for the reports of followers. One that is late does not pause retention.
+/// How long to wait for the reports of followers. A late follower does not pause retention.
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// What to do if a node of the chart may not list all pods.
@@ -50,7 +50,7 @@ pub(super) struct ListPermissions {
 pub(crate) struct InUse {
     tags: HashSet<(RepositoryName, Tag)>,
     digests: HashSet<(RepositoryName, Digest)>,
-    /// The indexes whose signatures cover some of these images.
+    /// The indexes whose signatures cover some of the images in use.
     signing: HashSet<(RepositoryName, Digest)>,
     /// The repositories of signers. The images that their signatures belong to are elsewhere.
     signatures: HashSet<RepositoryName>,
@@ -59,7 +59,7 @@ pub(crate) struct InUse {
 }
 
 impl InUse {
-    /// Finds the images in these references. This registry may have names that it does not know, so an image counts
+    /// Finds the images that `references` name. This registry may have names that it does not know, so an image counts
     /// under the name of its repository, whatever its registry is.
     fn of(references: &HashSet<String>, rules: &ImageRules) -> Self {
         let mut used = Self::default();
@@ -83,13 +83,22 @@ impl InUse {
         }
         let reported = Self::of(&mentioned.references, rules);
         for (repository, tag) in reported.tags {
-            self.tags.extend(registry.repository_exists(&repository)?.then_some((repository, tag)));
+            if registry.repository_exists(&repository)? {
+                self.tags.insert((repository, tag));
+            }
         }
         for (repository, digest) in reported.digests {
-            self.digests.extend(registry.repository_exists(&repository)?.then_some((repository, digest)));
+            if registry.repository_exists(&repository)? {
+                self.digests.insert((repository, digest));
+            }
         }
-        // A silent cluster would keep a cache from evicting anything that was pulled since.
-        self.listed_ms = self.listed_ms.into_iter().chain(cluster.reported_ms().filter(|_| !cluster.is_silent)).min();
+        // A silent cluster does not count, or a cache could evict nothing that was pulled since that cluster's last
+        // report.
+        if !cluster.is_silent
+            && let Some(reported_ms) = cluster.reported_ms()
+        {
+            self.listed_ms = Some(self.listed_ms.map_or(reported_ms, |listed_ms| listed_ms.min(reported_ms)));
+        }
         Ok(())
     }
 
@@ -102,7 +111,8 @@ impl InUse {
         }
     }
 
-    /// Those in some repositories that exist here, as `REPOSITORY:TAG` and `REPOSITORY@DIGEST`. Does blocking I/O.
+    /// The images in use whose repositories exist here and are in `scope`, as `REPOSITORY:TAG` and `REPOSITORY@DIGEST`.
+    /// Does blocking I/O.
     pub(crate) fn names(&self, registry: &Registry, scope: &FollowScope) -> Result<Vec<String>, StorageError> {
         let mut names = Vec::new();
         for (repository, digest) in &self.digests {
@@ -118,8 +128,8 @@ impl InUse {
         Ok(names)
     }
 
-    /// The manifests of the images in some repositories, and of the indexes whose signatures cover them. They include all
-    /// platforms, but no attachments. Does blocking I/O.
+    /// The manifests of the images in some repositories, and of the indexes whose signatures cover them. They include
+    /// all platforms, but no attachments. Does blocking I/O.
     pub(crate) fn images_in(
         &self,
         registry: &Registry,
@@ -138,7 +148,7 @@ impl InUse {
         Ok(manifests)
     }
 
-    /// Whether a pull at this time may have been for a pod that the list does not have.
+    /// Whether a pull at this time may have been for a pod that was created after the pods were listed.
     pub(crate) fn may_miss(&self, pulled_ms: u64) -> bool {
         self.listed_ms.is_some_and(|listed_ms| pulled_ms >= listed_ms)
     }
@@ -151,7 +161,7 @@ impl InUse {
         !self.tags.is_empty() && self.tags.contains(&(repository.clone(), tag.clone()))
     }
 
-    /// The digests in use, and those at which the tags in use point. Does blocking I/O.
+    /// The digests in use, and the digests at which the tags in use point. Does blocking I/O.
     fn resolved(&self, registry: &Registry) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
         let mut images = self.digests.clone();
         for (repository, tag) in &self.tags {
@@ -160,8 +170,8 @@ impl InUse {
         Ok(images)
     }
 
-    /// The manifests that belong to these images, the indexes whose signatures cover them, and what signers have attached
-    /// to any of these in their own repositories. Does blocking I/O.
+    /// The manifests that belong to the images in use, the indexes whose signatures cover those images, and what
+    /// signers have attached to any of these manifests in their own repositories. Does blocking I/O.
     pub(crate) fn manifests(&self, registry: &Registry) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
         let mut manifests = HashSet::new();
         for (repository, digest) in self.resolved(registry)? {
@@ -178,7 +188,8 @@ impl InUse {
         Ok(manifests)
     }
 
-    /// The manifests of its own repository that an image needs to be admitted and pulled. Does blocking I/O.
+    /// The manifests in an image's own repository that the image needs in order to be admitted and pulled. Does
+    /// blocking I/O.
     fn needed_by(&self, images: ImageGraph<'_>, image: Digest) -> Result<Vec<Digest>, StorageError> {
         let mut needed = images.whole([image])?;
         for index in images.signed_containers(image, &self.signatures)? {
@@ -216,11 +227,11 @@ impl Maintenance {
         self.own.kubernetes.is_some()
     }
 
-    /// Asks all other clusters and all followers for a report, and waits until [`Maintenance::in_use`] has them. Returns
-    /// `false` if there are none.
+    /// Asks all other clusters and all followers for a report, and waits until [`Maintenance::in_use`] has them.
+    /// Returns `false` if there are none.
     ///
     /// # Errors
-    /// A cluster is silent or has not reported in time, so nothing may be deleted.
+    /// Fails if a cluster is silent or has not reported in time. Nothing may be deleted then.
     pub(super) async fn renew_reports(&self, max_wait: Duration) -> Result<bool, CollectError> {
         let has_clusters = self.renew_cluster_reports(max_wait).await?;
         let has_followers = self.followers().renew_reports(max_wait.min(FOLLOWERS_TIMEOUT)).await;
@@ -231,7 +242,9 @@ impl Maintenance {
         Ok(true)
     }
 
-    /// As [`Maintenance::renew_reports`], without the followers. Two sites that follow each other would otherwise keep asking.
+    /// Asks all other clusters for a report, and waits for the reports. Returns `false` if there are no other clusters.
+    /// Unlike [`Maintenance::renew_reports`], this does not ask the followers, because two sites that follow each other
+    /// would keep asking each other.
     pub(crate) async fn renew_cluster_reports(&self, max_wait: Duration) -> Result<bool, CollectError> {
         if self.reporters().all().await?.is_empty() {
             return Ok(false);
@@ -248,16 +261,16 @@ impl Maintenance {
         Ok(true)
     }
 
-    /// The images that are in use now: a deleted image may be lost for good, so no earlier list of this cluster counts. Of other
-    /// clusters, these are the last reports.
+    /// The images that are in use now. This cluster is listed anew, because a deleted image may be lost for good. For
+    /// other clusters, their last reports count.
     ///
     /// # Errors
-    /// The API server does not say what runs, so nothing may be deleted.
+    /// Fails if the API server does not say what runs. Nothing may be deleted then.
     pub(crate) async fn in_use(&self) -> Result<InUse, CollectError> {
         self.in_use_by(Age::New, None).await
     }
 
-    /// As [`Maintenance::in_use`], without what a site has reported when it was a follower of this one.
+    /// The images that are in use now, without the images that `site` has reported as a follower of this site.
     pub(crate) async fn in_use_besides(&self, site: Uuid) -> Result<InUse, CollectError> {
         self.in_use_by(Age::New, Some(site)).await
     }
@@ -267,7 +280,8 @@ impl Maintenance {
         self.in_use_by(Age::Recent, None).await
     }
 
-    /// As [`Maintenance::recently_in_use`], without what a site has reported when it was a follower of this one.
+    /// The images that were in use a few seconds ago, without the images that `site` has reported as a follower of this
+    /// site.
     pub(crate) async fn recently_in_use_besides(&self, site: Option<Uuid>) -> Result<InUse, CollectError> {
         self.in_use_by(Age::Recent, site).await
     }
@@ -310,7 +324,7 @@ impl Maintenance {
         }
     }
 
-    /// Why this node deletes no images until somebody acts; `None` if it does. Does blocking I/O.
+    /// Why this node deletes no images until an operator acts; `None` if deleting is not paused. Does blocking I/O.
     fn why_deleting_is_paused(&self, forbidden: &ForbiddenLists) -> Result<Option<String>, StorageError> {
         let settings = &self.config.kubernetes;
         // Without the chart, an account may only be meant for logins, and disks would fill up if nothing were deleted.
@@ -327,7 +341,8 @@ impl Maintenance {
         })
     }
 
-    /// The problem that this node does not know what runs, if it has rules that delete images. Does blocking I/O.
+    /// Returns a problem if this node has rules that delete images, but does not know which images run. Does blocking
+    /// I/O.
     pub(crate) fn running_images_unknown(&self) -> Result<Option<Problem>, StorageError> {
         if !self.deletes_images() {
             return Ok(None);
@@ -339,7 +354,8 @@ impl Maintenance {
         }))
     }
 
-    /// Why this node may delete images that run in Kubernetes; `None` if it does not, or if that was accepted.
+    /// Why this node may delete images that run in Kubernetes; `None` if there is no such risk, or if an operator has
+    /// accepted it.
     pub(crate) fn why_running_images_are_unprotected(&self) -> Option<String> {
         if !self.deletes_images() || self.config.kubernetes.delete_unlisted {
             return None;
@@ -355,10 +371,14 @@ impl Maintenance {
         Some(format!("it may not list {forbidden}"))
     }
 
-    /// Finds missing permissions before the first image is deleted, and on every node, because any may become the leader.
+    /// Finds missing permissions before the first image is deleted. Every node checks, because any node may become the
+    /// leader.
     pub(super) async fn check_permissions(self) -> anyhow::Result<()> {
         let is_due = self.own.permissions.lock().asked.is_none_or(|at| at.elapsed() > ASK_EVERY);
-        if let Some(kubernetes) = self.own.kubernetes.as_ref().filter(|_| is_due && self.deletes_images()) {
+        if let Some(kubernetes) = &self.own.kubernetes
+            && is_due
+            && self.deletes_images()
+        {
             let forbidden = kubernetes.forbidden_lists().await?;
             *self.own.permissions.lock() = ListPermissions { forbidden, asked: Some(Instant::now()) };
         }

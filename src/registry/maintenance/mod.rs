@@ -1,5 +1,5 @@
-//! What a node does for its blobs in the background: it fetches missing ones, verifies those that it has, deletes
-//! unused ones, and moves those that belong on other nodes.
+//! What a node does for its blobs in the background: it fetches missing blobs, verifies the blobs that it has, deletes
+//! unused blobs, and moves blobs that belong on other nodes.
 
 mod byte_rate;
 mod collect;
@@ -41,7 +41,7 @@ pub(crate) use retention::{Expired, PlannedTags, RETENTION_ACTOR};
 pub(crate) use scrub::{NodeScrub, Verification, take_back};
 pub(crate) use storage_limit::StorageSize;
 
-/// The name in the history of tags for what a cache has evicted.
+/// The actor under which the history of tags records evictions from a cache.
 pub(crate) const EVICTION_ACTOR: &str = "eviction";
 
 /// The maintenance of this node's blobs. Cheap to clone.
@@ -77,7 +77,7 @@ struct Own {
 }
 
 impl Maintenance {
-    /// Nothing runs until [`Maintenance::start`].
+    /// Creates the maintenance of a node. Nothing runs until [`Maintenance::start`] is called.
     pub(crate) fn new(
         blobs: Blobs,
         documents: InForce,
@@ -121,7 +121,7 @@ impl Maintenance {
         &self.own.followers
     }
 
-    /// When this site last heard from other ones.
+    /// When this site last heard from other sites.
     pub(crate) fn contacts(&self) -> &Contacts {
         &self.own.contacts
     }
@@ -152,7 +152,8 @@ impl Maintenance {
 
     /// Saves what the stopped tasks only had in memory.
     pub(crate) async fn finish(self) {
-        if let ((), Err(error)) = futures::join!(self.save_scrub(), self.pulls().report(&self.consensus)) {
+        let ((), reported) = futures::join!(self.save_scrub(), self.pulls().report(&self.consensus));
+        if let Err(error) = reported {
             tracing::warn!(%error, "cannot record which images were pulled");
         }
     }

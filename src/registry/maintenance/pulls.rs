@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{Command, Consensus, Pulled, RepositoryName, WholeState as _};
+use flotilla_raft::{Command, Consensus, Pulled, RepositoryName, WholeState as _, level};
 use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
 use uuid::Uuid;
@@ -14,7 +14,8 @@ use crate::process::blocking::blocking;
 /// How often pulls are reported.
 pub(super) const REPORT_EVERY: Duration = Duration::from_secs(60);
 
-/// Pulls are only reported again after this time, so that frequent ones do not fill the log. Rules count in days.
+/// How long after a recorded pull a further pull of the same manifest is reported, so that frequent pulls do not fill
+/// the log. Retention rules count in days.
 const ACCURACY: Duration = Duration::from_secs(60 * 60);
 
 /// The most manifests that are remembered until the next report.
@@ -27,12 +28,12 @@ const ONE_ENTRY: usize = 200;
 #[derive(Clone, Default)]
 pub(crate) struct Pulls {
     noted: Arc<Mutex<HashSet<(RepositoryName, Digest)>>>,
-    /// Held during a report, so that a second one does not end while pulls are still on their way.
+    /// Held during a report, so that a second report does not end while pulls are still on their way.
     reporting: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Pulls {
-    /// A client pulled a manifest, or asked whether it has the newest one.
+    /// Notes that a client has pulled a manifest, or has asked whether its copy is up to date.
     pub(crate) fn note(&self, repository: &RepositoryName, digest: &Digest) {
         let mut noted = self.noted.lock();
         if noted.len() < NOTED_MAX {
@@ -45,20 +46,20 @@ impl Pulls {
         self.noted.lock().contains(&(repository.clone(), *digest))
     }
 
-    /// Reports the pulls until now. They are only forgotten afterwards, so a report may fail or be dropped.
+    /// Reports the pulls that have been noted. They are only forgotten afterwards, so a report may fail or be dropped.
     ///
     /// # Errors
-    /// There is no quorum, or this node's disk failed.
+    /// Fails without a quorum, or if this node's disk fails.
     pub(crate) async fn report(&self, consensus: &Consensus) -> anyhow::Result<()> {
         // Nodes with an earlier release could not read the entry.
-        if !consensus.reaches_level(2).await {
+        if !consensus.reaches_level(level::RETENTION).await {
             return Ok(());
         }
-        let _turn = self.reporting.lock().await;
+        let _guard = self.reporting.lock().await;
         let registry = consensus.registry().clone();
         let now_ms = consensus.now_ms();
         let noted = self.noted.lock().clone();
-        // There may be many, and their rows may have to be read from the disk.
+        // There may be many pulls, and their rows may have to be read from the disk.
         let unknown = blocking(move || {
             let mut pulls = Vec::new();
             for (repository, digest) in &noted {
@@ -74,8 +75,8 @@ impl Pulls {
         if pulls.is_empty() && consensus.registry().pulls_recorded_since_ms()?.is_none() {
             consensus.propose(Uuid::new_v4(), Command::RecordPulls(Vec::new())).await?;
         }
-        for some in pulls.chunks(ONE_ENTRY) {
-            consensus.propose(Uuid::new_v4(), Command::RecordPulls(some.to_vec())).await?;
+        for batch in pulls.chunks(ONE_ENTRY) {
+            consensus.propose(Uuid::new_v4(), Command::RecordPulls(batch.to_vec())).await?;
         }
         self.noted.lock().retain(|pull| !noted.contains(pull));
         Ok(())

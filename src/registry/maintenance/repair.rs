@@ -24,8 +24,10 @@ use crate::process::blocking::blocking;
 /// How long after the commit of its name to look for a blob. Until then, it is usually still being sent.
 const GRACE: Duration = Duration::from_millis(300);
 
-/// How long, and how often, to wait while a copy that may be this blob is still arriving.
+/// How long to wait while a copy that may be the missing blob is still arriving.
 const ARRIVING: Duration = Duration::from_secs(1);
+
+/// How many times to wait for a copy that is still arriving.
 const ARRIVING_TIMES: u8 = 10;
 
 /// The most committed names that have not been looked for. If there are more, a scan finds the rest.
@@ -43,12 +45,16 @@ const SCAN_EVERY: Duration = Duration::from_secs(600);
 /// How many rows of the state a scan reads at a time.
 const SCAN_ROWS: usize = 200;
 
-/// How often some files are looked for between two scans, and how many.
+/// How often a few files are looked for between two scans.
 const SPOT_CHECK_EVERY: Duration = Duration::from_secs(2);
+
+/// How many files one spot check looks for.
 const SPOT_CHECK_ROWS: usize = 20;
 
-/// The pause after a failed fetch begins with the first value and doubles up to the second.
+/// The pause after the first failed fetch of a blob. The pause doubles with each further failure.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
+
+/// The longest pause after a failed fetch.
 const LAST_PAUSE: Duration = Duration::from_secs(8);
 
 /// The repair of one node.
@@ -64,7 +70,7 @@ pub(super) struct Repair {
     scan: Option<Scan>,
     /// When the next scan is due.
     next_scan: Instant,
-    /// Events were missed since the scan began, so another one follows at once.
+    /// Whether events were missed since the scan began, so that another scan must follow at once.
     missed: bool,
     /// Whether this node had caught up with its cluster when the current or last scan began.
     has_caught_up: bool,
@@ -72,8 +78,15 @@ pub(super) struct Repair {
     is_complete: bool,
     /// Why this node could not store the last blob that it fetched.
     disk_error: Option<StorageError>,
-    /// When the next few files are looked for, and after which digest.
-    spot_check: (Instant, Option<Digest>),
+    spot_check: SpotCheck,
+}
+
+/// The next check of a few files between two scans.
+#[derive(Clone, Copy)]
+struct SpotCheck {
+    due: Instant,
+    /// The digest after which the check continues.
+    after: Option<Digest>,
 }
 
 /// A comparison of all blobs, one page at a time, so that fetches and events do not have to wait for it.
@@ -87,11 +100,13 @@ struct Scan {
 struct Fresh {
     digest: Digest,
     size: u64,
-    /// When to look for it, and how often that was postponed.
+    /// When to look for the blob.
     due: Instant,
-    put_off: u8,
+    /// How many times looking for the blob was postponed.
+    postponements: u8,
 }
 
+/// The pause before a failed fetch is retried.
 struct Pause {
     until: Instant,
     length: Duration,
@@ -100,7 +115,7 @@ struct Pause {
 }
 
 impl Repair {
-    /// Begins with a scan.
+    /// Creates a repair whose first step is a scan.
     pub(super) fn new(maintenance: Maintenance) -> Self {
         Self {
             maintenance,
@@ -115,7 +130,7 @@ impl Repair {
             has_caught_up: false,
             is_complete: false,
             disk_error: None,
-            spot_check: (Instant::now(), None),
+            spot_check: SpotCheck { due: Instant::now(), after: None },
         }
     }
 
@@ -124,13 +139,15 @@ impl Repair {
         let mut applied = self.maintenance.consensus.applied_blobs();
         let own = self.maintenance.own.clone();
         loop {
-            // In this order, so that the answers cover everything that was applied before the questions.
+            // Questions are taken before events, so that the answers cover everything that was applied before the
+            // questions.
             let questions = own.questions.take();
             self.receive_waiting(&mut applied);
             task.begin(10 * SHORT_ROUND);
             let stepped = self.step().await;
             if stepped.is_err() {
-                (self.scan, self.next_scan) = (None, Instant::now() + FIRST_PAUSE);
+                self.scan = None;
+                self.next_scan = Instant::now() + FIRST_PAUSE;
                 self.is_complete = false;
             }
             self.publish_counts();
@@ -166,8 +183,8 @@ impl Repair {
         }
     }
 
-    /// Only a scan can find what was missed. Skips all waiting events as well: if they were read one by one while the buffer
-    /// is full, the next event would be missed again.
+    /// Notes that events were missed, which only a scan can make up for. Skips all waiting events as well: if they were
+    /// read one by one while the buffer is full, the next event would be missed again.
     fn lagged(&mut self, applied: &mut Receiver<AppliedBlob>) {
         *applied = applied.resubscribe();
         self.missed = true;
@@ -209,7 +226,8 @@ impl Repair {
             self.is_complete = false;
         }
         if has_changed || is_due {
-            (self.compared, self.has_caught_up) = (current, has_caught_up);
+            self.compared = current;
+            self.has_caught_up = has_caught_up;
             self.begin_scan().await?;
         }
         self.scan_a_page().await?;
@@ -232,7 +250,7 @@ impl Repair {
 
     fn committed(&mut self, digest: Digest, size: u64) {
         if let Some(scan) = &mut self.scan {
-            // The scan may have passed its place already.
+            // The scan may have passed this digest already.
             scan.seen.add(&digest);
         }
         // A blob that is pushed to many repositories is committed once for each of them.
@@ -243,7 +261,7 @@ impl Repair {
             self.missed = true;
             return;
         }
-        self.fresh.push_back(Fresh { digest, size, due: Instant::now() + GRACE, put_off: 0 });
+        self.fresh.push_back(Fresh { digest, size, due: Instant::now() + GRACE, postponements: 0 });
     }
 
     async fn look_for_fresh(&mut self) -> Result<(), StorageError> {
@@ -258,24 +276,28 @@ impl Repair {
         let missing: HashSet<Digest> = missing.map(|(digest, _)| digest).collect();
         for fresh in due {
             let arriving = self.maintenance.blobs.copies().is_arriving(fresh.size, ARRIVING);
-            if missing.contains(&fresh.digest) && arriving && fresh.put_off < ARRIVING_TIMES {
-                self.fresh.push_back(Fresh { due: now + ARRIVING, put_off: fresh.put_off + 1, ..fresh });
+            if missing.contains(&fresh.digest) && arriving && fresh.postponements < ARRIVING_TIMES {
+                self.fresh.push_back(Fresh { due: now + ARRIVING, postponements: fresh.postponements + 1, ..fresh });
             }
         }
         Ok(())
     }
 
-    /// Looks for a few files that should be here. If one is gone, others probably are, so a scan follows.
+    /// Looks for a few files that should be here. If one file is missing, others probably are as well, so a scan
+    /// follows.
     async fn check_some_files(&mut self) -> Result<(), StorageError> {
-        let (due, after) = self.spot_check;
+        let SpotCheck { due, after } = self.spot_check;
         if self.scan.is_some() || Instant::now() < due {
             return Ok(());
         }
         let registry = self.maintenance.consensus.registry().clone();
         let mut page = blocking(move || registry.file_blobs(after.as_ref(), SPOT_CHECK_ROWS)).await??;
-        self.spot_check = (Instant::now() + SPOT_CHECK_EVERY, page.next);
+        self.spot_check = SpotCheck { due: Instant::now() + SPOT_CHECK_EVERY, after: page.next };
         page.blobs.retain(|(digest, _)| self.maintenance.blobs.tally().is_held(digest));
-        self.missed |= self.compare(page.blobs).await?.iter().any(|(_, found)| *found == Presence::Missing);
+        let found = self.compare(page.blobs).await?;
+        if found.iter().any(|(_, presence)| *presence == Presence::Missing) {
+            self.missed = true;
+        }
         Ok(())
     }
 
@@ -296,10 +318,11 @@ impl Repair {
         .await?
     }
 
-    /// Begins a scan, and gives up the one in progress.
+    /// Begins a scan, and abandons any scan in progress.
     async fn begin_scan(&mut self) -> Result<(), StorageError> {
         let started = Instant::now();
-        (self.scan, self.missed) = (None, false);
+        self.scan = None;
+        self.missed = false;
         let consensus = self.maintenance.consensus.clone();
         let default = self.maintenance.config.replicas;
         let replicas = blocking(move || consensus.registry().replicas(&consensus.rules(), default)).await??;
@@ -313,7 +336,9 @@ impl Repair {
         let registry = self.maintenance.consensus.registry().clone();
         let after = scan.after;
         let page = blocking(move || registry.file_blobs(after.as_ref(), SCAN_ROWS)).await??;
-        self.compare(page.blobs).await?.iter().for_each(|(digest, _)| scan.seen.add(digest));
+        for (digest, _) in self.compare(page.blobs).await? {
+            scan.seen.add(&digest);
+        }
         if page.next.is_some() {
             scan.after = page.next;
             self.scan = Some(scan);
@@ -363,7 +388,7 @@ impl Repair {
         };
         self.fetching.retain(|other| *other != digest);
         match &result {
-            // A full disk is a problem of its own.
+            // A full disk is reported as a separate problem.
             Err(BlobError::Storage(StorageError::Full { .. })) | Ok(false) => {}
             Err(BlobError::Storage(error)) => self.disk_error = Some(error.clone()),
             Ok(true) | Err(_) => self.disk_error = None,
@@ -380,7 +405,7 @@ impl Repair {
                 let length = backoff.advance();
                 self.failed.insert(digest, Pause { until: Instant::now() + length, length, backoff });
                 let is_nowhere = matches!(result, Err(BlobError::Unreachable));
-                // Not after the first failure, because a push may still be sending it.
+                // The first failure does not count, because a push may still be sending the blob.
                 if is_nowhere && before.is_some() {
                     self.maintenance.blobs.tally().nowhere(&digest);
                 }
@@ -427,8 +452,8 @@ impl Maintenance {
         })
     }
 
-    /// Fetches a blob from any node that has it, and hashes it while it arrives. Returns false if it is no longer
-    /// needed, is already being fetched, or too many others are.
+    /// Fetches a blob from any node that has it, and hashes the blob while it arrives. Returns `false` if the blob is
+    /// no longer needed or is already being fetched, or if too many other blobs are being fetched.
     async fn fetch(&self, digest: Digest, size: u64) -> Result<bool, BlobError> {
         let Some(_claim) = self.blobs.claims().claim(digest) else { return Ok(false) };
         // A push was faster.

@@ -1,4 +1,5 @@
-//! Deletes tags that the retention rules do not keep. Their manifests become untagged, and are collected like all others.
+//! Deletes tags that the retention rules do not keep. Their manifests become untagged, and are collected like all
+//! others.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
@@ -25,10 +26,10 @@ use crate::registry::image::ImageGraph;
 /// Changed rules delete nothing by themselves before this time has passed, so that a mistake can be noticed.
 pub(super) const NOTICE: Duration = Duration::from_secs(60 * 60);
 
-/// Recorded pulls may be this much older than the last one.
+/// How much older than the actual last pull of a manifest its recorded pull may be.
 const PULLS_LATE: Duration = Duration::from_secs(2 * 60 * 60);
 
-/// The name of the rules in the history of tags.
+/// The actor under which the history of tags records deletions by the retention rules.
 pub(crate) const RETENTION_ACTOR: &str = "retention";
 
 /// Why a tag such as `sha256-….sig` is deleted.
@@ -43,7 +44,7 @@ pub(super) const ONE_ENTRY: usize = 40;
 /// The most manifests of a repository whose size is determined.
 const MEASURED_MAX: usize = 10_000;
 
-/// What the tags of some repositories are about to become; `None` for those that are deleted.
+/// The values that the tags of some repositories are about to get; `None` for a tag that will be deleted.
 pub(crate) type PlannedTags = BTreeMap<RepositoryName, BTreeMap<Tag, Option<TagRecord>>>;
 
 /// A tag that no rule keeps.
@@ -52,26 +53,26 @@ pub(crate) struct ExpiredTag {
     pub(crate) repository: RepositoryName,
     pub(crate) tag: Tag,
     pub(crate) digest: Digest,
-    /// When it last moved, in milliseconds since the Unix epoch.
+    /// When the tag last moved, in milliseconds since the Unix epoch.
     pub(crate) moved_ms: u64,
-    /// The revision at which it last moved to another manifest.
+    /// The revision at which the tag last moved to another manifest.
     revision: u64,
-    /// Why no rule keeps it.
+    /// Why no rule keeps the tag.
     pub(crate) reason: Arc<str>,
 }
 
 /// All tags that no rule keeps.
 #[derive(Debug, Default)]
 pub(crate) struct Expired {
-    /// The first ones, up to the requested number.
+    /// The first expired tags, up to the requested number.
     pub(crate) tags: Vec<ExpiredTag>,
     pub(crate) total: u64,
-    /// The size of the blobs that only manifests without another tag name, in bytes.
+    /// The size of the blobs that are no longer needed once the expired tags are deleted, in bytes.
     pub(crate) bytes: u64,
-    /// Images without a tag that a rule deletes, now or later: the first ones, up to the requested number.
+    /// The first images without a tag that a rule deletes now or later, up to the requested number.
     pub(crate) untagged: Vec<(RepositoryName, Untagged)>,
     pub(crate) untagged_total: u64,
-    /// If the rules are new: when they begin to delete, in milliseconds since the Unix epoch.
+    /// When new rules begin to delete, in milliseconds since the Unix epoch; `None` unless the rules are new.
     pub(crate) notice_ends_ms: Option<u64>,
 }
 
@@ -90,14 +91,16 @@ impl Maintenance {
         Ok(Expired { notice_ends_ms, ..self.expired_if(in_force.content, limit, false).await? })
     }
 
-    /// The same by these rules. If they `are_new`, as if they were applied now.
+    /// The tags that `rules` would not keep, with up to `limit` of them in the list. If `are_new` is set, the rules
+    /// count as if they were applied now.
     pub(crate) async fn expired_if(
         &self,
         rules: Arc<RetentionRules>,
         limit: usize,
         are_new: bool,
     ) -> Result<Expired, CollectError> {
-        // As a run does. Without a quorum, the plan only lacks the pulls of the last minute.
+        // Pulls are reported first, as in a real run. Without a quorum, the plan only lacks the pulls of the last
+        // minute.
         if self.consensus.quorum_reachable() {
             let _ = self.report_pulls().await;
         }
@@ -115,9 +118,11 @@ impl Maintenance {
         let expired = blocking(move || {
             let mut expired = Expired::default();
             let in_force = maintenance.consensus.rules();
-            let tried = are_new
-                .then(|| Rules::clone(&in_force).with_space(&rules.space, maintenance.consensus.now_ms()).ok())
-                .flatten();
+            let tried = if are_new {
+                Rules::clone(&in_force).with_space(&rules.space, maintenance.consensus.now_ms()).ok()
+            } else {
+                None
+            };
             maintenance.each_repository(&rules, |repository, kept| {
                 let mut manifests = HashMap::new();
                 maintenance.each_expired(repository, kept, &in_use, &BTreeMap::new(), |tag| {
@@ -144,10 +149,10 @@ impl Maintenance {
         Ok(expired.await??)
     }
 
-    /// Deletes all tags that no rule keeps. Ends if the rules change in the meantime. Returns how many.
+    /// Deletes all tags that no rule keeps, and returns how many were deleted. Stops early if the rules change.
     ///
     /// # Errors
-    /// There is no quorum, or this node's disk failed. Everything that was deleted before stays deleted.
+    /// Fails without a quorum, or if this node's disk fails. Tags that were deleted before the failure stay deleted.
     pub(crate) async fn delete_expired_tags(&self) -> Result<u64, CollectError> {
         self.report_pulls().await?;
         let in_force = self.current_rules().await?;
@@ -176,7 +181,7 @@ impl Maintenance {
                 }
                 let began = Instant::now();
                 round += self.delete_tags(tags.to_vec()).await?;
-                // Half of the time belongs to other writes.
+                // Leave half of the time to other writes.
                 tokio::time::sleep(began.elapsed()).await;
             }
             deleted += round;
@@ -187,10 +192,10 @@ impl Maintenance {
         }
     }
 
-    /// Those of the planned tags that the rules in force would delete, as `REPOSITORY:TAG`.
+    /// The planned tags that the rules in force would delete, as `REPOSITORY:TAG`.
     ///
     /// # Errors
-    /// It is not known what the rules keep, or what runs.
+    /// Fails if it is not known what the rules keep, or which images run.
     pub(crate) async fn expired_after(&self, mut planned: PlannedTags) -> Result<Vec<String>, CollectError> {
         let rules = self.current_rules().await?.content;
         planned.retain(|repository, _| self.consensus.rules().untagged_after_ms(repository).is_some());
@@ -203,7 +208,9 @@ impl Maintenance {
             let mut found = Vec::new();
             for (repository, planned) in &planned {
                 maintenance.each_expired(repository, rules.kept(repository).as_ref(), &in_use, planned, |expired| {
-                    found.extend(planned.contains_key(&expired.tag).then(|| format!("{repository}:{}", expired.tag)));
+                    if planned.contains_key(&expired.tag) {
+                        found.push(format!("{repository}:{}", expired.tag));
+                    }
                     Ok(())
                 })?;
             }
@@ -217,8 +224,8 @@ impl Maintenance {
         let changes = blocking(move || {
             let mut changes = Vec::new();
             for ExpiredTag { repository, tag, digest, moved_ms, .. } in tags {
-                // Finding all expired tags may have taken minutes, and somebody may have pushed this one again, or the image
-                // that it signs.
+                // Finding all expired tags may have taken minutes. Meanwhile, a client may have pushed this tag again,
+                // or the image that it signs.
                 let has_image = tag.companion_of().map_or(Ok(false), |image| registry.manifest_exists(&image))?;
                 if !has_image && registry.tag(&repository, &tag)?.is_some_and(|now| now.time_ms == moved_ms) {
                     let condition = Some(Condition::At(digest));
@@ -232,7 +239,7 @@ impl Maintenance {
             let proposed = self.consensus.propose(Uuid::new_v4(), Command::MoveTags(changes.clone()));
             match actor::on_behalf_of(RETENTION_ACTOR.into(), proposed).await?.result {
                 Ok(_) => break,
-                // It was moved or deleted in the meantime.
+                // This tag was moved or deleted in the meantime.
                 Err(Refusal::InChange { number, .. }) if (number as usize) < changes.len() => {
                     changes.remove(number as usize);
                 }
@@ -250,19 +257,18 @@ impl Maintenance {
         Duration::from_millis(known_ms) >= time
     }
 
-    /// Deletes expired tags if the rules have been in force for long enough. Returns how many.
+    /// Deletes expired tags if the rules have been in force for long enough. Returns how many tags were deleted.
     pub(super) async fn retain(&self) -> Result<u64, CollectError> {
         let in_force = self.current_rules().await?;
-        match in_force.revision > 0 && self.is_in_force_for(&in_force, NOTICE) {
-            true => {
-                self.report_pulls().await?;
-                self.delete_expired_by(in_force, LEADER_TIMEOUT).await
-            }
-            false => Ok(0),
+        if in_force.revision == 0 || !self.is_in_force_for(&in_force, NOTICE) {
+            return Ok(0);
         }
+        self.report_pulls().await?;
+        self.delete_expired_by(in_force, LEADER_TIMEOUT).await
     }
 
-    /// Calls `each` for every repository that a retention rule or `collect_untagged` covers, unless it follows another site.
+    /// Calls `each` for every repository that a retention rule or `collect_untagged` covers, unless it follows another
+    /// site.
     pub(super) fn each_repository(
         &self,
         rules: &RetentionRules,
@@ -302,18 +308,20 @@ impl Maintenance {
             Ok(())
         })?;
         let has_images = newest.contains_key(&TagRole::Release) || newest.contains_key(&TagRole::Lookalike);
-        let unkept: Option<Arc<str>> = kept.map(|kept| kept.reason().into());
+        let rule_reason: Option<Arc<str>> = kept.map(|kept| kept.reason().into());
         let by_rule = |role: TagRole, tag: &ExpiredTag| {
             // A tag that has changed its role since the first pass waits for the next run.
             let oldest_kept = newest.get(&role)?.peek();
-            unkept.clone().filter(|_| oldest_kept.is_none_or(|Reverse(oldest)| position(tag) < *oldest))
+            let is_among_newest = oldest_kept.is_some_and(|Reverse(oldest)| position(tag) >= *oldest);
+            if is_among_newest { None } else { rule_reason.clone() }
         };
         self.each_tag(repository, planned, |tag| {
             let reason = match role(&tag)? {
                 TagRole::Companion => None,
                 TagRole::Orphan if !self.has_waited(repository, tag.moved_ms) => None,
                 TagRole::Orphan if has_images => Some(ORPHANED.into()),
-                // A repository with nothing but signatures may hold those of another registry, so only a rule deletes them.
+                // A repository with nothing but signatures may hold the signatures of another registry, so only a rule
+                // deletes them.
                 other => by_rule(other, &tag),
             };
             match reason {
@@ -323,7 +331,7 @@ impl Maintenance {
         })
     }
 
-    /// Whether anything but its place among the newest keeps a tag.
+    /// Whether a tag is kept for any reason other than its place among the newest tags.
     fn is_kept(&self, tag: &ExpiredTag, kept: Option<&Kept<'_>>, in_use: &InUse) -> Result<bool, StorageError> {
         let ExpiredTag { repository, tag, digest, moved_ms, .. } = tag;
         let runs = in_use.has_tag(repository, tag) || in_use.has_digest(repository, digest);
@@ -349,13 +357,13 @@ impl Maintenance {
         let registry = self.consensus.registry();
         let now_ms = self.consensus.now_ms();
         let is_recent = |time_ms, within| Duration::from_millis(now_ms.saturating_sub(time_ms)) < within;
-        // Until pulls have been recorded for this time, the last one may be unknown.
+        // Until pulls have been recorded for that long, the last pull may be unknown.
         if is_recent(used_ms, within)
             || registry.pulls_recorded_since_ms()?.is_none_or(|since| is_recent(since, within))
         {
             return Ok(true);
         }
-        // The same goes for the pulls at a site that this one has taken over from.
+        // The last pull may also be unknown if this site has recently taken over from another site.
         if registry.follows()?.iter().any(|it| it.scope.covers(repository.as_str()) && is_recent(it.since_ms, within)) {
             return Ok(true);
         }
@@ -400,17 +408,17 @@ impl Maintenance {
         Ok(found)
     }
 
-    /// Makes all nodes report which manifests their clients pulled, and waits until this one has applied that.
+    /// Makes all nodes report which manifests their clients pulled, and waits until this node has applied the reports.
     ///
     /// # Errors
-    /// There is no quorum, or a node that is reachable has not reported.
+    /// Fails without a quorum, or if a reachable node has not reported.
     pub(crate) async fn report_pulls(&self) -> Result<(), CollectError> {
         let own = self.blobs.node_id();
         let members = self.consensus.members();
         let others = members.iter().filter(|member| member.id != own && self.consensus.reachable(member.id));
         let asked = others.map(|member| async move {
             match self.blobs.peers().report_pulls(member).await {
-                // Releases that record no pulls.
+                // The node runs a release that records no pulls.
                 Err(PeerError::Refused { status: reqwest::StatusCode::NOT_FOUND, .. }) => Ok(()),
                 reported => reported,
             }
@@ -421,6 +429,7 @@ impl Maintenance {
         here.and(elsewhere.map(drop).map_err(Into::into)).map_err(CollectError::Pulls)
     }
 
+    /// Calls `each` for every tag of a repository, expired or not, as if the `planned` changes had been made.
     fn each_tag(
         &self,
         repository: &RepositoryName,
@@ -441,7 +450,11 @@ impl Maintenance {
                 reason: Arc::default(),
             })
         };
-        planned.iter().try_for_each(|(tag, record)| record.as_ref().map_or(Ok(()), |record| visit(tag, record)))?;
+        for (tag, record) in planned {
+            if let Some(record) = record {
+                visit(tag, record)?;
+            }
+        }
         for row in registry.walk_tags(repository) {
             let (tag, record) = row?;
             if !planned.contains_key(&tag) {
@@ -451,7 +464,8 @@ impl Maintenance {
         Ok(())
     }
 
-    /// The size of the blobs that a repository no longer needs when these manifests lose so many tags.
+    /// The size of the blobs that a repository no longer needs once some manifests lose tags. `manifests` has the
+    /// number of tags that each manifest loses.
     fn size_of(&self, repository: &RepositoryName, manifests: HashMap<Digest, usize>) -> Result<u64, StorageError> {
         let registry = self.consensus.registry();
         let mut uses = HashMap::<Digest, u64>::new();
@@ -463,12 +477,16 @@ impl Maintenance {
             }
             for (part, record) in ImageGraph::new(registry, repository).manifests(digest)? {
                 let is_tagged = part != digest && !registry.tags_of(repository, &part, None, 1)?.is_empty();
-                unneeded.extend(record.filter(|_| !is_tagged).map(|record| (part, record)));
+                if !is_tagged && let Some(record) = record {
+                    unneeded.insert(part, record);
+                }
             }
         }
         for manifest in unneeded.into_values() {
             bytes += manifest.size;
-            manifest.blobs.iter().for_each(|blob| *uses.entry(*blob).or_default() += 1);
+            for blob in &manifest.blobs {
+                *uses.entry(*blob).or_default() += 1;
+            }
         }
         for (blob, count) in uses {
             bytes += registry.link(repository, &blob)?.filter(|link| link.uses <= count).map_or(0, |link| link.size);
@@ -477,8 +495,8 @@ impl Maintenance {
     }
 }
 
-/// The place of a tag among those of its repository, from the oldest to the newest. Several may move in the same
-/// millisecond, such as those of an import, and one log entry may move several.
+/// The sort key that orders the tags of a repository from the oldest to the newest. Several tags may move in the same
+/// millisecond, as in an import, and one log entry may move several tags.
 fn position(tag: &ExpiredTag) -> (u64, u64, Tag) {
     (tag.moved_ms, tag.revision, tag.tag.clone())
 }

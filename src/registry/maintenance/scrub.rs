@@ -41,11 +41,13 @@ const RATE_MIN: u64 = 1 << 20;
 /// How many suspected files are verified at a time.
 const SUSPECTS_MAX: usize = 2;
 
-/// How long to wait for a suspected file that is being fetched or verified, and how often to check.
+/// How long to wait for a suspected file that is being fetched or verified.
 const CLAIMED_WITHIN: Duration = Duration::from_secs(600);
+
+/// How often to check whether a suspected file is still being fetched or verified.
 const CLAIMED_EACH: Duration = Duration::from_millis(100);
 
-/// After this time without a suspected file, an earlier failure to verify one no longer counts.
+/// After this time without a suspected file, an earlier failure to verify a file no longer counts.
 const QUIET_FOR: Duration = Duration::from_secs(10 * 60);
 
 /// How often to check whether a scrub is due.
@@ -81,9 +83,9 @@ pub(crate) struct ScrubStatus {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Pass {
-    /// When it began, in milliseconds since the Unix epoch; 0 if there has been no pass yet.
+    /// When the pass began, in milliseconds since the Unix epoch; 0 if there has been no pass yet.
     began_ms: u64,
-    /// When it ended; `None` while it is running.
+    /// When the pass ended; `None` while it is running.
     ended_ms: Option<u64>,
     /// The last digest that was verified.
     after: Option<String>,
@@ -121,7 +123,7 @@ impl Scrub {
         Self { pass: Mutex::new(pass), file, period, asked: Notify::new(), suspects, counted: Counted::default() }
     }
 
-    /// Begins a pass over all files now, as fast as repair may be. A pass in progress is given up.
+    /// Begins a pass over all files now, at the rate of repair. A pass in progress is abandoned.
     pub(crate) fn run_now(&self) {
         self.asked.notify_one();
     }
@@ -237,7 +239,7 @@ impl Maintenance {
         let _ = blocking(move || maintenance.scrub().write()).await;
     }
 
-    /// One pass. It continues the last one if that was interrupted, unless a new pass was requested.
+    /// Runs one pass. Continues the last pass if that was interrupted, unless a new pass was requested.
     async fn pass(&self, is_asked: bool, task: &Task) {
         let is_over = {
             let pass = self.scrub().pass.lock();
@@ -247,10 +249,10 @@ impl Maintenance {
             self.scrub().begin(self.consensus.now_ms());
         }
         if is_asked {
-            // So that it includes what was pushed just before. Without a quorum, the known files are still verified.
+            // The pass must include what was pushed just before. Without a quorum, the known files are still verified.
             let _ = self.consensus.read_barrier().await;
         }
-        if let Err(error) = self.pass_at(is_asked, task).await {
+        if let Err(error) = self.verify_files(is_asked, task).await {
             task.report(Err(error));
             // Pause, so that a failing disk is not read again and again.
             tokio::time::sleep(LOOK_EVERY).await;
@@ -271,7 +273,8 @@ impl Maintenance {
         (self.blobs.counts().held_bytes / self.scrub().period.as_secs().max(1)).max(RATE_MIN)
     }
 
-    async fn pass_at(&self, is_asked: bool, task: &Task) -> Result<(), StorageError> {
+    /// Verifies the files from the position of the pass on. A requested pass runs at the rate of repair.
+    async fn verify_files(&self, is_asked: bool, task: &Task) -> Result<(), StorageError> {
         let maintenance = self.clone();
         blocking(move || {
             let returned = take_back(maintenance.blobs.disk())?;
@@ -329,11 +332,11 @@ impl Maintenance {
 
     fn verify_soon(&self, digest: Digest, task: Task) {
         // Too many files are being verified. The scrub verifies this one later.
-        let Ok(turn) = self.scrub().suspects.clone().try_acquire_owned() else { return };
+        let Ok(permit) = self.scrub().suspects.clone().try_acquire_owned() else { return };
         let maintenance = self.clone();
         tokio::spawn(async move {
             let began = Instant::now();
-            // The pull that found it may be fetching a copy from another node.
+            // The pull that suspected the file may be fetching a copy from another node.
             let claim = loop {
                 match maintenance.blobs.claims().claim_to_verify(digest) {
                     Some(claim) => break claim,
@@ -343,7 +346,7 @@ impl Maintenance {
             };
             let checked = maintenance.check(claim, None).await;
             task.report(checked.map(drop).map_err(|error| format!("cannot verify {digest}: {error}")));
-            drop(turn);
+            drop(permit);
         });
     }
 
@@ -359,7 +362,7 @@ impl Maintenance {
             Err(error) if error.is_out_of_files() => return Ok(false),
             Err(error) => {
                 tracing::error!(%digest, %error, "cannot open the file of a blob; fetching another copy");
-                return self.wants_another(digest, None).await.map(|()| false);
+                return self.mark_unreadable(digest, None).await.map(|()| false);
             }
         };
         let mut reading = Verification::new(blob, digest.algorithm());
@@ -383,7 +386,7 @@ impl Maintenance {
                 // another copy.
                 Err(error) => {
                     tracing::error!(%digest, %error, "cannot read the file of a blob; fetching another copy");
-                    return self.wants_another(digest, Some(reading.blob)).await.map(|()| false);
+                    return self.mark_unreadable(digest, Some(reading.blob)).await.map(|()| false);
                 }
             }
         }
@@ -404,7 +407,7 @@ impl Maintenance {
     }
 
     /// Marks this node's file as unreadable, so that repair replaces it with a copy from another node.
-    async fn wants_another(&self, digest: Digest, blob: Option<BlobFile>) -> Result<(), StorageError> {
+    async fn mark_unreadable(&self, digest: Digest, blob: Option<BlobFile>) -> Result<(), StorageError> {
         let maintenance = self.clone();
         blocking(move || {
             maintenance.blobs.disk().found_unreadable(&digest, blob.as_ref());

@@ -1,5 +1,5 @@
-//! Keeps the blobs of this node within `storage_limit`, or within the size of its volume in Kubernetes. Some provisioners
-//! ignore that size, and hand out a directory on the disk of the machine.
+//! Keeps the blobs of this node within `storage_limit`, or within the size of its volume in Kubernetes. Some
+//! provisioners ignore that size, and hand out a directory on the disk of the machine.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// How often the sizes of all files are added up. In between, the store counts what it adds and removes.
 const MEASURE_EVERY: Duration = Duration::from_secs(60 * 60);
 
-/// How long the start of a node waits for its limit. Pulls must not depend on the API server, or on the number of files.
+/// How long the start of a node waits for its limit. Pulls must not depend on the API server, or on the number of
+/// files.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
 /// How much room the blobs of this node have.
@@ -28,12 +29,13 @@ pub(crate) struct StorageSize {
 }
 
 impl Maintenance {
-    /// How much room the blobs have. Once a size is known, the store has measured them.
+    /// How much room the blobs have. Once a size is known, the store has measured the blobs.
     pub(crate) fn storage_size(&self) -> StorageSize {
         *self.own.storage_size.lock()
     }
 
-    /// Starts the task that sets the limit, and waits a moment for it. The cluster must have its id.
+    /// Starts the task that sets the limit, and waits briefly for the first result. The cluster must already have its
+    /// id.
     pub(crate) async fn limit_storage(&self, tasks: &Tasks) {
         if self.config.storage_limit.is_none() && self.own.installation.is_none() {
             return;
@@ -60,7 +62,7 @@ impl Maintenance {
         // The last size stays while the API server is down, or the StatefulSet is being replaced.
         let volume = asked.as_ref().ok().copied().flatten().or(self.storage_size().volume);
         // An upgraded cluster may have outgrown its volumes long ago, and must not begin to refuse pushes.
-        let default = volume.filter(|_| self.consensus.was_created_since_0_13());
+        let default = if volume.is_some() && self.consensus.was_created_since_0_13() { volume } else { None };
         let limit = self.config.storage_limit.map(|limit| limit.as_u64()).or(default);
         if limit.or(volume).is_some() && measured.is_none_or(|at| at.elapsed() > MEASURE_EVERY) {
             let disk = self.blobs.disk().clone();

@@ -18,12 +18,13 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
 const ASKED_AT_ONCE: usize = 32;
 
 impl Maintenance {
-    /// Removes copies that belong on other nodes and have arrived there. One that fails does not stop the others.
+    /// Removes copies that belong on other nodes and have arrived there. A failure with one copy does not stop the
+    /// others.
     pub(super) async fn remove_surplus(self) -> Result<(), StorageError> {
         let mut result = Ok(());
-        for some in self.blobs.tally().surplus().chunks(ASKED_AT_ONCE) {
-            for (digest, gone) in join_all(some.iter().map(|digest| self.leave(*digest))).await {
-                match gone {
+        for batch in self.blobs.tally().surplus().chunks(ASKED_AT_ONCE) {
+            for (digest, removed) in join_all(batch.iter().map(|digest| self.remove_copy(*digest))).await {
+                match removed {
                     Ok(true) => tracing::debug!(%digest, "removed a copy that belongs on other nodes"),
                     Ok(false) => {}
                     Err(error) => result = Err(error),
@@ -34,7 +35,7 @@ impl Maintenance {
     }
 
     /// Removes one copy if all nodes that should have the blob have it. Returns whether it was removed.
-    async fn leave(&self, digest: Digest) -> (Digest, Result<bool, StorageError>) {
+    async fn remove_copy(&self, digest: Digest) -> (Digest, Result<bool, StorageError>) {
         let revision = self.consensus.layout_revision();
         let members = self.consensus.members();
         let copies = self.blobs.copies_of(&digest);
@@ -57,7 +58,8 @@ impl Maintenance {
             let is_same = || consensus.layout_revision() == revision;
             let removed =
                 consensus.promises().remove_leaving(&digest, is_same, || maintenance.blobs.disk().take_out(&digest));
-            // Dropped here, where it may take a while.
+            // The file that was taken out is dropped on this blocking thread, because deleting its bytes may take a
+            // while.
             removed.map(|taken| taken.map(drop))
         });
         match removed.await {

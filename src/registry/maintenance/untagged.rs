@@ -13,7 +13,7 @@ use crate::process::blocking::blocking;
 /// The most manifests that one log entry deletes, because other entries wait while it is applied.
 const ONE_ENTRY: usize = 200;
 
-/// What is due, up to [`FOUND_MAX`] of each.
+/// The manifests and the tags that are due for deletion, up to [`FOUND_MAX`] of each.
 #[derive(Default)]
 struct DueImages {
     manifests: BTreeSet<(RepositoryName, Digest)>,
@@ -22,16 +22,18 @@ struct DueImages {
 }
 
 impl Maintenance {
-    /// Leaves out repositories with retention rules that have not been in force for the time `notice`. `max_wait` is for the
-    /// reports of other clusters. Returns how many manifests were deleted.
+    /// Deletes the untagged images that are due, and returns how many manifests were deleted. Leaves out repositories
+    /// whose retention rules have been in force for less than `notice`. `max_wait` limits the wait for the reports of
+    /// other clusters.
     pub(super) async fn collect_untagged(&self, notice: Duration, max_wait: Duration) -> Result<u64, CollectError> {
         let mut count = 0;
         while self.consensus.rules().collects_untagged() {
             let DueImages { mut manifests, mut orphans } = self.due_images(notice).await?;
             let is_all = manifests.len() < FOUND_MAX;
             if manifests.len() + orphans.len() > 0 && self.renew_reports(max_wait).await? {
-                let still = self.due_images(notice).await?;
-                (manifests, orphans) = (&manifests & &still.manifests, &orphans & &still.orphans);
+                let still_due = self.due_images(notice).await?;
+                manifests = &manifests & &still_due.manifests;
+                orphans = &orphans & &still_due.orphans;
             }
             for tags in Vec::from_iter(orphans).chunks(retention::ONE_ENTRY) {
                 self.delete_tags(tags.to_vec()).await?;
@@ -58,17 +60,18 @@ impl Maintenance {
             maintenance.each_repository(&in_force.content, |repository, kept| {
                 if kept.is_none() {
                     maintenance.each_expired(repository, None, &in_use, &BTreeMap::new(), |tag| {
-                        due.orphans.extend((due.orphans.len() < FOUND_MAX).then_some(tag));
+                        if due.orphans.len() < FOUND_MAX {
+                            due.orphans.insert(tag);
+                        }
                         Ok(())
                     })?;
                 }
                 if kept.is_none() || is_noticed {
-                    let found = maintenance
-                        .untagged(repository, &rules, kept, &in_use)?
-                        .into_iter()
-                        .filter(|it| it.due_ms <= now_ms);
-                    due.manifests
-                        .extend(found.take(FOUND_MAX - due.manifests.len()).map(|it| (repository.clone(), it.digest)));
+                    let untagged = maintenance.untagged(repository, &rules, kept, &in_use)?;
+                    let room = FOUND_MAX - due.manifests.len();
+                    for image in untagged.into_iter().filter(|image| image.due_ms <= now_ms).take(room) {
+                        due.manifests.insert((repository.clone(), image.digest));
+                    }
                 }
                 Ok(())
             })?;
@@ -79,10 +82,12 @@ impl Maintenance {
 
     async fn delete_untagged(&self, manifests: Vec<(RepositoryName, Digest)>) -> Result<u64, CollectError> {
         let mut count = 0;
-        for some in manifests.chunk_by(|one, next| one.0 == next.0).flat_map(|same| same.chunks(ONE_ENTRY)) {
+        let by_repository = manifests.chunk_by(|(repository, _), (next, _)| repository == next);
+        for batch in by_repository.flat_map(|of_repository| of_repository.chunks(ONE_ENTRY)) {
+            let (repository, _) = &batch[0];
             let command = Command::CollectUntagged {
-                repository: some[0].0.clone(),
-                digests: some.iter().map(|(_, digest)| *digest).collect(),
+                repository: repository.clone(),
+                digests: batch.iter().map(|(_, digest)| *digest).collect(),
             };
             loop {
                 let (collected, _) = self.propose(command.clone()).await?;

@@ -1,7 +1,7 @@
 //! When this site last heard from the sites that it follows, and from those that follow it (docs/adr/0030).
 //!
-//! This is only in the memory of the nodes, which ask each other, so that idle sites write nothing to their logs. Nodes exchange
-//! ages and not times, so no clock can make a silent site look alive.
+//! Contacts are only kept in the memory of the nodes, which exchange them, so that idle sites write nothing to their
+//! logs. Nodes exchange ages and not times, so no clock can make a silent site look alive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(20);
 /// The most followers that a site knows.
 pub(crate) const FOLLOWERS_MAX: usize = 1000;
 
-/// How long a node waits for the others.
+/// How long a node waits for the contacts of the other nodes.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// How long a contact is remembered. Followers that have reported are listed for longer.
@@ -30,7 +30,7 @@ const KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SourceContact {
-    /// The revision at which the document got the role in which it asked.
+    /// The revision at which the document got the role that it had when the source was asked.
     pub(crate) role_since: u64,
     /// A revision of the source that the tags here equal, and that was not worth a log entry.
     pub(crate) reached: Option<u64>,
@@ -46,15 +46,15 @@ pub(crate) struct SourceContact {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct FollowerContact {
     pub(crate) follower: FollowerIdentity,
-    /// The revision of this site that its tags equal.
+    /// The revision of this site that the follower's tags equal.
     pub(crate) revision: Option<u64>,
-    /// How far it is behind, by its own account.
+    /// How far the follower is behind, according to the follower.
     pub(crate) lag_seconds: u64,
-    /// It has the blocks up to this revision.
+    /// The revision up to which the follower has the blocks.
     pub(crate) blocks_revision: u64,
-    /// It has answered the request for a report of this revision.
+    /// The revision of the last request for a report that the follower has answered.
     pub(crate) reported: u64,
-    /// Whether it asks by the rules of release 0.14, and so sends no reports.
+    /// Whether the follower asks by the rules of release 0.14, and therefore sends no reports.
     pub(crate) is_older: bool,
 }
 
@@ -72,17 +72,31 @@ pub(crate) struct KnownContacts {
     followers: BTreeMap<String, Aged<FollowerContact>>,
 }
 
-/// The newest contact for each key, with the moment at which its age was measured.
-struct Newest<K, T>(BTreeMap<K, (Instant, Aged<T>)>);
+/// A contact in the memory of this node.
+struct StoredContact<T> {
+    heard: Aged<T>,
+    /// The moment at which the contact had the age in `heard`.
+    stored_at: Instant,
+}
+
+impl<T> StoredContact<T> {
+    /// The current age of the contact.
+    fn age(&self) -> Duration {
+        self.heard.age + self.stored_at.elapsed()
+    }
+}
+
+/// The newest contact for each key.
+struct Newest<K, T>(BTreeMap<K, StoredContact<T>>);
 
 impl<K: Ord + Clone, T: Clone> Newest<K, T> {
     fn add(&mut self, key: K, heard: Aged<T>) {
         if self.get(&key).is_some_and(|known| known.age < heard.age) {
             return;
         }
-        self.0.insert(key, (Instant::now(), heard));
+        self.0.insert(key, StoredContact { heard, stored_at: Instant::now() });
         if self.0.len() > FOLLOWERS_MAX {
-            let oldest = self.0.iter().max_by_key(|(_, (at, heard))| heard.age + at.elapsed());
+            let oldest = self.0.iter().max_by_key(|(_, stored)| stored.age());
             if let Some(key) = oldest.map(|(key, _)| key.clone()) {
                 self.0.remove(&key);
             }
@@ -90,9 +104,9 @@ impl<K: Ord + Clone, T: Clone> Newest<K, T> {
     }
 
     fn get(&self, key: &K) -> Option<Aged<T>> {
-        let (at, heard) = self.0.get(key)?;
-        let age = heard.age + at.elapsed();
-        if age < KEPT_FOR { Some(Aged { contact: heard.contact.clone(), age }) } else { None }
+        let stored = self.0.get(key)?;
+        let age = stored.age();
+        if age < KEPT_FOR { Some(Aged { contact: stored.heard.contact.clone(), age }) } else { None }
     }
 
     fn all(&self) -> BTreeMap<K, Aged<T>> {
@@ -100,7 +114,7 @@ impl<K: Ord + Clone, T: Clone> Newest<K, T> {
     }
 }
 
-/// What this node knows. Cheap to clone.
+/// The contacts with other sites that this node knows of. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Contacts {
     consensus: Consensus,
@@ -110,7 +124,7 @@ pub(crate) struct Contacts {
 }
 
 impl Contacts {
-    /// Knows of no contact yet.
+    /// Creates an empty set of contacts.
     pub(crate) fn new(consensus: Consensus, peers: PeerClient) -> Self {
         let sources = Arc::new(Mutex::new(Newest(BTreeMap::new())));
         let followers = Arc::new(Mutex::new(Newest(BTreeMap::new())));
@@ -127,7 +141,7 @@ impl Contacts {
         self.followers.lock().add(key, Aged { contact, age: Duration::ZERO });
     }
 
-    /// The last answer to a document.
+    /// The last answer of the site that a `follow` document names.
     pub(crate) fn source(&self, document: &DocumentName) -> Option<Aged<SourceContact>> {
         self.sources.lock().get(document)
     }
@@ -142,7 +156,7 @@ impl Contacts {
         self.followers.lock().all()
     }
 
-    /// Everything, for another node.
+    /// All contacts, in the form in which they are sent to another node.
     pub(crate) fn known(&self) -> KnownContacts {
         KnownContacts { sources: self.sources.lock().all(), followers: self.followers() }
     }
@@ -157,7 +171,8 @@ impl Contacts {
             Some((began, known))
         });
         for (began, known) in futures::future::join_all(asked).await.into_iter().flatten() {
-            // With the time on the way, a contact that has gone around never replaces a newer one.
+            // The duration of the request is added, so that a contact that has been passed around never replaces a
+            // newer contact.
             for (document, heard) in known.sources {
                 self.sources.lock().add(document, Aged { age: heard.age + began.elapsed(), ..heard });
             }

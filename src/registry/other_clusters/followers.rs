@@ -1,4 +1,5 @@
-//! The sites that follow this one. They report what runs and what is pulled there, and retention spares that (docs/adr/0030).
+//! The sites that follow this one. They report what runs and what is pulled there, and retention spares that
+//! (docs/adr/0030).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,11 +24,13 @@ use crate::values::timestamp::rfc3339;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// How long a report counts, and how often one without changes is written again, in milliseconds.
+/// How long a report counts, in milliseconds.
 const COUNTS_FOR_MS: u64 = 30 * DAY_MS;
+
+/// How often a report without changes is written again, in milliseconds.
 const RENEWED_EVERY_MS: u64 = DAY_MS;
 
-/// A reported pull is only recorded if the known one is this much older, in milliseconds.
+/// A reported pull is only recorded if the last recorded pull is this much older, in milliseconds.
 const PULL_ACCURACY_MS: u64 = 60 * 60 * 1000;
 
 /// The most followers with one account, so that one account cannot leave the others without room.
@@ -81,7 +84,7 @@ pub(crate) struct FollowerStatus {
 }
 
 impl FollowerStatus {
-    /// Its cluster and its account, for people.
+    /// The follower's cluster and account, for people.
     pub(crate) fn name(&self) -> String {
         if self.account.is_empty() { self.cluster.clone() } else { format!("{} ({})", self.cluster, self.account) }
     }
@@ -112,12 +115,12 @@ impl UsedAtFollower {
 struct KnownFollower {
     follower: FollowerIdentity,
     contact: Option<Aged<FollowerContact>>,
-    /// When its report was last written, in milliseconds since the Unix epoch.
+    /// When the follower's report was last written, in milliseconds since the Unix epoch.
     reported_ms: u64,
 }
 
 impl KnownFollower {
-    /// Its last request, unless it is silent.
+    /// The follower's last request; `None` if the follower is silent.
     fn active(&self) -> Option<&FollowerContact> {
         self.contact.as_ref().filter(|heard| heard.age < SILENT_AFTER).map(|heard| &heard.contact)
     }
@@ -154,7 +157,7 @@ pub(crate) struct Followers {
 }
 
 impl Followers {
-    /// Without logins, the registry `is_open`.
+    /// Creates the node's view of the followers. `is_open` says that clients need not log in.
     pub(crate) fn new(consensus: Consensus, documents: InForce, contacts: Contacts, is_open: bool) -> Self {
         Self { consensus, documents, contacts, is_open }
     }
@@ -190,7 +193,8 @@ impl Followers {
         Ok(is_recent && self.permission_of(&record.follower)?(None))
     }
 
-    /// Says whether the account of a follower may follow a repository now, or any at all. Does blocking I/O.
+    /// Returns a function that says whether the account of a follower may currently follow a repository or, given
+    /// `None`, any repository at all. Does blocking I/O.
     fn permission_of(
         &self,
         follower: &FollowerIdentity,
@@ -251,19 +255,20 @@ impl Followers {
         Ok(known)
     }
 
-    /// As [`Followers::known`], after asking the other nodes.
+    /// All followers, after asking the other nodes for their contacts.
     async fn current(&self) -> Result<Vec<KnownFollower>, StorageError> {
         self.contacts.refresh().await;
         let this = self.clone();
         blocking(move || this.known()).await?
     }
 
-    /// What operators are told about each follower.
+    /// The status of each follower, for operators.
     pub(crate) async fn statuses(&self) -> Result<Vec<FollowerStatus>, StorageError> {
         Ok(self.current().await?.iter().map(|known| known.status(self.consensus.now_ms())).collect())
     }
 
-    /// Waits until each follower that is not silent has the blocks of a revision. Returns those that have not confirmed them.
+    /// Waits until each follower that is not silent has the blocks of a revision. Returns the followers that have not
+    /// confirmed those blocks.
     pub(crate) async fn await_blocks(
         &self,
         revision: u64,
@@ -274,10 +279,11 @@ impl Followers {
         Ok(left.iter().map(|known| known.status(self.consensus.now_ms())).collect())
     }
 
-    /// Asks the followers for a new report, and waits for those that are not silent. Returns `false` if none was asked.
+    /// Asks the followers for a new report, and waits for the followers that are not silent. Returns `false` if no
+    /// follower was asked.
     ///
     /// # Errors
-    /// There is no quorum, or the data is damaged.
+    /// Fails without a quorum, or if stored data is damaged.
     pub(crate) async fn renew_reports(&self, max_wait: Duration) -> anyhow::Result<bool> {
         let known = self.current().await?;
         let can_report = known.iter().filter_map(KnownFollower::active).any(|contact| !contact.is_older);
@@ -289,7 +295,8 @@ impl Followers {
         Ok(true)
     }
 
-    /// Waits until all followers are done or silent. Returns those that are not done.
+    /// Waits until all followers are done or silent, or until `max_wait` has passed. Returns the followers that are not
+    /// done.
     async fn await_all(
         &self,
         max_wait: Duration,
@@ -306,7 +313,8 @@ impl Followers {
         }
     }
 
-    /// Stores a report. The caller has checked that the account may follow these repositories; others are left out.
+    /// Stores a report. The caller has checked that the account may follow the follower's repositories.
+    /// Images and pulls in other repositories are left out.
     ///
     /// # Errors
     /// 409 if there are too many followers or another report interferes, 503 without a quorum.
@@ -318,8 +326,8 @@ impl Followers {
         for key in forgotten {
             self.consensus.propose(Uuid::new_v4(), command(FollowersAction::Forget(key))).await?;
         }
-        for some in pulls.chunks(ONE_ENTRY) {
-            self.consensus.propose(Uuid::new_v4(), Command::RecordPulls(some.to_vec())).await?;
+        for batch in pulls.chunks(ONE_ENTRY) {
+            self.consensus.propose(Uuid::new_v4(), Command::RecordPulls(batch.to_vec())).await?;
         }
         let mut is_written = !is_due;
         // Additions come first, so that an interruption leaves too much protected rather than too little.
@@ -384,14 +392,14 @@ struct ReportPlan {
     forgotten: Vec<String>,
     /// The revision of the stored report; 0 if there is none.
     base: u64,
-    /// Whether it has to be written even without changes.
+    /// Whether the report has to be written even without changes.
     is_due: bool,
     added: Vec<ReportedImage>,
     removed: Vec<ReportedImage>,
     pulls: Vec<Pulled>,
 }
 
-/// Those of the reported images that the follower follows, and that exist here. Does blocking I/O.
+/// The reported images that exist here and are in repositories that the follower follows. Does blocking I/O.
 fn existing(
     registry: &Registry,
     follower: &FollowerIdentity,

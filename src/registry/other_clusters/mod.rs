@@ -1,7 +1,8 @@
 //! Other Kubernetes clusters, which report what they run (docs/adr/0026).
 //!
-//! Their images are in the state. When each last reported is only in the memory of the nodes, which ask each other, so a report
-//! without changes writes nothing. If all nodes forget it, retention waits for the next report.
+//! The images of these clusters are in the state. The time of each cluster's last report is only in the memory of the
+//! nodes, which exchange it, so a report without changes writes nothing. If all nodes forget that time, retention waits
+//! for the next report.
 
 pub(crate) mod contacts;
 pub(crate) mod followers;
@@ -27,10 +28,10 @@ use crate::process::problems::{Problem, ProblemKind};
 use crate::values::timestamp::rfc3339;
 use protocol::ReportTicket;
 
-/// How often a node asks the others what they have heard, and how long it waits for them.
+/// How often a node asks the other nodes which reports they have received. This is also the timeout of that request.
 const EXCHANGE_EVERY: Duration = Duration::from_secs(1);
 
-/// How often somebody who waits for a report, or for the turn to send one, looks again.
+/// How often to check again while waiting for a report, or for the turn to send a report.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// How many reports a cluster may miss before it is silent.
@@ -53,7 +54,7 @@ pub(crate) struct Reporters {
 pub(crate) struct Reporter {
     pub(crate) name: DocumentName,
     pub(crate) head: ReportHead,
-    /// `None` if no running node has got a report from it.
+    /// The ticket of the cluster's last report; `None` if no running node has received a report from the cluster.
     pub(crate) last: Option<ReportTicket>,
     pub(crate) is_silent: bool,
     every_ms: u64,
@@ -78,18 +79,18 @@ pub(crate) struct ReportingCluster {
 }
 
 impl Reporter {
-    /// When it is last known to have reported, in milliseconds since the Unix epoch.
+    /// When the cluster is last known to have reported, in milliseconds since the Unix epoch.
     pub(crate) fn reported_ms(&self) -> Option<u64> {
         self.last.map(|last| last.time_ms).or(self.head.facts.as_ref().map(|_| self.head.time_ms))
     }
 
-    /// Since when it is silent, as a sentence; `None` if it is not.
+    /// A sentence that says since when the cluster is silent; `None` if it is not silent.
     pub(crate) fn silence(&self) -> Option<String> {
         let since = self.reported_ms().map_or("yet".to_owned(), |time_ms| format!("since {}", rfc3339(time_ms)));
         self.is_silent.then(|| format!("the cluster {} has not reported {since}", self.name.name()))
     }
 
-    /// What operators are told about it.
+    /// The status of the cluster, for operators.
     pub(crate) fn status(&self) -> ReportingCluster {
         let name = self.name.name().to_owned();
         let reported_at = self.reported_ms().map(rfc3339);
@@ -98,17 +99,17 @@ impl Reporter {
 }
 
 impl Reporters {
-    /// Nothing runs until [`Reporters::start`].
+    /// Creates the node's view of the clusters. Nothing runs until [`Reporters::start`] is called.
     pub(crate) fn new(consensus: Consensus, peers: PeerClient, documents: InForce) -> Self {
         Self { started_ms: consensus.now_ms(), consensus, peers, documents, heard: Arc::default() }
     }
 
-    /// Keeps this node informed about the reports that others get.
+    /// Starts the task that keeps this node informed about the reports that other nodes receive.
     pub(crate) fn start(&self, tasks: &Tasks) {
         tasks.every("reports of clusters", EXCHANGE_EVERY, self, |this| async move { this.current().await.map(drop) });
     }
 
-    /// What this node has heard, for the others.
+    /// The tickets of the reports that this node knows of, for the other nodes.
     pub(crate) fn heard(&self) -> HeardReports {
         self.heard.lock().clone()
     }
@@ -134,7 +135,7 @@ impl Reporters {
         Ok(registry.report_heads()?.into_iter().map(reporter).collect())
     }
 
-    /// As [`Reporters::known`], without blocking.
+    /// All expected clusters, as far as this node knows. Reads the state on a blocking thread.
     pub(crate) async fn all(&self) -> Result<Vec<Reporter>, StorageError> {
         if self.consensus.registry().kind_revision(DocumentKind::Cluster)? == 0 {
             return Ok(Vec::new());
@@ -143,18 +144,22 @@ impl Reporters {
         blocking(move || this.known()).await?
     }
 
-    /// As [`Reporters::all`], after asking the other nodes.
+    /// All expected clusters, after asking the other nodes which reports they have received.
     pub(crate) async fn current(&self) -> Result<Vec<Reporter>, StorageError> {
         let revision = self.consensus.applied_index();
         let expected = self.all().await?;
         if !expected.is_empty() {
             let members = self.consensus.members();
-            let others =
-                members.iter().filter(|it| it.id != self.consensus.node_id() && self.consensus.reachable(it.id));
-            let answers =
-                futures::future::join_all(others.map(|it| self.peers.reports::<HeardReports>(it, EXCHANGE_EVERY)))
-                    .await;
-            answers.into_iter().flatten().flatten().for_each(|(name, ticket)| self.hear(name, ticket));
+            let others = members
+                .iter()
+                .filter(|member| member.id != self.consensus.node_id() && self.consensus.reachable(member.id));
+            let asked = others.map(|member| self.peers.reports::<HeardReports>(member, EXCHANGE_EVERY));
+            let answers = futures::future::join_all(asked).await;
+            for heard in answers.into_iter().flatten() {
+                for (name, ticket) in heard {
+                    self.hear(name, ticket);
+                }
+            }
         }
         self.heard
             .lock()
@@ -162,8 +167,8 @@ impl Reporters {
         self.all().await
     }
 
-    /// Waits until every cluster has been listed after a revision. Returns the names of those that have not, once one of them is
-    /// silent or the time is up.
+    /// Waits until every cluster has been listed after a revision. Once one of the remaining clusters is silent, or the
+    /// time is up, returns the names of the remaining clusters.
     pub(crate) async fn missing_since(&self, revision: u64, max_wait: Duration) -> Result<Vec<String>, StorageError> {
         let deadline = Instant::now() + max_wait;
         loop {
@@ -194,7 +199,8 @@ impl Reporters {
     }
 }
 
-/// What was added and what was removed, sorted by row, so that each log entry rewrites few of them.
+/// Returns the added entries and the removed entries. Each list is sorted by row, so that each log entry rewrites few
+/// rows.
 fn differences(old: Vec<ReportedImage>, new: Vec<ReportedImage>) -> (Vec<ReportedImage>, Vec<ReportedImage>) {
     let old = BTreeSet::from_iter(old);
     let new = BTreeSet::from_iter(new);

@@ -12,15 +12,17 @@ use utoipa::ToSchema;
 /// The most entries in a report.
 pub(crate) const ENTRIES_MAX: usize = 50_000;
 
-/// The longest name of an image, and the longest of the other texts, in bytes.
+/// The longest name of an image in a report, in bytes.
 const IMAGE_MAX: usize = 2048;
+
+/// The longest text in a report other than the name of an image, in bytes.
 const TEXT_MAX: usize = 253;
 
-/// The most platforms, and the most namespaces without the webhooks.
+/// The most entries in a report's list of platforms, and in its list of namespaces without the webhooks.
 const FACTS_MAX: usize = 1000;
 
-/// A moment at the registry. A reporter gets it before it lists its cluster, and returns it with the report, so its own clock and
-/// delays on the way do not matter.
+/// A moment at the registry. A reporter gets it before it lists its cluster, and returns it with the report, so its own
+/// clock and delays on the way do not matter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ReportTicket {
     pub(crate) revision: u64,
@@ -77,7 +79,7 @@ pub(crate) struct ReportReceipt {
 }
 
 impl ClusterReport {
-    /// The report in the form of the state.
+    /// Checks the lengths of the texts, and converts the report to the form in which the state stores it.
     pub(super) fn into_parts(self) -> Result<(ClusterFacts, Vec<ReportedImage>), String> {
         let Self { identity, mut platforms, mut unchecked_namespaces, images, .. } = self;
         let texts = platforms

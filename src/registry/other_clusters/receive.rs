@@ -31,7 +31,7 @@ impl Reporters {
         })
     }
 
-    /// Waits for a while until the next report after `last` is due, unless the node is `stopping`.
+    /// Waits for a limited time until the next report after `last` is due. Returns early if `stopping` is cancelled.
     ///
     /// # Errors
     /// 404 if the cluster is not expected, 503 without a quorum.
@@ -65,7 +65,8 @@ impl Reporters {
     /// Replaces the stored report of a cluster.
     ///
     /// # Errors
-    /// As [`Reporters::turn`]; 400 if it exceeds a limit, 409 if it is outdated or comes from another cluster.
+    /// 400 if the report exceeds a limit, 404 if the cluster is not expected, 409 if the report is outdated or comes
+    /// from another cluster, 503 without a quorum.
     pub(crate) async fn receive(&self, name: &DocumentName, report: ClusterReport) -> Result<ReportReceipt, HttpError> {
         let ticket = ReportTicket { revision: report.revision, time_ms: report.time_ms.min(self.consensus.now_ms()) };
         let (facts, entries) =
@@ -78,9 +79,8 @@ impl Reporters {
             )));
         }
         let outdated = || HttpError::conflict("this report is outdated: list the cluster again");
-        if !(head.revision.max(last.unwrap_or_default().revision)..=self.consensus.applied_index())
-            .contains(&ticket.revision)
-        {
+        let last_revision = head.revision.max(last.unwrap_or_default().revision);
+        if !(last_revision..=self.consensus.applied_index()).contains(&ticket.revision) {
             return Err(outdated());
         }
         let registry = self.consensus.registry().clone();
@@ -100,7 +100,8 @@ impl Reporters {
             answer.result.map_err(|refusal| {
                 if matches!(refusal, Refusal::DocumentChanged { .. }) { outdated() } else { refusal.into() }
             })?;
-            (base, has_new_facts) = (answer.revision, false);
+            base = answer.revision;
+            has_new_facts = false;
         }
         if base != head.revision {
             // Eviction on any node relies on the images of a report as soon as it hears of it.
