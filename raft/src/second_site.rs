@@ -1,4 +1,7 @@
-//! Following another site, as commands and rows have it (docs/adr/0027 and 0030). Encoded by position.
+//! The types that commands and rows use to follow another site (docs/adr/0027 and 0030). Encoded by position.
+//!
+//! A *follower* is a site that copies repositories from another site, its *source*. Neither word refers to a Raft role
+//! here. Each `follow` document has a [`FollowRecord`], which holds its [`FollowRole`] and its progress.
 
 mod followers;
 mod lead;
@@ -14,45 +17,50 @@ use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::provenance::CopyOrigin;
 use crate::tag_push::TagPush;
 
-/// How many eras are remembered.
+/// How many eras the state keeps. The oldest are dropped first.
 pub(crate) const ERAS_MAX: usize = 1000;
 
-/// Whether a document is among those that a follower copies with `accounts`, and that it then cannot change.
+/// Whether a document is of a kind that a follower copies if it has `accounts`. The follower cannot change such a copy.
 pub fn is_account_document(name: &DocumentName) -> bool {
     matches!(name.kind(), DocumentKind::User | DocumentKind::Robot | DocumentKind::Issuer | DocumentKind::Access)
 }
 
-/// Some repositories: names, `PATH/**`, or `**`. Unlike arbitrary patterns, these can be compared with each other.
+/// A set of repositories, as names, `PATH/**` or `**`. Unlike arbitrary patterns, two such sets can be compared.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowScope(pub Vec<String>);
 
 impl FollowScope {
-    /// Whether it has a repository, or all of a pattern.
+    /// Whether the scope contains a repository, or every repository that a pattern matches.
     pub fn covers(&self, wanted: &str) -> bool {
-        self.0.iter().any(|own| own.strip_suffix("**").map_or(own == wanted, |path| wanted.starts_with(path)))
+        self.0.iter().any(|pattern| match pattern.strip_suffix("**") {
+            Some(prefix) => wanted.starts_with(prefix),
+            None => pattern == wanted,
+        })
     }
 
-    /// Whether it has all of another one.
+    /// Whether this scope contains every repository of `other`.
     pub fn includes(&self, other: &Self) -> bool {
         other.0.iter().all(|pattern| self.covers(pattern))
     }
 
-    /// Whether a repository can be in both.
+    /// Whether a repository can be in both scopes.
     pub fn overlaps(&self, other: &Self) -> bool {
         other.0.iter().any(|pattern| self.covers(pattern)) || self.0.iter().any(|pattern| other.covers(pattern))
     }
 
-    /// The repositories that are in both.
+    /// The repositories that are in both scopes.
     pub fn intersection(&self, other: &Self) -> Self {
-        let own = self.0.iter().filter(|pattern| other.covers(pattern));
-        Self::of(own.chain(other.0.iter().filter(|pattern| self.covers(pattern))))
+        let own_within_other = self.0.iter().filter(|pattern| other.covers(pattern));
+        let other_within_own = other.0.iter().filter(|pattern| self.covers(pattern));
+        Self::of(own_within_other.chain(other_within_own))
     }
 
-    /// The repositories that are in either.
+    /// The repositories that are in either scope.
     pub fn union(&self, other: &Self) -> Self {
         Self::of(self.0.iter().chain(&other.0))
     }
 
+    /// Builds a scope from patterns, sorted and without duplicates.
     fn of<'a>(patterns: impl Iterator<Item = &'a String>) -> Self {
         let mut patterns = Vec::from_iter(patterns.cloned());
         patterns.sort();
@@ -61,62 +69,66 @@ impl FollowScope {
     }
 }
 
-/// A revision of the source, with the last change up to it. A source whose disks were restored has other changes.
+/// A revision of the source, with the time of the last change up to that revision.
+///
+/// The time exposes a source whose disks were restored: such a source reaches the same revision with other changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourcePosition {
-    /// The revision.
+    /// The revision at the source.
     pub revision: u64,
-    /// The time of that change, in milliseconds since the Unix epoch; 0 if the source knew none.
+    /// The time of the last change up to `revision`, in milliseconds since the Unix epoch; 0 if the source knew of
+    /// none.
     pub changed_ms: u64,
 }
 
-/// The entries of one leader.
+/// The run of log entries that one Raft leader has written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Era {
-    /// The revision of its first proposal.
+    /// The revision of the era's first proposal.
     pub(crate) began: u64,
-    /// A random number other than 0.
+    /// A random number other than 0 that identifies the era.
     pub(crate) id: u64,
-    /// The clock of the state before that proposal, in milliseconds since the Unix epoch.
+    /// The clock of the state before the era's first proposal, in milliseconds since the Unix epoch.
     pub(crate) previous_ms: u64,
 }
 
-/// A point in the history of the source. Unlike a position, the source can recognize it after `history` has passed.
+/// A point in the history of the source. Unlike a bare position, the source can still recognize a mark after it has
+/// forgotten the changes of that time, which it only keeps for `history`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryMark {
-    /// The position.
+    /// The position of the source at that point.
     pub position: SourcePosition,
-    /// A random number that the source keeps for the leader of that time; 0 if it has none.
+    /// The id of the era that contains the position; 0 if the source has no era for it.
     pub era: u64,
 }
 
 /// What a site does with the repositories of a `follow` document.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FollowRole {
-    /// It copies them.
+    /// The site copies the repositories from its source. Clients cannot change them.
     Following,
-    /// It waits for a person, for this reason.
+    /// The site has stopped copying, and waits for a person. The text says why.
     Stopped(String),
-    /// It has led, and waits until the other site does.
+    /// The site has paused pushes, and waits for the other site to accept the lead.
     HandingOver,
-    /// It takes pushes.
+    /// The site takes pushes.
     Leading,
-    /// It has images of its own, and takes pushes until a comparison is accepted. The text says why a person has to do that. From
-    /// level 8 on, as are the next two.
+    /// The site has images of its own, and takes pushes until a comparison with the source is accepted. If a person has
+    /// to accept the comparison, the text says why. Needs level 8.
     Joining(Option<String>),
-    /// Another site has led later. It deletes nothing, and waits for a person.
+    /// Another site has a later lead. This site deletes nothing, and waits for a person. Needs level 8.
     Superseded {
         /// The repositories that the other site has taken, and that are read-only here.
         scope: FollowScope,
-        /// How that site came to lead.
+        /// The lead of the other site.
         by: Lead,
     },
-    /// It has followed, but its document was deleted. It takes pushes.
+    /// The site has followed, but its document was deleted, so it takes pushes. Needs level 8.
     Released,
 }
 
 impl FollowRole {
-    /// Whether the repositories are copies, which the source has or had.
+    /// Whether the repositories here are copies of what the source has or had.
     pub fn copies(&self) -> bool {
         matches!(self, Self::Following | Self::Stopped(_))
     }
@@ -127,34 +139,40 @@ impl FollowRole {
     }
 }
 
-/// The state of a `follow` document. Times are milliseconds since the Unix epoch.
+/// The stored state of a `follow` document. Revisions are those of this site, except in `position`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowRecord {
-    /// The document.
+    /// The name of the document.
     pub name: DocumentName,
-    /// The revision of its version that is in effect.
+    /// The revision of the version of the document that is in effect.
     pub document: u64,
-    /// Its repositories.
+    /// The repositories that the document names.
     pub scope: FollowScope,
-    /// What this site does with them.
+    /// What this site does with the repositories.
     pub role: FollowRole,
-    /// The revision at which the role or the scope last changed.
+    /// The revision at which the role or the scope last changed, or following began again. Every command for the
+    /// document repeats this value, so apply can refuse a command that was made for an earlier role.
     pub since: u64,
-    /// The time of that revision.
+    /// The time of the revision `since`, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// The id of the other cluster, once it has answered.
+    /// The id of the other cluster; `None` until it is known.
     pub source: Option<Uuid>,
-    /// Where the tags last equalled the source's.
+    /// The last position of the source at which the tags here equalled the source's; `None` until a first comparison
+    /// has ended.
     pub position: Option<SourcePosition>,
-    /// Whether they still do.
+    /// Whether the tags here still equal those of the source at `position`. If not, a follower has to compare
+    /// everything.
     pub is_exact: bool,
-    /// Whether everything here came from the source, or a person has agreed to lose the rest.
+    /// Whether a comparison may delete what the source lacks: either everything here came from the source, or a person
+    /// has agreed to lose the rest.
     pub may_delete: bool,
-    /// The revision of the last `Advance` or `Lead`.
+    /// The revision at which changes of the source were last applied, or this site began to lead. `Advance` and
+    /// `Repeat` name it as their `base`, so neither is applied twice. `Define` also raises it when it forces a
+    /// comparison.
     pub advanced: u64,
-    /// When `position` was reached.
+    /// When `position` was reached, or following began, in milliseconds since the Unix epoch.
     pub reached_ms: u64,
-    /// What level 8 adds. The row has it after all records.
+    /// The fields that level 8 adds. The row stores them separately, after all records.
     #[serde(skip)]
     pub standing: Standing,
 }
@@ -179,18 +197,20 @@ impl FollowRecord {
         }
     }
 
-    /// Whether it names the caches of this site, and so decides alone which repositories are followed.
+    /// Whether the record lists the caches of this site, and so decides alone which repositories are followed.
+    ///
+    /// This is true once the document has been put into effect at level 8, so it also tells which level's rules apply.
     pub fn knows_caches(&self) -> bool {
         self.standing.caches.is_some()
     }
 
-    /// Whether a repository is among its own, and is no cache here.
+    /// Whether a repository is in the record's scope, and is not a cache here.
     pub fn covers(&self, repository: &RepositoryName) -> bool {
         let is_cache = self.standing.caches.as_ref().is_some_and(|caches| caches.covers(repository.as_str()));
         self.scope.covers(repository.as_str()) && !is_cache
     }
 
-    /// Whether it keeps clients from changing a repository.
+    /// Whether the record keeps clients from changing a repository.
     pub fn is_read_only(&self, repository: &RepositoryName) -> bool {
         match &self.role {
             FollowRole::Superseded { scope, .. } => self.covers(repository) && scope.covers(repository.as_str()),
@@ -198,7 +218,7 @@ impl FollowRecord {
         }
     }
 
-    /// The latest lead that it knows of, at this site or another one.
+    /// The latest lead that the record knows of, at this site or another one.
     pub fn lead(&self) -> Lead {
         match &self.role {
             FollowRole::Superseded { by, .. } => self.standing.lead.clone().later(by.clone()),
@@ -211,7 +231,8 @@ impl FollowRecord {
         self.may_delete && self.position.is_none()
     }
 
-    /// Not so if it has led from the start, as a document does whose URL is a mistake and names this site.
+    /// Whether this site leads because of a take-over or a hand-over. That is false for a site that has led from the
+    /// start, for example because the URL in its document points at the site itself by mistake.
     pub fn has_taken_over(&self) -> bool {
         self.role == FollowRole::Leading && (self.advanced > 0 || self.standing.lead.is_after(&Lead::default()))
     }
@@ -220,21 +241,22 @@ impl FollowRecord {
 /// The part of a [`FollowRecord`] that level 7 does not have.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
-    /// The latest lead of this site, or of the one that it follows.
+    /// The latest lead of this site, or of the site that it follows.
     pub lead: Lead,
     /// The paths of this site's upstreams within the scope, which are not followed; `None` until the first `Define`.
     pub caches: Option<FollowScope>,
-    /// Whether its document has `accounts`.
+    /// Whether the document sets `accounts`.
     pub copies_accounts: bool,
-    /// All paths that have been caches at the source since this site began to follow. It was not compared below them.
+    /// All paths that have been caches at the source since this site began to follow. The repositories below these
+    /// paths have not been compared.
     pub source_caches: FollowScope,
-    /// The latest point in the history of the source from which anything here may stem.
+    /// The latest point in the history of the source from which anything here may have been copied.
     pub known: Option<HistoryMark>,
     /// The names of the Kubernetes clusters that report to the source.
     pub clusters: Vec<String>,
-    /// Whether the other site has answered by the rules of release 0.14.
+    /// Whether the other site last answered by the rules of release 0.14.
     pub is_other_older: bool,
-    /// Whether it took pushes until its first comparison was accepted without a person.
+    /// Whether this site took pushes until its first comparison was accepted without a person.
     pub has_own_images: bool,
     /// A repository of the source that is not copied, because it is a cache here.
     pub left_out: Option<RepositoryName>,
@@ -243,50 +265,50 @@ pub struct Standing {
 /// What a backup keeps of a [`FollowRecord`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedRole {
-    /// Its repositories.
+    /// The repositories that the document named.
     pub scope: FollowScope,
-    /// What the site did with them.
+    /// What the site did with the repositories.
     pub role: FollowRole,
-    /// See [`Standing::lead`].
+    /// The latest lead that the site knew of.
     pub lead: Lead,
     /// The id of the other cluster.
     pub source: Option<Uuid>,
-    /// See [`Standing::clusters`].
+    /// The names of the Kubernetes clusters that reported to the source.
     pub clusters: Vec<String>,
 }
 
 /// The tags that are known to be on their way from the source.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingTags {
-    /// The first ones, as `REPOSITORY:TAG`.
+    /// The first few tags, as `REPOSITORY:TAG`.
     pub names: Vec<String>,
-    /// The number of all of them.
+    /// How many tags are on their way, including those that `names` leaves out.
     pub total: u64,
 }
 
-/// What the leader last knew about the work that is left. Times are milliseconds since the Unix epoch.
+/// How far a follower is behind its source, as the follower's Raft leader last stored it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowLag {
-    /// When the source last answered; 0 if never.
+    /// When the source last answered, in milliseconds since the Unix epoch; 0 if it never has.
     pub contact_ms: u64,
-    /// The source's revision of the last change that waits; 0 if none does.
+    /// The source's revision of the last change that waits to be applied; 0 if none waits.
     pub waiting_until: u64,
-    /// When the first of them was made.
+    /// When the first waiting change was made, in milliseconds since the Unix epoch; 0 if none waits.
     pub waiting_since_ms: u64,
-    /// About how many bytes they need.
+    /// Roughly how many bytes still have to be transferred.
     pub bytes: u64,
-    /// Why the last attempt has failed.
+    /// Why the last attempt failed; `None` if it did not.
     pub error: Option<String>,
-    /// Whether the source refuses this site's account.
+    /// Whether the error lasts until a person acts, for example because the source refuses this site's account.
     pub is_denied: bool,
 }
 
-/// What the source has under one name.
+/// The state of one manifest or tag at the source, which the follower adopts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mirrored {
-    /// Whether it has a manifest.
+    /// The digest of a manifest, and whether the source has it (`true`) or has deleted it (`false`).
     Manifest(Digest, bool),
-    /// The manifest and the place of a tag; `None` if there is no such tag.
+    /// A tag, with the manifest that it points at and its last push; `None` if the source has deleted the tag.
     Tag(Tag, Option<(Digest, TagPush)>),
 }
 
@@ -303,13 +325,13 @@ impl Mirrored {
 /// A change that a follower repeats.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedChange {
-    /// The repository.
+    /// The repository that changes.
     pub repository: RepositoryName,
-    /// What the source has now.
+    /// The state of the manifest or tag after the change.
     pub change: Mirrored,
-    /// Who made it, and where.
+    /// Who made the change, and where.
     pub origin: CopyOrigin,
-    /// For a deleted manifest: whether it stays until a `Sweep`, because it runs here.
+    /// Whether the change deletes a manifest that still runs here. Such a manifest stays until a `Sweep`.
     pub is_running: bool,
 }
 

@@ -5,14 +5,17 @@ use serde::{Deserialize, Serialize};
 use crate::second_site::{FollowRecord, Standing};
 use crate::wire;
 
-/// The row with all records. As long as none has a [`Standing`], it has the form of level 7.
+/// The records of all `follow` documents. As long as every [`Standing`] is the default, the row has the form of level
+/// 7.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredRecords", into = "StoredRecords")]
 pub(crate) struct FollowRecords(pub(crate) Vec<FollowRecord>);
 
+/// The stored form of [`FollowRecords`].
 #[derive(Serialize, Deserialize)]
 struct StoredRecords {
     records: Vec<FollowRecord>,
+    /// The standing of each record, in the same order; empty if all of them are the default.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     standings: Vec<Standing>,
 }

@@ -15,171 +15,177 @@ use crate::second_site::{
 /// A change for one `follow` document.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowCommand {
-    /// The document.
+    /// The name of the document.
     pub name: DocumentName,
-    /// Applied only if this is still [`crate::second_site::FollowRecord::since`], so that nothing arrives after a take-over. 0 without a record.
+    /// The command is only applied if this still equals [`crate::second_site::FollowRecord::since`], so no copied
+    /// change arrives after a take-over. It is 0 if the document has no record yet.
     pub since: u64,
     /// What to do.
     pub action: FollowAction,
 }
 
-/// What a [`FollowCommand`] does. From `Define` on, these need [`level::SITES`]; below that, [`FollowAction::for_level_7`] gives the
-/// earlier action for the same purpose.
+/// What a [`FollowCommand`] does.
+///
+/// `Define` and all variants after it need [`level::SITES`]. Below that level, [`FollowAction::for_level_7`] gives the
+/// older action for the same purpose.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FollowAction {
-    /// Puts a version of the document into effect. It never makes a site follow that leads.
+    /// Puts a version of the document into effect, by the rules of level 7. It never turns a leading site into a
+    /// follower.
     Declare {
-        /// The revision of that version.
+        /// The revision of the version of the document.
         document: u64,
-        /// Its repositories.
+        /// The repositories that the document names.
         scope: FollowScope,
-        /// For a new document: whether the other site follows this one.
+        /// For a new document: whether this site leads, because the other site follows it.
         leads: bool,
     },
-    /// Records the id of the source.
+    /// Records the cluster id of the source, unless one is already known.
     Bind(Uuid),
-    /// Waits for a person.
+    /// Stops copying or comparing, and waits for a person. The text says why.
     Stop(String),
-    /// Takes pushes from now on.
+    /// Makes this site take pushes, by the rules of level 7.
     Lead,
-    /// Takes no more pushes, so that this cluster can take over.
+    /// Pauses pushes, so that the cluster with this id can accept the lead.
     HandOver(Uuid),
-    /// Follows from now on, and may delete what the source lacks.
+    /// Makes this site follow, by the rules of level 7. It may then delete what the source lacks.
     Resume {
-        /// The id of the source.
+        /// The cluster id of the source.
         source: Uuid,
-        /// Where the tags are known to equal the source's; `None` to compare them.
+        /// The position at which the tags here are known to equal the source's; `None` to compare them.
         position: Option<SourcePosition>,
     },
-    /// Stores a manifest without a tag.
+    /// Stores a manifest of the source without a tag, by the rules of level 7.
     Store {
         /// The manifest.
         put: Box<ManifestPut>,
-        /// When the source got it, in milliseconds since the Unix epoch.
+        /// When the source got the manifest, in milliseconds since the Unix epoch.
         time_ms: u64,
-        /// Whether the source lacks some of what it names.
+        /// Whether the source lacks some of the blobs or manifests that the manifest names.
         is_partial: bool,
     },
-    /// Makes changes of the source, all or none, and moves the position with them.
+    /// Applies changes of the source, all or none, and moves the position with them, by the rules of level 7.
     Advance {
-        /// Applied only if this is still [`crate::second_site::FollowRecord::advanced`].
+        /// The action is only applied if this still equals [`crate::second_site::FollowRecord::advanced`].
         base: u64,
         /// The changes, in order. Each tag is named once.
         changes: Vec<(RepositoryName, Mirrored)>,
         /// Whether deleted manifests stay until a `Sweep`, because something may run them.
         postpones: bool,
-        /// The position after these changes; `None` if the tags equal the source's at no revision.
+        /// The position after the changes; `None` if the tags then match no revision of the source.
         position: Option<SourcePosition>,
     },
     /// Deletes manifests whose deletion was postponed.
     Sweep(Vec<(RepositoryName, Digest)>),
-    /// Records the work that is left.
+    /// Records how far this site is behind its source, and the last error.
     Note {
-        /// How much it is.
+        /// The lag to store.
         lag: FollowLag,
-        /// Hashes of the names of the next images, each with its revision at the source; `None` if they have not changed.
+        /// The images that are on their way, each as the hash of its name and its revision at the source; `None` keeps
+        /// the stored list.
         coming: Option<Vec<(u64, u64)>>,
     },
     /// Records which documents the source has, with the digests of their texts.
     Copied(Vec<(DocumentName, Digest)>),
-    /// Puts a version of the document, or new caches, into effect. It never makes a site follow that leads.
+    /// Puts a version of the document, or new caches, into effect. It never turns a leading site into a follower.
     Define {
-        /// The revision of that version.
+        /// The revision of the version of the document.
         document: u64,
-        /// Its repositories.
+        /// The repositories that the document names.
         scope: FollowScope,
-        /// The paths of this site's upstreams among them.
+        /// The paths of this site's upstreams within `scope`.
         caches: FollowScope,
-        /// Whether it has `accounts`.
+        /// Whether the document sets `accounts`.
         copies_accounts: bool,
-        /// The role of a new document.
+        /// The role to begin with if the document is new.
         first: FirstRole,
     },
     /// Takes the role from a backup, unless this site knows of a later lead.
     Restore(SavedRole),
     /// Records what the other site says about itself. A site that does not follow only takes `is_other_older`.
     Learn {
-        /// Its lead. An earlier one than this site knows is ignored.
+        /// The lead of the other site. It is ignored if this site knows of a later one.
         lead: Lead,
-        /// The Kubernetes clusters that report to it.
+        /// The Kubernetes clusters that report to the other site.
         clusters: Vec<String>,
-        /// The paths of its upstreams.
+        /// The paths of the other site's upstreams.
         caches: FollowScope,
-        /// Whether it answers by the rules of release 0.14.
+        /// Whether the other site answers by the rules of release 0.14.
         is_other_older: bool,
     },
-    /// Takes pushes with a higher number than any that is known.
+    /// Makes this site take pushes, with a lead whose number is higher than any known one.
     TakeOver {
-        /// The number that the other site has just named; 0 if it has not answered.
+        /// The lead number that the other site has just reported; 0 if it has not answered.
         above: u64,
     },
-    /// Accepts a hand-over, unless its number is not higher than the known one.
+    /// Accepts a hand-over. It is refused unless `number` is higher than that of the known lead.
     Succeed {
         /// The number of the new lead.
         number: u64,
     },
-    /// Takes pushes with the same number, because the other site turns out to follow this one.
+    /// Makes this site take pushes without a new lead, because the other site turns out to follow it.
     KeepLeading,
-    /// Takes no more pushes, because another site has led later.
+    /// Stops taking pushes, because another site has a later lead.
     Yield {
-        /// The repositories that this concerns.
+        /// The repositories that become read-only.
         scope: FollowScope,
-        /// The lead of that site.
+        /// The lead of the other site.
         to: Lead,
     },
-    /// Follows from now on.
+    /// Makes this site follow.
     Begin {
-        /// The id of the source.
+        /// The cluster id of the source.
         source: Uuid,
-        /// Its lead.
+        /// The lead of the source.
         lead: Lead,
-        /// The paths of its upstreams.
+        /// The paths of the source's upstreams.
         caches: FollowScope,
-        /// The point in its history at which this was decided.
+        /// The point in the history of the source at which this site decided to follow.
         known: Option<HistoryMark>,
         /// How the sites become equal.
         start: FollowStart,
     },
     /// Records that the source has images in a repository that is a cache here.
     LeaveOut(RepositoryName),
-    /// Like `Store`, with the origin of the change.
+    /// Stores a manifest of the source without a tag, and records where it came from.
     StoreCopy {
         /// The manifest.
         put: Box<ManifestPut>,
-        /// When the source got it, in milliseconds since the Unix epoch.
+        /// When the source got the manifest, in milliseconds since the Unix epoch.
         time_ms: u64,
-        /// Whether the source lacks some of what it names.
+        /// Whether the source lacks some of the blobs or manifests that the manifest names.
         is_partial: bool,
-        /// Who pushed it, and where.
+        /// Who pushed the manifest, and where.
         origin: CopyOrigin,
     },
-    /// Like `Advance`, with the origin of each change.
+    /// Applies changes of the source, all or none, and moves the position with them. Each change keeps its origin.
     Repeat {
-        /// Applied only if this is still [`crate::second_site::FollowRecord::advanced`].
+        /// The action is only applied if this still equals [`crate::second_site::FollowRecord::advanced`].
         base: u64,
         /// The changes, in order. Each tag is named once.
         changes: Vec<CopiedChange>,
-        /// The position after these changes; `None` if the tags equal the source's at no revision.
+        /// The position after the changes; `None` if the tags then match no revision of the source.
         position: Option<SourcePosition>,
-        /// A point in the history of the source that is no earlier than these changes.
+        /// A point in the history of the source that is no earlier than the changes.
         known: Option<HistoryMark>,
     },
-    /// Changes blocks and accounts, and adds what has ended, as the other site has them.
+    /// Copies blocks, accounts and the records of ended secrets from the other site.
     Documents {
-        /// The change.
+        /// The documents and records to write.
         change: Box<AccountsChange>,
-        /// Who changed the blocks among them, and where.
+        /// Who changed each document, and where. Only the origins of blocks are known.
         origins: Vec<(DocumentName, CopyOrigin)>,
-        /// A point in the history of the source that is no earlier than these documents.
+        /// A point in the history of the source that is no earlier than the documents.
         known: Option<HistoryMark>,
     },
-    /// Like `Note`, with the names of the tags that are on their way.
+    /// Records how far this site is behind its source, with the names of the tags that are on their way.
     Progress {
-        /// How much work is left.
+        /// The lag to store.
         lag: FollowLag,
-        /// As for `Note`.
+        /// The images that are on their way, each as the hash of its name and its revision at the source; `None` keeps
+        /// the stored list.
         coming: Option<Vec<(u64, u64)>>,
-        /// The tags.
+        /// The tags that are on their way.
         missing: MissingTags,
     },
     /// Erases what the source has deleted from a repository. If that is too much for one entry, the answer is
@@ -190,27 +196,27 @@ pub enum FollowAction {
 /// The role of a new document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FirstRole {
-    /// The other site follows this one.
+    /// This site leads, because the other site follows it.
     Leading,
-    /// This site has images that were pushed to it.
+    /// This site has images that were pushed to it, so it compares before it follows.
     Joining,
-    /// It has nothing to lose.
+    /// This site follows at once, because it has nothing to lose.
     Following,
 }
 
 /// How a site that begins to follow becomes equal to its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FollowStart {
-    /// It is, at this position.
+    /// The site already equals its source at this position.
     At(SourcePosition),
-    /// It compares everything, and stops if it would lose something.
+    /// The site compares everything, and stops if it would lose something.
     Comparing,
-    /// It compares everything, and a person has agreed to lose what the source lacks.
+    /// The site compares everything, and a person has agreed to lose what the source lacks.
     Discarding,
 }
 
 impl FollowAction {
-    /// The lowest level at which it may be proposed.
+    /// The lowest level at which the action may be proposed.
     pub fn level(&self) -> u32 {
         match self {
             Self::Declare { .. }
@@ -250,7 +256,7 @@ impl FollowAction {
         }
     }
 
-    /// The manifest that it stores, if any.
+    /// The manifest that the action stores, if any.
     pub(super) fn manifest(&self) -> Option<&ManifestPut> {
         match self {
             Self::Store { put, .. } | Self::StoreCopy { put, .. } => Some(put),

@@ -12,51 +12,53 @@ use crate::state_machine::keys;
 /// A manifest that the source has deleted, and that is still here.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PostponedManifest {
-    /// The repository.
+    /// The repository that holds the manifest.
     pub repository: RepositoryName,
-    /// Its digest.
+    /// The digest of the manifest.
     pub digest: Digest,
-    /// The revision at which its deletion was postponed.
+    /// The revision at which the deletion was postponed.
     pub revision: u64,
 }
 
 impl Registry {
-    /// The state of all `follow` documents, including deleted ones that had taken over or followed.
+    /// The records of all `follow` documents, including deleted documents that had taken over or followed.
     pub fn follows(&self) -> Result<Vec<FollowRecord>, StorageError> {
         Ok(self.row::<FollowRecords>(&keys::follows())?.unwrap_or_default().0)
     }
 
-    /// The state of one of them.
+    /// The record of the `follow` document with this name.
     pub fn follow(&self, name: &DocumentName) -> Result<Option<FollowRecord>, StorageError> {
         Ok(self.follows()?.into_iter().find(|record| record.name == *name))
     }
 
-    /// The one that makes a repository read-only.
+    /// The record of the `follow` document that makes a repository read-only, if any.
     pub fn follow_of(&self, repository: &RepositoryName) -> Result<Option<FollowRecord>, StorageError> {
         let Some(record) = self.follows()?.into_iter().find(|record| record.is_read_only(repository)) else {
             return Ok(None);
         };
-        let is_followed = record.knows_caches() || self.store.scan(&keys::all_fetched(repository), None, 1)?.is_empty();
-        Ok(is_followed.then_some(record))
+        // A record of level 7 does not list the caches, but only caches have fetched manifests.
+        let is_cache = !record.knows_caches() && !self.store.scan(&keys::all_fetched(repository), None, 1)?.is_empty();
+        Ok(if is_cache { None } else { Some(record) })
     }
 
-    /// The work that is left for one.
+    /// How far a `follow` document is behind its source.
     pub fn follow_lag(&self, name: &DocumentName) -> Result<FollowLag, StorageError> {
         Ok(self.row(&keys::follow_lag(name.name()))?.unwrap_or_default())
     }
 
-    /// Hashes of the names of the images that are on their way, each with its revision at the source.
+    /// The images that are on their way from the source of a `follow` document, each as the hash of its name and its
+    /// revision at the source.
     pub fn follow_coming(&self, name: &DocumentName) -> Result<Vec<(u64, u64)>, StorageError> {
         Ok(self.row(&keys::follow_coming(name.name()))?.unwrap_or_default())
     }
 
-    /// The tags that are on their way.
+    /// The tags that are on their way from the source of a `follow` document.
     pub fn follow_missing(&self, name: &DocumentName) -> Result<MissingTags, StorageError> {
         Ok(self.row(&keys::follow_missing(name.name()))?.unwrap_or_default())
     }
 
-    /// The documents that its source had when they were last copied, with the digests of their texts; `None` if they have not been
-    /// copied since it began to follow.
+    /// The documents that the source of a `follow` document had when they were last copied, with the digests of their
+    /// texts; `None` if they have not been copied since this site began to follow.
     pub fn follow_copied(&self, name: &DocumentName) -> Result<Option<Vec<(DocumentName, Digest)>>, StorageError> {
         self.row(&keys::follow_copied(name.name()))
     }
@@ -66,7 +68,7 @@ impl Registry {
         self.row(&keys::postponed(repository, digest))
     }
 
-    /// Up to `limit` manifests in the repositories of a record whose deletion was postponed.
+    /// Up to `limit` manifests whose deletion was postponed, from the repositories that a record covers.
     pub fn postponed(&self, record: &FollowRecord, limit: usize) -> Result<Vec<PostponedManifest>, StorageError> {
         let mut found = Vec::new();
         self.each_row(&[Keyspace::Postponed.prefix()], |key, stored| {
@@ -79,13 +81,14 @@ impl Registry {
         Ok(found)
     }
 
-    /// The number that stands for the leader at a revision; 0 if there is none.
+    /// The id of the era that contains a revision; 0 if there is none.
     pub fn era_at(&self, revision: u64) -> Result<u64, StorageError> {
         let eras: Vec<Era> = self.row(&keys::eras())?.unwrap_or_default();
         Ok(eras.iter().rfind(|era| era.began <= revision).map_or(0, |era| era.id))
     }
 
-    /// Whether a mark is part of this cluster's history; `None` if its era cannot tell. Its revision must have been applied.
+    /// Whether a mark is part of this cluster's history; `None` if the eras cannot tell. The revision of the mark must
+    /// have been applied.
     pub fn has_history(&self, mark: HistoryMark) -> Result<Option<bool>, StorageError> {
         let eras: Vec<Era> = self.row(&keys::eras())?.unwrap_or_default();
         Ok(is_in_eras(&eras, mark))
@@ -104,11 +107,12 @@ impl Registry {
         Ok(found)
     }
 
-    /// The images in one of these reports.
+    /// The images in the last report of the follower with this key.
     pub fn follower_images(&self, key: &str) -> Result<Vec<ReportedImage>, StorageError> {
         let mut images = Vec::new();
         for bucket in 0..=u8::MAX {
-            images.extend(self.row::<Vec<ReportedImage>>(&keys::follower_images(key, bucket))?.unwrap_or_default());
+            let stored: Option<Vec<ReportedImage>> = self.row(&keys::follower_images(key, bucket))?;
+            images.extend(stored.unwrap_or_default());
         }
         Ok(images)
     }
@@ -119,14 +123,20 @@ impl Registry {
     }
 }
 
+/// Whether a mark belongs to the history that has these eras; `None` if the mark has no era, or is older than all eras
+/// that are kept.
 fn is_in_eras(eras: &[Era], mark: HistoryMark) -> Option<bool> {
-    let later = eras.partition_point(|era| era.began <= mark.position.revision);
-    if mark.era == 0 || (later == 0 && eras.len() == ERAS_MAX) {
+    let begun = eras.partition_point(|era| era.began <= mark.position.revision);
+    let (up_to_mark, after_mark) = eras.split_at(begun);
+    let may_be_dropped = up_to_mark.is_empty() && eras.len() == ERAS_MAX;
+    if mark.era == 0 || may_be_dropped {
         return None;
     }
-    let is_same = eras[..later].last().is_some_and(|era| era.id == mark.era);
+
+    let is_same_era = up_to_mark.last().is_some_and(|era| era.id == mark.era);
     // An election takes up a few revisions before its era begins. Another history may have had a change among them.
-    Some(is_same && eras.get(later).is_none_or(|next| mark.position.changed_ms <= next.previous_ms))
+    let precedes_next_era = after_mark.first().is_none_or(|next| mark.position.changed_ms <= next.previous_ms);
+    Some(is_same_era && precedes_next_era)
 }
 
 #[cfg(test)]

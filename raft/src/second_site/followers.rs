@@ -6,27 +6,27 @@ use uuid::Uuid;
 use super::FollowScope;
 use crate::other_clusters::ReportedImage;
 
-/// One `follow` document of another site.
+/// A follower as its source sees it: one `follow` document of another site.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowerIdentity {
-    /// The id of its cluster, as it says itself.
+    /// The id of the follower's cluster, as the follower states it.
     pub cluster: Uuid,
-    /// The account that it logs in with.
+    /// The account that the follower logs in with.
     pub account: String,
-    /// The groups of that account.
+    /// The groups of the follower's account.
     pub groups: Vec<String>,
-    /// The repositories that it follows.
+    /// The repositories that the follower copies.
     pub scope: FollowScope,
 }
 
 /// The last report of a follower, without its images.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowerRecord {
-    /// Who has sent it.
+    /// The follower that sent the report.
     pub follower: FollowerIdentity,
-    /// The revision at which it was last written.
+    /// The revision at which the report was last written.
     pub revision: u64,
-    /// The time of that revision, in milliseconds since the Unix epoch.
+    /// When the report was last written, in milliseconds since the Unix epoch.
     pub time_ms: u64,
 }
 
@@ -35,15 +35,15 @@ pub struct FollowerRecord {
 pub enum FollowersAction {
     /// Stores a part of the difference between the last report of a follower and a new one.
     Report {
-        /// The key of its rows.
+        /// The key under which the follower's rows are stored.
         key: String,
-        /// Who has sent it.
+        /// The follower that sent the report.
         follower: FollowerIdentity,
-        /// Applied only if this is still [`FollowerRecord::revision`]; 0 without a record.
+        /// The action is only applied if this still equals [`FollowerRecord::revision`]; 0 if there is no record yet.
         base: u64,
         /// Images that only the new report has, as `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
         added: Vec<ReportedImage>,
-        /// Images that only the stored one has.
+        /// Images that only the stored report has.
         removed: Vec<ReportedImage>,
     },
     /// Deletes the report with this key.

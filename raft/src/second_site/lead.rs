@@ -3,32 +3,35 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// The time for which one site takes the pushes.
+/// A period in which one site takes the pushes. Every take-over and hand-over begins a new lead.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lead {
-    /// Every take-over and hand-over raises it. The first site has 0, as has one that took over with release 0.14.
+    /// A counter that every take-over and hand-over raises. It is 0 for the first site, and for a site that took over
+    /// with release 0.14.
     pub number: u64,
-    /// Whether it began without the consent of the other site.
+    /// Whether the lead began without the consent of the other site.
     pub is_take_over: bool,
-    /// When it began, in milliseconds since the Unix epoch; 0 for the first site.
+    /// When the lead began, in milliseconds since the Unix epoch; 0 for the first site.
     pub time_ms: u64,
-    /// The id of the cluster at which it began.
+    /// The id of the cluster at which the lead began.
     pub site: Uuid,
-    /// The account that took over.
+    /// The account that took over; empty after a hand-over.
     pub by: String,
 }
 
 impl Lead {
-    /// Whether it replaces another one. Both sites compare the same values, so wrong clocks cannot make them disagree.
+    /// Whether this lead replaces `other`. Both sites compare the same values, so wrong clocks cannot make them
+    /// disagree.
     pub fn is_after(&self, other: &Self) -> bool {
         self.rank() > other.rank()
     }
 
-    /// The later of two.
+    /// Returns the later of two leads, or `self` if neither is later.
     pub fn later(self, other: Self) -> Self {
         if other.is_after(&self) { other } else { self }
     }
 
+    /// The sort key of leads: the number decides first, then a take-over wins, then the later time.
     fn rank(&self) -> (u64, bool, u64) {
         (self.number, self.is_take_over, self.time_ms)
     }

@@ -1,4 +1,7 @@
-//! Repeats the changes of another site.
+//! Applies the changes to manifests and tags that a follower has copied from its source.
+//!
+//! A manifest is deleted in two steps: it is first marked as postponed, and then removed once nothing needs it. Both
+//! steps usually happen in the same log entry.
 
 use std::collections::BTreeMap;
 
@@ -14,21 +17,25 @@ use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::records::{Lineage, LinkRecord, ManifestRecord, TagPush, TagRecord};
 use crate::second_site::{CopiedChange, Mirrored};
 
-/// How often the deletions of one entry are tried. Each round frees the manifests that the indexes of the last one have listed.
-const ROUNDS: usize = 3;
+/// How many times the deletions of one log entry are tried. A manifest cannot be deleted while an index lists it, so
+/// each round deletes what the indexes of the previous round have released.
+const DELETION_ROUNDS: usize = 3;
 
 /// Stores a manifest with the time that it has at the source, so that policies see the same age at both sites.
 pub(super) fn store(state: &mut State<'_>, put: &ManifestPut, time_ms: u64, is_partial: bool) -> Applied {
     let result =
         if is_partial { manifests::restore_partial(state, put, false) } else { manifests::put(state, put, false) }?;
     let key = keys::manifest(&put.repository, &put.digest);
-    if let Some(record) = state.get::<ManifestRecord>(&key)?.filter(|record| record.revision == state.index()) {
+    // A manifest that was here before this entry keeps its time.
+    if let Some(record) = state.get::<ManifestRecord>(&key)?
+        && record.revision == state.index()
+    {
         state.put(key, &ManifestRecord { time_ms, ..record })?;
     }
     Ok(result)
 }
 
-/// Makes all changes, or none if one is refused. If a person `has_consented`, immutable tags move as well.
+/// Applies all changes, or none if one of them is refused. If a person `has_consented`, immutable tags move as well.
 pub(super) fn repeat(
     state: &mut State<'_>,
     follow: &DocumentName,
@@ -42,6 +49,7 @@ pub(super) fn repeat(
             None => {}
         }
     }
+
     for CopiedChange { repository, change, origin, .. } in changes {
         state.copy_from(origin, follow);
         match change {
@@ -50,7 +58,8 @@ pub(super) fn repeat(
             Mirrored::Manifest(digest, false) => postpone(state, repository, digest)?,
         }
     }
-    for _ in 0..ROUNDS {
+
+    for _ in 0..DELETION_ROUNDS {
         for copied in changes.iter().filter(|copied| !copied.is_running) {
             if let Mirrored::Manifest(digest, false) = &copied.change {
                 state.copy_from(&copied.origin, follow);
@@ -58,19 +67,32 @@ pub(super) fn repeat(
             }
         }
     }
-    let mut deleted = BTreeMap::new();
-    for CopiedChange { repository, origin, .. } in changes {
-        if let Some(number) = origin.notes.deletion {
-            deleted.insert(repository, (number, origin));
-        }
-    }
-    for (repository, (number, origin)) in deleted {
-        state.copy_from(origin, follow);
-        repositories::copy_deletion(state, repository, number)?;
-    }
+
+    copy_repository_deletions(state, follow, changes)?;
     Ok(Ok(Outcome::Done))
 }
 
+/// Records which of the changes belong to the deletion of a whole repository. The last such change of each repository
+/// counts.
+fn copy_repository_deletions(
+    state: &mut State<'_>,
+    follow: &DocumentName,
+    changes: &[CopiedChange],
+) -> Result<(), StorageError> {
+    let mut deletions = BTreeMap::new();
+    for CopiedChange { repository, origin, .. } in changes {
+        if let Some(number) = origin.notes.deletion {
+            deletions.insert(repository, (number, origin));
+        }
+    }
+    for (repository, (number, origin)) in deletions {
+        state.copy_from(origin, follow);
+        repositories::copy_deletion(state, repository, number)?;
+    }
+    Ok(())
+}
+
+/// Refuses a change if its manifest is missing here, or if its tag may not be changed.
 fn refusal(state: &State<'_>, repository: &RepositoryName, change: &Mirrored) -> Result<Option<Refusal>, StorageError> {
     if let Some(digest) = change.needs()
         && !state.exists(&keys::manifest(repository, &digest))?
@@ -83,6 +105,7 @@ fn refusal(state: &State<'_>, repository: &RepositoryName, change: &Mirrored) ->
     }
 }
 
+/// Marks a manifest as deleted at the source, if it exists here.
 fn postpone(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
     if state.exists(&keys::manifest(repository, digest))? {
         state.put(keys::postponed(repository, digest), &state.index())?;
@@ -90,8 +113,11 @@ fn postpone(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest)
     Ok(())
 }
 
-/// Deletes a manifest that the source has deleted, unless something needs it. Its blobs are no longer served either: the source
-/// does not say when it deletes them.
+/// Deletes a manifest that is marked as postponed, unless a tag, an index or a block needs it, or the log entry is
+/// full.
+///
+/// Blobs that no other manifest names stop being served at once, because the source does not report when it deletes
+/// them.
 fn delete_postponed(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
     if state.is_full()
         || !state.exists(&keys::postponed(repository, digest))?
@@ -104,15 +130,20 @@ fn delete_postponed(state: &mut State<'_>, repository: &RepositoryName, digest: 
     manifests::remove(state, repository, digest, record, Keep::Always)?;
     for blob in named {
         let link: Option<LinkRecord> = state.get(&keys::link(repository, &blob))?;
-        if link.is_some_and(|link| link.uses == link.former_uses) && !Bug::ServeDeletedLayers.is_planted() {
+        let is_unused = link.is_some_and(|link| link.uses == link.former_uses);
+        if is_unused && !Bug::ServeDeletedLayers.is_planted() {
             blobs::shelve(state, repository, &blob)?;
         }
     }
     Ok(())
 }
 
-/// As [`repeat`], by the rules of level 7. If it `postpones` them, deleted manifests are only marked.
-pub(super) fn change(state: &mut State<'_>, changes: &[(RepositoryName, Mirrored)], postpones: bool) -> Applied {
+/// Applies all changes or none, by the rules of level 7. With `postpones`, deleted manifests are only marked.
+pub(super) fn repeat_at_level_7(
+    state: &mut State<'_>,
+    changes: &[(RepositoryName, Mirrored)],
+    postpones: bool,
+) -> Applied {
     for (repository, change) in changes {
         if let Some(refusal) = refusal(state, repository, change)? {
             return Ok(Err(refusal));
@@ -133,6 +164,7 @@ pub(super) fn change(state: &mut State<'_>, changes: &[(RepositoryName, Mirrored
     Ok(Ok(Outcome::Done))
 }
 
+/// Points a tag at a manifest and keeps the source's record of the push, or deletes the tag if `value` is `None`.
 fn set_tag(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -150,6 +182,7 @@ fn set_tag(
     });
     match (&current, &record) {
         (None, None) => Ok(()),
+        // The source has pushed the same image again, so only the record of the push changes.
         (Some(current), Some(record)) if current.digest == record.digest => {
             state.put(key, &TagRecord { revision: current.revision, ..record.clone() })?;
             history::tag_renewed(state, repository, tag, record.digest)
@@ -161,7 +194,7 @@ fn set_tag(
     }
 }
 
-/// Deletes marked manifests, unless the source has them again.
+/// Deletes manifests whose deletion was postponed, unless the source has them again.
 pub(super) fn sweep(state: &mut State<'_>, manifests: &[(RepositoryName, Digest)]) -> Result<(), StorageError> {
     for (repository, digest) in manifests {
         if state.level()? >= level::SITES {

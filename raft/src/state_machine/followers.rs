@@ -1,6 +1,6 @@
-//! What the followers of this site have reported to be in use there.
+//! Stores the reports in which the followers of this site say which images they use.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_storage::StorageError;
 
@@ -9,7 +9,7 @@ use crate::answer::{Outcome, Refusal};
 use crate::other_clusters::ReportedImage;
 use crate::second_site::{FollowerRecord, FollowersAction};
 
-/// Applies an action.
+/// Stores or deletes the report of a follower, or asks all followers for a new one.
 pub(super) fn change(state: &mut State<'_>, action: &FollowersAction) -> Applied {
     match action {
         FollowersAction::Report { key, follower, base, added, removed } => {
@@ -33,20 +33,28 @@ pub(super) fn change(state: &mut State<'_>, action: &FollowersAction) -> Applied
     Ok(Ok(Outcome::Done))
 }
 
+/// Updates the images of a follower's report. They are spread over buckets, and only the affected rows are rewritten.
 fn change_images(
     state: &mut State<'_>,
     key: &str,
     added: &[ReportedImage],
     removed: &[ReportedImage],
 ) -> Result<(), StorageError> {
-    let added = Vec::from_iter(added.iter().map(|image| (image.bucket(), image)));
-    let buckets = added.iter().map(|(bucket, _)| *bucket).chain(removed.iter().map(ReportedImage::bucket));
+    let mut added_by_bucket = BTreeMap::<u8, Vec<&ReportedImage>>::new();
+    for image in added {
+        added_by_bucket.entry(image.bucket()).or_default().push(image);
+    }
+    let mut buckets = BTreeSet::from_iter(added_by_bucket.keys().copied());
+    buckets.extend(removed.iter().map(ReportedImage::bucket));
     let removed = BTreeSet::from_iter(removed);
-    for bucket in BTreeSet::from_iter(buckets) {
+
+    for bucket in buckets {
         let row = keys::follower_images(key, bucket);
         let mut images: BTreeSet<ReportedImage> = state.get(&row)?.unwrap_or_default();
         images.retain(|image| !removed.contains(image));
-        images.extend(added.iter().filter(|(other, _)| *other == bucket).map(|(_, image)| (*image).clone()));
+        for image in added_by_bucket.remove(&bucket).unwrap_or_default() {
+            images.insert(image.clone());
+        }
         state.delete_long(row.clone())?;
         if !images.is_empty() {
             state.put(row, &images)?;

@@ -13,23 +13,25 @@ use crate::records::DocumentVersion;
 use crate::second_site::{FollowLag, FollowRecord, FollowRole, FollowScope, Lead, SavedRole, SourcePosition, Standing};
 use crate::second_site_records::FollowRecords;
 
-/// The most records. Every push reads them.
+/// The maximum number of records. It is small because every push reads all of them.
 const FOLLOWS_MAX: usize = 64;
 
-/// The most caches of a source that a record names. Beyond that, everything counts as one.
+/// The maximum number of the source's caches that a record lists. With more, the whole scope counts as a cache there.
 const SOURCE_CACHES_MAX: usize = 200;
 
-/// Applies a command, unless the role has changed since it was made.
+/// Applies a command to the record of its document, unless the role has changed since the command was made.
 pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied {
     let FollowCommand { name, since, action } = command;
     let before = records(state)?;
     let mut others = before.clone();
-    let stored = others.iter().position(|record| record.name == *name).map(|place| others.remove(place));
+    let index = others.iter().position(|record| record.name == *name);
+    let stored = index.map(|index| others.remove(index));
     let mut record = match (stored.clone(), action) {
-        (Some(record), _) if record.since != *since => return changed(name),
+        (Some(record), _) if record.since != *since => return outdated(name),
         (Some(record), FollowAction::Define { .. } | FollowAction::Restore(_))
             if record.role == FollowRole::Released =>
         {
+            // The new document inherits from the released record, which `first_record` then removes.
             others.push(record);
             first_record(name, action, &mut others)
         }
@@ -37,18 +39,21 @@ pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied 
         (None, FollowAction::Declare { .. } | FollowAction::Define { .. } | FollowAction::Restore(_)) => {
             first_record(name, action, &mut others)
         }
-        (None, _) => return changed(name),
+        (None, _) => return outdated(name),
     };
     if others.len() >= FOLLOWS_MAX {
         return conflict(format!("there can be {FOLLOWS_MAX} documents of the kind follow"));
     }
-    let outcome = match act(state, &mut record, &mut others, action)? {
+
+    let outcome = match apply_action(state, &mut record, &mut others, action)? {
         Ok(outcome) => outcome,
         Err(refusal) => return Ok(Err(refusal)),
     };
+
     let is_resumed = matches!(action, FollowAction::Resume { .. } | FollowAction::Begin { .. });
-    if is_resumed || stored.is_none_or(|stored| stored.role != record.role || stored.scope != record.scope) {
-        if let Some(reason) = obstacle(state, &record, &others)? {
+    let has_new_role_or_scope = stored.is_none_or(|stored| stored.role != record.role || stored.scope != record.scope);
+    if is_resumed || has_new_role_or_scope {
+        if let Some(reason) = role_conflict(state, &record, &others)? {
             return conflict(reason);
         }
         record.since = state.index();
@@ -57,6 +62,7 @@ pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied 
     if is_resumed {
         forget_source(state, name)?;
     }
+
     others.push(record);
     others.sort_by(|one, other| one.name.cmp(&other.name));
     if others != before {
@@ -65,7 +71,8 @@ pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied 
     Ok(Ok(outcome))
 }
 
-/// The record of a new document. It continues where a deleted or renamed one for the same repositories has ended.
+/// Creates the record of a new document. It inherits the lead of a deleted or renamed document for the same
+/// repositories, and the released records that it replaces are removed from `others`.
 fn first_record(name: &DocumentName, action: &FollowAction, others: &mut Vec<FollowRecord>) -> FollowRecord {
     let (scope, role) = match action {
         FollowAction::Declare { scope, leads: true, .. }
@@ -79,25 +86,35 @@ fn first_record(name: &DocumentName, action: &FollowAction, others: &mut Vec<Fol
         _ => (FollowScope::default(), FollowRole::Following),
     };
     let mut record = FollowRecord::new(name.clone(), scope, role);
-    let is_restored = matches!(action, FollowAction::Restore(_));
-    for other in others.iter().filter(|other| other.scope.overlaps(&record.scope) && !is_restored) {
-        if other.has_taken_over() {
-            record.role = FollowRole::Leading;
-        }
-        if other.has_taken_over() || other.role == FollowRole::Released {
-            record.standing.lead = other.standing.lead.clone().later(record.standing.lead);
+
+    // A role from a backup brings its own lead.
+    if !matches!(action, FollowAction::Restore(_)) {
+        for other in others.iter().filter(|other| other.scope.overlaps(&record.scope)) {
+            if other.has_taken_over() {
+                record.role = FollowRole::Leading;
+            }
+            if other.has_taken_over() || other.role == FollowRole::Released {
+                record.standing.lead = other.standing.lead.clone().later(record.standing.lead);
+            }
         }
     }
+
     let is_full = others.len() >= FOLLOWS_MAX;
     others.retain(|other| {
-        other.role != FollowRole::Released || !(is_full || other.name == *name || other.scope.overlaps(&record.scope))
+        let is_replaced = other.name == *name || other.scope.overlaps(&record.scope);
+        let is_dropped = other.role == FollowRole::Released && (is_replaced || is_full);
+        !is_dropped
     });
     record
 }
 
-/// Why a record cannot get its role.
-fn obstacle(state: &State<'_>, record: &FollowRecord, others: &[FollowRecord]) -> Result<Option<String>, StorageError> {
-    // Nothing may keep a site from giving way to a later one.
+/// Why a record cannot take its new role or scope; `None` if it can.
+fn role_conflict(
+    state: &State<'_>,
+    record: &FollowRecord,
+    others: &[FollowRecord],
+) -> Result<Option<String>, StorageError> {
+    // Nothing may keep a site from leading, or from giving way to a later lead.
     if matches!(record.role, FollowRole::Leading | FollowRole::Superseded { .. }) {
         return Ok(None);
     }
@@ -108,11 +125,16 @@ fn obstacle(state: &State<'_>, record: &FollowRecord, others: &[FollowRecord]) -
     if let Some(other) = others.iter().find(competes) {
         return Ok(Some(format!("{} follows some of the same repositories: narrow one of the two", other.name)));
     }
-    Ok(state.first_after(&keys::deletions(), None)?.map(|_| "a repository is being deleted: try again".to_owned()))
+    if state.first_after(&keys::deletions(), None)?.is_some() {
+        return Ok(Some("a repository is being deleted: try again".to_owned()));
+    }
+    Ok(None)
 }
 
-/// Actions that make repositories read-only write no rows here, so a later refusal has changed nothing.
-fn act(
+/// Applies an action to a record, which the caller stores.
+///
+/// An action that makes repositories read-only must not write rows here, because the caller may still refuse it.
+fn apply_action(
     state: &mut State<'_>,
     record: &mut FollowRecord,
     others: &mut [FollowRecord],
@@ -125,7 +147,7 @@ fn act(
             return define(state, record, *document, scope, caches, *copies_accounts);
         }
         FollowAction::Restore(saved) => restore(state, record, saved),
-        FollowAction::Lead => lead(state, record)?,
+        FollowAction::Lead => start_leading(state, record)?,
         FollowAction::TakeOver { above } => take_over(state, record, others, *above)?,
         FollowAction::KeepLeading => {
             record.role = FollowRole::Leading;
@@ -143,7 +165,7 @@ fn act(
         }
         FollowAction::Resume { source, position } => {
             record.source = Some(*source);
-            begin(state, record, position.map_or(FollowStart::Discarding, FollowStart::At));
+            start_following(state, record, position.map_or(FollowStart::Discarding, FollowStart::At));
         }
         FollowAction::Begin { source, lead, caches, known, start } => {
             record.standing.has_own_images =
@@ -154,8 +176,8 @@ fn act(
             record.standing.source_caches = FollowScope::default();
             add_source_caches(record, caches);
             record.source = Some(*source);
-            begin(state, record, *start);
-            settle_fences(state, record, others);
+            start_following(state, record, *start);
+            settle_superseded(state, record, others);
         }
         FollowAction::Learn { lead, clusters, caches, is_other_older } => {
             record.standing.is_other_older = *is_other_older;
@@ -182,21 +204,21 @@ fn act(
             return accounts::change(state, change);
         }
         FollowAction::Erase(repository) => {
-            let Some(refusal) = record.refusal(repository) else { return changed(&name) };
+            let Some(refusal) = record.refusal(repository) else { return outdated(&name) };
             return repositories::erase_history(state, repository, refusal);
         }
         FollowAction::Sweep(manifests) if record.knows_caches() => followed_images::sweep(state, manifests)?,
         FollowAction::Stop(question) if matches!(record.role, FollowRole::Joining(_)) => {
             record.role = FollowRole::Joining(Some(question.clone()));
         }
-        _ if record.role == FollowRole::Following => return follow(state, record, others, action),
-        _ => return changed(&name),
+        _ if record.role == FollowRole::Following => return apply_as_follower(state, record, others, action),
+        _ => return outdated(&name),
     }
     Ok(Ok(Outcome::Done))
 }
 
-/// The actions of a site that follows.
-fn follow(
+/// Applies the actions that are only valid while this site follows.
+fn apply_as_follower(
     state: &mut State<'_>,
     record: &mut FollowRecord,
     others: &mut [FollowRecord],
@@ -204,16 +226,17 @@ fn follow(
 ) -> Applied {
     match action {
         FollowAction::Bind(source) => record.source = record.source.or(Some(*source)),
-        // A push has slipped in between the comparison and its acceptance.
+        // A push arrived between the first comparison and its acceptance. No tag has been changed yet, so the site
+        // takes pushes again.
         FollowAction::Stop(reason) if record.standing.has_own_images && record.advanced < record.since => {
             record.role = FollowRole::Joining(Some(reason.clone()));
         }
         FollowAction::Stop(reason) => record.role = FollowRole::Stopped(reason.clone()),
         FollowAction::Succeed { number } if *number > record.lead().number => {
             record.standing.lead = new_lead(state, *number, false)?;
-            lead(state, record)?;
-            lift_fences(state, record, others);
-            expect_clusters(state, record)?;
+            start_leading(state, record)?;
+            reinstate_superseded(state, record, others);
+            declare_clusters(state, record)?;
         }
         FollowAction::LeaveOut(repository) => record.standing.left_out = Some(repository.clone()),
         FollowAction::Store { put, time_ms, is_partial } => {
@@ -225,7 +248,7 @@ fn follow(
         }
         FollowAction::Advance { base, changes, postpones, position } if *base == record.advanced => {
             advance(state, record, *position);
-            return followed_images::change(state, changes, *postpones);
+            return followed_images::repeat_at_level_7(state, changes, *postpones);
         }
         FollowAction::Repeat { base, changes, position, known } if *base == record.advanced => {
             let has_consent = record.has_consent();
@@ -235,12 +258,13 @@ fn follow(
         }
         FollowAction::Sweep(manifests) => followed_images::sweep(state, manifests)?,
         FollowAction::Copied(documents) => state.replace(keys::follow_copied(record.name.name()), documents)?,
-        _ => return changed(&record.name),
+        _ => return outdated(&record.name),
     }
     Ok(Ok(Outcome::Done))
 }
 
-fn begin(state: &State<'_>, record: &mut FollowRecord, start: FollowStart) {
+/// Makes the record follow, either from a known position or with a comparison.
+fn start_following(state: &State<'_>, record: &mut FollowRecord, start: FollowStart) {
     record.role = FollowRole::Following;
     record.position = if let FollowStart::At(position) = start { Some(position) } else { None };
     record.is_exact = record.position.is_some();
@@ -248,6 +272,8 @@ fn begin(state: &State<'_>, record: &mut FollowRecord, start: FollowStart) {
     record.reached_ms = state.time_ms();
 }
 
+/// Records that changes of the source are being applied. Without a `position`, the tags then match no revision of the
+/// source.
 fn advance(state: &State<'_>, record: &mut FollowRecord, position: Option<SourcePosition>) {
     record.advanced = state.index();
     record.is_exact = position.is_some();
@@ -258,7 +284,8 @@ fn advance(state: &State<'_>, record: &mut FollowRecord, position: Option<Source
     }
 }
 
-fn lead(state: &mut State<'_>, record: &mut FollowRecord) -> Result<(), StorageError> {
+/// Makes the record take pushes. The stored lag stays, without its error, so the status can still say what is missing.
+fn start_leading(state: &mut State<'_>, record: &mut FollowRecord) -> Result<(), StorageError> {
     record.role = FollowRole::Leading;
     record.advanced = state.index();
     let key = keys::follow_lag(record.name.name());
@@ -269,45 +296,53 @@ fn lead(state: &mut State<'_>, record: &mut FollowRecord) -> Result<(), StorageE
     state.replace(key, &FollowLag { error: None, ..lag })
 }
 
+/// A lead of this site that begins with the current log entry.
 fn new_lead(state: &State<'_>, number: u64, is_take_over: bool) -> Result<Lead, StorageError> {
     let site = state.get(&keys::cluster_id())?.unwrap_or_default();
     let by = if is_take_over { state.actor().to_owned() } else { String::new() };
     Ok(Lead { number, is_take_over, time_ms: state.time_ms(), site, by })
 }
 
-/// Leads with a number above every known one. `above` is what the other site has just said, if it has answered.
+/// Makes the record lead with a number above every known one. `above` is the number that the other site has just
+/// reported, or 0 if it has not answered.
 fn take_over(
     state: &mut State<'_>,
     record: &mut FollowRecord,
     others: &mut [FollowRecord],
     above: u64,
 ) -> Result<(), StorageError> {
-    let related = others.iter().filter(|other| other.scope.overlaps(&record.scope));
-    let highest = related.map(|other| other.lead().number).fold(above.max(record.lead().number), u64::max);
+    let mut highest = above.max(record.lead().number);
+    for other in others.iter().filter(|other| other.scope.overlaps(&record.scope)) {
+        highest = highest.max(other.lead().number);
+    }
     if !Bug::TakeOverKeepsNumber.is_planted() {
         record.standing.lead = new_lead(state, highest.saturating_add(1), true)?;
     }
-    lead(state, record)?;
-    lift_fences(state, record, others);
-    expect_clusters(state, record)
+    start_leading(state, record)?;
+    reinstate_superseded(state, record, others);
+    declare_clusters(state, record)
 }
 
-/// Declares the clusters that reported to the source. Until they have reported here, retention would delete what runs there.
-fn expect_clusters(state: &mut State<'_>, record: &mut FollowRecord) -> Result<(), StorageError> {
+/// Declares the Kubernetes clusters that reported to the source, so that retention waits for their reports. Otherwise
+/// it would delete what runs there. Clusters whose documents are refused stay in the record.
+fn declare_clusters(state: &mut State<'_>, record: &mut FollowRecord) -> Result<(), StorageError> {
     for cluster in std::mem::take(&mut record.standing.clusters) {
         let Ok(name) = DocumentName::new(DocumentKind::Cluster, &cluster) else { continue };
-        if !state.exists(&keys::report_head(&name))? {
-            let text = Some(format!("kind: cluster\nname: \"{cluster}\"\n"));
-            if documents::change(state, &[DocumentChange { name, text }], None, None, None, &[])?.is_err() {
-                record.standing.clusters.push(cluster);
-            }
+        if state.exists(&keys::report_head(&name))? {
+            continue;
+        }
+        let text = Some(format!("kind: cluster\nname: \"{cluster}\"\n"));
+        let result = documents::change(state, &[DocumentChange { name, text }], None, None, None, &[])?;
+        if result.is_err() {
+            record.standing.clusters.push(cluster);
         }
     }
     Ok(())
 }
 
-/// Lets the other documents for the same repositories take pushes again, if they had given way to an earlier lead.
-fn lift_fences(state: &State<'_>, leading: &FollowRecord, others: &mut [FollowRecord]) {
+/// Makes the other documents for the same repositories lead again, if they gave way to a lead that is earlier than the
+/// new one.
+fn reinstate_superseded(state: &State<'_>, leading: &FollowRecord, others: &mut [FollowRecord]) {
     for other in others.iter_mut().filter(|other| other.scope.overlaps(&leading.scope)) {
         if matches!(&other.role, FollowRole::Superseded { by, .. } if leading.standing.lead.is_after(by)) {
             other.role = FollowRole::Leading;
@@ -317,8 +352,9 @@ fn lift_fences(state: &State<'_>, leading: &FollowRecord, others: &mut [FollowRe
     }
 }
 
-/// Lets the other documents stop waiting for a person, if they have given way for repositories that this site now follows.
-fn settle_fences(state: &State<'_>, following: &FollowRecord, others: &mut [FollowRecord]) {
+/// Ends the wait of other documents that gave way for repositories that this site follows from here on. They lead
+/// again, and the following record keeps those repositories read-only.
+fn settle_superseded(state: &State<'_>, following: &FollowRecord, others: &mut [FollowRecord]) {
     for other in others {
         if matches!(&other.role, FollowRole::Superseded { scope, .. } if following.scope.includes(scope)) {
             other.role = FollowRole::Leading;
@@ -327,6 +363,7 @@ fn settle_fences(state: &State<'_>, following: &FollowRecord, others: &mut [Foll
     }
 }
 
+/// Adds paths to those that have been caches at the source.
 fn add_source_caches(record: &mut FollowRecord, caches: &FollowScope) {
     let all = record.standing.source_caches.union(caches);
     record.standing.source_caches = if all.0.len() > SOURCE_CACHES_MAX { record.scope.clone() } else { all };
@@ -335,7 +372,8 @@ fn add_source_caches(record: &mut FollowRecord, caches: &FollowScope) {
 /// Takes the role from a backup, unless this site already knows of a later one.
 fn restore(state: &State<'_>, record: &mut FollowRecord, saved: &SavedRole) {
     let is_undecided = matches!(record.role, FollowRole::Joining(_)) && !record.lead().is_after(&saved.lead);
-    if !is_undecided && !saved.lead.is_after(&record.lead()) {
+    let is_backup_later = saved.lead.is_after(&record.lead());
+    if !is_undecided && !is_backup_later {
         return;
     }
     record.role = saved.role.clone();
@@ -350,15 +388,18 @@ fn restore(state: &State<'_>, record: &mut FollowRecord, saved: &SavedRole) {
         Standing { lead: saved.lead.clone(), clusters: saved.clusters.clone(), caches, ..Standing::default() };
 }
 
+/// Puts the version of the document at the revision `document` into effect, unless it has been replaced or deleted.
 fn declare(state: &State<'_>, record: &mut FollowRecord, document: u64, scope: &FollowScope) -> Applied {
     let key = keys::document_version(&record.name, document);
     let is_newest = state.first_after(&keys::document(&record.name), None)?.is_some_and(|(newest, _)| newest == key);
     if !is_newest || state.get::<DocumentVersion>(&key)?.is_none_or(|version| version.text.is_none()) {
-        return changed(&record.name);
+        return outdated(&record.name);
     }
     if record.role == FollowRole::HandingOver && record.scope != *scope {
         return conflict("the repositories cannot change during a hand-over".to_owned());
     }
+
+    // Repositories that are added to the scope have never been compared.
     if !record.scope.includes(scope) {
         record.is_exact = false;
         record.may_delete = false;
@@ -368,6 +409,7 @@ fn declare(state: &State<'_>, record: &mut FollowRecord, document: u64, scope: &
     Ok(Ok(Outcome::Done))
 }
 
+/// Puts a version of the document into effect, together with the caches of this site and the setting `accounts`.
 fn define(
     state: &State<'_>,
     record: &mut FollowRecord,
@@ -382,14 +424,18 @@ fn define(
     let site = state.get(&keys::cluster_id())?.unwrap_or_default();
     let adds_accounts = copies_accounts && !record.standing.copies_accounts;
     record.standing.copies_accounts = copies_accounts;
-    match record.standing.caches.replace(caches.clone()) {
+
+    let former_caches = record.standing.caches.replace(caches.clone());
+    match former_caches {
+        // The record comes from level 7, where a take-over did not store a lead.
         None if record.has_taken_over() && record.standing.lead == Lead::default() => {
             record.standing.lead = Lead { is_take_over: true, time_ms: record.since_ms, site, ..Lead::default() };
         }
+        // What is copied has changed, so everything has to be compared again.
         Some(former) if (former != *caches || adds_accounts) && record.role.copies() => {
             record.is_exact = false;
             record.may_delete = false;
-            // The worker that has not compared all of this must not advance any more.
+            // This makes apply refuse the next changes of the running worker, which has not compared them.
             record.advanced = state.index();
             record.standing.left_out = None;
         }
@@ -401,7 +447,8 @@ fn define(
     Ok(Ok(Outcome::Done))
 }
 
-fn changed(name: &DocumentName) -> Applied {
+/// Refuses a command that was made for an earlier state of the record.
+fn outdated(name: &DocumentName) -> Applied {
     conflict(format!("the state of {name} has changed in the meantime"))
 }
 

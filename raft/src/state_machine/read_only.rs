@@ -1,4 +1,4 @@
-//! What clients may not change, because it is a copy of another site (invariant I40).
+//! Refuses changes by clients to repositories and accounts that are copies of another site (invariant I40).
 
 use flotilla_storage::{Digest, StorageError};
 
@@ -11,39 +11,44 @@ use crate::names::{DocumentName, RepositoryName};
 use crate::second_site::{FollowLag, FollowRecord, FollowRole, is_account_document};
 use crate::second_site_records::FollowRecords;
 
-/// The state of all `follow` documents.
+/// The records of all `follow` documents.
 pub(super) fn records(state: &State<'_>) -> Result<Vec<FollowRecord>, StorageError> {
     Ok(state.get::<FollowRecords>(&keys::follows())?.unwrap_or_default().0)
 }
 
-/// Whether only a follower's copying can add to a repository, by the rules of [`level::SITES`].
+/// Whether a repository is read-only for clients, so that only copying can add to it. Always false below
+/// [`level::SITES`].
 pub(super) fn is_copy(state: &State<'_>, repository: &RepositoryName) -> Result<bool, StorageError> {
     Ok(cache_refusal(state, repository)?.is_some())
 }
 
-/// Whether images may be on their way to a repository, by the rules of level 7. Later, the follower touches their blobs.
+/// Whether images may be on their way to a repository, so that its unused blobs must not be collected.
+///
+/// This only applies at level 7. From level 8 on, the follower touches the blobs that it still needs.
 pub(super) fn is_behind(state: &State<'_>, repository: &RepositoryName) -> Result<bool, StorageError> {
-    let covers = |it: &FollowRecord| it.role == FollowRole::Following && it.scope.covers(repository.as_str());
-    let Some(record) = records(state)?.into_iter().find(covers) else { return Ok(false) };
+    let follows_repository =
+        |record: &FollowRecord| record.role == FollowRole::Following && record.scope.covers(repository.as_str());
+    let Some(record) = records(state)?.into_iter().find(follows_repository) else { return Ok(false) };
     let lag: FollowLag = state.get(&keys::follow_lag(record.name.name()))?.unwrap_or_default();
     Ok(!record.knows_caches() && (!record.is_exact || lag.waiting_until > 0))
 }
 
-/// Ends the following when its document is deleted. That a site has taken over, or has followed, is remembered.
+/// Stops following when a `follow` document is deleted. The record stays if the site has taken over or has followed, so
+/// that a new document inherits its lead.
 pub(super) fn release(state: &mut State<'_>, name: &DocumentName) -> Result<(), StorageError> {
     if name.kind() != DocumentKind::Follow {
         return Ok(());
     }
     let mut all = records(state)?;
-    if let Some(place) = all.iter().position(|record| record.name == *name && !record.has_taken_over()) {
-        let record = &mut all[place];
+    if let Some(index) = all.iter().position(|record| record.name == *name && !record.has_taken_over()) {
+        let record = &mut all[index];
         let has_followed = record.position.is_some() || record.lead().number > 0;
         if record.knows_caches() && has_followed {
             record.standing.lead = record.lead();
             record.role = FollowRole::Released;
             record.since = state.index();
         } else {
-            all.remove(place);
+            all.remove(index);
         }
     }
     state.replace(keys::follows(), &FollowRecords(all))?;
@@ -61,7 +66,7 @@ pub(super) fn forget_source(state: &mut State<'_>, name: &DocumentName) -> Resul
     Ok(())
 }
 
-/// The refusal if a command would change a copy.
+/// Refuses a command that would change a copy; `None` if the command may be applied.
 pub(super) fn refusal(state: &State<'_>, command: &Command) -> Result<Option<Refusal>, StorageError> {
     let repositories = match command {
         Command::PutManifest(put) | Command::RestorePartialManifest { put, is_fetched: false } => vec![&put.repository],
@@ -92,7 +97,7 @@ pub(super) fn refusal(state: &State<'_>, command: &Command) -> Result<Option<Ref
     };
     for record in records(state)? {
         for repository in &repositories {
-            // A record of level 7 does not name the caches, but only these have fetched manifests.
+            // A record of level 7 does not list the caches, but only caches have fetched manifests.
             if let Some(refusal) = record.refusal(repository)
                 && (record.knows_caches() || state.first_after(&keys::all_fetched(repository), None)?.is_none())
             {
@@ -103,10 +108,14 @@ pub(super) fn refusal(state: &State<'_>, command: &Command) -> Result<Option<Ref
     Ok(None)
 }
 
+/// Refuses to treat a read-only repository as a cache. Records of level 7 are ignored, because they do not list the
+/// caches.
 fn cache_refusal(state: &State<'_>, repository: &RepositoryName) -> Result<Option<Refusal>, StorageError> {
-    Ok(records(state)?.iter().filter(|record| record.knows_caches()).find_map(|record| record.refusal(repository)))
+    let records = records(state)?;
+    Ok(records.iter().filter(|record| record.knows_caches()).find_map(|record| record.refusal(repository)))
 }
 
+/// Refuses a change to an account or access rule that is copied from another site.
 fn document_refusal(state: &State<'_>, changes: &[DocumentChange]) -> Result<Option<Refusal>, StorageError> {
     if state.level()? < level::SITES {
         return Ok(None);
@@ -124,10 +133,12 @@ fn document_refusal(state: &State<'_>, changes: &[DocumentChange]) -> Result<Opt
 }
 
 impl FollowRecord {
-    /// Why clients may not change a repository, if this is the reason.
+    /// The refusal for a client that wants to change a repository; `None` unless this record makes it read-only.
     pub fn refusal(&self, repository: &RepositoryName) -> Option<Refusal> {
+        if !self.is_read_only(repository) {
+            return None;
+        }
         match self.role {
-            _ if !self.is_read_only(repository) => None,
             FollowRole::HandingOver => Some(Refusal::HandingOver),
             _ => Some(Refusal::Followed { repository: repository.clone(), follow: self.name.clone() }),
         }

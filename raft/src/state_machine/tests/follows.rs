@@ -9,7 +9,7 @@ use crate::second_site::{FollowRecord, FollowRole, FollowScope, Lead, Mirrored, 
 use crate::second_site_records::FollowRecords;
 use crate::state_machine::keys;
 
-/// Returns the revision.
+/// Applies an action, and returns its revision.
 fn act(memory: &mut Memory, name: &str, since: u64, action: FollowAction) -> Result<u64, Refusal> {
     let answer = memory.one(Command::Follow(Box::new(FollowCommand { name: name.parse().unwrap(), since, action })));
     answer.result.map(|_| answer.revision)
