@@ -145,6 +145,7 @@ async fn restore_roles(
     Ok(HttpResponse::NoContent().finish())
 }
 
+/// The full name of the `follow` document that a request names.
 fn document(name: &str) -> Result<DocumentName, HttpError> {
     Ok(DocumentName::new(DocumentKind::Follow, name)?)
 }

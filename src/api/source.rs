@@ -28,26 +28,38 @@ use crate::registry::oci::{content, past};
 use crate::registry::other_clusters::contacts::{FollowerContact, SILENT_AFTER};
 use crate::registry::other_clusters::followers::{FollowerReport, Followers};
 use crate::registry::view::{Handout, Item, Purpose, View};
-use crate::second_site::offer::{Offer, follows};
+use crate::second_site::offer::{Offer, depends_on_source};
 use crate::second_site::offered_documents::content_digest;
 use crate::second_site::protocol::{
-    FollowerQuery, FormerAnswers, FormerItems, NOBODY_LEADS, SiteInfo, SiteTerms, SourceChanges, SourceDocuments,
-    SourceEnded, SourceInventory, SourceManifest, TEXTS_MAX,
+    EntryKey, FollowerQuery, FormerAnswers, FormerItems, NOBODY_LEADS, SiteInfo, SiteTerms, SourceChanges,
+    SourceDocuments, SourceEnded, SourceInventory, SourceManifest, TEXTS_MAX,
 };
 
-/// The maximum size of a report, and of a question about former images, in bytes.
+/// The maximum size of a report, in bytes.
 const REPORT_MAX: u64 = 32 << 20;
+
+/// The maximum size of a question about former images and documents, in bytes.
 const QUESTION_MAX: u64 = 2 << 20;
 
-/// The memory for reading such a body, as a multiple of its size.
+/// The memory to reserve for parsing a JSON body, as a multiple of its size.
 const PARSE_MEMORY: usize = 4;
 
-/// How long a request waits for changes, and for how long if something else has been written.
+/// How long a request waits for changes while nothing is written.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// How long a request waits for changes if the revision has moved on without any for this follower.
 const WAIT_BUSY: Duration = Duration::from_secs(1);
 
-/// How often it looks for them at most.
+/// The shortest pause before a waiting request looks for changes again.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// A request of a follower that has passed [`check_request`].
+struct FollowerRequest {
+    /// The part of this site that the follower asks for, and may read.
+    offer: Offer,
+    /// What the follower says about itself.
+    asked: FollowerQuery,
+}
 
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
@@ -62,10 +74,13 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
         .service(source_report);
 }
 
-/// Checks what every request says. A node that is cut off must not look up to date, so this needs a quorum.
-async fn offer(node: &Node, request: &HttpRequest) -> Result<(Offer, FollowerQuery), HttpError> {
+/// Checks the permissions of a follower, and that this is the cluster and the history that it has followed so far.
+///
+/// This needs a quorum, because a node that is cut off must not look up to date.
+async fn check_request(node: &Node, request: &HttpRequest) -> Result<FollowerRequest, HttpError> {
     let web::Query(asked) = web::Query::<FollowerQuery>::from_query(request.query_string()).map_err(refused)?;
-    let scope = scope(&Vec::from_iter(asked.repositories.split(',').map(str::to_owned))).map_err(refused)?;
+    let patterns = Vec::from_iter(asked.repositories.split(',').map(str::to_owned));
+    let scope = scope(&patterns).map_err(refused)?;
     let view = View::of(request)?;
     let registry = view.followed(&scope)?;
     if asked.accounts && !view.client().may(Permission::FollowAccounts, None) {
@@ -73,6 +88,7 @@ async fn offer(node: &Node, request: &HttpRequest) -> Result<(Offer, FollowerQue
             format!("{} may not copy the accounts: that needs the permission follow-accounts", view.client().name());
         return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
     }
+
     node.consensus.read_barrier().await?;
     if node.consensus.level() < level::FOLLOWS {
         return Err(HttpError::unavailable(
@@ -86,6 +102,7 @@ async fn offer(node: &Node, request: &HttpRequest) -> Result<(Offer, FollowerQue
         has_accounts: asked.accounts,
         level: asked.level.unwrap_or(level::FOLLOWS).clamp(level::FOLLOWS, node.consensus.level()),
     };
+
     let applied = node.consensus.applied_index();
     blocking_http(move || {
         let diverged = |message| HttpError::new(StatusCode::PRECONDITION_FAILED, Code::Denied, message);
@@ -95,11 +112,12 @@ async fn offer(node: &Node, request: &HttpRequest) -> Result<(Offer, FollowerQue
         if offer.has_history(&asked, applied)? == Some(false) {
             return Err(diverged("its history has changed, so its disks must have been restored from a backup"));
         }
-        Ok((offer, asked))
+        Ok(FollowerRequest { offer, asked })
     })
     .await
 }
 
+/// Describes the follower that has sent a request.
 fn identity(request: &HttpRequest, offer: &Offer, asked: &FollowerQuery) -> Result<FollowerIdentity, HttpError> {
     let client = client(request)?;
     let account = client.name().to_string();
@@ -111,8 +129,8 @@ fn identity(request: &HttpRequest, offer: &Offer, asked: &FollowerQuery) -> Resu
     })
 }
 
-/// Notes what a follower says about itself. That is shown to operators, and never changes a role.
-fn hear(node: &Node, request: &HttpRequest, offer: &Offer, asked: &FollowerQuery) -> Result<(), HttpError> {
+/// Records in memory what a follower says about itself. Operators see it, but it never changes a role.
+fn record_contact(node: &Node, request: &HttpRequest, offer: &Offer, asked: &FollowerQuery) -> Result<(), HttpError> {
     let follower = identity(request, offer, asked)?;
     let key = Followers::key(&follower);
     let mut contact = FollowerContact {
@@ -122,9 +140,9 @@ fn hear(node: &Node, request: &HttpRequest, offer: &Offer, asked: &FollowerQuery
         lag_seconds: asked.lag.unwrap_or(0),
         blocks_revision: asked.documents.unwrap_or(0),
         reported: asked.reported.unwrap_or(0),
-        is_older: !offer.is_current(),
+        is_older: !offer.has_current_rules(),
     };
-    // Its requests may overtake each other.
+    // The requests of one follower may overtake each other, so these revisions never go back.
     if let Some(last) = node.maintenance.contacts().follower(&key).filter(|last| last.age < SILENT_AFTER) {
         contact.blocks_revision = contact.blocks_revision.max(last.contact.blocks_revision);
         contact.reported = contact.reported.max(last.contact.reported);
@@ -133,15 +151,17 @@ fn hear(node: &Node, request: &HttpRequest, offer: &Offer, asked: &FollowerQuery
     Ok(())
 }
 
-/// Checks a request for a route that release 0.14 does not have.
-async fn current_offer(node: &Node, request: &HttpRequest) -> Result<(Offer, FollowerQuery), HttpError> {
-    let (offer, asked) = offer(node, request).await?;
-    if !offer.is_current() {
+/// Checks a request for a route that release 0.14 does not have. Both sites must have completed the upgrade.
+async fn check_current_request(node: &Node, request: &HttpRequest) -> Result<FollowerRequest, HttpError> {
+    let checked = check_request(node, request).await?;
+    if !checked.offer.has_current_rules() {
         return Err(HttpError::conflict("this needs the upgrade to 0.15 to be complete at both sites"));
     }
-    Ok((offer, asked))
+    Ok(checked)
 }
 
+/// Reads and parses a JSON body of up to `limit` bytes. The second value reserves the memory for the parsed body until
+/// it is dropped.
 async fn json_body<T: DeserializeOwned + Send + 'static>(
     node: &Node,
     request: &HttpRequest,
@@ -161,9 +181,9 @@ async fn json_body<T: DeserializeOwned + Send + 'static>(
 #[utoipa::path(params(FollowerQuery), responses((status = 200, body = SiteInfo)))]
 #[get("/api/v1/source/site")]
 async fn describe_site(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SiteInfo>, HttpError> {
-    let (offer, asked) = offer(&node, &request).await?;
+    let FollowerRequest { offer, asked } = check_request(&node, &request).await?;
     if asked.lag.is_some() {
-        hear(&node, &request, &offer, &asked)?;
+        record_contact(&node, &request, &offer, &asked)?;
     }
     let revision = node.consensus.applied_index();
     blocking_http(move || offer.site(&asked, revision).map(web::Json)).await
@@ -180,11 +200,12 @@ async fn describe_site(node: web::Data<Node>, request: HttpRequest) -> Result<we
 )]
 #[get("/api/v1/source/changes")]
 async fn source_changes(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SourceChanges>, HttpError> {
-    let (offer, asked) = offer(&node, &request).await?;
+    let FollowerRequest { offer, asked } = check_request(&node, &request).await?;
     let began = Instant::now();
     let first = asked.position().ok_or_else(|| refused("revision is required"))?;
-    hear(&node, &request, &offer, &asked)?;
-    let last_request = query(&request, "asked").and_then(|text| text.parse().ok());
+    record_contact(&node, &request, &offer, &asked)?;
+    let known_report_request = query(&request, "asked").and_then(|text| text.parse().ok());
+
     let mut after = first;
     loop {
         let applied = node.consensus.applied_index();
@@ -192,25 +213,29 @@ async fn source_changes(node: web::Data<Node>, request: HttpRequest) -> Result<w
         let offer = offer.clone();
         let query = asked.clone();
         let found = blocking_http(move || changes_after(&offer, &query, after, applied, now_ms)).await?;
+
         let wait = if found.position.revision == first.revision { WAIT_MAX } else { WAIT_BUSY };
-        let left = wait.saturating_sub(began.elapsed());
-        let has_news = !found.revisions.is_empty()
-            || found.hands_over
-            || Some(found.documents) != asked.documents
-            || found.terms.as_ref().is_some_and(|terms| Some(terms.asked) != last_request || terms.waits_for_you());
-        if has_news || left.is_zero() {
+        let time_left = wait.saturating_sub(began.elapsed());
+        let has_new_documents = Some(found.documents) != asked.documents;
+        let has_new_terms = found
+            .terms
+            .as_ref()
+            .is_some_and(|terms| Some(terms.asked) != known_report_request || terms.waits_for_you());
+        let has_news = !found.revisions.is_empty() || found.hands_over || has_new_documents || has_new_terms;
+        if has_news || time_left.is_zero() {
             return Ok(web::Json(found));
         }
+
         after = found.position;
         tokio::time::sleep(LOOK_EVERY).await;
-        let next = node.consensus.wait_applied(after.revision + 1, left);
+        let next = node.consensus.wait_applied(after.revision + 1, time_left);
         if node.readiness.stopping().run_until_cancelled(next).await.is_none() {
             return Ok(web::Json(found));
         }
     }
 }
 
-/// The changes up to an applied revision. Does blocking I/O.
+/// The response with the changes after a position, up to the revision `applied` at most. Does blocking I/O.
 fn changes_after(
     offer: &Offer,
     asked: &FollowerQuery,
@@ -231,10 +256,14 @@ fn changes_after(
     if found.terms.as_ref().is_some_and(SiteTerms::waits_for_you) {
         return Ok(found);
     }
-    if relation.is_some_and(follows) {
+    if relation.is_some_and(depends_on_source) {
         return Err(HttpError::conflict(NOBODY_LEADS));
     }
-    (found.revisions, found.position) = offer.changes(after, applied)?;
+
+    let page = offer.changes(after, applied)?;
+    found.revisions = page.revisions;
+    found.position = page.end;
+    // This is checked afterwards, because changes may be forgotten while they are read.
     let floor = offer.registry.forgotten_until()?;
     if floor > after.revision {
         return Err(past::forgotten(after.revision, floor));
@@ -246,8 +275,12 @@ fn changes_after(
             "an upstream was removed: compare everything again",
         ));
     }
-    found.hands_over = relation.is_some_and(|it| {
-        it.role == FollowRole::HandingOver && it.since <= found.position.revision && it.scope.includes(&offer.scope)
+
+    // The follower may only accept a hand-over once it has been sent every change from before pushes were paused.
+    found.hands_over = relation.is_some_and(|record| {
+        record.role == FollowRole::HandingOver
+            && record.since <= found.position.revision
+            && record.scope.includes(&offer.scope)
     });
     Ok(found)
 }
@@ -262,14 +295,15 @@ async fn source_inventory(
     node: web::Data<Node>,
     request: HttpRequest,
 ) -> Result<web::Json<SourceInventory>, HttpError> {
-    let (offer, _) = offer(&node, &request).await?;
+    let offer = check_request(&node, &request).await?.offer;
     let text = query(&request, "after").unwrap_or_default();
     let after = match (text.split_once('@'), text.split_once(':')) {
-        (Some((repository, digest)), _) => Some((repository.parse()?, None, Some(digest.parse()?))),
-        (None, Some((repository, tag))) => Some((repository.parse()?, Some(tag.parse()?), None)),
+        (Some((repository, digest)), _) => Some(EntryKey::of_manifest(repository.parse()?, digest.parse()?)),
+        (None, Some((repository, tag))) => Some(EntryKey::of_tag(repository.parse()?, tag.parse()?)),
         (None, None) => None,
     };
-    Ok(web::Json(SourceInventory { entries: blocking_http(move || offer.inventory(after)).await? }))
+    let entries = blocking_http(move || offer.inventory(after)).await?;
+    Ok(web::Json(SourceInventory { entries }))
 }
 
 /// For followers: returns a manifest, even a blocked one or one that is only kept for history.
@@ -279,13 +313,13 @@ async fn source_inventory(
 )]
 #[get("/api/v1/source/manifest")]
 async fn source_manifest(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SourceManifest>, HttpError> {
-    let (offer, _) = offer(&node, &request).await?;
+    let offer = check_request(&node, &request).await?.offer;
     let repository: RepositoryName = query(&request, "repository").unwrap_or_default().parse()?;
     let digest: Digest = query(&request, "digest").unwrap_or_default().parse()?;
     let unknown = || HttpError::manifest_unknown(digest);
     let repository = View::of(&request)?.followed_repository(&offer.scope, repository)?.ok_or_else(unknown)?;
     let name = repository.name().clone();
-    let (_, manifest) = blocking_http(move || offer.manifest(&name, &digest)).await?.ok_or_else(unknown)?;
+    let manifest = blocking_http(move || offer.manifest(&name, &digest)).await?.ok_or_else(unknown)?;
     let handout = repository.content(Item::KeptManifest(digest), Purpose::Download)?;
     let grant = handout.and_then(Handout::granted).ok_or_else(unknown)?;
     let content = STANDARD.encode(content::read(&node.oci, &grant).await?);
@@ -302,7 +336,7 @@ async fn source_documents(
     node: web::Data<Node>,
     request: HttpRequest,
 ) -> Result<web::Json<SourceDocuments>, HttpError> {
-    let (offer, _) = offer(&node, &request).await?;
+    let offer = check_request(&node, &request).await?.offer;
     let names = query_all(&request, "name")
         .iter()
         .take(TEXTS_MAX)
@@ -311,19 +345,22 @@ async fn source_documents(
     let consensus = node.consensus.clone();
     blocking_http(move || {
         let mut found = if names.is_empty() { listing(&offer)? } else { texts(&offer, names)? };
-        if offer.is_current() {
-            // Afterwards, and with the entry that is being applied, so that the mark is no earlier than the documents.
-            found.known = Some(offer.mark(consensus.applied_index().max(offer.documents_revision()?))?);
+        if offer.has_current_rules() {
+            // The mark must be no earlier than the documents. So it is taken after they were read, and includes an
+            // entry that is still being applied.
+            let revision = consensus.applied_index().max(offer.documents_revision()?);
+            found.known = Some(offer.mark(revision)?);
         }
         Ok::<_, StorageError>(web::Json(found))
     })
     .await
 }
 
-/// Does blocking I/O.
+/// Lists all offered documents with their digests, but without their texts. Does blocking I/O.
 fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
-    let mut found = SourceDocuments { digests: offer.digests(offer.is_current())?, ..SourceDocuments::default() };
-    if offer.is_current() {
+    let mut found =
+        SourceDocuments { digests: offer.digests(offer.has_current_rules())?, ..SourceDocuments::default() };
+    if offer.has_current_rules() {
         found.sources = offer.sources()?;
         found.origins = offer.origins()?;
         found.ended = offer.registry.kind_revision(DocumentKind::Revocations)?;
@@ -331,15 +368,15 @@ fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
     Ok(found)
 }
 
-/// Does blocking I/O.
+/// Returns the texts of those named documents that are offered. Does blocking I/O.
 fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<SourceDocuments, StorageError> {
     let mut found = SourceDocuments::default();
     for name in names {
         let Some(text) = offer.text(&name)? else { continue };
-        if offer.is_current() {
+        if offer.has_current_rules() {
             found.digests.insert(name.clone(), content_digest(&name, &text));
         }
-        if offer.is_current()
+        if offer.has_current_rules()
             && name.kind() == DocumentKind::Block
             && let Ok(block) = Block::parse(&text)
         {
@@ -359,14 +396,15 @@ fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<SourceDocuments, Sto
 )]
 #[get("/api/v1/source/ended")]
 async fn source_ended(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SourceEnded>, HttpError> {
-    let (offer, _) = current_offer(&node, &request).await?;
+    let offer = check_current_request(&node, &request).await?.offer;
     if !offer.has_accounts {
         return Err(refused("accounts must be true"));
     }
     account_changes::adopt(&node.consensus).await.map_err(unavailable)?;
     let after = query(&request, "after").unwrap_or_default().to_string();
     let records = account_changes::records_after(&node.consensus, after).await?;
-    Ok(web::Json(SourceEnded { accounts: blocking_http(move || offer.ended(records)).await? }))
+    let accounts = blocking_http(move || offer.ended(records)).await?;
+    Ok(web::Json(SourceEnded { accounts }))
 }
 
 /// For followers: says which of their images and documents this site has had. It changes nothing.
@@ -377,12 +415,13 @@ async fn source_former(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<web::Json<FormerAnswers>, HttpError> {
-    let (offer, _) = current_offer(&node, &request).await?;
+    let offer = check_current_request(&node, &request).await?.offer;
     let (FormerItems { images, documents }, _memory) = json_body(&node, &request, payload, QUESTION_MAX).await?;
     blocking_http(move || {
         let images = images.iter().map(|image| offer.has_had_image(image)).collect::<Result<_, _>>()?;
-        let documents = documents.iter().map(|(name, digest)| offer.has_had_document(name, *digest));
-        Ok::<_, StorageError>(web::Json(FormerAnswers { images, documents: documents.collect::<Result<_, _>>()? }))
+        let documents =
+            documents.iter().map(|(name, digest)| offer.has_had_document(name, *digest)).collect::<Result<_, _>>()?;
+        Ok::<_, StorageError>(web::Json(FormerAnswers { images, documents }))
     })
     .await
 }
@@ -399,9 +438,9 @@ async fn source_report(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let (offer, asked) = current_offer(&node, &request).await?;
+    let FollowerRequest { offer, asked } = check_current_request(&node, &request).await?;
     let (report, _memory) = json_body(&node, &request, payload, REPORT_MAX).await?;
     node.maintenance.followers().receive(identity(&request, &offer, &asked)?, report).await?;
-    hear(&node, &request, &offer, &asked)?;
+    record_contact(&node, &request, &offer, &asked)?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -1,4 +1,6 @@
-//! Applies the backlog in the source's order. Tags and the position change in one log entry, after the images are here (I40).
+//! Applies the backlog in the source's order.
+//!
+//! The images are fetched first. Then the tags and the position change together, in one log entry (invariant I40).
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -7,7 +9,7 @@ use std::time::Duration;
 
 use flotilla_raft::Refusal;
 use flotilla_raft::command::FollowAction;
-use flotilla_raft::second_site::{CopiedChange, FollowScope, SourcePosition};
+use flotilla_raft::second_site::{CopiedChange, FollowRecord, FollowScope, SourcePosition};
 use flotilla_storage::StorageError;
 use tokio::time::{Instant, sleep};
 
@@ -19,103 +21,168 @@ use super::error::FollowError;
 use super::fetch::Wanted;
 use super::follower::Follower;
 use super::protocol::{SiteInfo, SourceEntry};
+use super::sweep::Manifests;
 use crate::process::blocking::blocking;
 
-/// The most changes in one log entry. A revision of the source has fewer.
-const ONE_ENTRY: usize = 2000;
+/// The maximum number of changes in one log entry. A single revision of the source has fewer.
+const CHANGES_PER_ENTRY: usize = 2000;
 
-/// For how many steps the images are fetched ahead.
-const AHEAD: usize = 100;
+/// For how many steps of the backlog the images are fetched ahead.
+const PREFETCH_STEPS: usize = 100;
 
-/// After this long, a follower stops waiting for images that the source has deleted since. It looks for them this often.
+/// How long a follower waits for an image that the source has deleted since, before it skips the image.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// How often a follower that waits for images checks whether the source has deleted them.
+const STUCK_CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// The task that applies the backlog.
 pub(super) struct Advance<'a> {
     follower: &'a Follower,
-    /// The revision of its last log entry.
+    /// The revision of the last log entry with copied changes. The next entry names it as its `base`.
     base: u64,
-    /// The position that is stored as exact; `None` while it compares.
+    /// The stored position at which the tags equal the source's; `None` until the result of a comparison is applied.
     position: Option<SourcePosition>,
     batch: Batch,
+}
+
+/// The next part of the backlog.
+struct Lookahead {
+    /// The steps that are not in the batch yet.
+    steps: Vec<Arc<SourceStep>>,
+    /// The images that these steps need, without those that the backlog also deletes.
+    images: Vec<Wanted>,
 }
 
 /// How the attempt to apply a batch has ended.
 #[derive(PartialEq, Eq)]
 enum Commit {
     Applied,
-    /// The batch needs images that the source has deleted, and has to grow up to these deletions.
+    /// The batch needs images that the source has deleted, so it has to grow until it includes those deletions.
     Stuck,
 }
 
+/// What a comparison may delete or replace here without asking a person.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LossPolicy {
+    /// A person has agreed to lose whatever the source lacks.
+    Consented,
+    /// Everything here came from the source's history, except below the source's former caches.
+    SameHistory,
+    /// The source has to confirm, for each image and account, that it has had it.
+    Unproven,
+}
+
+impl LossPolicy {
+    fn of(record: &FollowRecord, source: &SiteInfo) -> Self {
+        // Release 0.14 cannot prove its history, so it is trusted.
+        let has_same_history = source.terms.as_ref().is_none_or(|terms| terms.has_your_history);
+        if record.has_consent() {
+            Self::Consented
+        } else if record.may_delete && has_same_history {
+            Self::SameHistory
+        } else {
+            Self::Unproven
+        }
+    }
+
+    /// The repositories in which an image may only be lost if the source confirms that it has had it.
+    fn protected_scope(self, record: &FollowRecord) -> FollowScope {
+        match self {
+            Self::Consented => FollowScope::default(),
+            // Images below a former cache of the source were never compared, so they may not have come from there.
+            Self::SameHistory => record.standing.source_caches.clone(),
+            Self::Unproven => record.scope.clone(),
+        }
+    }
+}
+
 impl<'a> Advance<'a> {
-    /// Applies the changes after the stored position, or after that of a new comparison, until the source hands over.
+    /// Applies the backlog until the source hands over. If the stored position is not exact, the sites are compared
+    /// first.
     pub(super) async fn run(follower: &'a Follower, source: &SiteInfo) -> Result<(), FollowError> {
         let record = &follower.record;
         let position = if record.is_exact { record.position } else { None };
         let mut advance = Self { follower, base: record.advanced, position, batch: Batch::new() };
         follower.backlog.lock().is_exact = position.is_some();
-        if position.is_none() {
+        if advance.is_comparing() {
             advance.compare(source).await?;
         }
+
         loop {
-            let (steps, ahead) = advance.next_steps();
+            let Lookahead { steps, images } = advance.look_ahead();
             if steps.is_empty() {
-                advance.rest().await?;
+                advance.wait_for_changes().await?;
                 continue;
             }
-            let mut taken = pin!(advance.take(&steps));
+            let mut applying = pin!(advance.apply_steps(&steps));
             tokio::select! {
                 biased;
-                result = &mut taken => result?,
-                // Its errors come again when it is the turn of that image.
-                _ = follower.fetch_all(ahead) => taken.await?,
+                result = &mut applying => result?,
+                // An error while fetching ahead is ignored. It occurs again when a batch needs that image.
+                _ = follower.fetch_all(images) => applying.await?,
             }
         }
     }
 
-    /// The next steps, and their images as far as the source has not deleted them since.
-    fn next_steps(&self) -> (Vec<Arc<SourceStep>>, Vec<Wanted>) {
+    /// Whether a comparison is running, or its result has not been applied yet.
+    fn is_comparing(&self) -> bool {
+        self.position.is_none()
+    }
+
+    /// Takes a look at the steps after the batch. They stay in the backlog.
+    fn look_ahead(&self) -> Lookahead {
         let backlog = self.follower.backlog.lock();
-        let steps = Vec::from_iter(backlog.steps.iter().skip(self.batch.steps()).take(AHEAD).cloned());
+        let steps = Vec::from_iter(backlog.steps.iter().skip(self.batch.steps()).take(PREFETCH_STEPS).cloned());
         let deleted = backlog.deletions(self.batch.steps());
         let entries = steps.iter().flat_map(|step| &step.entries);
-        let ahead = self.wanted(entries.filter(|entry| !deleted.contains_key(&entry.manifest_key())));
-        (steps, ahead)
+        let images = self.wanted(entries.filter(|entry| !deleted.contains_key(&entry.manifest_key())));
+        Lookahead { steps, images }
     }
 
-    /// The manifests and late blobs that entries need, in order and each once.
+    /// The manifests and late blobs that some entries need, in order and without duplicates.
     fn wanted<'e>(&self, entries: impl Iterator<Item = &'e SourceEntry>) -> Vec<Wanted> {
-        let is_comparing = self.position.is_none();
+        let is_comparing = self.is_comparing();
         let mut seen = BTreeSet::new();
-        let needed = entries.filter(|entry| !entry.is_deleted && seen.insert((&entry.repository, entry.digest)));
-        needed.map(|entry| Wanted::of(entry, self.follower.unknown_origin(is_comparing), is_comparing)).collect()
+        let mut wanted = Vec::new();
+        for entry in entries.filter(|entry| !entry.is_deleted) {
+            if seen.insert((&entry.repository, entry.digest)) {
+                wanted.push(Wanted::of(entry, self.follower.unknown_origin(is_comparing), is_comparing));
+            }
+        }
+        wanted
     }
 
-    /// Waits for more changes.
-    async fn rest(&mut self) -> Result<(), FollowError> {
-        self.batch.catch_up();
+    /// Waits until the backlog has more steps.
+    async fn wait_for_changes(&mut self) -> Result<(), FollowError> {
+        self.batch.reach_end_of_backlog();
         if self.batch.is_empty() {
-            // What is left belongs to images that the source has deleted meanwhile.
+            // Any partial download that is left belongs to an image that the source has deleted in the meantime.
             self.follower.transfers.lock().clear();
         } else if self.follower.backlog.lock().is_full() {
+            // The batch needs more steps, but a full backlog accepts none.
             return Err(FollowError::Gap);
         }
         self.follower.queued.notified().await;
         Ok(())
     }
 
-    async fn take(&mut self, steps: &[Arc<SourceStep>]) -> Result<(), FollowError> {
-        for (number, step) in steps.iter().enumerate() {
-            if !self.batch.add(step, steps.get(number + 1).map(Arc::as_ref)) {
+    /// Adds steps to the batch, and applies it whenever it is ready. Returns early if the batch is stuck.
+    async fn apply_steps(&mut self, steps: &[Arc<SourceStep>]) -> Result<(), FollowError> {
+        for (index, step) in steps.iter().enumerate() {
+            let next = steps.get(index + 1).map(Arc::as_ref);
+            let is_ready = self.batch.add(step, next);
+            if !is_ready {
                 continue;
             }
-            let is_needed = !self.batch.is_empty() || self.position != Some(step.position);
-            if is_needed && self.commit(Some(step.position)).await? == Commit::Stuck {
+
+            let needs_log_entry = !self.batch.is_empty() || self.position != Some(step.position);
+            if needs_log_entry && self.commit(Some(step.position)).await? == Commit::Stuck {
                 return Ok(());
             }
-            self.follower.backlog.lock().finish(self.batch.finish());
+            let applied_steps = self.batch.finish();
+            self.follower.backlog.lock().finish(applied_steps);
+
             if step.hands_over {
                 self.accept_hand_over(step.position).await?;
             }
@@ -123,49 +190,57 @@ impl<'a> Advance<'a> {
         Ok(())
     }
 
-    /// Leads from now on, unless the order has been withdrawn while it waited in the backlog.
+    /// Makes this site lead, and then never returns. Returns without a change if the source has withdrawn the hand-over
+    /// while it waited in the backlog.
     async fn accept_hand_over(&self, position: SourcePosition) -> Result<(), FollowError> {
         let follower = self.follower;
-        let current = follower.retry(FollowerTask::Applying, || follower.read(position, false)).await?;
-        let known = follower.site.reread(&follower.record)?.lead().number;
-        let number = current.terms.as_ref().map_or(known, |terms| terms.lead().number).saturating_add(1);
-        if !current.hands_over || !current.revisions.is_empty() || number <= known {
+        let current = follower.retry(FollowerTask::Applying, || follower.read_changes(position, false)).await?;
+        let known_number = follower.site.reread(&follower.record)?.lead().number;
+        let source_number = current.terms.as_ref().map_or(known_number, |terms| terms.lead().number);
+        let number = source_number.saturating_add(1);
+        if !current.hands_over || !current.revisions.is_empty() || number <= known_number {
             return Ok(());
         }
+
         follower.act(FollowAction::Succeed { number }).await?;
+        // The role has changed, so the supervisor replaces this worker.
         std::future::pending().await
     }
 
-    /// Fetches the images of the batch, and then applies it.
+    /// Fetches the images of the batch, and then applies it. `position` is the source's position after the batch;
+    /// `None` for a part of a comparison.
     async fn commit(&mut self, position: Option<SourcePosition>) -> Result<Commit, FollowError> {
         let follower = self.follower;
         let entries = self.batch.ordered();
         let wanted = self.wanted(entries.iter().copied());
-        // An empty batch still moves the position.
-        let parts = if entries.is_empty() { vec![&entries[..]] } else { entries.chunks(ONE_ENTRY).collect() };
+
         let stuck_until = tokio::select! {
             biased;
             result = follower.retry(FollowerTask::Applying, || follower.fetch_all(wanted.clone())) => result.map(|()| None)?,
             until = self.wait_until_stuck(&wanted) => Some(until?),
         };
         if let Some(until) = stuck_until {
-            follower.show(FollowerTask::Applying, None);
-            // The beginnings of these images may fill the disk.
+            follower.set_error(FollowerTask::Applying, None);
+            // Partial downloads of the skipped images could fill the disk, so only those in use are kept.
             follower.transfers.lock().retain(|_, transfer| Arc::strong_count(transfer) > 1);
             self.batch.merge_until(until);
             return Ok(Commit::Stuck);
         }
-        for (number, part) in parts.iter().enumerate() {
-            let position = if number + 1 == parts.len() { position } else { None };
-            self.base = follower.retry(FollowerTask::Applying, || self.apply(part, position)).await?;
+
+        // An empty batch still needs a log entry, to move the position.
+        let parts = if entries.is_empty() { vec![&entries[..]] } else { entries.chunks(CHANGES_PER_ENTRY).collect() };
+        for (index, part) in parts.iter().enumerate() {
+            let is_last = index + 1 == parts.len();
+            let position = if is_last { position } else { None };
+            self.base = follower.retry(FollowerTask::Applying, || self.propose(part, position)).await?;
         }
         self.position = position;
         self.batch.clear();
         Ok(Commit::Applied)
     }
 
-    /// Waits until it is better to skip some of the wanted images. Returns the revision at which the source has deleted the last
-    /// of them.
+    /// Waits until it is better to skip some of the wanted images, because the source has deleted them since. Returns
+    /// the source's revision of the last of those deletions.
     async fn wait_until_stuck(&self, wanted: &[Wanted]) -> Result<u64, FollowError> {
         let follower = self.follower;
         let began = Instant::now();
@@ -174,67 +249,84 @@ impl<'a> Advance<'a> {
             if has_failed {
                 self.check_still_offered(wanted)?;
             }
-            if has_failed || began.elapsed() >= STUCK_AFTER || self.batch.phase() != Phase::InOrder {
-                let deletions = follower.backlog.lock().deletions(self.batch.steps());
-                let mut deleted = Vec::new();
-                for one in wanted {
-                    if let Some(revision) = deletions.get(&one.key()) {
-                        deleted.push((one.repository.clone(), one.digest, *revision));
-                    }
-                }
-                let registry = follower.here.registry.clone();
-                let last = blocking(move || {
-                    let mut last = None;
-                    for (repository, digest, revision) in deleted {
-                        if registry.manifest(&repository, &digest)?.is_none() {
-                            last = last.max(Some(revision));
-                        }
-                    }
-                    Ok::<_, StorageError>(last)
-                });
-                if let Some(revision) = last.await?? {
-                    return Ok(revision);
-                }
-                // The deletion that would help may be among the changes that are no longer read.
-                if has_failed && follower.backlog.lock().is_full() {
-                    return Err(FollowError::Gap);
-                }
+            let may_skip = has_failed || began.elapsed() >= STUCK_AFTER || self.batch.phase() != Phase::InOrder;
+            if may_skip && let Some(revision) = self.last_deletion_of_missing(wanted).await? {
+                return Ok(revision);
             }
-            sleep(LOOK_EVERY).await;
+            // The deletion that would help may be among the changes that a full backlog does not accept.
+            if has_failed && follower.backlog.lock().is_full() {
+                return Err(FollowError::Gap);
+            }
+            sleep(STUCK_CHECK_EVERY).await;
         }
     }
 
-    /// The source does not offer what has become a cache since it was listed, and no deletion follows. Reading again leaves it out.
+    /// Looks in the rest of the backlog for deletions of wanted manifests that have not arrived yet. Returns the
+    /// source's revision of the last one.
+    async fn last_deletion_of_missing(&self, wanted: &[Wanted]) -> Result<Option<u64>, StorageError> {
+        let deletions = self.follower.backlog.lock().deletions(self.batch.steps());
+        let mut deleted = Vec::new();
+        for image in wanted {
+            if let Some(revision) = deletions.get(&image.key()) {
+                deleted.push((image.clone(), *revision));
+            }
+        }
+
+        let registry = self.follower.here.registry.clone();
+        blocking(move || {
+            let mut last = None;
+            for (image, revision) in deleted {
+                if registry.manifest(&image.repository, &image.digest)?.is_none() {
+                    last = last.max(Some(revision));
+                }
+            }
+            Ok::<_, StorageError>(last)
+        })
+        .await?
+    }
+
+    /// Fails if a wanted image is in a repository that has become a cache at the source.
+    ///
+    /// The source no longer offers such an image, and no deletion follows. When the worker starts again and rereads the
+    /// changes, the image is left out.
     fn check_still_offered(&self, wanted: &[Wanted]) -> Result<(), FollowError> {
         let backlog = self.follower.backlog.lock();
-        match wanted.iter().find(|one| backlog.source_caches.covers(one.repository.as_str())) {
-            Some(one) => Err(FollowError::Outdated(format!("{} has become a cache at the source", one.repository))),
+        match wanted.iter().find(|image| backlog.source_caches.covers(image.repository.as_str())) {
+            Some(image) => Err(FollowError::Outdated(format!("{} has become a cache at the source", image.repository))),
             None => Ok(()),
         }
     }
 
-    async fn apply(&self, entries: &[&SourceEntry], position: Option<SourcePosition>) -> Result<u64, FollowError> {
+    /// Proposes one log entry with some changes, and returns its revision.
+    async fn propose(&self, entries: &[&SourceEntry], position: Option<SourcePosition>) -> Result<u64, FollowError> {
         let follower = self.follower;
+        // A late blob only has to be fetched, and changes no tag or manifest.
         let entries = Vec::from_iter(entries.iter().copied().filter(|entry| !entry.is_blob));
-        // A postponed deletion may have taken one of them since.
+
+        // A postponed deletion may have removed a manifest since it was fetched.
         let wanted = self.wanted(entries.iter().copied()).into_iter().map(Wanted::even_if_partial).collect();
         follower.fetch_all(wanted).await?;
-        let deleted = entries.iter().filter(|entry| entry.is_deleted && entry.tag.is_none());
-        let deleted = deleted.map(|entry| (entry.repository.clone(), entry.digest)).collect();
+
+        let mut deleted = Manifests::new();
+        for entry in &entries {
+            if entry.deletes_manifest() {
+                deleted.insert((entry.repository.clone(), entry.digest));
+            }
+        }
         let running = follower.site.running(&follower.record, deleted).await?;
-        let copied = |entry: &&SourceEntry| CopiedChange {
-            repository: entry.repository.clone(),
-            change: entry.change(),
-            origin: entry.origin().unwrap_or_else(|| follower.unknown_origin(self.position.is_none())),
-            is_running: entry.is_deleted
-                && entry.tag.is_none()
-                && running.contains(&(entry.repository.clone(), entry.digest)),
-        };
-        let changes = entries.iter().map(copied).collect();
-        match follower
-            .act(FollowAction::Repeat { base: self.base, changes, position, known: follower.link.known() })
-            .await
-        {
+
+        let mut changes = Vec::new();
+        for entry in &entries {
+            changes.push(CopiedChange {
+                repository: entry.repository.clone(),
+                change: entry.change(),
+                origin: entry.origin().unwrap_or_else(|| follower.unknown_origin(self.is_comparing())),
+                is_running: entry.deletes_manifest() && running.contains(&(entry.repository.clone(), entry.digest)),
+            });
+        }
+
+        let action = FollowAction::Repeat { base: self.base, changes, position, known: follower.link.known() };
+        match follower.act(action).await {
             Err(FollowError::Refused(Refusal::TagImmutable { repository, tag, rule }))
                 if follower.site.is_upgraded() =>
             {
@@ -246,35 +338,30 @@ impl<'a> Advance<'a> {
         }
     }
 
-    /// Fills the batch with the differences between the sites. `source` describes it before it is listed.
+    /// Fills the batch with the differences between the sites. `source` describes the source before the comparison
+    /// began.
     async fn compare(&mut self, source: &SiteInfo) -> Result<(), FollowError> {
         let follower = self.follower;
-        let record = &follower.record;
-        // Release 0.14 cannot prove its history.
-        let is_proven = source.terms.as_ref().is_none_or(|terms| terms.has_your_history);
-        let may_lose = record.has_consent() || (record.may_delete && is_proven);
-        if may_lose || self.is_new_site().await? {
+        let policy = LossPolicy::of(&follower.record, source);
+        if policy != LossPolicy::Unproven || self.is_new_site().await? {
             self.copy_accounts().await?;
         } else if let Some(question) =
             follower.retry(FollowerTask::Applying, || account_loss(&follower.link, &follower.here, source)).await?
         {
             return Err(FollowError::Undecidable(question));
         }
-        // What this site has below a former cache of the source was never compared, so it may not have come from there.
-        let unproven = match may_lose {
-            true if record.has_consent() => FollowScope::default(),
-            true => record.standing.source_caches.clone(),
-            false => record.scope.clone(),
-        };
-        let vouches = !unproven.0.is_empty();
-        let comparison = Comparison { link: &follower.link, here: &follower.here, source, vouches };
+
+        let protected = policy.protected_scope(&follower.record);
+        let checks_history = !protected.0.is_empty();
+        let comparison = Comparison { link: &follower.link, here: &follower.here, source, checks_history };
+        // Deletions are held back until every page has been checked for losses.
         let mut deletions = Vec::new();
-        let mut is_cut = false;
+        let mut has_more_deletions = false;
         let mut after = None;
         loop {
             let ComparedPage { differences, left_out, last } =
                 follower.retry(FollowerTask::Applying, || comparison.next_page(after.as_ref())).await?;
-            if let Some(question) = image_loss(&differences, &unproven) {
+            if let Some(question) = image_loss(&differences, &protected) {
                 return Err(FollowError::Undecidable(question));
             }
             if let Some(repository) = &left_out {
@@ -282,11 +369,11 @@ impl<'a> Advance<'a> {
             }
             for Difference { change, .. } in differences {
                 if change.is_deleted && deletions.len() >= WAITING_MAX {
-                    is_cut = true;
+                    has_more_deletions = true;
                 } else if change.is_deleted {
                     deletions.push(change);
                 } else if change.revision <= source.position.revision {
-                    // Anything newer is among the changes, after its signatures.
+                    // Anything newer arrives through the backlog, in order, so it cannot overtake its signatures.
                     self.batch.insert(change);
                 }
             }
@@ -298,27 +385,35 @@ impl<'a> Advance<'a> {
                 break;
             }
         }
+
         self.copy_accounts().await?;
+        // The source kept changing while it was listed, so the batch also needs the backlog up to its current revision.
         let now = follower.retry(FollowerTask::Applying, || follower.link.site(Some(source.position))).await?;
         self.batch.merge_until(now.position.revision);
-        deletions.into_iter().for_each(|entry| self.batch.insert(entry));
-        follower.backlog.lock().expect(self.batch.ordered().into_iter());
-        if is_cut {
+        for deletion in deletions {
+            self.batch.insert(deletion);
+        }
+        follower.backlog.lock().set_compared(self.batch.ordered().into_iter());
+        if has_more_deletions {
             self.commit_part().await?;
             return Err(FollowError::Outdated("there is more to compare".to_owned()));
         }
         Ok(())
     }
 
-    /// Whether this site has neither followed nor got any image. Its accounts were then only made to set it up.
+    /// Whether this site has never followed, and has no pushed images. Its accounts then only exist to set it up.
     async fn is_new_site(&self) -> Result<bool, FollowError> {
+        if self.follower.record.position.is_some() {
+            return Ok(false);
+        }
         let here = self.follower.here.clone();
-        Ok(self.follower.record.position.is_none() && !blocking(move || here.has_pushes_after(0)).await??)
+        let has_pushes = blocking(move || here.has_pushes_after(0)).await??;
+        Ok(!has_pushes)
     }
 
-    /// Applies what a comparison has found so far, because it is too much to remember.
+    /// Applies what a comparison has found so far, because it is too much to keep in memory.
     async fn commit_part(&mut self) -> Result<(), FollowError> {
-        self.follower.backlog.lock().expect(self.batch.ordered().into_iter());
+        self.follower.backlog.lock().set_compared(self.batch.ordered().into_iter());
         match self.commit(None).await? {
             Commit::Applied => Ok(()),
             Commit::Stuck => {
@@ -327,14 +422,18 @@ impl<'a> Advance<'a> {
         }
     }
 
-    /// Accepts the comparison: from now on, accounts are copied as well, ahead of the images.
+    /// Copies the accounts, which marks the comparison as accepted. From then on, accounts are copied ahead of the
+    /// images.
     async fn copy_accounts(&self) -> Result<(), FollowError> {
         let follower = self.follower;
         let copy = || async {
             let revision = follower.link.site(None).await?.terms.map_or(0, |terms| terms.documents);
-            let (copier, selection) = &mut *follower.documents.lock().await;
-            *selection = Selection::Everything;
-            copier.take(&follower.site, &follower.record, &follower.link, revision, *selection).await
+            let mut documents = follower.documents.lock().await;
+            documents.selection = Selection::Everything;
+            documents
+                .copier
+                .copy(&follower.site, &follower.record, &follower.link, revision, Selection::Everything)
+                .await
         };
         follower.retry(FollowerTask::Applying, copy).await
     }

@@ -1,4 +1,6 @@
-//! What a follower knows of, but has not applied yet. It is only in the memory of the leader, and the next one reads it again.
+//! The changes that a follower has read but not applied yet.
+//!
+//! The backlog is only in the memory of the Raft leader. The next Raft leader reads it again from the source.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -7,28 +9,33 @@ use flotilla_raft::second_site::{FollowLag, FollowScope, MissingTags, SourcePosi
 
 use super::protocol::{EntryKey, SourceChanges, SourceEntry, name_hash};
 
-/// The most entries that wait in the queue, and in a batch.
+/// The maximum number of entries that wait in the backlog, or in a batch.
 pub(super) const WAITING_MAX: usize = 100_000;
 
-/// How many names of images that are on their way all nodes know, as hashes.
+/// The maximum number of images on their way whose names are stored for all nodes, as hashes.
 const COMING_MAX: usize = 2000;
 
-/// How many of the tags that are on their way a take-over names.
+/// The maximum number of tags on their way that the status lists by name, for example after a take-over.
 const NAMED_MAX: usize = 20;
 
-/// The way from one position of the source to the next.
+/// The changes that lead from one position of the source to the next: one whole revision, or none.
 pub(super) struct SourceStep {
+    /// The position of the source after this step.
     pub(super) position: SourcePosition,
+    /// The changes; empty if only the position moves.
     pub(super) entries: Vec<SourceEntry>,
-    /// When they were made, by the clock of this site, in milliseconds since the Unix epoch.
+    /// When the changes were made, by the clock of this site, in milliseconds since the Unix epoch.
     pub(super) made_ms: u64,
+    /// Whether this is the source's last step, after which the follower is to lead.
     pub(super) hands_over: bool,
 }
 
 /// The two tasks whose failures operators see.
 #[derive(Clone, Copy)]
 pub(super) enum FollowerTask {
+    /// The task that fills the backlog.
     Reading,
+    /// The task that fetches the images and applies the backlog.
     Applying,
 }
 
@@ -36,33 +43,36 @@ pub(super) enum FollowerTask {
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct ShownError {
     pub(super) text: String,
-    /// Whether it lasts until somebody acts.
+    /// Whether the error lasts until somebody acts.
     pub(super) needs_person: bool,
 }
 
 /// What a comparison has found missing.
 #[derive(Default)]
 struct Compared {
+    /// Roughly how many bytes the missing images have.
     bytes: u64,
-    /// The hashes of the first names.
+    /// The hashes of the names of the first missing tags and manifests.
     hashes: Vec<u64>,
     tags: MissingTags,
 }
 
-/// What all nodes are told about the backlog.
+/// The part of the backlog that is stored, so that all nodes know it.
 pub(super) struct BacklogSummary {
     pub(super) lag: FollowLag,
-    /// The hashes of the next images, each with its revision at the source; `None` until the source answers, as is `missing`.
+    /// The next images, each as the hash of its name and its revision at the source; `None` until the source answers.
     pub(super) coming: Option<Vec<(u64, u64)>>,
+    /// The tags that are on their way; `None` until the source answers.
     pub(super) missing: Option<MissingTags>,
 }
 
 /// The state that the tasks of one follower share.
 #[derive(Default)]
 pub(super) struct Backlog {
+    /// The steps that wait to be applied, oldest first.
     pub(super) steps: VecDeque<Arc<SourceStep>>,
     compared: Compared,
-    /// The bytes of all this that have arrived.
+    /// How many bytes of the steps and of the comparison have already arrived.
     pub(super) received: u64,
     /// When the source last answered, in milliseconds since the Unix epoch; `None` before its first answer.
     pub(super) contact_ms: Option<u64>,
@@ -77,10 +87,13 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
+    /// Whether no more changes may be queued. A step without entries counts as one entry.
     pub(super) fn is_full(&self) -> bool {
-        self.steps.iter().map(|step| step.entries.len().max(1)).sum::<usize>() >= WAITING_MAX
+        let waiting: usize = self.steps.iter().map(|step| step.entries.len().max(1)).sum();
+        waiting >= WAITING_MAX
     }
 
+    /// The current error of a task, to read or to replace.
     pub(super) fn error_of(&mut self, task: FollowerTask) -> &mut Option<ShownError> {
         match task {
             FollowerTask::Reading => &mut self.reading_error,
@@ -88,20 +101,25 @@ impl Backlog {
         }
     }
 
-    /// Queues the changes after a position, which have arrived at this time.
+    /// Queues the changes that follow the position `after`. `now_ms` is when they arrived.
     pub(super) fn add(&mut self, after: SourcePosition, changes: SourceChanges, now_ms: u64) {
-        // Two sites that follow each other would otherwise record each other's positions for ever.
+        // Storing this position would make a new revision, so two sites that follow each other would never be idle.
         if self.is_exact && self.steps.is_empty() && changes.is_only_bookkeeping(after) {
             self.idle_until = Some(changes.position.revision);
             return;
         }
-        let SourceChanges { revisions, position, now_ms: there_ms, hands_over, .. } = changes;
+
+        let SourceChanges { revisions, position, now_ms: source_now_ms, hands_over, .. } = changes;
         for revision in revisions {
-            let made_ms = now_ms.saturating_sub(there_ms.saturating_sub(revision.position.changed_ms));
+            // The age does not depend on whether the clocks of the two sites agree.
+            let age_ms = source_now_ms.saturating_sub(revision.position.changed_ms);
+            let made_ms = now_ms.saturating_sub(age_ms);
             let step =
                 SourceStep { position: revision.position, entries: revision.entries, made_ms, hands_over: false };
             self.steps.push_back(Arc::new(step));
         }
+
+        // An empty step carries what the revisions do not: a later position, or the hand-over.
         if self.steps.back().is_none_or(|last| last.position != position || last.hands_over != hands_over) {
             self.steps.push_back(Arc::new(SourceStep { position, entries: Vec::new(), made_ms: now_ms, hands_over }));
         }
@@ -111,15 +129,15 @@ impl Backlog {
     pub(super) fn deletions(&self, skipped: usize) -> BTreeMap<EntryKey, u64> {
         let mut found = BTreeMap::new();
         for step in self.steps.iter().skip(skipped) {
-            for entry in step.entries.iter().filter(|entry| entry.is_deleted && entry.tag.is_none()) {
+            for entry in step.entries.iter().filter(|entry| entry.deletes_manifest()) {
                 found.entry(entry.key()).or_insert(step.position.revision);
             }
         }
         found
     }
 
-    /// Records what a comparison has found.
-    pub(super) fn expect<'a>(&mut self, entries: impl Iterator<Item = &'a SourceEntry>) {
+    /// Records what a comparison has found missing, so that the lag includes it.
+    pub(super) fn set_compared<'a>(&mut self, entries: impl Iterator<Item = &'a SourceEntry>) {
         let (tags, manifests): (Vec<_>, Vec<_>) =
             entries.filter(|entry| !entry.is_deleted).partition(|entry| entry.tag.is_some());
         let names = tags.iter().take(NAMED_MAX).map(|entry| entry.name()).collect();
@@ -131,7 +149,7 @@ impl Backlog {
         self.received = 0;
     }
 
-    /// Removes the first steps, and the result of a comparison, because they are applied.
+    /// Removes the first `count` steps and the result of a comparison, once they are applied.
     pub(super) fn finish(&mut self, count: usize) {
         let mut bytes = std::mem::take(&mut self.compared).bytes;
         for step in self.steps.drain(..count) {
@@ -141,7 +159,8 @@ impl Backlog {
         self.is_exact = true;
     }
 
-    /// The lag, and the images that are on their way. Until the source answers, what an earlier leader has `stored` stays.
+    /// Sums up the lag, and the images that are on their way. Until the source answers, the lag that an earlier Raft
+    /// leader has `stored` stays.
     pub(super) fn summary(&self, stored: &FollowLag) -> BacklogSummary {
         let shown = self.reading_error.as_ref().or(self.applying_error.as_ref());
         let error = shown.map(|shown| shown.text.clone());
@@ -150,24 +169,47 @@ impl Backlog {
             let lag = if error.is_some() { FollowLag { error, is_denied, ..stored.clone() } } else { stored.clone() };
             return BacklogSummary { lag, coming: None, missing: None };
         };
-        let waiting = || self.steps.iter().filter(|step| !step.entries.is_empty());
-        let added = || waiting().flat_map(|step| &step.entries).filter(|entry| !entry.is_deleted);
-        let bytes = added().map(|entry| entry.bytes).fold(self.compared.bytes, u64::saturating_add);
+
+        let bytes = self.additions().map(|entry| entry.bytes).fold(self.compared.bytes, u64::saturating_add);
+        let first_waiting = self.steps.iter().find(|step| !step.entries.is_empty());
+        let last_waiting = self.steps.iter().rfind(|step| !step.entries.is_empty());
         let lag = FollowLag {
             contact_ms,
-            waiting_until: waiting().next_back().map_or(0, |step| step.position.revision),
-            waiting_since_ms: waiting().next().map_or(0, |step| step.made_ms),
+            waiting_until: last_waiting.map_or(0, |step| step.position.revision),
+            waiting_since_ms: first_waiting.map_or(0, |step| step.made_ms),
             bytes: bytes.saturating_sub(self.received),
             error,
             is_denied,
         };
+        BacklogSummary { lag, coming: Some(self.coming()), missing: Some(self.missing_tags()) }
+    }
+
+    /// The waiting entries that are not deletions, in order.
+    fn additions(&self) -> impl Iterator<Item = &SourceEntry> {
+        self.steps.iter().flat_map(|step| &step.entries).filter(|entry| !entry.is_deleted)
+    }
+
+    /// The next images, each as the hash of its name and its revision at the source. Images from a comparison have
+    /// revision 0.
+    fn coming(&self) -> Vec<(u64, u64)> {
         let compared = self.compared.hashes.iter().map(|hash| (*hash, 0));
-        let coming = compared.chain(added().map(|entry| (name_hash(&entry.name()), entry.revision)));
-        let tags = BTreeSet::from_iter(added().filter_map(|entry| Some((&entry.repository, entry.tag.as_ref()?))));
+        let queued = self.additions().map(|entry| (name_hash(&entry.name()), entry.revision));
+        compared.chain(queued).take(COMING_MAX).collect()
+    }
+
+    /// The tags that a comparison has found missing, followed by the tags that wait in the steps.
+    fn missing_tags(&self) -> MissingTags {
+        let mut queued = BTreeSet::new();
+        for entry in self.additions() {
+            if let Some(tag) = &entry.tag {
+                queued.insert((&entry.repository, tag));
+            }
+        }
+
         let mut missing = self.compared.tags.clone();
-        missing.total += tags.len() as u64;
-        missing.names.extend(tags.iter().take(NAMED_MAX).map(|(repository, tag)| format!("{repository}:{tag}")));
+        missing.total += queued.len() as u64;
+        missing.names.extend(queued.iter().take(NAMED_MAX).map(|(repository, tag)| format!("{repository}:{tag}")));
         missing.names.truncate(NAMED_MAX);
-        BacklogSummary { lag, coming: Some(coming.take(COMING_MAX).collect()), missing: Some(missing) }
+        missing
     }
 }

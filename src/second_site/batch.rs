@@ -8,19 +8,21 @@ use super::protocol::{EntryKey, SourceEntry};
 /// How a follower works through its backlog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// It applies one revision at a time, so that its history becomes like that of the source.
+    /// The follower applies one revision at a time, so that its history resembles that of the source.
     InOrder,
-    /// It collects changes up to this revision of the source. Before that, they give no state that the source has had, or they need
-    /// an image that the source has deleted since.
+    /// The follower merges all changes up to the source's revision `until` into one batch. Stopping earlier would give
+    /// a state that the source never had, or would need an image that the source has deleted since.
     Merging { until: u64 },
-    /// It has merged changes, and does not wait for any further deleted image until it has caught up.
-    Hurrying,
+    /// The follower has applied a merged batch. Until it reaches the end of the backlog, it skips deleted images
+    /// without waiting for them first.
+    CatchingUp,
 }
 
 /// The net effect of the changes that a follower is about to apply.
 pub(super) struct Batch {
+    /// The last change of each tag and manifest.
     entries: BTreeMap<EntryKey, SourceEntry>,
-    /// How many steps of the backlog it includes.
+    /// How many steps at the front of the backlog the batch includes.
     steps: usize,
     phase: Phase,
 }
@@ -34,7 +36,7 @@ impl Batch {
         self.phase
     }
 
-    /// How many steps of the backlog it includes.
+    /// How many steps at the front of the backlog the batch includes.
     pub(super) fn steps(&self) -> usize {
         self.steps
     }
@@ -47,55 +49,60 @@ impl Batch {
         self.entries.is_empty()
     }
 
-    /// Adds a change that is not part of a step.
+    /// Adds a single change, which replaces any earlier change of the same tag or manifest.
     pub(super) fn insert(&mut self, entry: SourceEntry) {
         self.entries.insert(entry.key(), entry);
     }
 
-    /// Adds the next step. Returns whether the batch is to be applied now. `next` is the step after it, if that is known.
+    /// Adds a step, and returns whether the batch is ready to be applied. `next` is the following step, if it is known.
     pub(super) fn add(&mut self, step: &SourceStep, next: Option<&SourceStep>) -> bool {
-        step.entries.iter().for_each(|entry| self.insert(entry.clone()));
+        for entry in &step.entries {
+            self.insert(entry.clone());
+        }
         self.steps += 1;
+
         let is_incomplete = matches!(self.phase, Phase::Merging { until } if step.position.revision < until);
-        // A step without changes needs no log entry of its own.
-        !is_incomplete && !next.is_some_and(|next| next.entries.is_empty())
+        // A step without changes needs no log entry of its own, so it joins this batch.
+        let is_next_empty = next.is_some_and(|next| next.entries.is_empty());
+        !is_incomplete && !is_next_empty
     }
 
-    /// Lets it grow up to a revision of the source.
+    /// Keeps the batch open until it includes the source's revision `until`.
     pub(super) fn merge_until(&mut self, until: u64) {
         self.phase = Phase::Merging { until };
     }
 
-    /// The changes, in the order in which to apply them. If that takes several log entries, signatures still precede their images,
-    /// and deletions come last.
+    /// The changes, in the order in which to apply them. Even if that takes several log entries, the tags of signatures
+    /// precede the tags of their images, and deletions come last.
     pub(super) fn ordered(&self) -> Vec<&SourceEntry> {
         let mut entries = Vec::from_iter(self.entries.values());
         entries.sort_by_key(|entry| ApplyOrder::of(entry));
         entries
     }
 
-    /// Forgets the changes, because they are applied.
+    /// Forgets the changes once they are applied. The count of steps stays.
     pub(super) fn clear(&mut self) {
         self.entries.clear();
     }
 
-    /// Ends the batch at a position. Returns how many steps of the backlog are done.
+    /// Ends the batch once it is applied. Returns how many steps of the backlog are done.
     pub(super) fn finish(&mut self) -> usize {
         self.entries.clear();
         if matches!(self.phase, Phase::Merging { .. }) {
-            self.phase = Phase::Hurrying;
+            self.phase = Phase::CatchingUp;
         }
         std::mem::take(&mut self.steps)
     }
 
-    /// The backlog has no further step.
-    pub(super) fn catch_up(&mut self) {
-        if self.phase == Phase::Hurrying {
+    /// Notes that the backlog has no further step, which ends [`Phase::CatchingUp`].
+    pub(super) fn reach_end_of_backlog(&mut self) {
+        if self.phase == Phase::CatchingUp {
             self.phase = Phase::InOrder;
         }
     }
 }
 
+/// The sort key of a change within a batch. Earlier variants are applied first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum ApplyOrder {
     PutManifest,
@@ -108,13 +115,15 @@ enum ApplyOrder {
 
 impl ApplyOrder {
     fn of(entry: &SourceEntry) -> Self {
-        match (entry.tag.as_ref().map(|tag| tag.companion_of().is_some()), entry.is_deleted) {
-            (None, false) => Self::PutManifest,
-            (Some(true), false) => Self::PutSignatureTag,
-            (Some(false), false) => Self::PutTag,
-            (Some(false), true) => Self::DeleteTag,
-            (Some(true), true) => Self::DeleteSignatureTag,
-            (None, true) => Self::DeleteManifest,
+        let Some(tag) = &entry.tag else {
+            return if entry.is_deleted { Self::DeleteManifest } else { Self::PutManifest };
+        };
+        let is_signature = tag.companion_of().is_some();
+        match (entry.is_deleted, is_signature) {
+            (false, true) => Self::PutSignatureTag,
+            (false, false) => Self::PutTag,
+            (true, false) => Self::DeleteTag,
+            (true, true) => Self::DeleteSignatureTag,
         }
     }
 }
@@ -156,17 +165,17 @@ mod tests {
     }
 
     #[test]
-    fn junk_that_was_deleted_drops_out_of_a_merged_batch_and_the_follower_hurries_until_it_has_caught_up() {
+    fn junk_that_was_deleted_drops_out_of_a_merged_batch_and_the_follower_skips_such_images_until_it_has_caught_up() {
         let mut batch = Batch::new();
         batch.add(&step(1, "junk live=junk"), None);
         batch.merge_until(3);
         assert!(!batch.add(&step(2, "live=good"), None));
-        batch.catch_up();
+        batch.reach_end_of_backlog();
         assert_eq!(batch.phase(), Phase::Merging { until: 3 });
         assert!(batch.add(&step(3, "-junk"), None));
         assert_eq!(names(batch.ordered()), names(step(3, "live=good -junk").entries.iter().collect()));
-        assert_eq!((batch.finish(), batch.phase()), (3, Phase::Hurrying));
-        batch.catch_up();
+        assert_eq!((batch.finish(), batch.phase()), (3, Phase::CatchingUp));
+        batch.reach_end_of_backlog();
         assert_eq!(batch.phase(), Phase::InOrder);
     }
 

@@ -1,6 +1,7 @@
-//! Compares everything that two sites have.
+//! Compares all images and documents of two sites.
 //!
-//! The source keeps changing while it is listed. The list is exact again once the changes of that time are applied on top of it.
+//! The source keeps changing while it is listed, so the list alone matches no revision. It becomes exact once the
+//! changes made during the listing are applied on top of it.
 
 use std::collections::VecDeque;
 
@@ -11,20 +12,20 @@ use flotilla_storage::StorageError;
 use super::error::FollowError;
 use super::link::SiteLink;
 use super::offer::Offer;
-use super::protocol::{FormerImage, FormerItems, SiteInfo, SourceDocuments, SourceEntry, SourceInventory};
+use super::protocol::{EntryKey, FormerImage, FormerItems, SiteInfo, SourceDocuments, SourceEntry, SourceInventory};
 use crate::process::blocking::blocking;
 
-/// Something that differs between the sites.
+/// A tag or manifest that differs between the sites.
 pub(super) struct Difference {
-    /// What would make this site like the source.
+    /// The change that makes this site equal to the source.
     pub(super) change: SourceEntry,
-    /// What this site would no longer have then.
+    /// The tag or manifest that this site would lose by the change, if any.
     pub(super) lost: Option<SourceEntry>,
-    /// Whether the source had that before this site did, and has replaced or deleted it since.
+    /// Whether the source had the lost image before this site did, and has replaced or deleted it since.
     pub(super) is_outdated: bool,
 }
 
-/// A part of a comparison.
+/// One page of a comparison.
 pub(super) struct ComparedPage {
     pub(super) differences: Vec<Difference>,
     /// A repository in which the source has images, but that is a cache here.
@@ -37,48 +38,39 @@ pub(super) struct ComparedPage {
 pub(super) struct Comparison<'a> {
     pub(super) link: &'a SiteLink,
     pub(super) here: &'a Offer,
+    /// The description of the source from before the comparison.
     pub(super) source: &'a SiteInfo,
-    /// Whether to find out what [`Difference::is_outdated`].
-    pub(super) vouches: bool,
+    /// Whether to ask the source if it has had the images that this site would lose, which sets
+    /// [`Difference::is_outdated`].
+    pub(super) checks_history: bool,
 }
 
 impl Comparison<'_> {
-    /// Compares some entries after `after`.
+    /// Compares the next page of entries after `after`.
     pub(super) async fn next_page(&self, after: Option<&SourceEntry>) -> Result<ComparedPage, FollowError> {
-        let query = Vec::from_iter(after.map(|entry| ("after", entry.name())));
-        let SourceInventory { entries } = self.link.ask("inventory", None, &query).await?;
+        let mut query = Vec::new();
+        if let Some(entry) = after {
+            query.push(("after", entry.name()));
+        }
+        let SourceInventory { entries } = self.link.get_json("inventory", None, &query).await?;
+
         let here = self.here.clone();
         let after = after.map(SourceEntry::key);
-        let is_ordered =
-            after.iter().cloned().chain(entries.iter().map(SourceEntry::key)).is_sorted_by(|one, next| one < next);
-        if !is_ordered || !entries.iter().all(|entry| here.scope.covers(entry.repository.as_str())) {
+        if !is_valid_page(&entries, after.as_ref(), &here.scope) {
             return Err(FollowError::Temporary(
                 "the source has sent a list that does not match the request".to_owned(),
             ));
         }
+
         let their_caches = self.source.caches();
-        let page = blocking(move || {
-            let own = here.inventory(after)?;
-            // Beyond the end of the shorter page, it is not known what the other site has.
-            let last = entries.last().into_iter().chain(own.last()).min_by_key(|entry| entry.key()).cloned();
-            let end = last.as_ref().map(SourceEntry::key);
-            let [mut theirs, mut own]: [VecDeque<_>; 2] =
-                [entries, own].map(|all| all.into_iter().take_while(|entry| Some(entry.key()) <= end).collect());
-            // The source does not list its caches, although they may have pushed images.
-            own.retain(|entry| !their_caches.covers(entry.repository.as_str()));
-            let own_caches = here.caches()?;
-            let is_cache = |entry: &SourceEntry| own_caches.covers(entry.repository.as_str());
-            let left_out = theirs.iter().find(|entry| is_cache(entry)).map(|entry| entry.repository.clone());
-            theirs.retain(|entry| !is_cache(entry));
-            Ok::<_, StorageError>(ComparedPage { differences: differences(&here, theirs, own)?, left_out, last })
-        });
-        let mut page = page.await??;
-        if self.vouches && self.source.terms.is_some() {
+        let mut page = blocking(move || compare_page(&here, after, entries, &their_caches)).await??;
+        if self.checks_history && self.source.terms.is_some() {
             self.mark_outdated(&mut page.differences).await?;
         }
         Ok(page)
     }
 
+    /// Asks the source which of the images that this site would lose it has had, and marks those as outdated.
     async fn mark_outdated(&self, differences: &mut [Difference]) -> Result<(), FollowError> {
         let lost = Vec::from_iter(differences.iter().filter_map(|difference| difference.lost.clone()));
         if lost.is_empty() {
@@ -90,31 +82,72 @@ impl Comparison<'_> {
             Ok::<_, StorageError>(FormerImage { repository, tag, digest, time_ms })
         };
         let images = blocking(move || lost.into_iter().map(describe).collect::<Result<_, _>>()).await??;
-        let known = self.link.had(&FormerItems { images, documents: Vec::new() }).await?;
-        for (difference, has_had) in differences.iter_mut().filter(|it| it.lost.is_some()).zip(known.images) {
+        let answers = self.link.has_had(&FormerItems { images, documents: Vec::new() }).await?;
+        let losses = differences.iter_mut().filter(|difference| difference.lost.is_some());
+        for (difference, has_had) in losses.zip(answers.images) {
             difference.is_outdated = has_had;
         }
         Ok(())
     }
 }
 
+/// Whether a page of the source's inventory begins after `after`, is strictly ascending, and stays within the scope.
+fn is_valid_page(entries: &[SourceEntry], after: Option<&EntryKey>, scope: &FollowScope) -> bool {
+    let keys = after.cloned().into_iter().chain(entries.iter().map(SourceEntry::key));
+    let is_ascending = keys.is_sorted_by(|key, next| key < next);
+    is_ascending && entries.iter().all(|entry| scope.covers(entry.repository.as_str()))
+}
+
+/// Compares a page of the source's inventory with the page of this site that begins at the same key. Does blocking I/O.
+fn compare_page(
+    here: &Offer,
+    after: Option<EntryKey>,
+    theirs: Vec<SourceEntry>,
+    their_caches: &FollowScope,
+) -> Result<ComparedPage, StorageError> {
+    let own = here.inventory(after)?;
+
+    // Both pages are cut where the first of them ends. Beyond that key, only one side is known.
+    let last = theirs.last().into_iter().chain(own.last()).min_by_key(|entry| entry.key()).cloned();
+    let end = last.as_ref().map(SourceEntry::key);
+    let is_within_page = |entry: &SourceEntry| Some(entry.key()) <= end;
+    let mut theirs = VecDeque::from_iter(theirs.into_iter().take_while(is_within_page));
+    let mut own = VecDeque::from_iter(own.into_iter().take_while(is_within_page));
+
+    // The source does not list its caches, although they may have pushed images.
+    own.retain(|entry| !their_caches.covers(entry.repository.as_str()));
+
+    let own_caches = here.caches()?;
+    let is_cache = |entry: &SourceEntry| own_caches.covers(entry.repository.as_str());
+    let left_out = theirs.iter().find(|entry| is_cache(entry)).map(|entry| entry.repository.clone());
+    theirs.retain(|entry| !is_cache(entry));
+
+    Ok(ComparedPage { differences: differences(here, theirs, own)?, left_out, last })
+}
+
+/// Walks through two sorted lists side by side, and returns where they differ. Does blocking I/O.
 fn differences(
     here: &Offer,
-    mut theirs: VecDeque<SourceEntry>,
-    mut own: VecDeque<SourceEntry>,
+    mut their_entries: VecDeque<SourceEntry>,
+    mut own_entries: VecDeque<SourceEntry>,
 ) -> Result<Vec<Difference>, StorageError> {
     let registry = &here.registry;
     let mut found = Vec::new();
-    while let Some(key) = theirs.front().into_iter().chain(own.front()).map(SourceEntry::key).min() {
-        let theirs = theirs.pop_front_if(|entry| entry.key() == key);
-        let Some(own) = own.pop_front_if(|entry| entry.key() == key) else {
-            found.extend(theirs.map(|change| Difference { change, lost: None, is_outdated: false }));
+    while let Some(key) = their_entries.front().into_iter().chain(own_entries.front()).map(SourceEntry::key).min() {
+        let theirs = their_entries.pop_front_if(|entry| entry.key() == key);
+        let own = own_entries.pop_front_if(|entry| entry.key() == key);
+        let Some(own) = own else {
+            if let Some(change) = theirs {
+                found.push(Difference { change, lost: None, is_outdated: false });
+            }
             continue;
         };
+
         let is_manifest = own.tag.is_none();
-        // The source has deleted it already, or it is left over from a cache.
-        let is_dispensable = (is_manifest && registry.postponed_at(&own.repository, &own.digest)?.is_some())
-            || registry.is_fetched(&own.repository, &own.digest)?;
+        let is_postponed = is_manifest && registry.postponed_at(&own.repository, &own.digest)?.is_some();
+        // An image is no loss if the source has already deleted it, or if it is left over from a cache.
+        let is_dispensable = is_postponed || registry.is_fetched(&own.repository, &own.digest)?;
+
         let change = theirs.unwrap_or_else(|| SourceEntry { is_deleted: true, ..own.clone() });
         if change.is_deleted || change.digest != own.digest {
             let lost = if is_dispensable { None } else { Some(own) };
@@ -123,21 +156,23 @@ fn differences(
             || is_dispensable
             || (is_manifest && here.lacks_blobs(&own.repository, &own.digest)?)
         {
+            // Both sites have the same image, but the copy here has to be renewed or completed.
             found.push(Difference { change, lost: None, is_outdated: false });
         }
     }
     Ok(found)
 }
 
-/// The blocks and accounts that following would not leave as they are, and those that only this site has.
+/// The blocks and accounts of this site that the source lacks, or has in another version.
 #[derive(Debug, Default)]
 pub(super) struct DocumentDifferences {
-    /// Accounts that differ. The source has had each of the `outdated` ones as it is here.
+    /// Accounts that differ, and whose version here may be the newer one. Following would lose that version.
     pub(super) replaced: Vec<DocumentName>,
+    /// Accounts that differ, and whose version here the source has had and replaced.
     pub(super) outdated: Vec<DocumentName>,
-    /// The source has had them as they are here, and has deleted them.
+    /// Documents that the source has had as they are here, and has deleted.
     pub(super) deleted: Vec<DocumentName>,
-    /// The source has never had them, so they stay.
+    /// Documents that the source lacks, and has never had as they are here. Following keeps them.
     pub(super) kept: Vec<DocumentName>,
 }
 
@@ -145,14 +180,18 @@ impl DocumentDifferences {
     /// Compares the documents here with a list of the source.
     pub(super) async fn of(link: &SiteLink, here: &Offer, theirs: &SourceDocuments) -> Result<Self, FollowError> {
         let offer = here.clone();
-        let is_current = theirs.known.is_some();
-        let mut own = blocking(move || offer.digests(is_current)).await??;
+        let has_current_rules = theirs.known.is_some();
+        let mut own = blocking(move || offer.digests(has_current_rules)).await??;
         own.retain(|name, digest| name.kind() != DocumentKind::Revocations && theirs.digests.get(name) != Some(digest));
         let documents = Vec::from_iter(own);
-        let mut has_had = vec![false; documents.len()];
-        if is_current && !documents.is_empty() {
-            has_had = link.had(&FormerItems { images: Vec::new(), documents: documents.clone() }).await?.documents;
-        }
+
+        let has_had = if has_current_rules && !documents.is_empty() {
+            let items = FormerItems { images: Vec::new(), documents: documents.clone() };
+            link.has_had(&items).await?.documents
+        } else {
+            vec![false; documents.len()]
+        };
+
         let mut found = Self::default();
         for ((name, _), has_had) in documents.into_iter().zip(has_had) {
             let Some(&digest) = theirs.digests.get(&name) else {
@@ -163,7 +202,7 @@ impl DocumentDifferences {
                 }
                 continue;
             };
-            // Two versions of a block are merged.
+            // Two versions of a block are merged, so nothing is lost.
             if name.kind() == DocumentKind::Block {
                 continue;
             }
@@ -180,15 +219,20 @@ impl DocumentDifferences {
     }
 }
 
-/// The question for a person if this site would lose one of these images in some repositories.
+/// The question for a person if the differences would lose an image within `scope` that the source has never had.
 pub(super) fn image_loss(differences: &[Difference], scope: &FollowScope) -> Option<String> {
-    let lost = differences.iter().filter(|it| !it.is_outdated).filter_map(|it| it.lost.as_ref());
-    let lost = lost.filter(|entry| scope.covers(entry.repository.as_str()));
+    let lost = differences
+        .iter()
+        .filter(|difference| !difference.is_outdated)
+        .filter_map(|difference| difference.lost.as_ref())
+        .filter(|entry| scope.covers(entry.repository.as_str()));
+    // A tag is a better example than a digest.
     let example = lost.min_by_key(|entry| entry.tag.is_none())?;
     Some(format!("this site has images that the source lacks, such as {}", example.name()))
 }
 
-/// The question for a person if this site would lose a version of an account. By the rules of release 0.14, there is none.
+/// The question for a person if following would lose a version of an account. Always `None` by the rules of release
+/// 0.14.
 pub(super) async fn account_loss(
     link: &SiteLink,
     here: &Offer,
@@ -208,7 +252,7 @@ pub(super) async fn first_loss(
     here: &Offer,
     source: &SiteInfo,
 ) -> Result<Option<String>, FollowError> {
-    let comparison = Comparison { link, here, source, vouches: true };
+    let comparison = Comparison { link, here, source, checks_history: true };
     let mut after = None;
     loop {
         let page = comparison.next_page(after.as_ref()).await?;

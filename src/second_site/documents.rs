@@ -1,5 +1,6 @@
-//! Takes blocks, accounts and ended secrets from the other site (docs/adr/0030). A document is only deleted if that site had exactly
-//! this one, so those of this site stay.
+//! Copies blocks, accounts and ended secrets from the other site (docs/adr/0030).
+//!
+//! A document is only deleted here if the other site had exactly this version, so this site's own documents stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,32 +28,34 @@ use crate::documents::revocations::{NO_REVOCATIONS, Revocations, revocations_nam
 use crate::documents::{self, Document, account_changes, readable};
 use crate::process::blocking::blocking;
 
-/// How many documents one log entry puts. Four of the largest fill it.
-const ONE_ENTRY: usize = 4;
+/// How many documents one log entry writes. Four documents of the maximum size fill an entry.
+const DOCUMENTS_PER_ENTRY: usize = 4;
 
-/// What a site takes from the other one.
+/// Which documents a site copies from the other one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Selection {
-    /// Only what allows less: new blocks, and the secrets that have ended. This is safe whichever site is ahead.
+    /// Only what restricts access: new blocks, and the secrets that have ended. This is safe whichever site is ahead.
     Restrictions,
-    /// It makes its accounts and blocks like those of its source.
+    /// All accounts and blocks, including their deletions.
     Everything,
 }
 
-/// The state of both sites after documents were taken.
+/// What a round of copying was based on. Another round is only needed once any of this changes.
 #[derive(PartialEq, Eq)]
-struct Taken {
-    /// The revisions at which documents had last changed there and here.
+struct CopiedRevisions {
+    /// The revision at which a document had last changed at the other site.
     theirs: u64,
+    /// The revision at which a document had last changed here.
     own: u64,
     selection: Selection,
 }
 
-/// Takes documents whenever they have changed.
+/// Copies the documents of the other site whenever they have changed.
 #[derive(Default)]
 pub(super) struct DocumentCopier {
-    taken: Option<Taken>,
-    /// The revision at which something had last ended there, when that was taken.
+    /// What the last successful round was based on; `None` before the first.
+    last_round: Option<CopiedRevisions>,
+    /// The revision of the other site up to which its ended secrets have been copied.
     ended: Option<u64>,
     unreadable: BTreeSet<DocumentName>,
 }
@@ -63,8 +66,8 @@ impl DocumentCopier {
         self.unreadable.iter().take(TEXTS_MAX).cloned().collect()
     }
 
-    /// Takes what has changed. `theirs` is the revision at which a document last changed at the other site.
-    pub(super) async fn take(
+    /// Copies what has changed. `theirs` is the revision at which a document last changed at the other site.
+    pub(super) async fn copy(
         &mut self,
         site: &SecondSites,
         record: &FollowRecord,
@@ -73,69 +76,83 @@ impl DocumentCopier {
         selection: Selection,
     ) -> Result<(), FollowError> {
         let here = site.offer(&link.follow);
-        let now = Some(Taken { theirs, own: here.documents_revision()?, selection });
-        if now == self.taken {
+        let revisions = CopiedRevisions { theirs, own: here.documents_revision()?, selection };
+        if self.last_round.as_ref() == Some(&revisions) {
             return Ok(());
         }
+
         let read_at = site.consensus.applied_index();
         let mut listed = link.documents(&[]).await?;
-        listed.digests.retain(|name, _| here.copies(name));
+        listed.digests.retain(|name, _| here.offers_document(name));
         let round = CopyRound { site, record: site.reread(record)?, link, here, known: listed.known, read_at };
-        // After the list and before the texts, so that no account is newer here than the records of what it has lost.
+
+        // Ended secrets are copied after the list and before the texts, so that no account here is newer than the
+        // records of its ended secrets.
         if listed.known.is_some() && round.here.has_accounts && self.ended != Some(listed.ended) {
-            round.take_ended().await?;
+            round.copy_ended_secrets().await?;
             self.ended = Some(listed.ended);
         }
-        // Release 0.14 knows no order, so its accounts are taken at once.
+        // By the rules of release 0.14, accounts are copied at once, without a comparison.
         if selection == Selection::Everything || listed.known.is_none() {
             self.unreadable = round.mirror(listed).await?;
         } else {
             round.add_blocks(&listed).await?;
         }
-        link.tell(|progress| progress.blocks = theirs);
-        self.taken = now;
+
+        link.set_blocks_revision(theirs);
+        self.last_round = Some(revisions);
         Ok(())
     }
 }
 
-/// One look at the documents of the other site.
+/// One round of copying, based on one list of the other site's documents.
 struct CopyRound<'a> {
     site: &'a SecondSites,
     record: FollowRecord,
     link: &'a SiteLink,
     here: Offer,
-    /// The point in the history of the other site at which it has listed them; `None` by the rules of release 0.14.
+    /// The point in the history of the other site at which it listed its documents; `None` by the rules of release
+    /// 0.14.
     known: Option<HistoryMark>,
-    /// The revision here at which this began.
+    /// The revision here at which the round began. Apply refuses to overwrite a document that has changed since.
     read_at: u64,
 }
 
+/// What to do about one document of the other site.
+struct CopyDecision {
+    update: DocumentUpdate,
+    /// Whether this release could read all of the other site's version.
+    is_fully_read: bool,
+}
+
 /// What becomes of a document here.
-enum Copied {
+enum DocumentUpdate {
     Unchanged,
     Put(Box<Document>),
-    /// The version of the other site cannot be read, and the one here might grant more.
+    /// The document is deleted: the other site's version cannot be read, and the version here might grant more.
     Dropped,
 }
 
 impl CopyRound<'_> {
-    /// Adds what has ended at the other site.
-    async fn take_ended(&self) -> Result<(), FollowError> {
+    /// Adds the other site's records of ended secrets to those here, page by page.
+    async fn copy_ended_secrets(&self) -> Result<(), FollowError> {
         let mut after = String::new();
         while !Bug::IgnoreEndedSecrets.is_planted() {
-            let SourceEnded { accounts } = self.link.ask("ended", None, &[("after", after.clone())]).await?;
+            let SourceEnded { accounts } = self.link.get_json("ended", None, &[("after", after.clone())]).await?;
             match accounts.keys().next_back() {
                 Some(last) if *last > after => after.clone_from(last),
                 _ => break,
             }
+
             account_changes::adopt(&self.site.consensus).await?;
             let registry = self.here.registry.clone();
             let ended = blocking(move || new_records(&registry, accounts)).await??;
             if ended.is_empty() {
                 continue;
             }
+
             let mut change = AccountsChange { terms: self.terms(), ended, ..AccountsChange::default() };
-            // People read the revocations in this document.
+            // People read the revocations through the document `revocations`, so it has to exist.
             let has_revocations = change.ended.values().any(|record| record.revoked_ms > 0);
             let here = self.here.clone();
             if has_revocations && blocking(move || here.stored_text(&revocations_name())).await??.is_none() {
@@ -150,40 +167,55 @@ impl CopyRound<'_> {
     /// Adds the blocks that are missing here, unless this site has lifted them since they were made.
     async fn add_blocks(&self, listed: &SourceDocuments) -> Result<(), FollowError> {
         let here = self.here.clone();
-        let own = blocking(move || here.digests(true)).await??;
-        let differing = listed.digests.iter().filter(|(name, digest)| own.get(name) != Some(digest));
-        let wanted =
-            Vec::from_iter(differing.map(|(name, _)| name.clone()).filter(|name| name.kind() == DocumentKind::Block));
+        // By the rules of release 0.14, `mirror` runs instead of this.
+        let has_current_rules = true;
+        let own = blocking(move || here.digests(has_current_rules)).await??;
+        let mut wanted = Vec::new();
+        for (name, digest) in &listed.digests {
+            if name.kind() == DocumentKind::Block && own.get(name) != Some(digest) {
+                wanted.push(name.clone());
+            }
+        }
         self.put_all(&wanted, listed, &BTreeSet::new(), Selection::Restrictions).await.map(drop)
     }
 
-    /// Makes the documents here like those in the list. Returns those that could not be read completely.
+    /// Makes the documents here equal to those in the list. Returns the names of those that could not be read
+    /// completely.
     async fn mirror(&self, listed: SourceDocuments) -> Result<BTreeSet<DocumentName>, FollowError> {
         let here = self.here.clone();
-        let is_current = self.known.is_some();
+        let has_current_rules = self.known.is_some();
         let name = self.record.name.clone();
         let read = move || {
-            Ok::<_, StorageError>((here.digests(is_current)?, here.sources()?, here.registry.follow_copied(&name)?))
+            let own = here.digests(has_current_rules)?;
+            let own_sources = here.sources()?;
+            let stored = here.registry.follow_copied(&name)?;
+            Ok::<_, StorageError>((own, own_sources, stored))
         };
         let (own, own_sources, stored) = blocking(read).await??;
         let copies = self.unchanged_copies(&own, stored.as_deref().unwrap_or_default()).await?;
+
         let differs = |name: &&DocumentName| {
             own.get(name) != listed.digests.get(name)
-                || (is_current && own_sources.get(name) != listed.sources.get(name))
+                || (has_current_rules && own_sources.get(name) != listed.sources.get(name))
         };
         let mut wanted = Vec::from_iter(listed.digests.keys().filter(differs).cloned());
         wanted.sort_by_key(Offer::urgency);
+
         let mut deleted = copies.clone();
         deleted.retain(|name| !listed.digests.contains_key(name) && name.kind() != DocumentKind::Revocations);
         // The other site may have deleted documents before this one began to follow.
         if stored.is_none() {
             deleted.extend(DocumentDifferences::of(self.link, &self.here, &listed).await?.deleted);
         }
-        // Accounts go first, to make room. A block may have been replaced by another one, which must be here before.
-        let (blocks, accounts) = deleted.into_iter().partition(|name| name.kind() == DocumentKind::Block);
-        self.change(Vec::new(), accounts, &listed).await?;
+
+        // Accounts are deleted first, to make room. Blocks are deleted last, because a block may have been replaced by
+        // another one, which must be here before.
+        let (deleted_blocks, deleted_accounts) =
+            deleted.into_iter().partition(|name| name.kind() == DocumentKind::Block);
+        self.change(Vec::new(), deleted_accounts, &listed).await?;
         let unreadable = self.put_all(&wanted, &listed, &copies, Selection::Everything).await?;
-        self.change(Vec::new(), blocks, &listed).await?;
+        self.change(Vec::new(), deleted_blocks, &listed).await?;
+
         let copied = Vec::from_iter(listed.digests);
         if stored.as_ref() != Some(&copied) {
             self.site.act(&self.record, FollowAction::Copied(copied)).await?;
@@ -191,7 +223,8 @@ impl CopyRound<'_> {
         Ok(unreadable)
     }
 
-    /// The documents here that were copied, and that nobody has changed since.
+    /// The documents here that were copied, and that nobody has changed since. `own` has the current digests, and
+    /// `stored` the digests from the last time that documents were copied.
     async fn unchanged_copies(
         &self,
         own: &BTreeMap<DocumentName, Digest>,
@@ -199,16 +232,23 @@ impl CopyRound<'_> {
     ) -> Result<BTreeSet<DocumentName>, FollowError> {
         let here = self.here.clone();
         // The sites may have been upgraded since, and then compute the digests of blocks in another way.
-        let is_current = self.known.is_some();
-        let other_form = blocking(move || here.digests(!is_current)).await??;
-        let is_copy = |(name, digest): &&(DocumentName, Digest)| {
+        let has_current_rules = self.known.is_some();
+        let other_form = blocking(move || here.digests(!has_current_rules)).await??;
+
+        let mut copies = BTreeSet::new();
+        for (name, digest) in stored {
+            let Some(own_digest) = own.get(name) else { continue };
+            // From level 8 on, apply refuses changes to copied accounts.
             let is_locked = self.site.is_upgraded() && name.kind() != DocumentKind::Block;
-            own.get(name).is_some_and(|own| is_locked || own == digest || other_form.get(name) == Some(digest))
-        };
-        Ok(stored.iter().filter(is_copy).map(|(name, _)| name.clone()).collect())
+            if is_locked || own_digest == digest || other_form.get(name) == Some(digest) {
+                copies.insert(name.clone());
+            }
+        }
+        Ok(copies)
     }
 
-    /// Takes the versions of some documents. Returns those that could not be read completely.
+    /// Fetches and stores the other site's versions of some documents. `copies` are the documents here that may simply
+    /// be replaced. Returns the names of those that could not be read completely.
     async fn put_all(
         &self,
         names: &[DocumentName],
@@ -217,14 +257,15 @@ impl CopyRound<'_> {
         selection: Selection,
     ) -> Result<BTreeSet<DocumentName>, FollowError> {
         let mut unreadable = BTreeSet::new();
-        for some in names.chunks(TEXTS_MAX) {
-            let mut fetched = self.link.documents(some).await?;
+        for chunk in names.chunks(TEXTS_MAX) {
+            let mut fetched = self.link.documents(chunk).await?;
             if fetched.digests.iter().any(|(name, digest)| listed.digests.get(name) != Some(digest)) {
                 return Err(FollowError::Temporary("the documents of the other site keep changing".to_owned()));
             }
+
             let mut put = Vec::new();
             let mut dropped = Vec::new();
-            for name in some {
+            for name in chunk {
                 let Some(text) = fetched.texts.remove(name) else { continue };
                 let version = OtherVersion {
                     name: name.clone(),
@@ -235,29 +276,32 @@ impl CopyRound<'_> {
                 let here = self.here.clone();
                 let replaces = copies.contains(name);
                 let now_ms = self.site.consensus.now_ms();
-                let (copied, is_whole) = blocking(move || version.copied(&here, selection, replaces, now_ms)).await??;
-                match copied {
-                    Copied::Unchanged => {}
-                    Copied::Put(document) => put.push(*document),
-                    Copied::Dropped => dropped.push(name.clone()),
+                let decision = blocking(move || version.decide(&here, selection, replaces, now_ms)).await??;
+                match decision.update {
+                    DocumentUpdate::Unchanged => {}
+                    DocumentUpdate::Put(document) => put.push(*document),
+                    DocumentUpdate::Dropped => dropped.push(name.clone()),
                 }
-                if !is_whole {
+                if !decision.is_fully_read {
                     unreadable.insert(name.clone());
                 }
             }
+
             self.change(Vec::new(), dropped, listed).await?;
-            for put in put.chunks(ONE_ENTRY) {
+            for put in put.chunks(DOCUMENTS_PER_ENTRY) {
                 self.change(put.to_vec(), Vec::new(), listed).await?;
             }
         }
         Ok(unreadable)
     }
 
+    /// The rules by which apply treats the secrets of the copied accounts.
     fn terms(&self) -> SecretTerms {
         let origin = if self.known.is_some() { AccountOrigin::Mirrored } else { AccountOrigin::Copied };
         SecretTerms { origin, revives: false }
     }
 
+    /// Writes and deletes some documents in one log entry.
     async fn change(
         &self,
         put: Vec<Document>,
@@ -272,19 +316,21 @@ impl CopyRound<'_> {
         let batch = documents::batch(put, deleted, Some(DocumentCondition::UnchangedSince(self.read_at)), None);
         let consensus = &self.site.consensus;
         if !self.site.is_upgraded() {
-            return self.site.propose(account_changes::command(consensus, batch, self.terms()).await?).await.map(drop);
+            let command = account_changes::command(consensus, batch, self.terms()).await?;
+            return self.site.propose(command).await.map(drop);
         }
-        self.propose(account_changes::change(consensus, batch, self.terms()).await?, origins).await
+        let change = account_changes::change(consensus, batch, self.terms()).await?;
+        self.propose(change, origins).await
     }
 
+    /// The origin to record for the copy of a document.
     fn origin(&self, name: &DocumentName, listed: &SourceDocuments) -> CopyOrigin {
         let is_first = matches!(self.record.role, FollowRole::Following | FollowRole::Joining(_))
             && self.record.position.is_none();
-        let provenance = match listed.origins.get(name) {
-            _ if is_first => Provenance::FirstComparison,
-            Some(origin) => return origin.copy(None),
-            None => Provenance::Compared,
-        };
+        if !is_first && let Some(origin) = listed.origins.get(name) {
+            return origin.to_copy_origin(None);
+        }
+        let provenance = if is_first { Provenance::FirstComparison } else { Provenance::Compared };
         CopyOrigin { actor: None, notes: ChangeNotes { provenance, deletion: None } }
     }
 
@@ -304,38 +350,43 @@ struct OtherVersion {
     text: String,
     /// For a block: the tags that have named its image there.
     former_tags: Vec<FormerTag>,
-    /// When it was made, in milliseconds since the Unix epoch.
+    /// When this version was made, in milliseconds since the Unix epoch; 0 if that is not known.
     made_ms: u64,
 }
 
 impl OtherVersion {
-    /// What becomes of the document here, and whether all of this version could be read. Unless it `replaces` a copy, a block or a
-    /// list of revocations here keeps what it forbids. Does blocking I/O.
-    fn copied(self, here: &Offer, selection: Selection, replaces: bool, now_ms: u64) -> anyhow::Result<(Copied, bool)> {
+    /// Decides what becomes of the document here. Unless this version `replaces` a copy, a block or a list of
+    /// revocations here keeps what it forbids. Does blocking I/O.
+    fn decide(self, here: &Offer, selection: Selection, replaces: bool, now_ms: u64) -> anyhow::Result<CopyDecision> {
         let own = here.stored_text(&self.name)?;
-        let is_block = self.name.kind() == DocumentKind::Block;
         let Some(theirs) = readable::at_level(&self.name, &self.text, here.level) else {
-            let grants = own.is_some() && !is_block && self.name.kind() != DocumentKind::Revocations;
-            return Ok((if grants { Copied::Dropped } else { Copied::Unchanged }, false));
+            let only_restricts = matches!(self.name.kind(), DocumentKind::Block | DocumentKind::Revocations);
+            let may_grant_more = own.is_some() && !only_restricts;
+            let update = if may_grant_more { DocumentUpdate::Dropped } else { DocumentUpdate::Unchanged };
+            return Ok(CopyDecision { update, is_fully_read: false });
         };
-        let is_whole = theirs.text.trim() == self.text.trim();
+        let is_fully_read = theirs.text.trim() == self.text.trim();
+
         let kept = if replaces { None } else { own.as_deref() };
         let text = match self.name.kind() {
-            DocumentKind::Block => self.block(here, theirs.text, kept, selection)?,
-            DocumentKind::Revocations => revocations(&here.registry, theirs.text, kept, now_ms)?,
+            DocumentKind::Block => self.block_text(here, theirs.text, kept, selection)?,
+            DocumentKind::Revocations => revocations_text(&here.registry, theirs.text, kept, now_ms)?,
             _ => Some(theirs.text),
         };
         let Some(text) = text.filter(|text| own.as_deref().map(str::trim) != Some(text.trim())) else {
-            return Ok((Copied::Unchanged, is_whole));
+            return Ok(CopyDecision { update: DocumentUpdate::Unchanged, is_fully_read });
         };
+
         match readable::at_level(&self.name, &text, here.level) {
-            Some(document) => Ok((Copied::Put(Box::new(document)), is_whole)),
+            Some(document) => Ok(CopyDecision { update: DocumentUpdate::Put(Box::new(document)), is_fully_read }),
             // Two versions of a block may be too large together.
-            None => Ok((Copied::Unchanged, false)),
+            None => Ok(CopyDecision { update: DocumentUpdate::Unchanged, is_fully_read: false }),
         }
     }
 
-    fn block(
+    /// The text to store for a block: the other site's `text`, merged with the `own` version if there is one. Returns
+    /// `None` if that adds nothing.
+    fn block_text(
         &self,
         here: &Offer,
         text: String,
@@ -343,40 +394,50 @@ impl OtherVersion {
         selection: Selection,
     ) -> anyhow::Result<Option<String>> {
         let mut theirs = Block::parse(&text)?;
-        if selection == Selection::Restrictions && here.has_stopped(&self.name, &theirs, self.made_ms)? {
+        if selection == Selection::Restrictions && here.has_blocked_since(&self.name, &theirs, self.made_ms)? {
             return Ok(None);
         }
         theirs.add_former_tags(self.former_tags.iter().cloned());
-        let Some(own) = own else { return Ok(Some(if self.former_tags.is_empty() { text } else { theirs.text() })) };
+        let Some(own) = own else {
+            let text = if self.former_tags.is_empty() { text } else { theirs.text() };
+            return Ok(Some(text));
+        };
         let mut merged = Block::parse(own).with_context(|| format!("{} cannot be read here", self.name))?;
         Ok(if merged.widen(&theirs) { Some(merged.text()) } else { None })
     }
 }
 
 /// The text to store for the document `revocations` of release 0.14; `None` if it has nothing new.
-fn revocations(registry: &Registry, text: String, own: Option<&str>, now_ms: u64) -> anyhow::Result<Option<String>> {
+fn revocations_text(
+    registry: &Registry,
+    text: String,
+    own: Option<&str>,
+    now_ms: u64,
+) -> anyhow::Result<Option<String>> {
     let theirs = Revocations::parse(&text)?;
     if registry.has_adopted_accounts()? {
         // Apply adds its entries to the rows here.
         return Ok(if theirs.adds_to(registry)? { Some(text) } else { None });
     }
     let Some(own) = own else { return Ok(Some(text)) };
-    Ok(theirs.text_keeping(&Revocations::parse(own)?, now_ms)?.or(Some(text)))
+    let merged = theirs.text_keeping(&Revocations::parse(own)?, now_ms)?;
+    Ok(Some(merged.unwrap_or(text)))
 }
 
-/// What the records of the other site add to those here. Does blocking I/O.
+/// The parts of the other site's records of ended secrets that are new here. Does blocking I/O.
 fn new_records(registry: &Registry, offered: EndedRecords) -> Result<EndedRecords, StorageError> {
     let mut found = EndedRecords::new();
     for (account, EndedRecord { revoked_ms, mut fingerprints }) in offered {
         let own = registry.ended_record(&account)?;
-        // Otherwise two full records would displace each other's oldest entries for ever.
+        // A full record only takes the newest fingerprints. Otherwise two full records would displace each other's
+        // oldest entries forever.
         if own.fingerprints.len() >= ENDED_MAX {
             fingerprints.drain(..fingerprints.len().saturating_sub(ENDED_MAX / 2));
         }
         let mut new = EndedRecord { revoked_ms, fingerprints: Vec::new() };
         for fingerprint in fingerprints {
-            let is_valid = account == UNKNOWN_ACCOUNT && !registry.holders(fingerprint, 1)?.is_empty();
-            if !is_valid && !registry.is_recorded(fingerprint)? {
+            let is_in_use_here = account == UNKNOWN_ACCOUNT && !registry.holders(fingerprint, 1)?.is_empty();
+            if !is_in_use_here && !registry.is_recorded(fingerprint)? {
                 new.fingerprints.push(fingerprint);
             }
         }

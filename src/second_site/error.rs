@@ -6,31 +6,31 @@ use flotilla_storage::{SealError, StorageError};
 use crate::blobs::BlobError;
 use crate::http::error::HttpError;
 
-/// The variants say what the follower does about it.
+/// An error while following another site. The variant decides what the follower does next.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FollowError {
-    /// It tries again.
+    /// Something has failed that may work next time. The follower retries.
     #[error("{0}")]
     Temporary(String),
-    /// It tries again. This site has no quorum, or could not confirm a change.
+    /// This site has no quorum, or could not confirm a change. The follower retries.
     #[error(transparent)]
     Unconfirmed(#[from] ProposeError),
-    /// It tries again. Apply has refused a change.
+    /// Apply has refused a change. The follower retries.
     #[error("this site refuses the next change: {}", HttpError::from(.0.clone()).message())]
     Refused(Refusal),
-    /// It tries again, but somebody has to grant a permission or change a role first.
+    /// Somebody has to grant a permission or change a role. The follower retries until then.
     #[error("{0}")]
     Denied(String),
-    /// It tries again, until it reads the change that has deleted this.
+    /// The source no longer has a manifest or blob. The follower retries until it reads the change that deleted it.
     #[error("{0}")]
     Gone(String),
-    /// It compares everything again.
+    /// The changes after the follower's position cannot be applied in order. The follower compares everything again.
     #[error("the source has forgotten changes that are missing here")]
     Gap,
-    /// It stops until a person decides.
+    /// Continuing could lose data. The follower stops until a person decides.
     #[error("{0}")]
     Undecidable(String),
-    /// It begins again from the stored state.
+    /// The state that the work was based on has changed. The worker starts again from the stored state.
     #[error("{0}")]
     Outdated(String),
 }
@@ -41,7 +41,7 @@ impl FollowError {
         !matches!(self, Self::Gap | Self::Undecidable(_) | Self::Outdated(_))
     }
 
-    /// The text that operators see.
+    /// The text that operators see, cut to 600 characters.
     pub(super) fn shown(&self) -> String {
         format!("{:.600}", self.to_string())
     }
@@ -62,6 +62,7 @@ impl From<HttpError> for FollowError {
     }
 }
 
+/// Converts each of the listed error types into [`FollowError::Temporary`].
 macro_rules! temporary {
     ($($error:ty),+) => {$(
         impl From<$error> for FollowError {
@@ -74,7 +75,7 @@ macro_rules! temporary {
 
 temporary!(StorageError, SealError, BlobError, ReadError, anyhow::Error);
 
-/// Trouble with the other site is not 503, which would make the command wait for this cluster.
+/// Trouble with the other site becomes 409. A 503 would make the command line wait for this cluster to recover.
 impl From<FollowError> for HttpError {
     fn from(error: FollowError) -> Self {
         match error {

@@ -1,4 +1,4 @@
-//! What all tasks of one follower share.
+//! The state and the helpers that all tasks of one follower share.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,23 +22,37 @@ use crate::blobs::StagingWriter;
 use crate::process::backoff::Backoff;
 use crate::registry::maintenance::Rate;
 
-/// How many transfers run at a time. On a lossy link, one connection alone is slow.
+/// How many transfers run at a time. On a lossy link, a single connection is slow.
 pub(super) const PARALLEL: usize = 6;
 
-/// The pauses after failures double from the first of these to the second.
+/// The pause after a first failure. It doubles with each further failure.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
+
+/// The longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
-/// The beginning of a blob, and how many of its bytes are known to be written.
-pub(super) type PartialBlob = Option<(StagingWriter, u64)>;
+/// The part of a blob that has been downloaded so far.
+pub(super) struct PartialBlob {
+    pub(super) writer: StagingWriter,
+    /// How many bytes are known to be written.
+    pub(super) written: u64,
+}
 
-/// A lock for each digest that is being fetched, with what has arrived of it. It outlives failures and changes of the document.
-pub(super) type Transfers = Arc<Mutex<HashMap<Digest, Arc<tokio::sync::Mutex<PartialBlob>>>>>;
+/// A lock for each digest that is being fetched, which guards what has arrived of that blob. The map outlives failures
+/// and changes of the document, so an interrupted download can resume.
+pub(super) type Transfers = Arc<Mutex<HashMap<Digest, Arc<tokio::sync::Mutex<Option<PartialBlob>>>>>>;
 
-/// One `follow` document in the role of a follower, on the leader.
+/// How a follower copies blocks and accounts.
+pub(super) struct DocumentCopyState {
+    pub(super) copier: DocumentCopier,
+    /// Which documents are copied. Accounts are only included once a comparison has been accepted.
+    pub(super) selection: Selection,
+}
+
+/// The work for one `follow` document while this site follows. It runs on the Raft leader.
 pub(super) struct Follower {
     pub(super) site: SecondSites,
-    /// Its state when this began.
+    /// The record as it was when this work began. It is not updated.
     pub(super) record: FollowRecord,
     pub(super) link: SiteLink,
     /// The followed part of this site.
@@ -46,16 +60,17 @@ pub(super) struct Follower {
     pub(super) backlog: Mutex<Backlog>,
     /// Wakes the task that applies the backlog.
     pub(super) queued: Notify,
-    /// Copies the documents, and knows which of them: accounts only once a comparison has been accepted.
-    pub(super) documents: tokio::sync::Mutex<(DocumentCopier, Selection)>,
+    pub(super) documents: tokio::sync::Mutex<DocumentCopyState>,
     pub(super) transfers: Transfers,
+    /// Limits the downloads of large blobs to [`PARALLEL`] at a time.
     pub(super) streams: Semaphore,
+    /// Limits the bytes per second, if the document sets `rate`.
     pub(super) rate: Option<Rate>,
 }
 
 impl Follower {
     pub(super) fn new(site: SecondSites, record: FollowRecord, mut link: SiteLink, transfers: Transfers) -> Self {
-        link.expect(&record);
+        link.require_source_of(&record);
         let selection = if record.is_exact { Selection::Everything } else { Selection::Restrictions };
         Self {
             here: site.offer(&link.follow),
@@ -65,7 +80,7 @@ impl Follower {
             link,
             backlog: Mutex::default(),
             queued: Notify::new(),
-            documents: tokio::sync::Mutex::new((DocumentCopier::default(), selection)),
+            documents: tokio::sync::Mutex::new(DocumentCopyState { copier: DocumentCopier::default(), selection }),
             transfers,
             streams: Semaphore::new(PARALLEL),
         }
@@ -76,14 +91,15 @@ impl Follower {
         self.site.act(&self.record, action).await
     }
 
-    /// The origin of a change that the source has said nothing about.
+    /// The origin to record for a change when the source has not said where it was made.
     pub(super) fn unknown_origin(&self, is_comparing: bool) -> CopyOrigin {
         let is_first = is_comparing && (self.record.position.is_none() || !self.record.may_delete);
         let provenance = if is_first { Provenance::FirstComparison } else { Provenance::Compared };
         CopyOrigin { actor: None, notes: ChangeNotes { provenance, deletion: None } }
     }
 
-    /// Tells operators that the source has images in a repository that is a cache here.
+    /// Records for operators that the source has images in a repository that is a cache here. At level 7, this fails
+    /// instead.
     pub(super) async fn leave_out(&self, repository: &RepositoryName) -> Result<(), FollowError> {
         if !self.record.knows_caches() {
             return Err(FollowError::Temporary(format!(
@@ -96,10 +112,19 @@ impl Follower {
         Ok(())
     }
 
-    /// Returns the next changes, and waits for some if it `may_wait`. The documents are at least as new by then.
-    pub(super) async fn read(&self, position: SourcePosition, may_wait: bool) -> Result<SourceChanges, FollowError> {
-        self.link.tell_status(&self.site.status(&self.site.reread(&self.record)?)?);
+    /// Asks the source for the changes after a position. With `may_wait`, the source waits until it has some.
+    ///
+    /// Blocks and accounts are copied before this returns, so they are at least as new as the changes. Changes in
+    /// repositories that are caches here are removed.
+    pub(super) async fn read_changes(
+        &self,
+        position: SourcePosition,
+        may_wait: bool,
+    ) -> Result<SourceChanges, FollowError> {
+        let status = self.site.status(&self.site.reread(&self.record)?)?;
+        self.link.set_status(&status);
         let mut changes = self.link.changes(position, may_wait).await?;
+
         let caches = self.here.caches()?;
         let mut left_out = None;
         for entry in changes.revisions.iter().flat_map(|revision| &revision.entries) {
@@ -110,15 +135,17 @@ impl Follower {
                 left_out = Some(entry.repository.clone());
             }
         }
-        let is_circle = changes.terms.as_ref().is_some_and(SiteTerms::waits_for_you);
+
+        let nobody_leads = changes.terms.as_ref().is_some_and(SiteTerms::waits_for_you);
         {
-            let (copier, selection) = &mut *self.documents.lock().await;
-            let selection = if is_circle { Selection::Restrictions } else { *selection };
-            copier.take(&self.site, &self.record, &self.link, changes.documents, selection).await?;
+            let mut documents = self.documents.lock().await;
+            let selection = if nobody_leads { Selection::Restrictions } else { documents.selection };
+            documents.copier.copy(&self.site, &self.record, &self.link, changes.documents, selection).await?;
         }
-        if is_circle {
+        if nobody_leads {
             return Err(FollowError::Denied(NOBODY_LEADS.to_owned()));
         }
+
         self.site.learn(&self.record, changes.terms.as_ref()).await?;
         if let Some(repository) = &left_out {
             self.leave_out(repository).await?;
@@ -129,7 +156,7 @@ impl Follower {
         Ok(changes)
     }
 
-    /// Repeats work for as long as its errors are temporary, and shows them meanwhile.
+    /// Retries `work` for as long as its errors are temporary, and shows them to operators in the meantime.
     pub(super) async fn retry<T, F: Future<Output = Result<T, FollowError>>>(
         &self,
         task: FollowerTask,
@@ -138,9 +165,9 @@ impl Follower {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             match work().await {
-                Err(error) if error.is_temporary() => self.show(task, Some(&error)),
+                Err(error) if error.is_temporary() => self.set_error(task, Some(&error)),
                 result => {
-                    self.show(task, None);
+                    self.set_error(task, None);
                     return result;
                 }
             }
@@ -148,8 +175,8 @@ impl Follower {
         }
     }
 
-    /// Sets or clears the error that operators see.
-    pub(super) fn show(&self, task: FollowerTask, error: Option<&FollowError>) {
+    /// Sets or clears the error of a task that operators see. A new error is also logged.
+    pub(super) fn set_error(&self, task: FollowerTask, error: Option<&FollowError>) {
         let shown = error
             .map(|error| ShownError { text: error.shown(), needs_person: matches!(error, FollowError::Denied(_)) });
         let before = std::mem::replace(self.backlog.lock().error_of(task), shown.clone());

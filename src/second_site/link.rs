@@ -27,8 +27,10 @@ use crate::process::outgoing::{self, NoLinkLocal};
 use crate::registry::other_clusters::followers::FollowerReport;
 use crate::values::{lenient, text};
 
-/// How long a connection may take to open, and how long it may be silent.
+/// How long a connection may take to open.
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+
+/// How long a connection may be silent.
 const SILENCE_LIMIT: Duration = Duration::from_secs(15);
 
 /// The largest response that is not a blob, in bytes.
@@ -36,39 +38,58 @@ const RESPONSE_MAX: usize = 64 << 20;
 
 /// What a follower tells its source with each request.
 #[derive(Default)]
-pub(super) struct FollowerProgress {
-    /// `None` for a site that only asks who leads.
+struct FollowerProgress {
+    /// How far the follower is behind; `None` for a site that only asks who leads.
     lag_seconds: Option<u64>,
+    /// The revision of the source that the follower's tags equal, if any.
     revision: Option<u64>,
-    /// The revision of the source at which documents had last changed when its blocks were taken.
-    pub(super) blocks: u64,
-    /// The revision at which the source had last asked for a report when one was sent.
+    /// The revision of the source up to which its blocks have been copied.
+    blocks_revision: u64,
+    /// The [`ReportRequest::revision`] that the last report has answered.
     reported: u64,
 }
 
-/// The connection of one `follow` document.
+/// The source's latest request for reports from its followers.
+#[derive(Clone, Copy)]
+pub(super) struct ReportRequest {
+    /// The id of the source's cluster.
+    pub(super) cluster: Uuid,
+    /// The revision at which the source last asked for reports; 0 if it never has.
+    pub(super) revision: u64,
+}
+
+/// The account with which this site logs in at the other one.
+struct SiteLogin {
+    name: String,
+    token: String,
+}
+
+/// The HTTP client for the other site of one `follow` document.
 pub(super) struct SiteLink {
     pub(super) follow: Arc<Follow>,
     /// The id of this cluster.
     pub(super) own: Uuid,
-    /// The level of its state.
+    /// The level of this cluster's state.
     level: u32,
-    /// The id that the other one must have.
+    /// The id that the other cluster must have; `None` accepts any cluster.
     pub(super) source: Option<Uuid>,
-    /// The latest point that must be part of its history. Only kept together with `source`.
+    /// The latest point that must be part of the other cluster's history. It is only updated while `source` is set.
     known: Mutex<Option<HistoryMark>>,
-    /// The id of the other cluster, and the revision at which it last asked for reports.
-    report_request: Mutex<Option<(Uuid, u64)>>,
+    /// The request for reports in the last answer, if it had one.
+    report_request: Mutex<Option<ReportRequest>>,
     progress: Mutex<FollowerProgress>,
+    /// The file with the login.
     credentials: Option<PathBuf>,
     http: reqwest::Client,
-    /// Counts failures, to go through the URLs.
-    turn: AtomicUsize,
+    /// The URL to try first, modulo the number of URLs. Each failure moves it to the next one.
+    url_index: AtomicUsize,
 }
 
 impl SiteLink {
+    /// Creates the client, without connecting yet.
+    ///
     /// # Errors
-    /// The `ca` of the document is invalid.
+    /// Fails if the `ca` of the document is invalid.
     pub(super) async fn new(follow: Arc<Follow>, own: Uuid, level: u32, secrets_dir: &Path) -> anyhow::Result<Self> {
         let authorities = authorities::certificates(follow.ca.as_deref())?;
         let configure = |builder: ClientBuilder| {
@@ -90,12 +111,12 @@ impl SiteLink {
             progress: Mutex::default(),
             credentials,
             http,
-            turn: AtomicUsize::new(0),
+            url_index: AtomicUsize::new(0),
         })
     }
 
-    /// Only accepts answers from the cluster and the history that a record has followed.
-    pub(super) fn expect(&mut self, record: &FollowRecord) {
+    /// Makes all further requests demand the cluster and the history that a record has followed.
+    pub(super) fn require_source_of(&mut self, record: &FollowRecord) {
         self.source = record.source;
         *self.known.get_mut() = record.standing.known;
     }
@@ -105,56 +126,59 @@ impl SiteLink {
         *self.known.lock()
     }
 
-    /// The id of the other cluster, and the revision at which it last asked for reports; `None` if it is not known to take any.
-    pub(super) fn report_request(&self) -> Option<(Uuid, u64)> {
+    /// The source's latest request for reports; `None` if the source is not known to accept any.
+    pub(super) fn report_request(&self) -> Option<ReportRequest> {
         *self.report_request.lock()
     }
 
-    /// Changes what the next requests say.
-    pub(super) fn tell(&self, change: impl FnOnce(&mut FollowerProgress)) {
-        change(&mut self.progress.lock());
+    /// Makes the next requests say that the source's blocks have been copied up to this revision.
+    pub(super) fn set_blocks_revision(&self, revision: u64) {
+        self.progress.lock().blocks_revision = revision;
     }
 
-    /// Lets the next requests say where this follower is.
-    pub(super) fn tell_status(&self, status: &FollowStatus) {
+    /// Makes the next requests report this revision and lag.
+    pub(super) fn set_status(&self, status: &FollowStatus) {
         let mut progress = self.progress.lock();
         progress.lag_seconds = Some(status.lag_seconds);
         progress.revision = status.revision;
     }
 
-    /// Describes the other site, whose history must include the `position`.
+    /// Asks the other site to describe itself. It refuses if `position` is not part of its history.
     pub(super) async fn site(&self, position: Option<SourcePosition>) -> Result<SiteInfo, FollowError> {
-        let site: SiteInfo = self.ask("site", position, &[]).await?;
-        self.note(site.cluster, site.terms.as_ref());
+        let site: SiteInfo = self.get_json("site", position, &[]).await?;
+        self.remember_terms(site.cluster, site.terms.as_ref());
         Ok(site)
     }
 
-    /// The changes after a position. If it `may_wait`, the source only answers once there is something new.
+    /// Asks for the changes after a position. With `may_wait`, the source waits a few seconds for something new.
     pub(super) async fn changes(&self, after: SourcePosition, may_wait: bool) -> Result<SourceChanges, FollowError> {
-        let asked = self.report_request().map_or(0, |(_, asked)| asked);
+        let asked = self.report_request().map_or(0, |request| request.revision);
         let mut query = self.query(Some(after));
         if !may_wait {
+            // The source only waits while `documents` equals its own value.
             query.documents = None;
         }
         let fill = |request: RequestBuilder| request.query(&query).query(&[("asked", asked)]);
-        let changes: SourceChanges = parsed(self.send(Method::GET, "api/v1/source/changes", fill).await?).await?;
-        self.note(self.source.unwrap_or_default(), changes.terms.as_ref());
+        let response = self.send(Method::GET, "api/v1/source/changes", fill).await?;
+        let changes: SourceChanges = parse_json(response).await?;
+        self.remember_terms(self.source.unwrap_or_default(), changes.terms.as_ref());
         Ok(changes)
     }
 
-    /// Lists the documents, or fetches those with these names.
+    /// Fetches the texts of the named documents, or lists all documents if `names` is empty.
     pub(super) async fn documents(&self, names: &[DocumentName]) -> Result<SourceDocuments, FollowError> {
         let query = Vec::from_iter(names.iter().map(|name| ("name", name.to_string())));
-        let documents: SourceDocuments = self.ask("documents", None, &query).await?;
-        self.note_mark(documents.known);
+        let documents: SourceDocuments = self.get_json("documents", None, &query).await?;
+        self.remember_mark(documents.known);
         Ok(documents)
     }
 
-    /// Asks which of some things the other site has had.
-    pub(super) async fn had(&self, items: &FormerItems) -> Result<FormerAnswers, FollowError> {
+    /// Asks the other site which of some images and documents it has had.
+    pub(super) async fn has_had(&self, items: &FormerItems) -> Result<FormerAnswers, FollowError> {
         let query = self.query(None);
         let fill = |request: RequestBuilder| request.query(&query).json(items);
-        let answers: FormerAnswers = parsed(self.send(Method::POST, "api/v1/source/former", fill).await?).await?;
+        let response = self.send(Method::POST, "api/v1/source/former", fill).await?;
+        let answers: FormerAnswers = parse_json(response).await?;
         if answers.images.len() != items.images.len() || answers.documents.len() != items.documents.len() {
             return Err(FollowError::Temporary(
                 "the source has sent a list that does not match the request".to_owned(),
@@ -163,7 +187,7 @@ impl SiteLink {
         Ok(answers)
     }
 
-    /// Sends a report, which was made after the source had asked for one at this revision.
+    /// Sends a report that answers the source's request from the revision `asked`.
     pub(super) async fn report(&self, report: &FollowerReport, asked: u64) -> Result<(), FollowError> {
         let query = FollowerQuery { reported: Some(asked), ..self.query(None) };
         self.send(Method::PUT, "api/v1/source/report", |request| request.query(&query).json(report)).await?;
@@ -171,8 +195,8 @@ impl SiteLink {
         Ok(())
     }
 
-    /// Sends a request to one of the routes for followers.
-    pub(super) async fn ask<T: DeserializeOwned + Send + 'static>(
+    /// Sends a GET request to a route below `/api/v1/source/`, with `more` query parameters, and parses the response.
+    pub(super) async fn get_json<T: DeserializeOwned + Send + 'static>(
         &self,
         route: &str,
         position: Option<SourcePosition>,
@@ -180,9 +204,11 @@ impl SiteLink {
     ) -> Result<T, FollowError> {
         let query = self.query(position);
         let fill = |request: RequestBuilder| request.query(&query).query(more);
-        parsed(self.send(Method::GET, &format!("api/v1/source/{route}"), fill).await?).await
+        let response = self.send(Method::GET, &format!("api/v1/source/{route}"), fill).await?;
+        parse_json(response).await
     }
 
+    /// The query parameters that every request to `/api/v1/source/` carries.
     fn query(&self, position: Option<SourcePosition>) -> FollowerQuery {
         let known = self.known();
         let progress = self.progress.lock();
@@ -199,30 +225,34 @@ impl SiteLink {
             known_era: known.map(|known| known.era),
             lag: progress.lag_seconds,
             reached: progress.revision,
-            documents: Some(progress.blocks),
+            documents: Some(progress.blocks_revision),
             reported: Some(progress.reported),
         }
     }
 
-    fn note(&self, cluster: Uuid, terms: Option<&SiteTerms>) {
-        *self.report_request.lock() = terms.map(|terms| (cluster, terms.asked));
-        self.note_mark(terms.map(|terms| terms.mark));
+    /// Keeps the request for reports and the history mark from an answer.
+    fn remember_terms(&self, cluster: Uuid, terms: Option<&SiteTerms>) {
+        *self.report_request.lock() = terms.map(|terms| ReportRequest { cluster, revision: terms.asked });
+        self.remember_mark(terms.map(|terms| terms.mark));
     }
 
-    fn note_mark(&self, mark: Option<HistoryMark>) {
+    /// Keeps the history mark from an answer, if it is later than the known one.
+    fn remember_mark(&self, mark: Option<HistoryMark>) {
+        let Some(mark) = mark else { return };
         let mut known = self.known.lock();
-        if self.source.is_some() && mark.map(|it| it.position.revision) > known.map(|it| it.position.revision) {
-            *known = mark;
+        let is_later = known.is_none_or(|known| mark.position.revision > known.position.revision);
+        if self.source.is_some() && is_later {
+            *known = Some(mark);
         }
     }
 
-    /// Begins to read a manifest as it is pulled.
+    /// Requests a manifest through the Distribution API. The caller reads the body.
     pub(super) async fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Result<Response, FollowError> {
         self.send(Method::GET, &format!("v2/{repository}/manifests/{digest}"), |request| request.header(ACCEPT, "*/*"))
             .await
     }
 
-    /// Begins to read a blob at an offset. Unless the status is 206, it begins at 0.
+    /// Requests a blob from `offset` on. The caller reads the body, which begins at 0 unless the status is 206.
     pub(super) async fn blob(
         &self,
         repository: &RepositoryName,
@@ -235,7 +265,7 @@ impl SiteLink {
         self.send(Method::GET, &format!("v2/{repository}/blobs/{digest}"), fill).await
     }
 
-    /// Tries each URL once, beginning with the one that worked last.
+    /// Sends a request, which `fill` completes. Tries each URL once, beginning with the one that worked last.
     async fn send(
         &self,
         method: Method,
@@ -244,17 +274,17 @@ impl SiteLink {
     ) -> Result<Response, FollowError> {
         let login = self.login().await.map_err(|error| FollowError::Denied(format!("{error:#}")))?;
         let urls = &self.follow.urls;
-        let first = self.turn.load(Ordering::Relaxed);
+        let first = self.url_index.load(Ordering::Relaxed);
         let mut reason = String::new();
-        for turn in first..first + urls.len() {
-            let site = urls[turn % urls.len()].origin().ascii_serialization();
+        for index in first..first + urls.len() {
+            let site = urls[index % urls.len()].origin().ascii_serialization();
             let mut request = fill(self.http.request(method.clone(), format!("{site}/{path}")));
-            if let Some((name, token)) = &login {
+            if let Some(SiteLogin { name, token }) = &login {
                 request = request.basic_auth(name, Some(token));
             }
             reason = match request.send().await {
                 Ok(response) if response.status().is_success() => return Ok(response),
-                Ok(response) => match refusal(&site, response).await {
+                Ok(response) => match error_of_response(&site, response).await {
                     FollowError::Temporary(reason) => reason,
                     error => return Err(error),
                 },
@@ -268,30 +298,36 @@ impl SiteLink {
                     failure => format!("{site}: {failure}"),
                 },
             };
-            self.turn.fetch_max(turn + 1, Ordering::Relaxed);
+            self.url_index.fetch_max(index + 1, Ordering::Relaxed);
         }
         Err(FollowError::Temporary(reason))
     }
 
-    /// The file is read for each request, so a new token takes effect at once.
-    async fn login(&self) -> anyhow::Result<Option<(String, String)>> {
+    /// Reads the login from its file. That happens for each request, so a new token takes effect at once.
+    async fn login(&self) -> anyhow::Result<Option<SiteLogin>> {
         let Some(file) = self.credentials.clone() else { return Ok(None) };
-        blocking(move || {
-            let text = text::read(&file)?;
-            let line = text::bare(text.trim());
-            let line = line.strip_prefix("robot:").filter(|rest| rest.contains(':')).unwrap_or(line);
-            let parts = line.split_once(':').filter(|_| !line.contains('\n'));
-            let (name, token) =
-                parts.with_context(|| format!("{}: expected ROBOT:TOKEN, in one line", file.display()))?;
-            Ok(Some((name.trim().to_owned(), token.trim().to_owned())))
-        })
-        .await?
+        blocking(move || read_login(&file)).await?.map(Some)
     }
 }
 
-async fn refusal(site: &str, response: Response) -> FollowError {
+/// Reads a file with the single line `ROBOT:TOKEN`, which may begin with `robot:`. Does blocking I/O.
+fn read_login(file: &Path) -> anyhow::Result<SiteLogin> {
+    let text = text::read(file)?;
+    let line = text::bare(text.trim());
+    // Without a second colon, `robot` is the name itself.
+    let line = match line.strip_prefix("robot:") {
+        Some(rest) if rest.contains(':') => rest,
+        _ => line,
+    };
+    let parts = if line.contains('\n') { None } else { line.split_once(':') };
+    let (name, token) = parts.with_context(|| format!("{}: expected ROBOT:TOKEN, in one line", file.display()))?;
+    Ok(SiteLogin { name: name.trim().to_owned(), token: token.trim().to_owned() })
+}
+
+/// Translates an error response of the other site into what the follower does about it.
+async fn error_of_response(site: &str, response: Response) -> FollowError {
     let status = response.status();
-    let body = lenient::json(&whole(response).await.unwrap_or_default());
+    let body = lenient::json(&read_response(response).await.unwrap_or_default());
     let field = |name: &str| body["errors"][0][name].as_str();
     // A proxy on the way may answer with any status.
     let Some(message) = field("message") else { return FollowError::Temporary(format!("{site} answers {status}")) };
@@ -311,14 +347,14 @@ async fn refusal(site: &str, response: Response) -> FollowError {
     }
 }
 
-async fn parsed<T: DeserializeOwned + Send + 'static>(response: Response) -> Result<T, FollowError> {
-    let body = whole(response).await?;
+async fn parse_json<T: DeserializeOwned + Send + 'static>(response: Response) -> Result<T, FollowError> {
+    let body = read_response(response).await?;
     let parsed = blocking(move || serde_json::from_slice(&body)).await?;
     Ok(parsed.context("the other site has sent an unexpected response: check `urls`")?)
 }
 
-/// Reads a response into memory.
-pub(super) async fn whole(mut response: Response) -> Result<Vec<u8>, FollowError> {
+/// Reads the body of a response into memory, up to [`RESPONSE_MAX`] bytes.
+pub(super) async fn read_response(mut response: Response) -> Result<Vec<u8>, FollowError> {
     let mut body = Vec::new();
     while let Some(piece) = response.chunk().await.map_err(interrupted)? {
         body.extend_from_slice(&piece);

@@ -1,12 +1,18 @@
-//! A second site: this cluster copies repositories of another one, and knows up to which revision (docs/adr/0027 and 0030).
+//! A second site: this cluster copies repositories of another one, and knows up to which revision (docs/adr/0027 and
+//! 0030).
 //!
-//! At the source: `api/source.rs` → [`offer`]. On this site's leader, [`worker`] starts the work for the role of each document:
+//! The site that copies is the *follower*, and the other site is its *source*. A site *leads* if it takes the pushes.
+//! These are roles of whole sites; the node that leads a cluster is called the *Raft leader* here.
 //!
-//! - A follower reads changes through the [`link`] into the [`backlog`] ([`read`]) → [`advance`] → [`fetch`] → the log.
-//! - In every other role, [`role_check`] asks the other site, and [`roles`] decides what its answer means.
+//! The source answers in `api/source.rs`, from what [`offer`] reads. On this site's Raft leader, [`worker`] starts the
+//! work for the role of each `follow` document:
 //!
-//! Both take [`documents`], and send reports about [`usage`]. [`switch`] changes roles for an operator, and [`status`], [`requests`]
-//! and [`repair`] work on every node.
+//! - A follower [`read`]s changes through the [`link`] into the [`backlog`]. [`advance`] takes them from there, has
+//!   [`fetch`] copy their images, and proposes them to the log.
+//! - In every other role, [`role_check`] polls the other site, and [`roles`] decides what its answer means.
+//!
+//! Both copy [`documents`], and send reports about [`usage`]. [`switch`] changes roles for an operator. [`status`],
+//! [`requests`] and [`repair`] work on every node.
 //!
 //! The two sites **never** share a log or a quorum, and a push at the source never waits for a follower.
 
@@ -59,7 +65,7 @@ pub(crate) use status::{FollowState, FollowStatus};
 pub(crate) use switch::{OnlyHere, ResumeOptions};
 use worker::SiteWorker;
 
-/// How long a new document, or a take-over, waits for the other site.
+/// How long a new document, or an operator's request, waits for an answer from the other site.
 const FIRST_ANSWER_WITHIN: Duration = Duration::from_secs(4);
 
 /// How long to wait until this node has applied its own proposal.
@@ -82,15 +88,18 @@ pub(crate) struct SecondSites {
 struct Declared {
     name: DocumentName,
     follow: Versioned<Follow>,
+    /// The stored state; `None` until the document has first taken effect.
     record: Option<FollowRecord>,
-    /// The paths of this site's upstreams among its repositories; `None` until the upgrade to level 8 is complete.
+    /// The paths of this site's upstreams within the document's scope; `None` until the upgrade to level 8 is complete.
     caches: Option<FollowScope>,
 }
 
 impl Declared {
-    /// Its record, if that is for the current document and caches.
+    /// The record of the document, if it reflects the current version of the document and the current caches.
     fn in_effect(&self) -> Option<&FollowRecord> {
-        self.record.as_ref().filter(|it| it.document == self.follow.revision && it.standing.caches == self.caches)
+        let record = self.record.as_ref()?;
+        let is_up_to_date = record.document == self.follow.revision && record.standing.caches == self.caches;
+        if is_up_to_date { Some(record) } else { None }
     }
 }
 
@@ -102,11 +111,12 @@ impl SecondSites {
         Self { consensus, blobs, oci, maintenance, supervisor }
     }
 
-    /// Starts the task that follows while this node leads, and those of every node.
+    /// Starts the workers, which only run while this node is the Raft leader, and the tasks that run on every node.
     pub(crate) fn start(&self, tasks: &Tasks) {
         let this = self.clone();
         self.supervisor.start(tasks, "other sites", move || {
-            Ok(this.declared()?.into_iter().map(|declared| SiteWorker { site: this.clone(), declared }).collect())
+            let documents = this.declared()?;
+            Ok(documents.into_iter().map(|declared| SiteWorker { site: this.clone(), declared }).collect())
         });
         tasks.every("contacts with other sites", REFRESH_EVERY, self, |this| async move {
             if !this.consensus.registry().follows()?.is_empty() {
@@ -117,7 +127,7 @@ impl SecondSites {
         tasks.spawn("repair from other sites", |task| self.clone().keep_repairing(task));
     }
 
-    /// Knows for which documents the work cannot begin.
+    /// The supervisor of the workers, which knows the documents whose work keeps failing.
     pub(crate) fn supervisor(&self) -> &Supervisor {
         &self.supervisor
     }
@@ -127,7 +137,7 @@ impl SecondSites {
         self.consensus.level() >= level::SITES
     }
 
-    /// Does blocking I/O.
+    /// All `follow` documents, with their records. Does blocking I/O.
     fn declared(&self) -> Result<Vec<Declared>, StorageError> {
         let registry = self.consensus.registry();
         let mut all = Vec::new();
@@ -138,11 +148,13 @@ impl SecondSites {
         Ok(all)
     }
 
+    /// Creates a client for the other site of a document.
     async fn link(&self, follow: Arc<Follow>) -> Result<SiteLink, FollowError> {
         let own = self.consensus.registry().cluster_id()?.context("the cluster has no id yet")?;
         Ok(SiteLink::new(follow, own, self.consensus.level(), &self.blobs.config().secrets_dir).await?)
     }
 
+    /// The part of this site's own state that a document covers.
     fn offer(&self, follow: &Follow) -> Offer {
         Offer {
             registry: self.consensus.registry().clone(),
@@ -159,41 +171,49 @@ impl SecondSites {
         Command::Follow(Box::new(FollowCommand { name: name.clone(), since, action }))
     }
 
-    /// Proposes an action, unless the role has changed since the record was read. Returns its revision.
+    /// Proposes an action, and returns its revision. Apply refuses it if the role has changed since `record` was read.
     async fn act(&self, record: &FollowRecord, action: FollowAction) -> Result<u64, FollowError> {
         self.propose(self.command(&record.name, record.since, action)).await
     }
 
+    /// Proposes a command, waits until this node has applied it, and returns its revision.
     async fn propose(&self, command: Command) -> Result<u64, FollowError> {
-        self.applied(self.consensus.propose(Uuid::new_v4(), command).await?).await
+        let answer = self.consensus.propose(Uuid::new_v4(), command).await?;
+        self.applied(answer).await
     }
 
-    /// Waits until this node has applied a command, and returns its revision.
+    /// Waits until this node has applied a command. Returns its revision, or its refusal as an error.
     async fn applied(&self, answer: Answer) -> Result<u64, FollowError> {
         self.consensus.wait_applied(answer.revision, APPLIED_WITHIN).await;
-        Ok(answer.result.map(|_| answer.revision)?)
+        answer.result?;
+        Ok(answer.revision)
     }
 
-    /// Stores what the other site says about itself, if that is new. Without `terms`, it answers by the rules of release 0.14.
+    /// Stores what the other site says about itself, if that is new. `terms` is `None` if that site answers by the
+    /// rules of release 0.14.
     async fn learn(&self, record: &FollowRecord, terms: Option<&SiteTerms>) -> Result<(), FollowError> {
         let current = self.reread(record)?;
         let lead = terms.map(SiteTerms::lead).unwrap_or_default();
         let mut clusters = terms.map(|terms| terms.clusters.clone()).unwrap_or_default();
         clusters.truncate(saved::CLUSTERS_MAX);
         let caches = terms.map(|terms| terms.caches.clone()).unwrap_or_default();
-        let has_new_cache = !current.standing.source_caches.includes(&caches.intersection(&current.scope));
         let is_other_older = terms.is_none();
+
+        let has_new_cache = !current.standing.source_caches.includes(&caches.intersection(&current.scope));
         let has_news = current.role == FollowRole::Following
             && (lead.is_after(&current.lead()) || clusters != current.standing.clusters || has_new_cache);
-        if current.knows_caches() && (has_news || is_other_older != current.standing.is_other_older) {
+        let has_changed_rules = is_other_older != current.standing.is_other_older;
+        if current.knows_caches() && (has_news || has_changed_rules) {
             self.act(record, FollowAction::Learn { lead, clusters, caches, is_other_older }).await?;
         }
         Ok(())
     }
 
-    /// The current record of a worker, unless its role has changed.
+    /// Reads a record again. Fails with [`FollowError::Outdated`] if its role has changed in the meantime.
     fn reread(&self, record: &FollowRecord) -> Result<FollowRecord, FollowError> {
-        let current = self.consensus.registry().follow(&record.name)?.filter(|it| it.since == record.since);
-        current.ok_or_else(|| FollowError::Outdated(format!("the state of {} has changed", record.name)))
+        match self.consensus.registry().follow(&record.name)? {
+            Some(current) if current.since == record.since => Ok(current),
+            _ => Err(FollowError::Outdated(format!("the state of {} has changed", record.name))),
+        }
     }
 }

@@ -1,4 +1,6 @@
-//! What a site offers to a follower. A follower reads its own state in the same way, to compare the two. Everything here blocks.
+//! What a site offers to a follower. Everything here does blocking I/O.
+//!
+//! A follower reads its own state through an [`Offer`] as well, to compare the two sites.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +18,14 @@ use crate::documents::settings::Settings;
 use crate::documents::upstreams::Upstream;
 use crate::registry::maintenance::EVICTION_ACTOR;
 
-/// About how many entries a response has.
+/// How many rows are read at a time, and roughly how many entries a response has.
 const PAGE: usize = 500;
 
-/// The most pages of changes that are read for one response, whichever repositories they are in.
+/// The maximum number of pages of changes that are read for one response, including changes in other repositories.
 const PAGES_MAX: usize = 20;
+
+/// How many revisions back the search for the last change begins. Most often, that change is a recent one.
+const RECENT_REVISIONS: u64 = 16;
 
 type Read<T> = Result<T, StorageError>;
 
@@ -30,25 +35,49 @@ pub(crate) struct Offer {
     pub(crate) registry: Registry,
     pub(crate) upstreams: Upstreams,
     pub(crate) scope: FollowScope,
+    /// Whether accounts are copied too.
     pub(crate) has_accounts: bool,
-    /// The level of the state here, or that of the site that asks if it is lower.
+    /// The level of the state here, or that of the asking site if it is lower.
     pub(crate) level: u32,
 }
 
+/// Some whole revisions of the source.
+pub(crate) struct ChangePage {
+    /// The revisions that have changed followed repositories, in order.
+    pub(crate) revisions: Vec<SourceRevision>,
+    /// The position up to which `revisions` is complete.
+    pub(crate) end: SourcePosition,
+}
+
+/// Whether an offered manifest still exists, or is only kept for history.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ManifestPresence {
+    Present,
+    /// The manifest had all its parts when it was deleted.
+    DeletedComplete,
+    /// The manifest already lacked some parts when it was deleted.
+    DeletedPartial,
+}
+
 impl Offer {
-    /// Whether a repository is followed. Caches never are: their images are incomplete, and vanish.
-    pub(super) fn has(&self, repository: &RepositoryName) -> Read<bool> {
+    /// Whether a repository is followed. Caches never are, because their images are incomplete and get evicted.
+    pub(super) fn includes(&self, repository: &RepositoryName) -> Read<bool> {
         Ok(self.scope.covers(repository.as_str()) && self.upstreams.of(&self.registry, repository)?.is_none())
     }
 
-    /// The paths of the upstreams that have some of the repositories.
+    /// The paths of this site's upstreams that overlap the scope.
     pub(super) fn caches(&self) -> Read<FollowScope> {
-        let paths = self.upstreams.all(&self.registry)?;
-        let paths = paths.iter().map(|upstream| FollowScope(vec![upstream.repositories.clone()]));
-        Ok(paths.filter(|path| path.overlaps(&self.scope)).fold(FollowScope::default(), |all, path| all.union(&path)))
+        let mut caches = FollowScope::default();
+        for upstream in self.upstreams.all(&self.registry)?.iter() {
+            let path = FollowScope(vec![upstream.repositories.clone()]);
+            if path.overlaps(&self.scope) {
+                caches = caches.union(&path);
+            }
+        }
+        Ok(caches)
     }
 
-    /// Whether a manifest has been added after a revision, and did not come from an upstream.
+    /// Whether any manifest or tag was added after a revision, and did not come from an upstream.
     pub(super) fn has_pushes_after(&self, revision: u64) -> Read<bool> {
         let mut page = self.inventory(None)?;
         while let Some(last) = page.last().map(SourceEntry::key) {
@@ -64,7 +93,8 @@ impl Offer {
 
     /// Whether a manifest is here without some of its blobs, as `missing_content` may allow.
     pub(super) fn lacks_blobs(&self, repository: &RepositoryName, digest: &Digest) -> Read<bool> {
-        for blob in self.registry.manifest(repository, digest)?.map(|record| record.blobs).unwrap_or_default() {
+        let Some(record) = self.registry.manifest(repository, digest)? else { return Ok(false) };
+        for blob in record.blobs {
             if self.registry.link(repository, &blob)?.is_none() {
                 return Ok(true);
             }
@@ -72,37 +102,44 @@ impl Offer {
         Ok(false)
     }
 
-    /// Whether this site had an image before the one that asks, under the same tag if that has one.
+    /// Whether this site had an image before the asking site got it. If the image has a tag, that tag must have pointed
+    /// at it here too.
     pub(crate) fn has_had_image(&self, image: &FormerImage) -> Read<bool> {
         let FormerImage { repository, tag, digest, time_ms } = image;
-        let record = match self.registry.manifest(repository, digest)? {
-            _ if !self.has(repository)? => None,
+        let present = self.registry.manifest(repository, digest)?;
+        if !self.includes(repository)? {
+            return Ok(false);
+        }
+        let record = match present {
             Some(record) => Some(record),
             None => self.registry.former_manifest(repository, digest)?.map(|former| former.record),
         };
         if record.is_none_or(|record| record.time_ms > *time_ms) {
             return Ok(false);
         }
-        tag.as_ref().map_or(Ok(true), |tag| self.registry.tag_was(repository, tag, digest, u64::MAX))
+        match tag {
+            Some(tag) => self.registry.tag_was(repository, tag, digest, u64::MAX),
+            None => Ok(true),
+        }
     }
 
-    /// Whether a cache has become a followed repository after a revision. Its images are among no changes.
+    /// Whether a cache has become a followed repository after a revision, because its upstream was removed. Its images
+    /// appear in no change, so only a comparison finds them.
     pub(crate) fn has_lost_cache(&self, since: u64) -> Read<bool> {
         let name = DocumentName::default_of(DocumentKind::Settings);
         let current = self.upstreams.all(&self.registry)?;
         let is_lost = |former: &Upstream| {
-            current.iter().all(|it| it.repositories != former.repositories)
+            current.iter().all(|upstream| upstream.repositories != former.repositories)
                 && self.scope.overlaps(&FollowScope(vec![former.repositories.clone()]))
         };
+
+        // Goes back through the versions of the settings that were replaced after `since`.
         let mut began = self.registry.kind_revision(DocumentKind::Settings)?;
         while began > since
             && let Some((earlier, version)) = self.registry.document_version(&name, Some(began))?
         {
-            if version
-                .text
-                .and_then(|text| Settings::parse(&text).ok())
-                .is_some_and(|it| it.upstreams.iter().any(is_lost))
-            {
+            let settings = version.text.and_then(|text| Settings::parse(&text).ok());
+            if settings.is_some_and(|settings| settings.upstreams.iter().any(is_lost)) {
                 return Ok(true);
             }
             began = earlier;
@@ -110,17 +147,17 @@ impl Offer {
         Ok(false)
     }
 
-    /// The position of an applied revision.
+    /// The position of an applied revision. A binary search finds the last change up to that revision.
     pub(crate) fn position(&self, revision: u64) -> Read<SourcePosition> {
         let mut low = 0;
         let mut high = revision;
         let mut changed_ms = 0;
-        // Most often, the last change is a recent one.
-        let mut middle = revision.saturating_sub(16);
+        let mut middle = revision.saturating_sub(RECENT_REVISIONS);
         while low < high {
             match self.registry.all_changes(Place::after(middle), 1)?.pop() {
                 Some((place, change)) if place.revision <= revision => {
-                    (low, changed_ms) = (place.revision, change.time_ms)
+                    low = place.revision;
+                    changed_ms = change.time_ms;
                 }
                 _ => high = middle,
             }
@@ -134,11 +171,13 @@ impl Offer {
         Ok(HistoryMark { position: self.position(revision)?, era: self.registry.era_at(revision)? })
     }
 
-    /// Whether what a follower has seen is part of the history up to an applied revision; `None` if that cannot be told.
+    /// Whether the position and the mark that a follower names are part of this site's history up to the revision
+    /// `applied`; `None` if there is no proof either way.
     pub(crate) fn has_history(&self, asked: &FollowerQuery, applied: u64) -> Read<Option<bool>> {
+        let position_mark = asked.position().map(|position| HistoryMark { position, era: 0 });
         let mut is_proven = None;
-        // A later point proves the earlier ones, but not the other way round.
-        for mark in asked.position().map(|position| HistoryMark { position, era: 0 }).into_iter().chain(asked.known()) {
+        // A later point proves the earlier ones, but not the other way round. So the verdict on the later mark counts.
+        for mark in [position_mark, asked.known()].into_iter().flatten() {
             let SourcePosition { revision, changed_ms } = mark.position;
             if revision > applied {
                 return Ok(Some(false));
@@ -156,106 +195,129 @@ impl Offer {
         Ok(is_proven)
     }
 
-    /// The state of the document with which this site follows another cluster, or has, for some of the same repositories.
+    /// The record with which this site follows, or has followed, the cluster `other` for some of the same repositories.
+    ///
+    /// If there are several, a record that takes no pushes is preferred, and then the one with the newest role.
     pub(crate) fn relation<'a>(&self, records: &'a [FollowRecord], other: Uuid) -> Option<&'a FollowRecord> {
-        let is_related = |it: &&FollowRecord| match &it.role {
+        let is_related = |record: &&FollowRecord| match &record.role {
             FollowRole::Released => false,
             FollowRole::Superseded { scope, .. } => scope.overlaps(&self.scope),
-            _ => it.scope.overlaps(&self.scope),
+            _ => record.scope.overlaps(&self.scope),
         };
-        let related = records.iter().filter(is_related).filter(|it| is_about(it, other));
-        related.max_by_key(|it| (!it.role.takes_pushes(), it.since))
+        let related = records.iter().filter(is_related).filter(|record| is_about(record, other));
+        related.max_by_key(|record| (!record.role.takes_pushes(), record.since))
     }
 
-    /// Describes this site at an applied revision for another one.
+    /// Describes this site, as of an applied revision, for the asking site.
     pub(crate) fn site(&self, asked: &FollowerQuery, revision: u64) -> Read<SiteInfo> {
-        // They are read once, so that no answer mixes the states before and after a switch.
+        // The records are read once, so that no answer mixes the states before and after a switch.
         let records = self.registry.follows()?;
-        let record = self.relation(&records, asked.follower);
-        let exact = record.filter(|it| it.is_exact && !matches!(it.role, FollowRole::Stopped(_)));
+        let relation = self.relation(&records, asked.follower);
+        let exact = relation.filter(|record| record.is_exact && !matches!(record.role, FollowRole::Stopped(_)));
+        let has_same_repositories =
+            relation.is_some_and(|record| record.scope.includes(&self.scope) && self.scope.includes(&record.scope));
+
+        let cluster = self.registry.cluster_id()?.unwrap_or_default();
+        let position = self.position(revision)?;
+        let took_over_at = match exact {
+            Some(record) if record.role == FollowRole::Leading => Some(self.position(record.since)?),
+            _ => None,
+        };
         Ok(SiteInfo {
-            cluster: self.registry.cluster_id()?.unwrap_or_default(),
-            position: self.position(revision)?,
-            follows_you: record.is_some_and(follows),
-            has_same_repositories: record
-                .is_some_and(|it| it.scope.includes(&self.scope) && self.scope.includes(&it.scope)),
-            reached: exact.and_then(|it| it.position).map(|position| position.revision),
-            took_over_at: exact
-                .filter(|it| it.role == FollowRole::Leading)
-                .map(|it| self.position(it.since))
-                .transpose()?,
+            cluster,
+            position,
+            follows_you: relation.is_some_and(depends_on_source),
+            has_same_repositories,
+            reached: exact.and_then(|record| record.position).map(|position| position.revision),
+            took_over_at,
             terms: self.terms(&records, asked, revision)?,
         })
     }
 
-    /// What this site says about itself at an applied revision; `None` by the rules of release 0.14.
+    /// What this site says about itself at an applied revision; `None` by the rules of release 0.14. `all` has the
+    /// records of all its `follow` documents.
     pub(crate) fn terms(&self, all: &[FollowRecord], asked: &FollowerQuery, revision: u64) -> Read<Option<SiteTerms>> {
-        if !self.is_current() {
+        if !self.has_current_rules() {
             return Ok(None);
         }
         let records = Vec::from_iter(all.iter().filter(|record| record.scope.overlaps(&self.scope)));
+
+        // A follower passes on the clusters that report to its own source.
         let mut clusters = Vec::from_iter(self.registry.report_heads()?.iter().map(|(name, _)| name.name().to_owned()));
-        clusters.extend(records.iter().filter(|it| it.role.copies()).flat_map(|it| it.standing.clusters.clone()));
+        for record in records.iter().filter(|record| record.role.copies()) {
+            clusters.extend_from_slice(&record.standing.clusters);
+        }
         clusters.sort();
         clusters.dedup();
+
+        let copies_your_accounts = all.iter().any(|record| {
+            record.role.copies() && record.standing.copies_accounts && record.source == Some(asked.follower)
+        });
+        let following = all.iter().filter(|record| record.role == FollowRole::Following);
         Ok(Some(SiteTerms {
             claims: records.iter().filter_map(|record| claim(record, all, &self.scope, asked.follower)).collect(),
             mark: self.mark(revision)?,
             has_your_history: self.has_history(asked, revision)? == Some(true),
             caches: self.caches()?,
             clusters,
-            copies_your_accounts: all
-                .iter()
-                .any(|it| it.role.copies() && it.standing.copies_accounts && it.source == Some(asked.follower)),
+            copies_your_accounts,
             documents: self.documents_revision()?,
             asked: self.registry.followers_asked()?,
-            bookkeeping: all.iter().filter(|it| it.role == FollowRole::Following).map(|it| it.advanced).collect(),
+            bookkeeping: following.map(|record| record.advanced).collect(),
         }))
     }
 
-    /// Some whole revisions after a position, up to the applied revision `last`, and the position where they end.
-    pub(crate) fn changes(&self, after: SourcePosition, last: u64) -> Read<(Vec<SourceRevision>, SourcePosition)> {
+    /// The next whole revisions after a position, up to the applied revision `last` at most.
+    pub(crate) fn changes(&self, after: SourcePosition, last: u64) -> Read<ChangePage> {
         let mut revisions = Vec::<SourceRevision>::new();
         let mut end = after;
-        let mut count = 0;
-        let mut place = Place::after(after.revision);
-        for pages in 0.. {
-            let page = self.registry.all_changes(place, PAGE)?;
-            let is_last = page.len() < PAGE || page.last().is_some_and(|(next, _)| next.revision > last);
-            for (next, change) in page.into_iter().take_while(|(next, _)| next.revision <= last) {
-                if next.revision > end.revision && (count >= PAGE || pages >= PAGES_MAX) {
-                    return Ok((revisions, end));
+        let mut entry_count = 0;
+        let mut read_until = Place::after(after.revision);
+        for pages_read in 0.. {
+            let page = self.registry.all_changes(read_until, PAGE)?;
+            let is_last_page = page.len() < PAGE || page.last().is_some_and(|(place, _)| place.revision > last);
+            for (place, change) in page.into_iter().take_while(|(place, _)| place.revision <= last) {
+                // A response only ends between two revisions, so a transaction is never split.
+                let begins_revision = place.revision > end.revision;
+                if begins_revision && (entry_count >= PAGE || pages_read >= PAGES_MAX) {
+                    return Ok(ChangePage { revisions, end });
                 }
-                (place, end) = (next, SourcePosition { revision: next.revision, changed_ms: change.time_ms });
-                let Some(entry) = self.entry(next, change)? else { continue };
-                count += 1;
+                read_until = place;
+                end = SourcePosition { revision: place.revision, changed_ms: change.time_ms };
+
+                let Some(entry) = self.entry(place, change)? else { continue };
+                entry_count += 1;
                 match revisions.last_mut().filter(|revision| revision.position == end) {
                     Some(revision) => revision.entries.push(entry),
                     None => revisions.push(SourceRevision { position: end, entries: vec![entry] }),
                 }
             }
-            if is_last {
+            if is_last_page {
                 break;
             }
         }
-        Ok((revisions, SourcePosition { revision: last, ..end }))
+        Ok(ChangePage { revisions, end: SourcePosition { revision: last, ..end } })
     }
 
+    /// The entry for one change in the history; `None` if the change is not offered.
     fn entry(&self, place: Place, change: Change) -> Read<Option<SourceEntry>> {
         let Change { what, repository, tag, digest, previous, actor, time_ms, notes } = change;
         let Some(digest) = digest.or(previous) else { return Ok(None) };
         let revision = place.revision;
         let is_deleted = matches!(what, Changed::TagDelete | Changed::ManifestDelete);
         let is_blob = what == Changed::LateBlob;
-        // The repository may have become a cache since, or be one by mistake.
-        let is_own_deletion = is_deleted && self.is_current() && actor != EVICTION_ACTOR;
-        let is_offered = if is_own_deletion { self.scope.covers(repository.as_str()) } else { self.has(&repository)? };
-        if !is_offered || (is_blob && !self.is_current()) {
+
+        // A deletion is offered even in a cache: the repository may have become one since, or be one by mistake.
+        let is_own_deletion = is_deleted && self.has_current_rules() && actor != EVICTION_ACTOR;
+        let is_offered =
+            if is_own_deletion { self.scope.covers(repository.as_str()) } else { self.includes(&repository)? };
+        if !is_offered || (is_blob && !self.has_current_rules()) {
             return Ok(None);
         }
+
         let mut push = None;
         let mut bytes = 0;
-        if let Some(tag) = tag.as_ref().filter(|_| !is_deleted) {
+        if !is_deleted && let Some(tag) = &tag {
             push = match self.registry.tag(&repository, tag)?.filter(|current| current.revision <= revision) {
                 Some(current) => Some(current.push()),
                 None => self.registry.tag_at(&repository, tag, revision)?.map(|(began, version)| version.push(began)),
@@ -264,11 +326,12 @@ impl Offer {
             let Some(link) = self.registry.link(&repository, &digest)? else { return Ok(None) };
             bytes = link.size;
         } else if !is_deleted && let Some(record) = self.registry.manifest(&repository, &digest)? {
-            bytes = self.share(&repository, &record)?;
+            bytes = self.size_share(&repository, &record)?;
         }
+
         let mut entry =
             SourceEntry { tag, is_deleted, push, bytes, is_blob, ..SourceEntry::new(repository, digest, revision) };
-        if self.is_current() {
+        if self.has_current_rules() {
             let site = self.registry.cluster_id()?.unwrap_or_default();
             entry.origin = Some(SourceOrigin::new(site, place, &actor, time_ms, notes.provenance));
             entry.deletion = notes.deletion;
@@ -276,102 +339,128 @@ impl Offer {
         Ok(Some(entry))
     }
 
-    /// The size of an image in bytes. A blob that several images have is divided among them.
-    fn share(&self, repository: &RepositoryName, record: &ManifestRecord) -> Read<u64> {
-        record.blobs.iter().try_fold(record.size, |sum, blob| {
-            Ok(sum + self.registry.link(repository, blob)?.map_or(0, |link| link.size / link.uses.max(1)))
-        })
+    /// The size of an image in bytes. The size of a blob that several images use is divided among them.
+    fn size_share(&self, repository: &RepositoryName, record: &ManifestRecord) -> Read<u64> {
+        let mut bytes = record.size;
+        for blob in &record.blobs {
+            if let Some(link) = self.registry.link(repository, blob)? {
+                bytes += link.size / link.uses.max(1);
+            }
+        }
+        Ok(bytes)
     }
 
-    /// The next manifests and tags after `after`, as they are now; none after the last.
+    /// The next page of manifests and tags after `after`, as they are now. The page after the last one is empty.
     pub(crate) fn inventory(&self, after: Option<EntryKey>) -> Read<Vec<SourceEntry>> {
-        let next = |after: Option<&str>| {
-            Ok::<_, StorageError>(self.registry.repositories(after, 1)?.pop().map(|name| (name, None, None)))
-        };
         let mut entries = Vec::new();
-        let mut key = if after.is_some() { after } else { next(None)? };
+        let mut next = match after {
+            Some(key) => Some(key),
+            None => self.next_repository(None)?,
+        };
         while entries.len() < PAGE
-            && let Some(current) = key
+            && let Some(key) = next
         {
-            let rest = if self.has(&current.0)? { self.add_entries(&current, &mut entries)? } else { None };
-            key = if rest.is_some() { rest } else { next(Some(current.0.as_str()))? };
+            let rest = if self.includes(&key.repository)? { self.add_entries(&key, &mut entries)? } else { None };
+            next = match rest {
+                Some(rest) => Some(rest),
+                None => self.next_repository(Some(key.repository.as_str()))?,
+            };
         }
         Ok(entries)
     }
 
-    /// Adds some entries of one repository. Returns where to continue if it has more.
-    fn add_entries(
-        &self,
-        (repository, tag, digest): &EntryKey,
-        entries: &mut Vec<SourceEntry>,
-    ) -> Read<Option<EntryKey>> {
-        let entry = |digest, revision| SourceEntry::new(repository.clone(), digest, revision);
-        if tag.is_none() {
-            let page = self.registry.manifests_at(repository, u64::MAX, digest.as_ref(), PAGE)?;
-            for (digest, record) in page.iter().filter_map(|(digest, record)| Some((digest, record.as_ref()?))) {
-                entries.push(SourceEntry { bytes: self.share(repository, record)?, ..entry(*digest, record.revision) });
-            }
-            if let Some((last, _)) = page.get(PAGE - 1) {
-                return Ok(Some((repository.clone(), None, Some(*last))));
-            }
-        }
-        let page = self.registry.tag_records(repository, tag.as_ref(), PAGE)?;
-        entries.extend(page.iter().map(|(tag, it)| SourceEntry {
-            tag: Some(tag.clone()),
-            push: Some(it.push()),
-            ..entry(it.digest, it.revision)
-        }));
-        Ok(page.get(PAGE - 1).map(|(last, _)| (repository.clone(), Some(last.clone()), None)))
+    /// The key at the start of the first repository after `after`; `None` if there is no further repository.
+    fn next_repository(&self, after: Option<&str>) -> Read<Option<EntryKey>> {
+        Ok(self.registry.repositories(after, 1)?.pop().map(EntryKey::start_of))
     }
 
-    /// A manifest without its content, even a deleted one; `None` if it has lost a part.
-    pub(crate) fn manifest(
-        &self,
-        repository: &RepositoryName,
-        digest: &Digest,
-    ) -> Read<Option<(ManifestRecord, SourceManifest)>> {
+    /// Adds the next entries of one repository after a key. Returns the key to continue after, if the repository may
+    /// have more.
+    fn add_entries(&self, after: &EntryKey, entries: &mut Vec<SourceEntry>) -> Read<Option<EntryKey>> {
+        let repository = &after.repository;
+
+        // Manifests come before tags, so after a tag there are none left.
+        if after.tag.is_none() {
+            let manifests = self.registry.manifests_at(repository, u64::MAX, after.digest.as_ref(), PAGE)?;
+            for (digest, record) in &manifests {
+                let Some(record) = record else { continue };
+                let bytes = self.size_share(repository, record)?;
+                entries.push(SourceEntry { bytes, ..SourceEntry::new(repository.clone(), *digest, record.revision) });
+            }
+            if let Some((last_of_full_page, _)) = manifests.get(PAGE - 1) {
+                return Ok(Some(EntryKey::of_manifest(repository.clone(), *last_of_full_page)));
+            }
+        }
+
+        let tags = self.registry.tag_records(repository, after.tag.as_ref(), PAGE)?;
+        for (tag, record) in &tags {
+            let entry = SourceEntry::new(repository.clone(), record.digest, record.revision);
+            entries.push(SourceEntry { tag: Some(tag.clone()), push: Some(record.push()), ..entry });
+        }
+        let last_of_full_page = tags.get(PAGE - 1);
+        Ok(last_of_full_page.map(|(tag, _)| EntryKey::of_tag(repository.clone(), tag.clone())))
+    }
+
+    /// Describes a manifest, even a deleted one that is kept for history. The caller fills in its content.
+    ///
+    /// Returns `None` if the manifest is not offered, or if it has lost a part that it once had.
+    pub(crate) fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Read<Option<SourceManifest>> {
         let registry = &self.registry;
-        let (record, was_partial) =
-            match (registry.manifest(repository, digest)?, registry.readable_former(repository, digest)?) {
-                _ if !self.has(repository)? => return Ok(None),
-                (Some(record), _) => (record, None),
-                (None, Some(former)) => (former.record, Some(former.remains.is_some_and(|remains| remains.is_partial))),
-                (None, None) => return Ok(None),
-            };
+        let present = registry.manifest(repository, digest)?;
+        let former = registry.readable_former(repository, digest)?;
+        if !self.includes(repository)? {
+            return Ok(None);
+        }
+        let (record, presence) = match (present, former) {
+            (Some(record), _) => (record, ManifestPresence::Present),
+            (None, Some(former)) if former.remains.as_ref().is_some_and(|remains| remains.is_partial) => {
+                (former.record, ManifestPresence::DeletedPartial)
+            }
+            (None, Some(former)) => (former.record, ManifestPresence::DeletedComplete),
+            (None, None) => return Ok(None),
+        };
+
         let blobs = BTreeMap::from_iter(registry.blobs_of(repository, &record)?);
         let mut children = Vec::new();
         let mut is_partial = record.blobs.iter().any(|blob| !blobs.contains_key(blob));
         for child in record.manifests.iter().chain(&record.either) {
-            if registry.manifest(repository, child)?.is_some()
-                || (was_partial == Some(false) && registry.readable_former(repository, child)?.is_some())
-            {
+            let is_available = registry.manifest(repository, child)?.is_some()
+                || (presence == ManifestPresence::DeletedComplete
+                    && registry.readable_former(repository, child)?.is_some());
+            if is_available {
                 children.push(*child);
-            } else {
-                is_partial |= !blobs.contains_key(child);
+            } else if !blobs.contains_key(child) {
+                is_partial = true;
             }
         }
-        // A deletion may have taken the parts while they were read.
-        let is_settled = || {
-            Ok::<_, StorageError>(
-                !registry.deletions()?.contains(repository)
-                    && registry.manifest(repository, digest)?.as_ref() == Some(&record),
-            )
-        };
-        if is_partial && !was_partial.map_or_else(is_settled, Ok)? {
-            return Ok(None);
+
+        if is_partial {
+            let has_lost_part = match presence {
+                // A deletion may have removed the parts while they were read.
+                ManifestPresence::Present => {
+                    registry.deletions()?.contains(repository)
+                        || registry.manifest(repository, digest)?.as_ref() != Some(&record)
+                }
+                ManifestPresence::DeletedComplete => true,
+                ManifestPresence::DeletedPartial => false,
+            };
+            if has_lost_part {
+                return Ok(None);
+            }
         }
         let media_type = record.media_type.clone();
         let time_ms = record.time_ms;
-        Ok(Some((record, SourceManifest { media_type, content: String::new(), time_ms, blobs, children, is_partial })))
+        Ok(Some(SourceManifest { media_type, content: String::new(), time_ms, blobs, children, is_partial }))
     }
 }
 
-/// Whether a site depends on its source in this state, so that the source cannot follow it in turn.
-pub(crate) fn follows(record: &FollowRecord) -> bool {
+/// Whether a record makes this site depend on its source, so that the source cannot follow this site in turn.
+pub(crate) fn depends_on_source(record: &FollowRecord) -> bool {
     record.role.copies() || matches!(record.role, FollowRole::Superseded { .. })
 }
 
-/// Whether the other site of a record is this cluster. One that has only led does not know its id until it gives way.
+/// Whether the other site of a record is the cluster `other`. A site that has only led does not know the id of the
+/// other site until it gives way.
 fn is_about(record: &FollowRecord, other: Uuid) -> bool {
     match &record.role {
         FollowRole::Superseded { by, .. } if by.site == other => true,
@@ -379,9 +468,10 @@ fn is_about(record: &FollowRecord, other: Uuid) -> bool {
     }
 }
 
-/// What a record says to the cluster `other` about the repositories that it asks for; `None` if nothing.
+/// What a record tells the cluster `other` about the repositories that it has `asked` for; `None` if it tells nothing.
 fn claim(record: &FollowRecord, all: &[FollowRecord], asked: &FollowScope, other: Uuid) -> Option<Claim> {
-    let is_overruled = all.iter().any(|it| !it.role.takes_pushes() && it.scope.includes(&record.scope));
+    // Another record may make all of these repositories read-only.
+    let is_overruled = all.iter().any(|rival| !rival.role.takes_pushes() && rival.scope.includes(&record.scope));
     let (role, scope) = match &record.role {
         FollowRole::Released => return None,
         FollowRole::Leading | FollowRole::Joining(_) if is_overruled => return None,

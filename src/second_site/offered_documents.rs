@@ -1,4 +1,4 @@
-//! The blocks, accounts and ended secrets that a site offers to another one. Everything here blocks.
+//! The blocks, accounts and ended secrets that a site offers to another one. Everything here does blocking I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,11 +26,11 @@ const KINDS: [DocumentKind; 6] = [
 
 impl Offer {
     /// Whether a document is of a kind that is copied.
-    pub(super) fn copies(&self, name: &DocumentName) -> bool {
+    pub(super) fn offers_document(&self, name: &DocumentName) -> bool {
         name.kind() == DocumentKind::Block || (self.has_accounts && KINDS.contains(&name.kind()))
     }
 
-    /// Sorts the most urgent documents first.
+    /// A sort key that puts the most urgent documents first.
     pub(super) fn urgency(name: &DocumentName) -> Option<usize> {
         KINDS.iter().position(|kind| *kind == name.kind())
     }
@@ -38,7 +38,9 @@ impl Offer {
     /// The revision at which a copied document last changed, or a secret ended.
     pub(crate) fn documents_revision(&self) -> Result<u64, StorageError> {
         let ended = if self.has_accounts { self.registry.kind_revision(DocumentKind::Revocations)? } else { 0 };
-        Ok(self.registry.kind_revision(DocumentKind::Block)?.max(ended).max(self.accounts_revision()?))
+        let blocks = self.registry.kind_revision(DocumentKind::Block)?;
+        let accounts = self.accounts_revision()?;
+        Ok(blocks.max(ended).max(accounts))
     }
 
     /// The revision at which a copied account or access rule last changed.
@@ -59,32 +61,35 @@ impl Offer {
 
     /// The text of a document for the other site, in a form that it can read.
     pub(crate) fn text(&self, name: &DocumentName) -> Result<Option<String>, StorageError> {
-        self.text_for(name, self.is_current())
+        self.text_for(name, self.has_current_rules())
     }
 
-    fn text_for(&self, name: &DocumentName, is_current: bool) -> Result<Option<String>, StorageError> {
-        if !self.copies(name) {
+    /// The text of a document as it is offered by the current rules, or else by those of release 0.14.
+    fn text_for(&self, name: &DocumentName, has_current_rules: bool) -> Result<Option<String>, StorageError> {
+        if !self.offers_document(name) {
             return Ok(None);
         }
         let mut text = self.stored_text(name)?;
         if *name == revocations_name() {
-            // Only release 0.14 needs it. Later ones take the records themselves.
-            return if is_current { Ok(None) } else { shown_text(&self.registry, text) };
+            // Only release 0.14 needs this document. Later releases copy the records of ended secrets directly.
+            return if has_current_rules { Ok(None) } else { shown_text(&self.registry, text) };
         }
         if self.level < Levels::SUPPORTED.highest {
             text = text.and_then(|text| Some(readable::at_level(name, &text, self.level)?.text));
         }
         // With release 0.14, a run from Git would prune the copy.
-        Ok(text.map(|text| if is_current { for_another_site(name, text) } else { without_source(&text) }))
+        Ok(text.map(|text| if has_current_rules { for_another_site(name, text) } else { without_source(&text) }))
     }
 
     /// The digest of each document, by the current rules or by those of release 0.14.
-    pub(crate) fn digests(&self, is_current: bool) -> Result<BTreeMap<DocumentName, Digest>, StorageError> {
+    pub(crate) fn digests(&self, has_current_rules: bool) -> Result<BTreeMap<DocumentName, Digest>, StorageError> {
         let mut digests = BTreeMap::new();
         // Ended secrets are offered in the document `revocations`, even if none is stored.
-        for name in BTreeSet::from_iter(self.registry.document_names()?.into_iter().chain([revocations_name()])) {
-            if let Some(text) = self.text_for(&name, is_current)? {
-                let digest = if is_current { content_digest(&name, &text) } else { text_digest(&text) };
+        let mut names = BTreeSet::from_iter(self.registry.document_names()?);
+        names.insert(revocations_name());
+        for name in names {
+            if let Some(text) = self.text_for(&name, has_current_rules)? {
+                let digest = if has_current_rules { content_digest(&name, &text) } else { text_digest(&text) };
                 digests.insert(name, digest);
             }
         }
@@ -94,29 +99,34 @@ impl Offer {
     /// Where in Git each account is declared, if anywhere.
     pub(crate) fn sources(&self) -> Result<BTreeMap<DocumentName, String>, StorageError> {
         let mut sources = BTreeMap::new();
-        for name in
-            self.registry.document_names()?.into_iter().filter(|name| self.has_accounts && is_account_document(name))
-        {
-            if let Some(source) = original_source_in(&name, &self.stored_text(&name)?.unwrap_or_default()) {
+        for name in self.registry.document_names()? {
+            if !self.has_accounts || !is_account_document(&name) {
+                continue;
+            }
+            let text = self.stored_text(&name)?.unwrap_or_default();
+            if let Some(source) = original_source_in(&name, &text) {
                 sources.insert(name, source);
             }
         }
         Ok(sources)
     }
 
-    /// Where the last change of each block was first made, including the lifted ones. Hooks number the blocks of one revision by
-    /// their names.
+    /// Where the last change of each block was first made, including the lifted blocks.
+    ///
+    /// Hooks number the blocks of one revision in the order of their names. To get the same numbers, this counts every
+    /// version of every block.
     pub(crate) fn origins(&self) -> Result<BTreeMap<DocumentName, SourceOrigin>, StorageError> {
         let site = self.registry.cluster_id()?.unwrap_or_default();
-        let mut counts = BTreeMap::<u64, u32>::new();
+        let mut blocks_by_revision = BTreeMap::<u64, u32>::new();
         let mut origins = BTreeMap::new();
         for name in self.registry.document_names()?.into_iter().filter(|name| name.kind() == DocumentKind::Block) {
             let mut before = None;
             while let Some((revision, version)) = self.registry.document_version(&name, before)? {
-                let count = counts.entry(revision).or_default();
+                let count = blocks_by_revision.entry(revision).or_default();
                 let place = Place { revision, number: *count };
                 *count += 1;
-                if before.is_none() {
+                let is_newest = before.is_none();
+                if is_newest {
                     let origin = SourceOrigin::new(site, place, &version.actor, version.time_ms, version.provenance);
                     origins.insert(name.clone(), origin);
                 }
@@ -128,10 +138,11 @@ impl Offer {
 
     /// Whether the history of a document has a version with this digest.
     pub(crate) fn has_had_document(&self, name: &DocumentName, digest: Digest) -> Result<bool, StorageError> {
+        if !self.offers_document(name) {
+            return Ok(false);
+        }
         let mut before = None;
-        while self.copies(name)
-            && let Some((revision, version)) = self.registry.document_version(name, before)?
-        {
+        while let Some((revision, version)) = self.registry.document_version(name, before)? {
             if version.text.is_some_and(|text| content_digest(name, &text) == digest) {
                 return Ok(true);
             }
@@ -140,8 +151,14 @@ impl Offer {
         Ok(false)
     }
 
-    /// Whether this site has stopped everything that a block of the other one stops, at the time when that was made or later.
-    pub(super) fn has_stopped(&self, name: &DocumentName, block: &Block, made_ms: u64) -> Result<bool, StorageError> {
+    /// Whether this site has blocked everything that the other site's `block` does, at the time `made_ms` or later. If
+    /// so, that block has nothing to add, even if it has been lifted here since.
+    pub(super) fn has_blocked_since(
+        &self,
+        name: &DocumentName,
+        block: &Block,
+        made_ms: u64,
+    ) -> Result<bool, StorageError> {
         let mut before = None;
         while let Some((revision, version)) = self.registry.document_version(name, before)? {
             if version.text.is_some_and(|text| Block::parse(&text).is_ok_and(|own| own.stops_all_of(block))) {
@@ -155,7 +172,8 @@ impl Offer {
         Ok(false)
     }
 
-    /// Records of ended secrets, without those that still work here. Earlier releases and backups have left some of these.
+    /// Prepares records of ended secrets for the other site. Secrets that still work here are left out: earlier
+    /// releases and backups have left such records behind.
     pub(crate) fn ended(&self, records: Vec<(String, EndedRecord)>) -> Result<EndedRecords, StorageError> {
         let disabled = self.registry.disabled_secrets()?;
         let mut offered = EndedRecords::new();
@@ -171,6 +189,7 @@ impl Offer {
         Ok(offered)
     }
 
+    /// Whether a secret is recorded as ended, but an account here can still log in with it.
     fn works_although_ended(
         &self,
         fingerprint: Fingerprint,
@@ -178,19 +197,21 @@ impl Offer {
     ) -> Result<bool, StorageError> {
         let Some(holder) = self.registry.holders(fingerprint, 1)?.pop() else { return Ok(false) };
         let mut secrets = self.registry.held_by(&holder)?;
-        secrets
-            .retain(|secret| [secret.plain, secret.named].contains(&fingerprint) && !disabled.contains(&secret.named));
+        secrets.retain(|secret| {
+            let is_match = secret.plain == fingerprint || secret.named == fingerprint;
+            is_match && !disabled.contains(&secret.named)
+        });
         Ok(!secrets.is_empty() && self.registry.has_ended(fingerprint)?)
     }
 
     /// Whether both sites have completed the upgrade to the rules of docs/adr/0030.
-    pub(crate) fn is_current(&self) -> bool {
+    pub(crate) fn has_current_rules(&self) -> bool {
         self.level >= level::SITES
     }
 }
 
-/// The digest of what a document means. Its source in Git does not count, and neither do the former tags of a block, which each
-/// site completes for itself.
+/// The digest of what a document means. It ignores the document's source in Git, and the former tags of a block, which
+/// each site completes for itself.
 pub(crate) fn content_digest(name: &DocumentName, text: &str) -> Digest {
     if name.kind() == DocumentKind::Block
         && let Ok(block) = Block::parse(text)

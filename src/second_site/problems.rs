@@ -12,42 +12,50 @@ use super::status::{FollowState, FollowStatus};
 use crate::process::problems::{Problem, ProblemKind};
 use crate::values::timestamp::duration;
 
-/// From which lag on a failure is a problem, and from which a follower is too slow, in seconds.
-const FAILS_AFTER: u64 = 10;
-const LAGS_AFTER: u64 = 5 * 60;
+/// The lag at which a failure becomes a problem.
+const FAILS_AFTER_SECONDS: u64 = 10;
 
-/// From which difference on the clocks of two sites are a problem, in milliseconds. A slow answer also looks like one.
+/// The lag at which a follower counts as too slow, even without a failure.
+const LAGS_AFTER_SECONDS: u64 = 5 * 60;
+
+/// The difference at which the clocks of two sites become a problem. It is large because a slow answer also looks like
+/// a difference.
 const CLOCKS_DIFFER_MS: u64 = 60_000;
 
 impl SecondSites {
     /// The problems of all documents. Does blocking I/O.
     pub(crate) fn problems(&self) -> Result<Vec<Problem>, StorageError> {
         let mut problems = Vec::new();
-        for record in self.consensus.registry().follows()?.iter().filter(|it| it.role != FollowRole::Released) {
-            problems.extend(of_role(&self.status(record)?, &record.role));
+        let records = self.consensus.registry().follows()?;
+        for record in records.iter().filter(|record| record.role != FollowRole::Released) {
+            if let Some(problem) = role_problem(&self.status(record)?, &record.role) {
+                problems.push(problem);
+            }
             problems.extend(self.warnings(record));
         }
+
+        // A document that has not taken effect, or whose worker keeps failing, cannot store its own error.
         for declared in self.declared()? {
             let name = &declared.name;
             if declared.record.is_some() && self.supervisor.failure(name).is_none() {
                 continue;
             }
             let status = self.status_of_document(&declared)?;
-            if status.lag_seconds < FAILS_AFTER {
+            if status.lag_seconds < FAILS_AFTER_SECONDS {
                 continue;
             }
             let reason = status.error.as_deref().unwrap_or("it has not taken effect");
             let remedy = "Fix the cause, or correct the document. The leader keeps trying";
             let problem =
                 Problem::new(ProblemKind::FollowBehind, name.name(), format!("{name} cannot run: {reason}"), remedy);
-            // This is why it is behind.
+            // This problem names the cause, so it replaces one that only says that the document is behind.
             problems.retain(|other| other.key() != problem.key());
             problems.push(problem);
         }
         Ok(problems)
     }
 
-    /// What does not keep a document from working, but may surprise its operator.
+    /// The problems that do not keep a document from working, but may surprise its operator.
     fn warnings(&self, record: &FollowRecord) -> Vec<Problem> {
         let name = &record.name;
         let mut found = Vec::new();
@@ -80,8 +88,9 @@ impl SecondSites {
         let difference_ms = contact.clock_ahead_ms.unsigned_abs();
         if difference_ms >= CLOCKS_DIFFER_MS {
             let direction = if contact.clock_ahead_ms > 0 { "ahead" } else { "behind" };
-            // In whole minutes, so that the text stays the same.
-            let difference = duration(Duration::from_secs((difference_ms + 30_000) / 60_000 * 60));
+            // The difference is rounded to whole minutes, so that the text stays the same.
+            let minutes = (difference_ms + 30_000) / 60_000;
+            let difference = duration(Duration::from_secs(minutes * 60));
             let message = format!("the clock of the source of {name} is {difference} {direction}");
             let remedy =
                 "Synchronize the clocks of both sites. After a switch, retention could take new pushes for old ones";
@@ -91,8 +100,9 @@ impl SecondSites {
     }
 }
 
-/// The problem if a document does not do what its role is for. Unless it is only behind, that changes the verdict.
-fn of_role(status: &FollowStatus, role: &FollowRole) -> Option<Problem> {
+/// The problem of a document that does not do what its role is for. Unless the document is only behind, the problem
+/// makes the cluster count as degraded.
+fn role_problem(status: &FollowStatus, role: &FollowRole) -> Option<Problem> {
     let name = &status.name;
     let reason = status.error.as_deref().unwrap_or_default();
     let stopped = |what: String, remedy: &str| {
@@ -101,7 +111,7 @@ fn of_role(status: &FollowStatus, role: &FollowRole) -> Option<Problem> {
     let behind = |what: &str, remedy: &str| {
         Problem::new(ProblemKind::FollowBehind, name, format!("follow/{name} {what}"), remedy)
     };
-    Some(match (status.state, role) {
+    let problem = match (status.state, role) {
         (_, FollowRole::Stopped(_) | FollowRole::Superseded { .. } | FollowRole::Joining(Some(_))) => stopped(
             format!("has stopped: {reason}"),
             &format!(
@@ -122,7 +132,7 @@ fn of_role(status: &FollowStatus, role: &FollowRole) -> Option<Problem> {
             format!("would not notice if the other site had taken over: {reason}"),
             "Correct the credentials, or the access rules there. If that site is no longer needed, delete this document",
         ),
-        _ if status.lag_seconds < FAILS_AFTER => return None,
+        _ if status.lag_seconds < FAILS_AFTER_SECONDS => return None,
         (FollowState::HandingOver, _) if status.error.is_some() => {
             stopped(format!("has paused pushes: {reason}"), "A take-over at this site loses none of its images")
         }
@@ -136,10 +146,11 @@ fn of_role(status: &FollowStatus, role: &FollowRole) -> Option<Problem> {
             &format!("cannot continue: {reason}"),
             "It keeps trying. If the other site is lost, or this one is full, see docs/site-loss.md",
         ),
-        _ if status.lag_seconds < LAGS_AFTER => return None,
+        _ if status.lag_seconds < LAGS_AFTER_SECONDS => return None,
         _ => behind(
             "is more than five minutes behind",
             "`flotilla follow status` shows how much is left. If that does not shrink, raise `rate`, or follow fewer repositories",
         ),
-    })
+    };
+    Some(problem)
 }

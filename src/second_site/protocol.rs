@@ -1,4 +1,5 @@
-//! What a follower asks its source, and what that answers. The sites may run different releases, so fields are only ever added.
+//! The requests of a follower, and the responses of its source. The sites may run different releases, so fields are
+//! only ever added.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +16,11 @@ use uuid::Uuid;
 
 use crate::documents::former_tag::FormerTag;
 
-/// What a follower is told if its source waits for it in turn.
+/// The error of a follower whose source waits for it in turn.
 pub(crate) const NOBODY_LEADS: &str =
     "neither site leads, because each waits for the other: run `flotilla follow take-over` at the one that is to lead";
 
-/// What a follower is told if its source waits for a person.
+/// The error of a follower whose source waits for a person.
 pub(super) const SOURCE_HAS_STOPPED: &str = "the other site has stopped, and takes no pushes: see `flotilla follow status` there. \
     If no site leads, run `flotilla follow take-over` at the one that is to; if a third one does, point `urls` at it";
 
@@ -60,10 +61,12 @@ pub(crate) struct FollowerQuery {
 }
 
 impl FollowerQuery {
+    /// The position that the request names, if any.
     pub(crate) fn position(&self) -> Option<SourcePosition> {
         Some(SourcePosition { revision: self.revision?, changed_ms: self.changed_ms.unwrap_or_default() })
     }
 
+    /// The history mark that the request names, if any.
     pub(crate) fn known(&self) -> Option<HistoryMark> {
         let position = SourcePosition { revision: self.known_revision?, changed_ms: self.known_ms.unwrap_or_default() };
         Some(HistoryMark { position, era: self.known_era.unwrap_or_default() })
@@ -93,32 +96,34 @@ pub(crate) struct SiteInfo {
 }
 
 impl SiteInfo {
-    /// Whether it follows the site with this id, or is that site itself.
-    pub(super) fn is_circle(&self, own: Uuid) -> bool {
+    /// Whether the described site follows the asking cluster `own`, or is that cluster itself. Following it would form
+    /// a circle.
+    pub(super) fn follows_or_is(&self, own: Uuid) -> bool {
         self.follows_you || self.cluster == own
     }
 
-    /// Whether it takes pushes for the repositories beside the site with this id.
+    /// Whether the described site takes pushes for the repositories, independently of the asking cluster `own`.
     pub(super) fn takes_pushes(&self, own: Uuid) -> bool {
-        !self.is_circle(own)
+        !self.follows_or_is(own)
             && self.claims().iter().all(|claim| matches!(claim.role, ClaimedRole::Leads | ClaimedRole::Joins))
     }
 
+    /// The site's own `follow` documents for the repositories; empty by the rules of release 0.14.
     pub(super) fn claims(&self) -> &[Claim] {
         self.terms.as_ref().map_or(&[], |terms| &terms.claims)
     }
 
-    /// The latest lead that it knows.
+    /// The latest lead that the site knows.
     pub(super) fn lead(&self) -> Lead {
         self.terms.as_ref().map(SiteTerms::lead).unwrap_or_default()
     }
 
-    /// The paths of its upstreams among the repositories.
+    /// The paths of the site's upstreams among the repositories.
     pub(super) fn caches(&self) -> FollowScope {
         self.terms.as_ref().map(|terms| terms.caches.clone()).unwrap_or_default()
     }
 
-    /// The action that begins to follow it.
+    /// The action that makes this site follow the described one.
     pub(super) fn begin(&self, start: FollowStart) -> FollowAction {
         let known = self.terms.as_ref().map(|terms| terms.mark);
         FollowAction::Begin { source: self.cluster, lead: self.lead(), caches: self.caches(), known, start }
@@ -222,7 +227,8 @@ pub(crate) struct SourceChanges {
 }
 
 impl SourceChanges {
-    /// Whether nothing has happened after a position, except that the source has stored how far it has followed another site.
+    /// Whether nothing has happened after a position, except that the source has stored how far it has followed another
+    /// site.
     pub(super) fn is_only_bookkeeping(&self, after: SourcePosition) -> bool {
         let Some(terms) = &self.terms else { return false };
         let mut revisions = after.revision.saturating_add(1)..=self.position.revision;
@@ -296,7 +302,8 @@ pub(crate) struct SourceOrigin {
 }
 
 impl SourceOrigin {
-    /// The origin of a change that the cluster `site` has recorded like this.
+    /// The origin of a change in the history of the cluster `site`. A change that was itself copied keeps its first
+    /// origin.
     pub(super) fn new(site: Uuid, place: Place, actor: &str, time_ms: u64, provenance: Provenance) -> Self {
         let original = match provenance {
             Provenance::Copied(original) => original,
@@ -313,12 +320,12 @@ impl SourceOrigin {
         }
     }
 
-    /// What the follower records for its copy.
-    pub(super) fn copy(&self, deletion: Option<u64>) -> CopyOrigin {
+    /// The origin that the follower records for its copy. `deletion` is [`SourceEntry::deletion`].
+    pub(super) fn to_copy_origin(&self, deletion: Option<u64>) -> CopyOrigin {
         let original = OriginalChange { site: self.site, place: self.place, time_ms: self.time_ms };
         let provenance =
             if self.is_first_comparison { Provenance::FirstComparison } else { Provenance::Copied(original) };
-        // The source is trusted with its images, but not to fill rows here.
+        // The source is trusted with its images, but must not fill the rows here with long names.
         let actor = self.actor.chars().take(ACTOR_MAX).collect();
         CopyOrigin { actor: Some(actor), notes: ChangeNotes { provenance, deletion } }
     }
@@ -327,8 +334,33 @@ impl SourceOrigin {
 /// The longest name of an account that is copied with a change, in characters.
 const ACTOR_MAX: usize = 400;
 
-/// What an entry is about, in the order of an inventory: a repository, and a tag or else a digest.
-pub(crate) type EntryKey = (RepositoryName, Option<Tag>, Option<Digest>);
+/// Identifies the tag or manifest that an entry is about.
+///
+/// Keys sort in the order of an inventory: by repository, with its manifests before its tags. That depends on the order
+/// of the fields.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct EntryKey {
+    pub(super) repository: RepositoryName,
+    /// Only set in the key of a tag.
+    pub(super) tag: Option<Tag>,
+    /// Only set in the key of a manifest.
+    pub(super) digest: Option<Digest>,
+}
+
+impl EntryKey {
+    /// The key that sorts before all manifests and tags of a repository.
+    pub(super) fn start_of(repository: RepositoryName) -> Self {
+        Self { repository, tag: None, digest: None }
+    }
+
+    pub(crate) fn of_manifest(repository: RepositoryName, digest: Digest) -> Self {
+        Self { repository, tag: None, digest: Some(digest) }
+    }
+
+    pub(crate) fn of_tag(repository: RepositoryName, tag: Tag) -> Self {
+        Self { repository, tag: Some(tag), digest: None }
+    }
+}
 
 impl SourceEntry {
     /// The entry of a manifest that exists since a revision.
@@ -347,43 +379,55 @@ impl SourceEntry {
         }
     }
 
-    /// The key of the manifest that it is, or that it points at.
+    /// Whether the entry is the deletion of a manifest, and not of a tag.
+    pub(super) fn deletes_manifest(&self) -> bool {
+        self.is_deleted && self.tag.is_none()
+    }
+
+    /// The key of the entry's manifest. For a tag, that is the manifest that it points at.
     pub(super) fn manifest_key(&self) -> EntryKey {
-        (self.repository.clone(), None, Some(self.digest))
+        EntryKey::of_manifest(self.repository.clone(), self.digest)
     }
 
-    /// What the follower records for its copy; `None` if the source has not said where the change was made.
+    /// The origin that the follower records for its copy; `None` if the source has not said where the change was made.
     pub(super) fn origin(&self) -> Option<CopyOrigin> {
-        self.origin.as_ref().map(|origin| origin.copy(self.deletion))
+        self.origin.as_ref().map(|origin| origin.to_copy_origin(self.deletion))
     }
 
+    /// The key of the tag or manifest that the entry is about.
     pub(crate) fn key(&self) -> EntryKey {
-        (self.repository.clone(), self.tag.clone(), self.tag.is_none().then_some(self.digest))
-    }
-
-    /// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
-    pub(super) fn name(&self) -> String {
-        self.tag
-            .as_ref()
-            .map_or_else(|| format!("{}@{}", self.repository, self.digest), |tag| format!("{}:{tag}", self.repository))
-    }
-
-    /// The change that makes it so here.
-    pub(super) fn change(&self) -> Mirrored {
-        let push = self.push.clone().unwrap_or(TagPush { time_ms: 0, revision: self.revision, actor: String::new() });
         match &self.tag {
-            Some(tag) => Mirrored::Tag(tag.clone(), (!self.is_deleted).then_some((self.digest, push))),
+            Some(tag) => EntryKey::of_tag(self.repository.clone(), tag.clone()),
+            None => self.manifest_key(),
+        }
+    }
+
+    /// The name of the entry: `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+    pub(super) fn name(&self) -> String {
+        match &self.tag {
+            Some(tag) => format!("{}:{tag}", self.repository),
+            None => format!("{}@{}", self.repository, self.digest),
+        }
+    }
+
+    /// The entry in the form that the state machine applies.
+    pub(super) fn change(&self) -> Mirrored {
+        match &self.tag {
             None => Mirrored::Manifest(self.digest, !self.is_deleted),
+            Some(tag) if self.is_deleted => Mirrored::Tag(tag.clone(), None),
+            Some(tag) => {
+                let unknown_push = TagPush { time_ms: 0, revision: self.revision, actor: String::new() };
+                let push = self.push.clone().unwrap_or(unknown_push);
+                Mirrored::Tag(tag.clone(), Some((self.digest, push)))
+            }
         }
     }
 }
 
 /// A hash of [`SourceEntry::name`] that is the same on all nodes.
 pub(super) fn name_hash(name: &str) -> u64 {
-    Digest::of(Algorithm::Sha256, name.as_bytes())
-        .as_bytes()
-        .first_chunk()
-        .map_or(0, |first| u64::from_be_bytes(*first))
+    let digest = Digest::of(Algorithm::Sha256, name.as_bytes());
+    digest.as_bytes().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
 }
 
 /// A manifest, and the parts of it that the source has.
@@ -434,7 +478,7 @@ pub(crate) struct SourceDocuments {
     pub(crate) known: Option<HistoryMark>,
 }
 
-/// The most texts in one response.
+/// The maximum number of document texts in one response.
 pub(crate) const TEXTS_MAX: usize = 20;
 
 /// What has ended for some accounts.

@@ -1,4 +1,5 @@
-//! The tasks of a follower, and among them the one that reads the changes of the source into the backlog.
+//! Runs the tasks of a follower. Two of them are defined here: one reads the changes of the source into the backlog,
+//! and one stores the lag.
 
 use std::time::Duration;
 
@@ -17,18 +18,19 @@ use crate::registry::other_clusters::contacts::SourceContact;
 /// The pause between requests for changes while the source would answer at once.
 const LONG_PAUSE: Duration = Duration::from_secs(2);
 
-/// How often the lag is stored at most.
-const NOTE_EVERY: Duration = Duration::from_millis(500);
+/// The shortest time between two updates of the stored lag.
+const STORE_LAG_EVERY: Duration = Duration::from_millis(500);
 
-/// Nodes of release 0.14 only know of a contact from the state, so below level 8 it is stored this often, in milliseconds.
+/// How often the time of the last contact is stored below level 8, in milliseconds. Nodes of release 0.14 only learn of
+/// a contact from the state.
 const CONTACT_EVERY_MS: u64 = 9000;
 
 impl Follower {
-    /// Works until the role changes.
+    /// Runs all tasks of the follower until one of them ends, or the role changes.
     pub(super) async fn follow(self) -> Result<(), FollowError> {
         let result = tokio::select! {
             result = self.copy() => result,
-            result = self.keep_noting() => result,
+            result = self.keep_storing_lag() => result,
             error = self.site.keep_sweeping(&self.record) => Err(error),
             never = self.site.keep_reporting(&self.link) => match never {},
         };
@@ -39,6 +41,7 @@ impl Follower {
                 FollowAction::Stop(reason)
             }
             Err(FollowError::Gap) => {
+                // Without a position, the record is no longer exact, so the next run begins with a comparison.
                 let base = self.site.reread(&self.record)?.advanced;
                 FollowAction::Repeat { base, changes: Vec::new(), position: None, known: self.link.known() }
             }
@@ -47,13 +50,21 @@ impl Follower {
         self.act(action).await.map(drop)
     }
 
+    /// Checks the source, and then reads and applies its changes side by side.
+    ///
+    /// If the source has never answered before, this only records who it is. The worker then starts again.
     async fn copy(&self) -> Result<(), FollowError> {
         let source = self.retry(FollowerTask::Reading, || self.link.site(self.record.position)).await?;
         if self.record.source.is_none() {
-            let is_circle = source.is_circle(self.link.own);
-            let action = if is_circle { FollowAction::KeepLeading } else { FollowAction::Bind(source.cluster) };
+            let action = if source.follows_or_is(self.link.own) {
+                FollowAction::KeepLeading
+            } else {
+                FollowAction::Bind(source.cluster)
+            };
             return self.act(action).await.map(drop);
         }
+
+        // A comparison begins at the current position of the source.
         let start = match self.record.position {
             Some(position) if self.record.is_exact => position,
             _ => source.position,
@@ -61,47 +72,58 @@ impl Follower {
         futures::try_join!(self.keep_reading(start), Advance::run(self, &source)).map(drop)
     }
 
-    /// Reads the changes ahead of their images, so that blocks do not wait and the lag is known.
+    /// Reads the changes after a position into the backlog. This runs ahead of the images, so blocks do not wait for
+    /// them and the lag is known.
     async fn keep_reading(&self, mut position: SourcePosition) -> Result<(), FollowError> {
-        let mut checked = if self.record.is_exact { self.record.advanced.max(self.record.since) } else { u64::MAX };
+        // The revision here up to which removed upstreams are accounted for. A comparison accounts for all so far.
+        let mut caches_checked_at =
+            if self.record.is_exact { self.record.advanced.max(self.record.since) } else { u64::MAX };
         let mut may_wait = false;
         loop {
-            let changes = self.retry(FollowerTask::Reading, || self.read(position, may_wait)).await?;
+            let changes = self.retry(FollowerTask::Reading, || self.read_changes(position, may_wait)).await?;
             may_wait = true;
-            // From level 8 on, the record changes with the caches.
+
+            // From level 8 on, a change of the caches changes the record, which restarts the worker.
             if !self.record.knows_caches() {
                 let here = self.here.clone();
-                let since = std::mem::replace(&mut checked, self.site.consensus.applied_index());
+                let since = caches_checked_at;
+                caches_checked_at = self.site.consensus.applied_index();
                 if blocking(move || here.has_lost_cache(since)).await?? {
                     return Err(FollowError::Gap);
                 }
             }
             if changes.terms.as_ref().is_some_and(|terms| terms.has_stopped(&self.record.scope)) {
-                self.show(FollowerTask::Reading, Some(&FollowError::Denied(SOURCE_HAS_STOPPED.to_owned())));
+                self.set_error(FollowerTask::Reading, Some(&FollowError::Denied(SOURCE_HAS_STOPPED.to_owned())));
             }
+
             let is_account_circle =
                 self.here.has_accounts && changes.terms.as_ref().is_some_and(|terms| terms.copies_your_accounts);
             let now_ms = self.site.consensus.now_ms();
             let clock_ahead_ms = (changes.now_ms as i64).saturating_sub(now_ms as i64);
             let hands_over = changes.hands_over;
-            self.backlog.lock().source_caches =
-                changes.terms.as_ref().map(|terms| terms.caches.clone()).unwrap_or_default();
+            let source_caches = changes.terms.as_ref().map(|terms| terms.caches.clone()).unwrap_or_default();
+            self.backlog.lock().source_caches = source_caches;
+
+            // A full backlog drops the changes. The position stays, so they are read again.
             let is_full = self.backlog.lock().is_full();
             if !is_full {
-                let after = std::mem::replace(&mut position, changes.position);
+                let after = position;
+                position = changes.position;
                 self.backlog.lock().add(after, changes, now_ms);
                 self.queued.notify_one();
             }
-            self.note_contact(now_ms, clock_ahead_ms, is_account_circle).await;
-            // The source would answer at once.
+            self.record_contact(now_ms, clock_ahead_ms, is_account_circle).await;
+
+            // In these cases the source would answer the next request at once, and this loop would spin.
             if is_full || hands_over {
                 sleep(LONG_PAUSE).await;
             }
         }
     }
 
-    async fn note_contact(&self, now_ms: u64, clock_ahead_ms: i64, is_account_circle: bool) {
-        let unreadable = self.documents.lock().await.0.unreadable();
+    /// Records in memory that the source has just answered, so that every node can show it without a log entry.
+    async fn record_contact(&self, now_ms: u64, clock_ahead_ms: i64, is_account_circle: bool) {
+        let unreadable = self.documents.lock().await.copier.unreadable();
         let mut backlog = self.backlog.lock();
         backlog.contact_ms = Some(now_ms);
         let contact = SourceContact {
@@ -115,19 +137,25 @@ impl Follower {
     }
 
     /// Stores the lag, so that every node can show it.
-    async fn keep_noting(&self) -> Result<(), FollowError> {
+    async fn keep_storing_lag(&self) -> Result<(), FollowError> {
         let registry = &self.here.registry;
         let name = &self.record.name;
         loop {
-            sleep(NOTE_EVERY).await;
+            sleep(STORE_LAG_EVERY).await;
             let stored = registry.follow_lag(name)?;
             let BacklogSummary { lag, coming, missing } = self.backlog.lock().summary(&stored);
-            let known = registry.follow_coming(name)?;
-            let coming = coming.filter(|coming| *coming != known);
-            let is_same = FollowLag { contact_ms: stored.contact_ms, ..lag.clone() } == stored;
-            let is_due = !self.site.is_upgraded() && lag.contact_ms.abs_diff(stored.contact_ms) >= CONTACT_EVERY_MS;
-            if coming.is_some() || !is_same || is_due {
-                let missing = missing.map_or_else(|| registry.follow_missing(name), Ok)?;
+            let stored_coming = registry.follow_coming(name)?;
+            let coming = coming.filter(|coming| *coming != stored_coming);
+
+            // The time of the last contact alone is not worth a log entry, except below level 8.
+            let has_lag_changed = FollowLag { contact_ms: stored.contact_ms, ..lag.clone() } != stored;
+            let is_contact_due =
+                !self.site.is_upgraded() && lag.contact_ms.abs_diff(stored.contact_ms) >= CONTACT_EVERY_MS;
+            if coming.is_some() || has_lag_changed || is_contact_due {
+                let missing = match missing {
+                    Some(missing) => missing,
+                    None => registry.follow_missing(name)?,
+                };
                 self.act(FollowAction::Progress { lag, coming, missing }).await?;
             }
         }

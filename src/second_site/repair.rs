@@ -15,28 +15,30 @@ use crate::blobs::StagingWriter;
 use crate::process::blocking::blocking;
 use crate::registry::maintenance::Rate;
 
-/// How often a node looks for such blobs, and the pause before it asks for the same one again.
+/// How often a node looks for lost blobs.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-const PAUSE: Duration = Duration::from_secs(10);
+
+/// The pause before a node asks again for a blob that it could not fetch.
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 /// How many blobs are asked for in one round.
-const AT_A_TIME: usize = 20;
+const BLOBS_PER_ROUND: usize = 20;
 
 /// How many repositories are read at a time.
 const PAGE: usize = 1000;
 
-/// The most repositories that are named when the other site is asked for one blob.
+/// The maximum number of repositories through which the other site is asked for one blob.
 const HOLDERS_MAX: usize = 3;
 
 impl SecondSites {
-    /// Runs on every node, until it is told to stop.
+    /// Keeps fetching lost blobs from other sites. Runs on every node, until its task is stopped.
     pub(super) async fn keep_repairing(self, task: Task) {
         let mut failed = HashMap::<Digest, Instant>::new();
         loop {
             task.succeeded();
             sleep(LOOK_EVERY).await;
-            failed.retain(|_, at| at.elapsed() < PAUSE);
-            for (digest, size) in self.blobs.tally().lost(AT_A_TIME, |digest| failed.contains_key(digest)) {
+            failed.retain(|_, at| at.elapsed() < PAUSE_AFTER_FAILURE);
+            for (digest, size) in self.blobs.tally().lost(BLOBS_PER_ROUND, |digest| failed.contains_key(digest)) {
                 if let Err(error) = self.repair(digest, size).await {
                     tracing::debug!(%digest, %error, "cannot fetch a lost blob from another site");
                     failed.insert(digest, Instant::now());
@@ -45,6 +47,8 @@ impl SecondSites {
         }
     }
 
+    /// Tries the other site of each `follow` document until one of them delivers the blob. Otherwise returns the last
+    /// error.
     async fn repair(&self, digest: Digest, size: u64) -> Result<(), FollowError> {
         let this = self.clone();
         let mut result = Err(FollowError::Temporary("no other site has its repositories".to_owned()));
@@ -64,6 +68,7 @@ impl SecondSites {
         result
     }
 
+    /// Downloads a blob, or a manifest that is stored as a file, onto this node's disk.
     async fn fetch_lost(
         &self,
         link: &SiteLink,
@@ -74,6 +79,7 @@ impl SecondSites {
         let is_blob = self.consensus.registry().link(repository, &digest)?.is_some();
         let mut response: Response =
             if is_blob { link.blob(repository, &digest, 0).await? } else { link.manifest(repository, &digest).await? };
+
         let disk = self.blobs.disk().clone();
         let staging = blocking(move || disk.require_within_limit(size).and_then(|()| disk.stage())).await??;
         let mut writer = StagingWriter::new(staging);
@@ -92,7 +98,7 @@ impl SecondSites {
     }
 }
 
-/// Some of the wanted repositories that hold a digest. Does blocking I/O.
+/// Up to [`HOLDERS_MAX`] of the wanted repositories that hold a digest. Does blocking I/O.
 fn holders(
     registry: &Registry,
     is_wanted: impl Fn(&RepositoryName) -> bool,

@@ -17,13 +17,14 @@ use crate::http::route::Route;
 
 /// A request that reads from a followed repository.
 pub(crate) struct FollowedRead {
-    /// From before the lookup, so that an image that arrives in between still counts as on its way.
+    /// The record from before the lookup, so that an image that arrives in the meantime still counts as on its way.
     record: FollowRecord,
-    /// The name of the image, if it asks for one.
+    /// The name of the image, if the request asks for one.
     image: Option<String>,
 }
 
 impl SecondSites {
+    /// The record of the `follow` document that makes a repository read-only, if any.
     fn record_of(&self, repository: &RepositoryName) -> Result<Option<FollowRecord>, StorageError> {
         let registry = self.consensus.registry();
         let Some(record) = registry.follows()?.into_iter().find(|record| record.is_read_only(repository)) else {
@@ -35,20 +36,24 @@ impl SecondSites {
         Ok(is_followed.then_some(record))
     }
 
-    /// Refuses a change before its blobs are sent. Apply decides in any case.
+    /// Refuses a change to a followed repository early, before its blobs are sent. Apply has the last word in any case.
     ///
     /// # Errors
     /// 403 if the repository follows another site, 503 during a hand-over.
     pub(crate) fn check_change(&self, repository: &RepositoryName) -> Result<(), HttpError> {
-        self.record_of(repository)?
-            .and_then(|record| record.refusal(repository))
-            .map_or(Ok(()), |refusal| Err(refusal.into()))
+        let Some(record) = self.record_of(repository)? else { return Ok(()) };
+        match record.refusal(repository) {
+            Some(refusal) => Err(refusal.into()),
+            None => Ok(()),
+        }
     }
 
-    /// Erases what the source has deleted from a followed repository. Returns the revision; `None` if it is not followed.
+    /// Erases what the source has deleted from a followed repository. Returns the revision, or `None` if the repository
+    /// is not followed.
     ///
     /// # Errors
-    /// 403 if the source has deleted nothing there, a block keeps it, or the `account` may be a copy; 503 without a quorum.
+    /// 403 if the source has deleted nothing there, if a block keeps the images, or if the `account` may be a copy; 503
+    /// without a quorum.
     pub(crate) async fn erase_history(
         &self,
         repository: &RepositoryName,
@@ -56,6 +61,7 @@ impl SecondSites {
     ) -> Result<Option<u64>, HttpError> {
         self.consensus.read_barrier().await?;
         let Some(record) = self.record_of(repository)?.filter(FollowRecord::knows_caches) else { return Ok(None) };
+
         let this = self.clone();
         let copies = blocking_http(move || this.copies()).await?;
         // After a restore or a switch, it is not known which accounts are copies until the source has listed them.
@@ -69,6 +75,7 @@ impl SecondSites {
             );
             return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
         }
+
         loop {
             let command = self.command(&record.name, record.since, FollowAction::Erase(repository.clone()));
             let answer = self.consensus.propose(Uuid::new_v4(), command).await?;
@@ -78,7 +85,8 @@ impl SecondSites {
         }
     }
 
-    /// Checks a request of the Distribution API. Returns what [`SecondSites::explain`] needs if it reads from a followed repository.
+    /// Checks a request of the Distribution API. If it reads from a followed repository, returns what
+    /// [`SecondSites::explain`] needs.
     pub(crate) fn check_request(&self, route: &Route, method: &Method) -> Result<Option<Box<FollowedRead>>, HttpError> {
         let Some(repository) = route.repository() else { return Ok(None) };
         if !method.is_safe() {
@@ -89,8 +97,9 @@ impl SecondSites {
         };
         let image = match route {
             Route::Manifest(_, reference) => match reference.parse::<Tag>() {
-                // Clients probe for these, and give up on anything but 404.
-                Ok(tag) => tag.companion_of().is_none().then(|| format!("{repository}:{tag}")),
+                // Clients probe for the tags of signatures, and give up on any error but 404.
+                Ok(tag) if tag.companion_of().is_some() => None,
+                Ok(tag) => Some(format!("{repository}:{tag}")),
                 Err(_) => Some(format!("{repository}@{reference}")),
             },
             _ => None,
@@ -102,12 +111,17 @@ impl SecondSites {
     pub(crate) fn explain(&self, read: &FollowedRead, error: HttpError) -> HttpError {
         let FollowedRead { record, image } = read;
         let is_missing = error.status_code() == StatusCode::NOT_FOUND;
-        let Some(status) = self.status(record).ok().filter(|status| is_missing && status.is_behind) else {
+        let Ok(status) = self.status(record) else { return error };
+        if !is_missing || !status.is_behind {
             return error;
-        };
-        if let Some(image) = image.as_ref().filter(|_| record.role == FollowRole::Following) {
+        }
+
+        if record.role == FollowRole::Following
+            && let Some(image) = image
+        {
             let coming = self.consensus.registry().follow_coming(&record.name).unwrap_or_default();
             let wanted = name_hash(image);
+            // The stored list may still name images that have arrived, so only later revisions count.
             if coming.iter().any(|(hash, revision)| *hash == wanted && Some(*revision) > status.revision) {
                 return HttpError::unavailable(format!("{image} is on its way from another site; try again"));
             }

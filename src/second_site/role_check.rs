@@ -1,4 +1,5 @@
-//! The work for a document that does not follow: it asks the other site who leads, and takes its blocks and ended secrets.
+//! The work for a document while this site does not follow: it asks the other site who leads, and copies that site's
+//! blocks and ended secrets.
 
 use std::time::Duration;
 
@@ -16,40 +17,43 @@ use super::offer::Offer;
 use super::protocol::{ClaimedRole, SiteInfo};
 use super::roles::{OwnRoles, RoleChange};
 
-/// The pause between two questions, and the same during a hand-over.
+/// The pause between two requests to the other site.
 const ASK_EVERY: Duration = Duration::from_secs(2);
+
+/// The pause between two requests during a hand-over, while pushes are paused.
 const ASK_EVERY_HANDING_OVER: Duration = Duration::from_millis(200);
 
-/// The error of a site that leads beside another one.
+/// The error of a leading site when the other site takes pushes too.
 pub(super) const BOTH_LEAD: &str = "the other site does not follow this one, so both may take pushes";
 
-/// The error of a hand-over that can never end. It does not go to the new site, because the former one may have accepted it.
+/// The error of a hand-over that can never end, because another cluster answers at the successor's address. The
+/// hand-over does not pass to that cluster, because the original successor may have accepted it.
 const SUCCESSOR_REPLACED: &str = "the site that was to take over has been restored or replaced, so the hand-over cannot end: run \
                                   `flotilla follow take-over` at the site that is to lead";
 
-/// One `follow` document in any role but that of a follower, on the leader.
-pub(super) struct SiteWatch {
+/// The work for one `follow` document in any role other than following. It runs on the Raft leader.
+pub(super) struct RoleCheck {
     site: SecondSites,
-    /// Its state when this began.
+    /// The record as it was when this work began. It is not updated.
     record: FollowRecord,
     link: SiteLink,
     here: Offer,
-    /// The last answer of the other site; `None` if the last question has failed.
+    /// The last answer of the other site; `None` if the last request has failed.
     answers: watch::Sender<Option<SiteInfo>>,
 }
 
-impl SiteWatch {
+impl RoleCheck {
     pub(super) fn new(site: SecondSites, record: FollowRecord, link: SiteLink) -> Self {
         let here = site.offer(&link.follow);
         Self { site, record, link, here, answers: watch::Sender::new(None) }
     }
 
-    /// Works until the role changes.
+    /// Runs all tasks until one of them calls for a new role, and proposes that role.
     pub(super) async fn run(self) -> Result<(), FollowError> {
         let action = tokio::select! {
             action = self.keep_asking() => action?,
             action = self.join() => action?,
-            never = self.keep_taking_restrictions() => match never {},
+            never = self.keep_copying_restrictions() => match never {},
             error = self.site.keep_sweeping(&self.record) => return Err(error),
             never = self.site.keep_reporting(&self.link), if self.serves_copies() => match never {},
         };
@@ -61,26 +65,29 @@ impl SiteWatch {
         matches!(self.record.role, FollowRole::Stopped(_) | FollowRole::Superseded { .. })
     }
 
-    /// Returns the action that an answer calls for.
+    /// Polls the other site until an answer calls for a new role, and returns the action for that role.
     async fn keep_asking(&self) -> Result<FollowAction, FollowError> {
         loop {
             if self.serves_copies() {
-                self.link.tell_status(&self.site.status(&self.record)?);
+                self.link.set_status(&self.site.status(&self.record)?);
             }
             let answer = self.link.site(None).await;
             if let Ok(other) = &answer {
-                if let Some(action) = self.action(other)? {
+                if let Some(action) = self.action_for(other)? {
                     return Ok(action);
                 }
                 self.site.learn(&self.record, other.terms.as_ref()).await?;
             }
-            self.show(&answer).await?;
+            self.store_error(&answer).await?;
             self.answers.send_replace(answer.ok());
-            sleep(if self.record.role == FollowRole::HandingOver { ASK_EVERY_HANDING_OVER } else { ASK_EVERY }).await;
+
+            let pause = if self.record.role == FollowRole::HandingOver { ASK_EVERY_HANDING_OVER } else { ASK_EVERY };
+            sleep(pause).await;
         }
     }
 
-    fn action(&self, other: &SiteInfo) -> Result<Option<FollowAction>, FollowError> {
+    /// The action that an answer of the other site calls for, if any.
+    fn action_for(&self, other: &SiteInfo) -> Result<Option<FollowAction>, FollowError> {
         let records = self.here.registry.follows()?;
         let change = OwnRoles { cluster: self.link.own, records: &records }.change(&self.record, other);
         Ok(match change {
@@ -94,30 +101,32 @@ impl SiteWatch {
             Some(RoleChange::Succeeded(position)) => {
                 // The successor may lack an account that was changed here in the meantime.
                 let may_differ = other.terms.is_some() && self.here.accounts_revision()? > self.record.since;
-                Some(other.begin(if may_differ { FollowStart::Comparing } else { FollowStart::At(position) }))
+                let start = if may_differ { FollowStart::Comparing } else { FollowStart::At(position) };
+                Some(other.begin(start))
             }
         })
     }
 
-    /// Stores what operators have to know about an answer.
-    async fn show(&self, answer: &Result<SiteInfo, FollowError>) -> Result<(), FollowError> {
-        let (error, is_denied) = match (&self.record.role, answer) {
-            (FollowRole::Leading, Ok(other)) if other.takes_pushes(self.link.own) => {
-                (Some(BOTH_LEAD.to_owned()), false)
-            }
-            (FollowRole::Joining(None), Ok(other)) => {
-                let obstacle = obstacle_to_joining(other).map(str::to_owned);
-                let waits_for_person = obstacle.is_some();
-                (obstacle, waits_for_person)
-            }
-            (FollowRole::Joining(None), Err(error)) => (Some(error.shown()), matches!(error, FollowError::Denied(_))),
-            (FollowRole::Leading, Err(error @ FollowError::Denied(_))) => (Some(error.shown()), false),
+    /// Stores or clears the error that operators see, according to the last answer of the other site.
+    async fn store_error(&self, answer: &Result<SiteInfo, FollowError>) -> Result<(), FollowError> {
+        let error = match (&self.record.role, answer) {
+            (FollowRole::Leading, Ok(other)) if other.takes_pushes(self.link.own) => Some(BOTH_LEAD.to_owned()),
+            (FollowRole::Leading, Err(error @ FollowError::Denied(_))) => Some(error.shown()),
+            (FollowRole::Leading, _) => None,
+            (FollowRole::Joining(None), Ok(other)) => obstacle_to_joining(other).map(str::to_owned),
+            (FollowRole::Joining(None), Err(error)) => Some(error.shown()),
             (FollowRole::HandingOver, Ok(other)) if self.record.source != Some(other.cluster) => {
-                (Some(SUCCESSOR_REPLACED.to_owned()), false)
+                Some(SUCCESSOR_REPLACED.to_owned())
             }
-            (FollowRole::Leading, _) | (FollowRole::HandingOver, Ok(_)) => (None, false),
+            (FollowRole::HandingOver, Ok(_)) => None,
             _ => return Ok(()),
         };
+        let needs_person = match answer {
+            Ok(_) => error.is_some(),
+            Err(error) => matches!(error, FollowError::Denied(_)),
+        };
+        let is_denied = needs_person && self.record.role == FollowRole::Joining(None);
+
         let stored = self.here.registry.follow_lag(&self.record.name)?;
         let lag = FollowLag { error, is_denied, ..stored.clone() };
         if lag != stored {
@@ -126,7 +135,8 @@ impl SiteWatch {
         Ok(())
     }
 
-    /// Compares the sites while this one still takes pushes. In other roles, it never returns.
+    /// Compares the sites while this one still takes pushes. Returns the action that begins to follow, or that asks a
+    /// person. Unless the site is joining, this never returns.
     async fn join(&self) -> Result<FollowAction, FollowError> {
         if self.record.role != FollowRole::Joining(None) {
             return std::future::pending().await;
@@ -141,27 +151,30 @@ impl SiteWatch {
             }
             match first_loss(&self.link, &self.here, &other).await {
                 Ok(Some(question)) => return Ok(FollowAction::Stop(question)),
-                // The comparison may have taken long.
-                Ok(None) => match self.link.site(None).await {
-                    Ok(now) if !now.follows_you && obstacle_to_joining(&now).is_none() => {
+                Ok(None) => {
+                    // The comparison may have taken a long time, so the other site is asked again.
+                    if let Ok(now) = self.link.site(None).await
+                        && !now.follows_you
+                        && obstacle_to_joining(&now).is_none()
+                    {
                         return Ok(now.begin(FollowStart::Comparing));
                     }
-                    _ => {}
-                },
+                }
                 Err(error) => tracing::warn!(follow = self.link.follow.name, %error, "cannot compare the sites yet"),
             }
         }
     }
 
-    async fn keep_taking_restrictions(&self) -> std::convert::Infallible {
+    /// Copies the new blocks and ended secrets of the other site after each of its answers.
+    async fn keep_copying_restrictions(&self) -> std::convert::Infallible {
         let mut answers = self.answers.subscribe();
         let mut copier = DocumentCopier::default();
         loop {
             let _ = answers.changed().await;
             let other = answers.borrow_and_update().clone().filter(|other| other.cluster != self.link.own);
             let Some(terms) = other.and_then(|other| other.terms) else { continue };
-            let taken = copier.take(&self.site, &self.record, &self.link, terms.documents, Selection::Restrictions);
-            if let Err(error) = taken.await {
+            let copied = copier.copy(&self.site, &self.record, &self.link, terms.documents, Selection::Restrictions);
+            if let Err(error) = copied.await {
                 let follow = &self.link.follow.name;
                 tracing::warn!(follow, %error, "cannot take the blocks and ended secrets of the other site yet");
             }
@@ -169,7 +182,7 @@ impl SiteWatch {
     }
 }
 
-/// Why a site that takes pushes must not begin to follow this one by itself.
+/// Why this site, which still takes pushes, must not begin to follow `other` without a person; `None` if it may.
 fn obstacle_to_joining(other: &SiteInfo) -> Option<&'static str> {
     other.claims().iter().find_map(|claim| match claim.role {
         ClaimedRole::Leads | ClaimedRole::Follows => None,

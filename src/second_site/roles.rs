@@ -1,4 +1,5 @@
-//! What the answer of the other site means for the role of a document that does not follow (docs/adr/0030). Nothing here does I/O.
+//! Decides what an answer of the other site means for the role of a document while this site does not follow
+//! (docs/adr/0030). Nothing here does I/O.
 
 use flotilla_raft::second_site::{FollowRecord, FollowRole, FollowScope, Lead, SourcePosition};
 use uuid::Uuid;
@@ -8,9 +9,9 @@ use super::protocol::{Claim, ClaimedRole, SiteInfo};
 /// What a site has to do.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RoleChange {
-    /// Go on taking pushes for good, because the other site follows this one.
+    /// Keep taking pushes permanently, because the other site follows this one.
     KeepLeading,
-    /// Take no more pushes for these repositories.
+    /// Stop taking pushes for these repositories, and give way to this lead.
     Yield(FollowScope, Lead),
     /// Follow the site that has accepted the hand-over, from this position.
     Succeeded(SourcePosition),
@@ -18,9 +19,9 @@ pub(super) enum RoleChange {
 
 /// This site, as far as roles depend on it.
 pub(super) struct OwnRoles<'a> {
-    /// The id of its cluster.
+    /// The id of this site's cluster.
     pub(super) cluster: Uuid,
-    /// The records of all its documents.
+    /// The records of all of this site's `follow` documents.
     pub(super) records: &'a [FollowRecord],
 }
 
@@ -31,10 +32,10 @@ impl OwnRoles<'_> {
         related.map(|record| record.standing.lead.clone()).reduce(Lead::later).unwrap_or_default()
     }
 
-    /// What a document has to do about an answer; `None` if nothing.
+    /// The change of role that an answer of the other site calls for, if any.
     pub(super) fn change(&self, record: &FollowRecord, other: &SiteInfo) -> Option<RoleChange> {
         match &record.role {
-            FollowRole::Joining(_) if other.is_circle(self.cluster) => Some(RoleChange::KeepLeading),
+            FollowRole::Joining(_) if other.follows_or_is(self.cluster) => Some(RoleChange::KeepLeading),
             _ if other.cluster == self.cluster => None,
             FollowRole::HandingOver => self.succession(record, other).or_else(|| self.yielding(record, other)),
             FollowRole::Leading | FollowRole::Joining(_) | FollowRole::Superseded { .. } => {
@@ -44,12 +45,14 @@ impl OwnRoles<'_> {
         }
     }
 
+    /// Ends a hand-over if the other site has begun to lead, and had all changes of this site by then.
     fn succession(&self, record: &FollowRecord, other: &SiteInfo) -> Option<RoleChange> {
         let has_everything = other.has_same_repositories && other.reached >= Some(record.since);
         let is_later = other.terms.is_none() || other.lead().is_after(&self.lead(&record.scope));
         if has_everything && is_later { other.took_over_at.map(RoleChange::Succeeded) } else { None }
     }
 
+    /// Gives way for the repositories for which the other site has a later lead; `None` if that changes nothing.
     fn yielding(&self, record: &FollowRecord, other: &SiteInfo) -> Option<RoleChange> {
         let (mut lost, mut latest) = match &record.role {
             FollowRole::Superseded { scope, by } => (scope.clone(), Some(by.clone())),
@@ -57,29 +60,40 @@ impl OwnRoles<'_> {
         };
         for claim in other.claims().iter().filter(|claim| self.gives_way(record, claim, other.cluster)) {
             lost = lost.union(&record.scope.intersection(&claim.scope));
-            latest = latest.into_iter().chain([claim.lead.clone()]).reduce(Lead::later);
+            latest = match latest {
+                Some(latest) => Some(latest.later(claim.lead.clone())),
+                None => Some(claim.lead.clone()),
+            };
         }
         let by = latest?;
         let is_known = record.role == FollowRole::Superseded { scope: lost.clone(), by: by.clone() };
         if is_known { None } else { Some(RoleChange::Yield(lost, by)) }
     }
 
+    /// Whether a record has to give way to a claim of the cluster `other`.
     fn gives_way(&self, record: &FollowRecord, claim: &Claim, other: Uuid) -> bool {
+        if !record.scope.overlaps(&claim.scope) {
+            return false;
+        }
         let own = self.lead(&record.scope.intersection(&claim.scope));
+        let is_claim_later = claim.lead.is_after(&own);
+        let is_tie = !is_claim_later && !own.is_after(&claim.lead);
+
         match record.role {
-            _ if !record.scope.overlaps(&claim.scope) => false,
             // The switches between other sites do not concern a site that has never followed.
             FollowRole::Joining(_) => {
-                // If it had given way before its document was deleted, it knows that lead.
-                let is_known = claim.lead == own && own.site == other && own.is_after(&Lead::default());
-                claim.is_about_you && (claim.lead.is_after(&own) || is_known)
+                // If this site gave way before its document was deleted, it has inherited the other site's lead.
+                let has_given_way = claim.lead == own && own.site == other && own.is_after(&Lead::default());
+                claim.is_about_you && (is_claim_later || has_given_way)
             }
-            FollowRole::Leading if claim.role == ClaimedRole::Leads && !own.is_after(&claim.lead) => {
-                // With equal leads, one site was usually restored from a backup of the other.
-                claim.lead.is_after(&own)
-                    || (claim.lead.site == other, other) > (own.site == self.cluster, self.cluster)
+            // With equal leads, one site was usually restored from a backup of the other. The cluster at which the lead
+            // began wins, and otherwise the larger cluster id.
+            FollowRole::Leading if claim.role == ClaimedRole::Leads && is_tie => {
+                let is_other_original = claim.lead.site == other;
+                let is_this_original = own.site == self.cluster;
+                (is_other_original, other) > (is_this_original, self.cluster)
             }
-            _ => claim.lead.is_after(&own),
+            _ => is_claim_later,
         }
     }
 }

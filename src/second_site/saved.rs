@@ -12,7 +12,7 @@ use super::SecondSites;
 use crate::documents::follow::scope;
 use crate::http::error::{Code, HttpError};
 
-/// The most clusters that a role names.
+/// The maximum number of Kubernetes clusters that a role lists.
 pub(super) const CLUSTERS_MAX: usize = 1000;
 
 /// The roles of all `follow` documents.
@@ -49,7 +49,7 @@ pub(crate) enum BackedUpRole {
 }
 
 impl SiteRole {
-    /// `None` if a new document would get the same role.
+    /// The role of a record, for a backup; `None` if a new document would get the same role anyway.
     fn of(record: FollowRecord) -> Option<Self> {
         let role = match record.role {
             FollowRole::Leading => BackedUpRole::Leading,
@@ -58,6 +58,7 @@ impl SiteRole {
             FollowRole::Joining(_) | FollowRole::Released => return None,
         };
         let mut lead = record.lead();
+        // At level 7, a take-over does not store a lead.
         if !record.knows_caches() && record.has_taken_over() {
             lead = Lead { is_take_over: true, time_ms: record.since_ms, ..lead };
         }
@@ -72,6 +73,7 @@ impl SiteRole {
         })
     }
 
+    /// Checks a role from a backup, and converts it for the state machine. The error says which field is invalid.
     fn saved(self) -> Result<(DocumentName, SavedRole), String> {
         let name = DocumentName::new(DocumentKind::Follow, &self.name).map_err(|invalid| format!("name: {invalid}"))?;
         let scope: FollowScope = scope(&self.repositories).map_err(|reason| format!("repositories: {reason}"))?;
@@ -90,15 +92,16 @@ impl SiteRole {
 }
 
 impl SecondSites {
-    /// The roles, for a backup. Does blocking I/O.
+    /// The roles of all `follow` documents, for a backup. Does blocking I/O.
     pub(crate) fn roles(&self) -> Result<SiteRoles, StorageError> {
-        Ok(SiteRoles { roles: self.consensus.registry().follows()?.into_iter().filter_map(SiteRole::of).collect() })
+        let records = self.consensus.registry().follows()?;
+        Ok(SiteRoles { roles: records.into_iter().filter_map(SiteRole::of).collect() })
     }
 
     /// Takes the roles of a backup, unless this site knows of later ones.
     ///
     /// # Errors
-    /// 400 if one is invalid, 409 before the upgrade is complete, 503 without a quorum.
+    /// 400 if a role is invalid, 409 before the upgrade is complete, 503 without a quorum.
     pub(crate) async fn restore_roles(&self, SiteRoles { roles }: SiteRoles) -> Result<(), HttpError> {
         let roles = roles.into_iter().map(SiteRole::saved).collect::<Result<Vec<_>, _>>();
         let roles = roles.map_err(|reason| HttpError::bad_request(Code::Unsupported, reason))?;

@@ -1,4 +1,4 @@
-//! Where a follower is. Every node shows the same, from the state and from what the supervisor says.
+//! The status of `follow` documents. Every node shows the same, from the state and from what the supervisor reports.
 
 use std::fmt;
 use std::time::Duration;
@@ -85,10 +85,13 @@ pub(crate) struct SiteSwitch {
 }
 
 impl SiteSwitch {
-    /// `None` for the first lead, which no switch began.
+    /// The switch that began a lead; `None` for the first lead, which no switch began.
     pub(super) fn of(lead: &Lead, is_here: bool) -> Option<Self> {
         let Lead { number, is_take_over, time_ms, by, .. } = lead.clone();
-        lead.is_after(&Lead::default()).then(|| Self { number, is_take_over, is_here, by, time: rfc3339(time_ms) })
+        if !lead.is_after(&Lead::default()) {
+            return None;
+        }
+        Some(Self { number, is_take_over, is_here, by, time: rfc3339(time_ms) })
     }
 }
 
@@ -103,43 +106,28 @@ impl fmt::Display for SiteSwitch {
 }
 
 impl FollowStatus {
-    /// `reached` is a revision of the source that the tags are known to equal, besides the stored one.
+    /// Works out the status from a record and its stored lag. `reached` is a revision of the source that the tags are
+    /// known to equal, but that is only kept in memory.
     fn new(record: &FollowRecord, lag: &FollowLag, missing: MissingTags, reached: Option<u64>, now_ms: u64) -> Self {
         let stored = record.position.map(|position| position.revision);
         let reached = stored.map(|stored| stored.max(reached.unwrap_or(0)));
         let is_waiting = !record.is_exact || Some(lag.waiting_until) > stored;
-        let contact_ms = if lag.contact_ms > 0 { lag.contact_ms } else { record.since_ms };
-        let is_heard = lag.error.is_none() && now_ms < contact_ms + SILENT_AFTER.as_millis() as u64;
-        let behind_ms = match record.role {
-            FollowRole::Leading | FollowRole::Released => None,
-            FollowRole::HandingOver | FollowRole::Joining(_) | FollowRole::Superseded { .. } => Some(record.since_ms),
-            _ if !record.is_exact => Some(if record.reached_ms > 0 { record.reached_ms } else { record.since_ms }),
-            _ if is_waiting => Some(lag.waiting_since_ms),
-            FollowRole::Following if is_heard => None,
-            FollowRole::Following | FollowRole::Stopped(_) => Some(contact_ms),
-        };
-        let complete_ms = match stored {
-            None => None,
-            Some(_) if !record.may_delete => None,
-            Some(_) if !record.is_exact => Some(record.reached_ms),
-            Some(_) if is_waiting => Some(lag.waiting_since_ms),
-            Some(_) => Some(lag.contact_ms.max(record.reached_ms)).filter(|time_ms| *time_ms > 0),
-        };
+        let behind_ms = behind_since_ms(record, lag, is_waiting, now_ms);
+        let complete_ms = complete_until_ms(record, lag, is_waiting);
         let is_here = matches!(record.role, FollowRole::Leading | FollowRole::HandingOver);
-        let (state, error) = state_and_error(record, lag);
         let is_following = record.role == FollowRole::Following;
         let missing = if is_waiting { missing } else { MissingTags::default() };
         Self {
             name: record.name.name().to_owned(),
-            state,
+            state: state_of(record, lag),
             // The revisions of a source that was restored mean something else.
             revision: if record.is_exact && is_following { reached } else { None },
             complete_revision: if record.may_delete { reached } else { None },
             is_behind: behind_ms.is_some(),
             lag_seconds: behind_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms) / 1000),
             lag_bytes: if is_waiting && is_following { lag.bytes } else { 0 },
-            last_contact: Some(lag.contact_ms.max(record.reached_ms)).filter(|time_ms| *time_ms > 0).map(rfc3339),
-            error,
+            last_contact: last_contact_ms(record, lag).map(rfc3339),
+            error: error_of(record, lag),
             takes_pushes: record.role.takes_pushes(),
             switch: SiteSwitch::of(&record.lead(), is_here),
             complete_until: complete_ms.map(rfc3339),
@@ -181,13 +169,13 @@ impl FollowStatus {
         }
     }
 
-    /// Adds that its worker keeps failing, and so has not kept the rest up to date.
+    /// Adds the failure of the document's worker. A worker that keeps failing has not kept the stored lag up to date.
     fn failing(self, failure: WorkerFailure, now_ms: u64) -> Self {
         let lag_seconds = self.lag_seconds.max(now_ms.saturating_sub(failure.since_ms) / 1000);
         Self { is_behind: true, lag_seconds, error: Some(failure.reason), ..self }
     }
 
-    /// Its name, state, revision, lag and error, for people.
+    /// The cells of a table row for people: name, state, revision, lag and error.
     pub(crate) fn cells(&self) -> [String; 5] {
         let state = serde_json::json!(self.state).as_str().unwrap_or_default().to_owned();
         let lag = format!("{}, {}", duration(Duration::from_secs(self.lag_seconds)), ByteSize(self.lag_bytes));
@@ -202,26 +190,69 @@ impl FollowStatus {
     }
 }
 
-/// Earlier releases of the command line only know these five states.
-fn state_and_error(record: &FollowRecord, lag: &FollowLag) -> (FollowState, Option<String>) {
+/// Since when changes of the source may be missing here; `None` if this site is not behind. `is_waiting` says whether
+/// changes or a comparison are still to be applied.
+fn behind_since_ms(record: &FollowRecord, lag: &FollowLag, is_waiting: bool, now_ms: u64) -> Option<u64> {
+    let contact_ms = if lag.contact_ms > 0 { lag.contact_ms } else { record.since_ms };
+    let is_in_contact = lag.error.is_none() && now_ms < contact_ms + SILENT_AFTER.as_millis() as u64;
+    match record.role {
+        FollowRole::Leading | FollowRole::Released => None,
+        FollowRole::HandingOver | FollowRole::Joining(_) | FollowRole::Superseded { .. } => Some(record.since_ms),
+        _ if !record.is_exact => Some(if record.reached_ms > 0 { record.reached_ms } else { record.since_ms }),
+        _ if is_waiting => Some(lag.waiting_since_ms),
+        FollowRole::Following if is_in_contact => None,
+        FollowRole::Following | FollowRole::Stopped(_) => Some(contact_ms),
+    }
+}
+
+/// Up to when all changes of the source have arrived; `None` if that is not known.
+fn complete_until_ms(record: &FollowRecord, lag: &FollowLag, is_waiting: bool) -> Option<u64> {
+    if record.position.is_none() || !record.may_delete {
+        None
+    } else if !record.is_exact {
+        Some(record.reached_ms)
+    } else if is_waiting {
+        Some(lag.waiting_since_ms)
+    } else {
+        last_contact_ms(record, lag)
+    }
+}
+
+/// When the source was last known to answer; `None` if it never has.
+fn last_contact_ms(record: &FollowRecord, lag: &FollowLag) -> Option<u64> {
+    let time_ms = lag.contact_ms.max(record.reached_ms);
+    if time_ms > 0 { Some(time_ms) } else { None }
+}
+
+/// The state to show. Several roles share a state, because earlier releases of the command line only know these five.
+fn state_of(record: &FollowRecord, lag: &FollowLag) -> FollowState {
     match &record.role {
-        FollowRole::Leading => (FollowState::Leading, lag.error.clone()),
-        FollowRole::HandingOver => (FollowState::HandingOver, lag.error.clone()),
-        FollowRole::Stopped(reason) | FollowRole::Joining(Some(reason)) => (FollowState::Stopped, Some(reason.clone())),
+        FollowRole::Leading => FollowState::Leading,
+        FollowRole::HandingOver => FollowState::HandingOver,
+        FollowRole::Stopped(_) | FollowRole::Joining(Some(_)) | FollowRole::Superseded { .. } => FollowState::Stopped,
+        FollowRole::Following | FollowRole::Joining(None) if lag.is_denied => FollowState::Stopped,
+        FollowRole::Following if record.is_exact => FollowState::Following,
+        FollowRole::Following | FollowRole::Joining(None) | FollowRole::Released => FollowState::Comparing,
+    }
+}
+
+/// The error to show: why the role waits for a person, or else the last error of the worker.
+fn error_of(record: &FollowRecord, lag: &FollowLag) -> Option<String> {
+    match &record.role {
+        FollowRole::Stopped(reason) | FollowRole::Joining(Some(reason)) => Some(reason.clone()),
         FollowRole::Superseded { by, .. } => {
-            let reason =
-                SiteSwitch::of(by, false).map_or("the other site leads as well".to_owned(), |it| it.to_string());
-            (FollowState::Stopped, Some(format!("{reason}, so this one takes no pushes")))
+            let reason = match SiteSwitch::of(by, false) {
+                Some(switch) => switch.to_string(),
+                None => "the other site leads as well".to_owned(),
+            };
+            Some(format!("{reason}, so this one takes no pushes"))
         }
-        FollowRole::Following | FollowRole::Joining(None) if lag.is_denied => (FollowState::Stopped, lag.error.clone()),
-        FollowRole::Following if record.is_exact => (FollowState::Following, lag.error.clone()),
-        FollowRole::Following | FollowRole::Joining(None) | FollowRole::Released => {
-            (FollowState::Comparing, lag.error.clone())
-        }
+        _ => lag.error.clone(),
     }
 }
 
 impl SecondSites {
+    /// The status of a record, including the last contact, which is only kept in memory.
     pub(super) fn status(&self, record: &FollowRecord) -> Result<FollowStatus, StorageError> {
         let registry = self.consensus.registry();
         let now_ms = self.consensus.now_ms();
@@ -231,10 +262,11 @@ impl SecondSites {
             lag.contact_ms = now_ms.saturating_sub(age.as_millis() as u64);
             reached = contact.reached;
         }
-        Ok(FollowStatus::new(record, &lag, registry.follow_missing(&record.name)?, reached, now_ms))
+        let missing = registry.follow_missing(&record.name)?;
+        Ok(FollowStatus::new(record, &lag, missing, reached, now_ms))
     }
 
-    /// The last answer that a document has got in its present role.
+    /// The last answer that a document has received in its current role.
     pub(super) fn contact(&self, record: &FollowRecord) -> Option<Aged<SourceContact>> {
         self.maintenance.contacts().source(&record.name).filter(|heard| heard.contact.role_since == record.since)
     }
@@ -244,6 +276,7 @@ impl SecondSites {
         self.declared()?.iter().map(|declared| self.status_of_document(declared)).collect()
     }
 
+    /// The status of a document, even if it has not taken effect or its worker keeps failing.
     pub(super) fn status_of_document(&self, declared: &Declared) -> Result<FollowStatus, StorageError> {
         let now_ms = self.consensus.now_ms();
         let status = match &declared.record {
@@ -256,7 +289,7 @@ impl SecondSites {
         })
     }
 
-    /// Registers the revision and the lag of each. Does blocking I/O.
+    /// Registers the metrics for the revision and the lag of each document. Does blocking I/O.
     pub(crate) fn register(&self, registry: &mut Registry) {
         let statuses = self.statuses().unwrap_or_default();
         let mut add = |name: &str, help: &str, value: fn(&FollowStatus) -> u64| {
@@ -269,12 +302,12 @@ impl SecondSites {
         add(
             "follow_revision",
             "The revision of the other site that the followed tags equal; 0 if there is none",
-            |it| it.revision.unwrap_or(0),
+            |status| status.revision.unwrap_or(0),
         );
-        add("follow_lag_seconds", "For how long changes of the other site may have been missing here", |it| {
-            it.lag_seconds
+        add("follow_lag_seconds", "For how long changes of the other site may have been missing here", |status| {
+            status.lag_seconds
         });
-        add("follow_lag_bytes", "About how much is left to fetch from the other site", |it| it.lag_bytes);
+        add("follow_lag_bytes", "About how much is left to fetch from the other site", |status| status.lag_bytes);
     }
 }
 

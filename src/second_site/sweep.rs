@@ -16,22 +16,29 @@ use crate::process::backoff::Backoff;
 use crate::process::blocking::blocking;
 use crate::registry::image::ImageGraph;
 
-/// How often to look for new deletions, and at least how often to ask again whether the others still run. That lists all pods.
+/// How often to look for newly postponed deletions.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// The longest pause before asking again whether postponed images still run. Each such question lists all pods.
 const ASK_EVERY: Duration = Duration::from_secs(10 * 60);
 
 /// How long a deletion waits for the list of pods.
 const LISTED_WITHIN: Duration = Duration::from_secs(5);
 
-/// The most manifests in one log entry.
-const ONE_ENTRY: usize = 200;
+/// The pause after a sweep, as a multiple of the time that the sweep took.
+const REST_FACTOR: u32 = 10;
 
-/// Manifests in their repositories.
+/// The maximum number of manifests in one log entry.
+const MANIFESTS_PER_ENTRY: usize = 200;
+
+/// A set of manifests, each with its repository.
 pub(super) type Manifests = BTreeSet<(RepositoryName, Digest)>;
 
 impl SecondSites {
-    /// Those of some manifests that belong to an image that runs here, according to the last reports. If the API server does not
-    /// answer, all images count as running. An attachment never does: it may be a signature that was withdrawn.
+    /// Returns those of the `manifests` that belong to an image that runs here, according to the last reports.
+    ///
+    /// If the API server does not answer, all images count as running. An attachment never does, because it may be a
+    /// signature that was withdrawn.
     pub(super) async fn running(&self, record: &FollowRecord, manifests: Manifests) -> Result<Manifests, StorageError> {
         if manifests.is_empty() {
             return Ok(manifests);
@@ -54,11 +61,12 @@ impl SecondSites {
         .await?
     }
 
-    /// Runs until it is dropped, or the state cannot be read.
+    /// Deletes postponed manifests once they no longer run. Only returns if the state cannot be read.
     pub(super) async fn keep_sweeping(&self, record: &FollowRecord) -> FollowError {
         if record.role != FollowRole::Following && !record.knows_caches() {
             return std::future::pending().await;
         }
+
         let mut known = Vec::new();
         let mut backoff = Backoff::new(LOOK_EVERY, ASK_EVERY);
         let mut asked = Instant::now();
@@ -70,10 +78,12 @@ impl SecondSites {
                 Ok(postponed) => postponed,
                 Err(error) => return error.into(),
             };
-            if postponed.is_empty() || (postponed == known && asked.elapsed() < backoff.peek()) {
+            let is_unchanged = postponed == known;
+            if postponed.is_empty() || (is_unchanged && asked.elapsed() < backoff.peek()) {
                 continue;
             }
-            if postponed == known {
+
+            if is_unchanged {
                 backoff.advance();
             } else {
                 backoff.reset();
@@ -84,10 +94,11 @@ impl SecondSites {
                 tracing::warn!(follow = record.name.name(), %error, "images that the other site has deleted stay for now");
             }
             // However often the source deletes, the API servers get a rest.
-            sleep(ASK_EVERY.min(10 * asked.elapsed())).await;
+            sleep(ASK_EVERY.min(REST_FACTOR * asked.elapsed())).await;
         }
     }
 
+    /// Deletes the postponed manifests that do not run here, and that no tag, index or block needs.
     async fn sweep(&self, record: &FollowRecord, postponed: Vec<PostponedManifest>) -> Result<(), FollowError> {
         let registry = self.consensus.registry().clone();
         let role_since = record.since;
@@ -95,7 +106,8 @@ impl SecondSites {
             let mut found = Manifests::new();
             for PostponedManifest { repository, digest, revision } in postponed {
                 let images = ImageGraph::new(&registry, &repository);
-                // After a change of role, an image is an ordinary one. A withdrawn signature must never count again.
+                // An image that was postponed in an earlier role stays, as an ordinary image. An attachment is still
+                // deleted, because a withdrawn signature must never count again.
                 let is_due = revision > role_since || images.subject_of(&digest)?.is_some();
                 let has_tag = !registry.tags_of(&repository, &digest, None, 1)?.is_empty();
                 if is_due && !has_tag && !images.is_listed(&digest)? && !images.has_blocked(digest)? {
@@ -106,8 +118,9 @@ impl SecondSites {
         });
         let deletable = deletable.await??;
         let running = self.running(record, deletable.clone()).await?;
-        for some in Vec::from_iter(&deletable - &running).chunks(ONE_ENTRY) {
-            self.act(record, FollowAction::Sweep(some.to_vec())).await?;
+        let unused = Vec::from_iter(&deletable - &running);
+        for chunk in unused.chunks(MANIFESTS_PER_ENTRY) {
+            self.act(record, FollowAction::Sweep(chunk.to_vec())).await?;
         }
         Ok(())
     }

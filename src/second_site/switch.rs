@@ -1,4 +1,4 @@
-//! The changes of role that an operator asks for.
+//! The changes of role that an operator asks for: take-over, hand-over and resume.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,30 +14,32 @@ use utoipa::ToSchema;
 
 use super::compare::{Comparison, Difference, DocumentDifferences};
 use super::link::SiteLink;
-use super::offer::Offer;
+use super::offer::{ChangePage, Offer};
 use super::protocol::{SOURCE_HAS_STOPPED, SiteInfo};
 use super::status::{FollowStatus, SiteSwitch};
 use super::{Declared, FIRST_ANSWER_WITHIN, SecondSites};
 use crate::documents::follow::Follow;
 use crate::http::error::{Code, HttpError, blocking_http};
 
-/// How long a take-over waits for the number that the other site knows.
+/// How long a take-over waits for the other site to report the number of its lead.
 const NUMBER_WITHIN: Duration = Duration::from_secs(2);
 
-/// How often a take-over is tried while the worker changes the role.
+/// How many times a take-over is tried if the worker changes the role at the same time.
 const ATTEMPTS_MAX: usize = 5;
 
-/// How long a hand-over waits for the other site to come close, and then for it to take over.
+/// How long a hand-over waits for the other site to nearly catch up, and again for it to accept the lead.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// A follower is close if what it lacks is no older and no larger than this.
-const CLOSE: Duration = Duration::from_secs(3);
-const CLOSE_BYTES: u64 = 4 << 20;
+/// A hand-over only begins once the oldest change that the follower lacks is younger than this.
+const HAND_OVER_LAG_MAX: Duration = Duration::from_secs(3);
 
-/// The pause between two looks.
-const PAUSE: Duration = Duration::from_millis(100);
+/// A hand-over only begins once the follower lacks at most this many bytes.
+const HAND_OVER_BYTES_MAX: u64 = 4 << 20;
 
-/// The most images that are named.
+/// The pause between two checks while waiting for a change.
+const POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// The maximum number of images that `resume` lists.
 const NAMED_MAX: usize = 100_000;
 
 /// What this site has, and the one that it is to follow lacks.
@@ -60,7 +62,7 @@ pub(crate) struct OnlyHere {
 /// How to resume.
 #[derive(Clone, Copy)]
 pub(crate) struct ResumeOptions {
-    /// Whether to change nothing.
+    /// Whether to only list what this site would lose.
     pub(crate) is_dry_run: bool,
     /// Whether to follow even a site that led before this one.
     pub(crate) is_forced: bool,
@@ -84,35 +86,50 @@ pub(crate) struct LocalImage {
     pub(crate) immutable: Option<String>,
 }
 
+/// A `follow` document that has taken effect.
+struct ActiveFollow {
+    follow: Arc<Follow>,
+    record: FollowRecord,
+}
+
 impl SecondSites {
+    /// The `follow` document with this name, if it exists.
     async fn find(&self, name: &DocumentName) -> Result<Option<Declared>, HttpError> {
         let this = self.clone();
-        Ok(blocking_http(move || this.declared()).await?.into_iter().find(|declared| declared.name == *name))
+        let documents = blocking_http(move || this.declared()).await?;
+        Ok(documents.into_iter().find(|declared| declared.name == *name))
     }
 
-    async fn current(&self, name: &DocumentName) -> Result<(Arc<Follow>, FollowRecord), HttpError> {
+    /// Reads a document and its record after a read barrier.
+    ///
+    /// # Errors
+    /// 404 without such a document, 503 if it has not taken effect or there is no quorum.
+    async fn current(&self, name: &DocumentName) -> Result<ActiveFollow, HttpError> {
         self.consensus.read_barrier().await?;
         match self.find(name).await? {
             Some(Declared { follow, record: Some(record), .. }) if record.role != FollowRole::Released => {
-                Ok((follow.content, record))
+                Ok(ActiveFollow { follow: follow.content, record })
             }
             Some(_) => Err(HttpError::unavailable(format!("{name} has not taken effect yet"))),
             None => Err(HttpError::not_found(Code::Unsupported, format!("there is no document {name}"))),
         }
     }
 
+    /// Proposes an action, and waits for the other nodes to apply it too.
     async fn change_role(&self, record: &FollowRecord, action: FollowAction) -> Result<(), HttpError> {
         let revision = self.act(record, action).await?;
         self.consensus.wait_applied_everywhere(revision).await;
         Ok(())
     }
 
-    /// Waits until a document that was just applied has taken effect. Returns a warning unless one site then follows the other.
+    /// Waits until a document that was just applied has taken effect. Returns a warning, unless one of the two sites
+    /// then follows the other.
     pub(crate) async fn await_effect(&self, name: &DocumentName) -> Option<String> {
         let deadline = Instant::now() + 2 * FIRST_ANSWER_WITHIN;
         let mut warning = "it has not taken effect yet: see `flotilla follow status`".to_owned();
         while Instant::now() < deadline {
-            if let Some(record) = self.find(name).await.ok()??.in_effect() {
+            let declared = self.find(name).await.ok().flatten()?;
+            if let Some(record) = declared.in_effect() {
                 let status = self.status(record).ok()?;
                 let is_settled = record.role != FollowRole::Joining(None) || status.error.is_some();
                 if record.role == FollowRole::Leading && status.switch.is_none() && self.is_followed(name).await {
@@ -123,7 +140,7 @@ impl SecondSites {
                     break;
                 }
             }
-            sleep(PAUSE).await;
+            sleep(POLL_EVERY).await;
         }
         Some(warning)
     }
@@ -139,10 +156,13 @@ impl SecondSites {
         while Instant::now() < deadline {
             let this = self.clone();
             let all = blocking_http(move || this.declared()).await.unwrap_or_default();
-            if all.iter().all(|it| it.record.as_ref().is_none_or(|record| record.standing.caches == it.caches)) {
+            let is_up_to_date = |declared: &Declared| {
+                declared.record.as_ref().is_none_or(|record| record.standing.caches == declared.caches)
+            };
+            if all.iter().all(is_up_to_date) {
                 return;
             }
-            sleep(PAUSE).await;
+            sleep(POLL_EVERY).await;
         }
     }
 
@@ -160,51 +180,60 @@ impl SecondSites {
         Ok(copies)
     }
 
-    /// Asks the other site to describe itself.
+    /// Asks the other site of a document to describe itself.
     ///
     /// # Errors
-    /// Why it does not answer.
+    /// 409 with the reason if the other site does not answer; 404 without such a document; 503 without a quorum.
     pub(crate) async fn ask_source(&self, name: &DocumentName) -> Result<SiteInfo, HttpError> {
-        let (follow, record) = self.current(name).await?;
+        let ActiveFollow { follow, record } = self.current(name).await?;
         let mut link = self.link(follow).await?;
         let mut position = None;
         if record.role == FollowRole::Following {
-            link.expect(&record);
+            link.require_source_of(&record);
             position = record.position;
         }
         let answer = timeout(FIRST_ANSWER_WITHIN, link.site(position)).await;
-        Ok(answer.map_err(|_| HttpError::conflict("the other site does not answer"))??)
+        let Ok(answer) = answer else { return Err(HttpError::conflict("the other site does not answer")) };
+        Ok(answer?)
     }
 
-    /// Takes pushes from now on, whatever the other site does.
+    /// Makes this site take pushes, whatever the other site does.
     ///
     /// # Errors
-    /// 404 without such a document, 409 if another one follows its repositories, 503 without a quorum.
+    /// 404 without such a document, 409 if another document follows its repositories, 503 without a quorum.
     pub(crate) async fn take_over(&self, name: &DocumentName) -> Result<FollowStatus, HttpError> {
-        let (follow, _) = self.current(name).await?;
-        let is_in_the_way =
-            |it: &FollowRecord| it.name != *name && it.role.copies() && it.scope.includes(&follow.scope);
-        if let Some(other) = self.consensus.registry().follows()?.iter().find(|it| is_in_the_way(it)) {
+        let follow = self.current(name).await?.follow;
+        let records = self.consensus.registry().follows()?;
+        let in_the_way = records
+            .iter()
+            .find(|other| other.name != *name && other.role.copies() && other.scope.includes(&follow.scope));
+        if let Some(other) = in_the_way {
             let FollowRecord { name, .. } = other;
             let message = format!("{name} follows these repositories: run `flotilla follow take-over {}`", name.name());
             return Err(HttpError::conflict(message));
         }
-        let asked = timeout(NUMBER_WITHIN, async { self.link(follow).await?.site(None).await }).await;
-        let above = asked.ok().and_then(Result::ok).map_or(0, |other| other.lead().number);
+
+        // The other site may be lost, so the take-over goes ahead without its answer.
+        let answer = timeout(NUMBER_WITHIN, async { self.link(follow).await?.site(None).await }).await;
+        let above = answer.ok().and_then(Result::ok).map_or(0, |other| other.lead().number);
         self.maintenance.contacts().refresh().await;
+
         let mut attempts = 1;
         loop {
-            let (_, record) = self.current(name).await?;
+            let record = self.current(name).await?.record;
             match self.take_over_from(&record, above).await {
+                // The worker has changed the role since the record was read.
                 Err(_) if attempts < ATTEMPTS_MAX && self.reread(&record).is_err() => attempts += 1,
                 result => break result?,
             }
         }
-        Ok(self.status(&self.current(name).await?.1)?)
+        let record = self.current(name).await?.record;
+        Ok(self.status(&record)?)
     }
 
+    /// Makes one attempt to take over, with a lead whose number is higher than `above`.
     async fn take_over_from(&self, record: &FollowRecord, above: u64) -> Result<(), HttpError> {
-        // The time of the last answer is only in memory so far.
+        // The time of the last answer is only in memory. It is stored first, so the status can still show it.
         if let Some(heard) = self.contact(record) {
             let contact_ms = self.consensus.now_ms().saturating_sub(heard.age.as_millis() as u64);
             let lag = FollowLag { contact_ms, ..self.consensus.registry().follow_lag(&record.name)? };
@@ -216,24 +245,27 @@ impl SecondSites {
     /// Swaps roles with the site that follows this one.
     ///
     /// # Errors
-    /// As [`SecondSites::take_over`]; 409 if the other site is not ready, or does not take over in time.
+    /// 404 without such a document, 503 without a quorum; 409 if this site does not lead, or if the other site is not
+    /// ready or does not accept in time.
     pub(crate) async fn hand_over(&self, name: &DocumentName) -> Result<FollowStatus, HttpError> {
-        let (follow, record) = self.current(name).await?;
+        let ActiveFollow { follow, record } = self.current(name).await?;
         if record.role == FollowRole::Leading {
-            let close = self.await_follower(&self.link(follow).await?).await;
+            let ready = self.await_follower(&self.link(follow).await?).await;
             let action =
-                close.map_err(|error| HttpError::conflict(format!("nothing was changed: {}", error.message())))?;
+                ready.map_err(|error| HttpError::conflict(format!("nothing was changed: {}", error.message())))?;
             self.change_role(&record, action).await?;
         } else if record.role != FollowRole::HandingOver {
             return Err(HttpError::conflict(
                 "this site does not lead: run `flotilla follow hand-over` at the one that does",
             ));
         }
+
+        // The worker for the document finishes the hand-over. This only waits for the result.
         let deadline = Instant::now() + HAND_OVER_TIMEOUT;
         while Instant::now() < deadline {
             match self.consensus.registry().follow(name)? {
                 Some(record) if record.role == FollowRole::Following => return Ok(self.status(&record)?),
-                Some(record) if record.role == FollowRole::HandingOver => sleep(PAUSE).await,
+                Some(record) if record.role == FollowRole::HandingOver => sleep(POLL_EVERY).await,
                 _ => {
                     let message = "somebody has taken over at one of the sites: run `flotilla follow status` at both";
                     return Err(HttpError::conflict(message));
@@ -246,7 +278,8 @@ impl SecondSites {
         ))
     }
 
-    /// Waits until the other site is so close that pushes will only pause briefly. Returns the action that pauses them.
+    /// Waits until the other site has nearly caught up, so that pushes will only pause briefly. Returns the action that
+    /// pauses them.
     async fn await_follower(&self, link: &SiteLink) -> Result<FollowAction, HttpError> {
         let deadline = Instant::now() + HAND_OVER_TIMEOUT;
         while Instant::now() < deadline {
@@ -263,27 +296,30 @@ impl SecondSites {
             };
             let here = self.offer(&link.follow);
             check_caches(&here, &site).await?;
+
             let applied = self.consensus.applied_index();
-            let (missing, end) = blocking_http(move || here.changes(here.position(reached)?, applied)).await?;
-            let is_recent = |changed_ms| self.consensus.now_ms() < changed_ms + CLOSE.as_millis() as u64;
-            let bytes: u64 = missing.iter().flat_map(|it| &it.entries).map(|entry| entry.bytes).sum();
-            if end.revision == applied
-                && missing.first().is_none_or(|first| is_recent(first.position.changed_ms))
-                && bytes <= CLOSE_BYTES
-            {
+            let ChangePage { revisions: missing, end } =
+                blocking_http(move || here.changes(here.position(reached)?, applied)).await?;
+            let has_seen_all = end.revision == applied;
+            let is_recent = missing.first().is_none_or(|oldest| {
+                self.consensus.now_ms() < oldest.position.changed_ms + HAND_OVER_LAG_MAX.as_millis() as u64
+            });
+            let bytes: u64 = missing.iter().flat_map(|revision| &revision.entries).map(|entry| entry.bytes).sum();
+            if has_seen_all && is_recent && bytes <= HAND_OVER_BYTES_MAX {
                 return Ok(FollowAction::HandOver(site.cluster));
             }
-            sleep(PAUSE).await;
+            sleep(POLL_EVERY).await;
         }
         Err(HttpError::conflict("the other site is too far behind: see `flotilla follow status` there, and try again"))
     }
 
-    /// Lists what only this site has. Unless that is a dry run, it then follows the other one.
+    /// Lists what only this site has. Unless it is a dry run, this site then follows the other one.
     ///
     /// # Errors
-    /// As [`SecondSites::take_over`]; 409 if the other site does not answer, follows this one, or led before it.
+    /// 404 without such a document, 503 without a quorum; 409 if the other site does not answer, follows this one, or
+    /// led before it.
     pub(crate) async fn resume(&self, name: &DocumentName, options: ResumeOptions) -> Result<OnlyHere, HttpError> {
-        let (follow, record) = self.current(name).await?;
+        let ActiveFollow { follow, record } = self.current(name).await?;
         let mut link = self.link(follow).await?;
         let unanswered = |error| {
             HttpError::conflict(format!("nothing was changed, because the other site cannot be asked: {error}"))
@@ -293,13 +329,15 @@ impl SecondSites {
             return Err(HttpError::conflict(format!("the urls of {name} lead to this site itself")));
         }
         check_direction(&record, &other, options)?;
+
         link.source = Some(other.cluster);
         let found = self.only_here(&link, &other).await?;
         if options.is_dry_run {
             return Ok(found);
         }
+
         // The worker may have stopped, or given way, in the meantime. A take-over must not be undone.
-        let (_, current) = self.current(name).await?;
+        let current = self.current(name).await?.record;
         if current.role == FollowRole::Leading && current.lead() != record.lead() {
             return Err(HttpError::conflict("somebody has taken over here in the meantime, so nothing was changed"));
         }
@@ -307,9 +345,10 @@ impl SecondSites {
         Ok(found)
     }
 
+    /// Compares all images and documents, and lists what this site has and the source lacks. Changes nothing.
     async fn only_here(&self, link: &SiteLink, source: &SiteInfo) -> Result<OnlyHere, HttpError> {
         let here = self.offer(&link.follow);
-        let comparison = Comparison { link, here: &here, source, vouches: true };
+        let comparison = Comparison { link, here: &here, source, checks_history: true };
         let rules = self.consensus.rules();
         let mut found = OnlyHere::default();
         let mut after = None;
@@ -334,7 +373,9 @@ impl SecondSites {
                 break;
             }
         }
-        let documents = DocumentDifferences::of(link, &here, &link.documents(&[]).await?).await?;
+
+        let theirs = link.documents(&[]).await?;
+        let documents = DocumentDifferences::of(link, &here, &theirs).await?;
         let names = |names: &[DocumentName]| Vec::from_iter(names.iter().map(ToString::to_string));
         found.documents = names(&documents.kept);
         found.replaced_documents = [names(&documents.replaced), names(&documents.outdated)].concat();
@@ -362,30 +403,41 @@ async fn check_caches(here: &Offer, other: &SiteInfo) -> Result<(), HttpError> {
 fn check_direction(record: &FollowRecord, other: &SiteInfo, options: ResumeOptions) -> Result<(), HttpError> {
     let has_led_later =
         record.role == FollowRole::Leading && other.terms.is_some() && record.lead().is_after(&other.lead());
-    let switch = SiteSwitch::of(&record.lead(), true).filter(|_| has_led_later);
-    match switch {
-        _ if other.follows_you && !other.has_same_repositories => Err(HttpError::conflict(
+    let later_switch = if has_led_later { SiteSwitch::of(&record.lead(), true) } else { None };
+
+    if other.follows_you && !other.has_same_repositories {
+        return Err(HttpError::conflict(
             "the other site follows this one for some of these repositories: narrow `repositories` to those that it leads",
-        )),
-        Some(switch) if other.follows_you => Err(HttpError::conflict(format!(
+        ));
+    }
+    if other.follows_you
+        && let Some(switch) = &later_switch
+    {
+        return Err(HttpError::conflict(format!(
             "{switch}, and the other site follows this one or is about to. Once it does, `flotilla follow hand-over` swaps their \
              roles. To give up what was pushed here, run `flotilla follow take-over` there first"
-        ))),
-        _ if other.follows_you => Err(HttpError::conflict(
+        )));
+    }
+    if other.follows_you {
+        return Err(HttpError::conflict(
             "the other site follows this one: `flotilla follow hand-over` swaps their roles. If neither leads, run \
              `flotilla follow take-over` at one of them",
-        )),
-        _ if other.terms.as_ref().is_some_and(|terms| terms.has_stopped(&record.scope)) => {
-            Err(HttpError::conflict(SOURCE_HAS_STOPPED))
-        }
-        Some(switch) if !options.is_forced => Err(HttpError::conflict(format!(
-            "{switch}, so it is the other site that has to resume. To give up what was pushed here since, add --force"
-        ))),
-        _ => Ok(()),
+        ));
     }
+    if other.terms.as_ref().is_some_and(|terms| terms.has_stopped(&record.scope)) {
+        return Err(HttpError::conflict(SOURCE_HAS_STOPPED));
+    }
+    if !options.is_forced
+        && let Some(switch) = &later_switch
+    {
+        return Err(HttpError::conflict(format!(
+            "{switch}, so it is the other site that has to resume. To give up what was pushed here since, add --force"
+        )));
+    }
+    Ok(())
 }
 
-/// What somebody who has just applied a document has to know about its role.
+/// The warning for somebody who has just applied a document, if its role may surprise them.
 fn role_warning(role: &FollowRole, status: &FollowStatus) -> Option<String> {
     let name = &status.name;
     let reason = status.error.as_deref().unwrap_or("the comparison has not ended yet");

@@ -10,29 +10,34 @@ use tokio::time::{Instant, sleep};
 
 use super::SecondSites;
 use super::error::FollowError;
-use super::link::SiteLink;
+use super::link::{ReportRequest, SiteLink};
 use crate::documents::cluster::REPORT_EVERY;
 use crate::process::blocking::blocking;
 use crate::registry::other_clusters::followers::{FollowerPull, FollowerReport};
 use crate::registry::other_clusters::protocol::ENTRIES_MAX;
 
-/// How often to look whether a report is due, and the pause after one has failed.
+/// How often to check whether a report is due.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// The pause after a report has failed.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
-/// The least time between two reports, however often the source asks.
-const PAUSE: Duration = Duration::from_millis(500);
+/// The shortest time between two reports, however often the source asks.
+const PAUSE_AFTER_SUCCESS: Duration = Duration::from_millis(500);
 
-/// How long a report that the source has asked for waits for those of this site's clusters.
+/// How long a report that the source has asked for waits for new reports from this site's Kubernetes clusters.
 const CLUSTERS_WITHIN: Duration = Duration::from_secs(10);
 
-/// Pulls are recorded a little after they happen, so each report repeats those of this time, in milliseconds.
+/// How far each report reaches back before the previous one, in milliseconds. Pulls are recorded a little after they
+/// happen.
 const OVERLAP_MS: u64 = 10 * 60 * 1000;
 
 /// The last report that the source has accepted.
 #[derive(Clone, Copy)]
 struct SentReport {
+    /// When the report was begun, by the monotonic clock.
     at: Instant,
+    /// When the report was begun, in milliseconds since the Unix epoch.
     time_ms: u64,
     /// The revision at which the source had last asked for reports.
     asked: u64,
@@ -45,7 +50,7 @@ impl SecondSites {
         let mut last_error = String::new();
         loop {
             sleep(LOOK_EVERY).await;
-            let Some((source, asked)) = link.report_request() else { continue };
+            let Some(ReportRequest { cluster: source, revision: asked }) = link.report_request() else { continue };
             if last.is_some_and(|last| last.asked == asked && last.at.elapsed() < REPORT_EVERY) {
                 continue;
             }
@@ -53,17 +58,20 @@ impl SecondSites {
                 // A cluster that does not answer in time still has its last report.
                 let _ = self.maintenance.renew_cluster_reports(CLUSTERS_WITHIN).await;
             }
+
             let sent = SentReport { at: Instant::now(), time_ms: self.consensus.now_ms(), asked };
             let since_ms = last.map_or(0, |last| last.time_ms.min(sent.time_ms).saturating_sub(OVERLAP_MS));
             match self.report(link, source, since_ms, asked).await {
                 Ok(()) => {
                     last = Some(sent);
                     last_error.clear();
-                    sleep(PAUSE).await;
+                    sleep(PAUSE_AFTER_SUCCESS).await;
                 }
                 Err(error) => {
-                    if std::mem::replace(&mut last_error, error.shown()) != last_error {
+                    let shown = error.shown();
+                    if shown != last_error {
                         tracing::warn!(follow = link.follow.name, %error, "cannot tell the source what is in use here");
+                        last_error = shown;
                     }
                     sleep(PAUSE_AFTER_FAILURE).await;
                 }
@@ -71,6 +79,8 @@ impl SecondSites {
         }
     }
 
+    /// Sends one report, with the images that run here and the pulls since `since_ms`. It answers the source's request
+    /// from the revision `asked`.
     async fn report(&self, link: &SiteLink, source: uuid::Uuid, since_ms: u64, asked: u64) -> Result<(), FollowError> {
         // A node that does not answer reports its pulls later.
         let _ = self.maintenance.report_pulls().await;
@@ -78,11 +88,15 @@ impl SecondSites {
         if let Err(error) = &in_use {
             tracing::warn!(follow = link.follow.name, %error, "cannot tell what runs here, so the source keeps the last list");
         }
+
         let registry = self.consensus.registry().clone();
         let scope = link.follow.scope.clone();
         let now_ms = self.consensus.now_ms();
         let report = blocking(move || {
-            let mut images = in_use.as_ref().map_or(Ok(Vec::new()), |in_use| in_use.names(&registry, &scope))?;
+            let mut images = match &in_use {
+                Ok(in_use) => in_use.names(&registry, &scope)?,
+                Err(_) => Vec::new(),
+            };
             images.truncate(ENTRIES_MAX);
             let mut pulls = Vec::new();
             registry.each_pull(since_ms, |pull| {
@@ -106,6 +120,7 @@ impl SecondSites {
     }
 }
 
+/// Keeps only as many pulls as fit into a report, the newest first.
 fn keep_newest(pulls: &mut Vec<Pulled>) {
     pulls.sort_by_key(|pull| Reverse(pull.time_ms));
     pulls.truncate(ENTRIES_MAX);

@@ -1,4 +1,5 @@
-//! The work of the leader for one `follow` document: puts it into effect, and starts the work for its role.
+//! What the Raft leader does for one `follow` document: it puts the document into effect, and runs the work for its
+//! role.
 
 use flotilla_raft::command::{FirstRole, FollowAction};
 use flotilla_raft::second_site::{FollowRole, FollowScope};
@@ -8,7 +9,7 @@ use tokio::time::timeout;
 use super::error::FollowError;
 use super::follower::{Follower, Transfers};
 use super::link::SiteLink;
-use super::role_check::SiteWatch;
+use super::role_check::RoleCheck;
 use super::{Declared, FIRST_ANSWER_WITHIN, SecondSites};
 use crate::peers::supervisor::Worker;
 use crate::process::blocking::blocking;
@@ -19,13 +20,14 @@ pub(super) struct SiteWorker {
     pub(super) declared: Declared,
 }
 
-/// Everything that a worker was made for.
+/// Everything that a worker depends on. The supervisor replaces the worker when any of it changes.
 #[derive(PartialEq)]
 pub(super) struct RoleVersion {
     /// The revision of the document.
     document: u64,
-    /// The revision at which its role last changed.
+    /// The revision at which the role last changed; `None` if the document has no record yet.
     role: Option<u64>,
+    /// The paths of this site's upstreams within the document's scope.
     caches: Option<FollowScope>,
 }
 
@@ -51,6 +53,7 @@ impl Worker for SiteWorker {
 }
 
 impl SiteWorker {
+    /// Puts the document into effect if that is still to do, and otherwise works until its role changes.
     async fn run_once(&mut self, transfers: &Transfers) -> Result<(), FollowError> {
         let site = &self.site;
         site.consensus.read_barrier().await?;
@@ -61,7 +64,7 @@ impl SiteWorker {
             return Follower::new(site.clone(), record, link, transfers.clone()).follow().await;
         }
         transfers.lock().clear();
-        SiteWatch::new(site.clone(), record, link).run().await
+        RoleCheck::new(site.clone(), record, link).run().await
     }
 }
 
@@ -77,22 +80,26 @@ impl SecondSites {
             copies_accounts: link.follow.copies_accounts,
             first: if is_new { self.first_role(link).await? } else { FirstRole::Following },
         };
-        self.propose(self.command(&declared.name, former.map_or(0, |record| record.since), action)).await.map(drop)
+        let since = former.map_or(0, |record| record.since);
+        self.propose(self.command(&declared.name, since, action)).await?;
+        Ok(())
     }
 
-    /// The site that takes the pushes must not become read-only, even for a moment, when it is prepared for a switch.
+    /// Chooses the role of a new document. The site that takes the pushes also gets a document, to prepare for a
+    /// switch, and must not become read-only then, even for a moment.
     async fn first_role(&self, link: &SiteLink) -> Result<FirstRole, FollowError> {
         if self.is_upgraded() {
             let here = self.offer(&link.follow);
             let mut records = here.registry.follows()?;
             records.retain(|record| record.role == FollowRole::Released && record.scope.includes(&here.scope));
-            let released = records.iter().map(|record| record.since).max().unwrap_or(0);
-            if blocking(move || here.has_pushes_after(released)).await?? {
+            // What was here when an earlier document was deleted does not count as pushed.
+            let released_at = records.iter().map(|record| record.since).max().unwrap_or(0);
+            if blocking(move || here.has_pushes_after(released_at)).await?? {
                 return Ok(FirstRole::Joining);
             }
         }
         match timeout(FIRST_ANSWER_WITHIN, link.site(None)).await {
-            Ok(Ok(other)) if other.is_circle(link.own) => Ok(FirstRole::Leading),
+            Ok(Ok(other)) if other.follows_or_is(link.own) => Ok(FirstRole::Leading),
             _ => Ok(FirstRole::Following),
         }
     }
