@@ -93,6 +93,24 @@ fn every_page_that_the_program_or_the_chart_names_exists() -> Result<()> {
 }
 
 #[test]
+fn every_source_file_that_the_manual_names_exists() -> Result<()> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut count = 0;
+    for document in documents()? {
+        let text = fs::read_to_string(&document)?;
+        let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && !"/-_.".contains(letter));
+        for path in words.map(|word| word.trim_end_matches('.')) {
+            if ["src/", "raft/src/", "storage/src/", "tests/it/"].iter().any(|folder| path.starts_with(folder)) {
+                ensure!(root.join(path).exists(), "{} names {path}", document.display());
+                count += 1;
+            }
+        }
+    }
+    ensure!(count > 100, "only {count} paths were found");
+    Ok(())
+}
+
+#[test]
 fn commands_name_the_current_release() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let deployed = ["chart/Chart.yaml", "chart/ci/everything.yaml", "chart/values.yaml", "compose/compose.yaml"];
