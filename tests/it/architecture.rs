@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use regex_lite::Regex;
 use toml::{Table, Value};
 
 const OURS: [&str; 4] = ["flotilla", "flotilla-raft", "flotilla-storage", "chaos-tests"];
@@ -368,6 +369,26 @@ fn no_name_stands_for_five_types() -> Result<()> {
     ensure!(types.contains_key("Consensus"), "no types were found");
     types.retain(|_, places| places.len() >= 5);
     ensure!(types.is_empty(), "name these types for what they are: {types:?}");
+    Ok(())
+}
+
+/// rustfmt and clippy accept these ways to save a line, but they cost every reader some time.
+#[test]
+fn conditions_and_values_are_written_out() -> Result<()> {
+    let patterns = [
+        (r"let \([^;=]*,[^;=]*\) =\s+\([^;]*,[^;]*\);", "write one `let` for each value"),
+        (r"\.filter\(\|_\|", "write an `if`"),
+        (r"\.extend\([^;{}|]*\.then(_some)?\(", "write an `if` with `push`"),
+    ];
+    for (pattern, advice) in patterns {
+        let pattern = Regex::new(pattern)?;
+        for folder in ["src", "raft/src", "storage/src"] {
+            for (module, code) in modules(folder)? {
+                let found = Vec::from_iter(pattern.find_iter(&code).map(|found| found.as_str()));
+                ensure!(found.is_empty(), "{folder}/{}: {advice} instead of {found:?}", module.join("/"));
+            }
+        }
+    }
     Ok(())
 }
 
