@@ -181,7 +181,6 @@ fn scripts_get_json_and_can_tell_no_from_no_answer() -> Result<()> {
         push_small(cluster, "app", "v2").await?;
         chooses_among_registries(&bob, url).await?;
 
-        bob.sees("$F get retention", 0, "kind: retention").await?;
         bob.run("$F get access | $F apply -f -", 0).await?;
         bob.write("rules.yaml", "kind: retention\nrules: [{repositories: app, keep_newest: 1}]")?;
         ensure!(bob.json("retention plan -f rules.yaml").await?["tags"][0]["tag"] == "v1");
@@ -214,17 +213,12 @@ fn scripts_get_json_and_can_tell_no_from_no_answer() -> Result<()> {
             let found = bob.json(command).await?;
             ensure!(found.pointer(field) == Some(&wanted), "{command}: {found}");
         }
-        bob.sees("$F export list", 2, "<ARCHIVE>").await?;
-        bob.sees("$F import backup --revision 1", 1, "flotilla export list backup").await?;
-        bob.sees("$F delete team/app:v1", 2, "flotilla tag delete").await?;
-        bob.sees("$F backup", 2, "flotilla export --everything").await?;
 
         // From now on, nothing listens on its port.
         cluster.node(0).stop().await?;
-        for command in ["access can eve pull", "scrub status", "import backup", "whoami"] {
+        for command in ["access can eve pull", "scrub status", "import backup"] {
             bob.sees(&format!("$F {command}"), 4, "No answer").await?;
         }
-        bob.sees("$F status", 2, "No answer").await?;
         let checked = bob.json(&format!("fsck --data-dir {}", cluster.node(0).data_dir.display())).await?;
         ensure!(checked["damaged"] == json!([]), "{checked}");
         Ok(())
@@ -238,7 +232,6 @@ async fn chooses_among_registries(person: &Person, url: &str) -> Result<()> {
         person.sees(&format!("$F login {url}"), 0, "needs no login").await?;
     }
     ensure!(person.json("whoami").await?["url"] == renamed);
-    person.sees("$F registry use other.example", 1, "flotilla login https://other.example").await?;
     person.run(&format!("$F registry use {}", url.trim_start_matches("http://")), 0).await?;
     let listed = person.json("registry list").await?;
     ensure!(listed["registries"][0]["current"] == true && listed["registries"][1]["url"] == renamed, "{listed}");

@@ -1,4 +1,4 @@
-//! What everyday commands and pages tell their users.
+//! What pages tell their users, and what commands say in situations that a transcript cannot set up.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::fixture::{SOON, ZEROS, add, flotilla, on_cluster_with, push_small, tags_of};
+use crate::fixture::{SOON, ZEROS, add, flotilla, on_cluster_with, push_small};
 
 /// The text has all these parts, however they are spaced.
 fn says(text: &str, parts: &[&str]) -> Result<()> {
@@ -43,7 +43,6 @@ fn accounts_and_quotas_are_listed_and_logins_leave_no_refusals() -> Result<()> {
     on_cluster_with(Options { nodes: 1, auth: true, ..Options::default() }, async |cluster| {
         let probe = cluster.client().get("/startupz").await?;
         ensure!(probe.header("flotilla-cluster").is_some(), "{probe:?}");
-        says(&run(cluster, "user list", true).await?, &["There are no users"])?;
         let password = add(cluster, &["user", "add", "root", "--admin"]).await?;
         let root = cluster.client().logged_in("root", &password);
         root.apply("kind: access\nrules: [{who: [anonymous], may: pull, repositories: ['team/**']}]").await?;
@@ -72,7 +71,6 @@ async fn accounts_are_listed(cluster: &Cluster, root: &Client) -> Result<()> {
     run(cluster, "robot token ci --expires 1ms", true).await?;
     says(&run(cluster, "robot list", true).await?, &["ci builders expired 20", "never expires"])?;
     says(&page(root, "/ui/rules").await?, &["newest token expired 20"])?;
-    says(&run(cluster, "user list", true).await?, &["root admins"])?;
     let users: serde_json::Value = serde_json::from_str(&run(cluster, "user list --json", true).await?)?;
     ensure!(users == serde_json::json!({"users": [{"name": "root", "groups": ["admins"]}]}), "{users}");
     Ok(())
@@ -121,21 +119,13 @@ async fn the_password_is_asked_for(cluster: &Cluster, password: &str) -> Result<
 }
 
 #[test]
-fn tags_are_deleted_and_advice_fits_the_situation() -> Result<()> {
+fn the_advice_of_pages_fits_the_situation() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let client = cluster.client();
         let empty = page(&client, "/").await?;
         ensure!(empty.contains("skopeo copy") && !empty.contains("skopeo login"), "{empty}");
-        says(&run(cluster, "user add alice", true).await?, &["accounts have no effect"])?;
 
-        for tag in ["a", "b", "c"] {
-            push_small(cluster, "app", tag).await?;
-        }
-        says(&run(cluster, "tag delete app:c app:x", false).await?, &["app:x: ", "No tag was changed"])?;
-        says(&run(cluster, &format!("tag move app:c={ZEROS}"), false).await?, &["app:c: ", "push the image to app"])?;
-        says(&run(cluster, "tag delete app:a app:b", true).await?, &["app:a was deleted", "app:b was deleted"])?;
-        ensure!(tags_of(&client, "app").await? == ["c"]);
-
+        push_small(cluster, "app", "c").await?;
         let host = cluster.node(0).url.trim_start_matches("http://");
         client.apply(&format!("kind: settings\nregistry_names: [reg.example, '{host}']")).await?;
         says(&page(&client, "/ui/repositories/app").await?, &[&format!("{host}/app:c")])?;
@@ -147,9 +137,6 @@ fn tags_are_deleted_and_advice_fits_the_situation() -> Result<()> {
 
         let rules = "[{name: no-latest, images: ['**:latest'], verb: deny}]";
         client.apply(&format!("kind: policy\nname: p\nmode: warn\ndefault: deny\nrules: {rules}")).await?;
-        let explained = run(cluster, "policy explain reg.example/app -n default", true).await?;
-        says(&explained, &["rule no-latest forbids it", "the repository app has no such tag"])?;
-        says(&run(cluster, "policy explain nginx -n default", true).await?, &["add its host to registry_names"])?;
         says(&page(&client, "/ui/rules?image=nginx").await?, &["verdict warning", "may run, but only because"])
     })
 }
@@ -178,14 +165,10 @@ async fn policy_test_writes_responses_and_prints_only_what_differs() -> Result<(
 }
 
 #[tokio::test]
-async fn bash_completes_commands_and_the_help_sets_connection_options_apart() -> Result<()> {
+async fn bash_completes_commands() -> Result<()> {
     let script = r#"source <("$0" completions bash); COMP_WORDS=(flotilla tag del); COMP_CWORD=2
         _flotilla flotilla del tag; echo "${COMPREPLY[@]}""#;
     let output = Command::new("bash").args(["-c", script]).arg(binary()?).output().await?;
     ensure!(output.stdout == b"delete\n", "{output:?}");
-
-    let (_, help) = flotilla(&["audit", "-h"]).await?;
-    let (own, connection) = help.split_once("Connection options:").context(help.clone())?;
-    says(own, &["--who", "--json"])?;
-    says(connection, &["--url", "--user", "--secret-file", "--node-ca"])
+    Ok(())
 }
