@@ -331,7 +331,7 @@ impl Rules {
     ///
     /// cosign adds a signature or an attestation by moving a tag. So such a tag may move although it is
     /// [immutable](Rules::immutable), unless the pattern of the rule is aimed at such tags.
-    pub fn immovable(&self, repository: &RepositoryName, tag: &Tag) -> Option<&str> {
+    pub fn forbids_move(&self, repository: &RepositoryName, tag: &Tag) -> Option<&str> {
         let is_signature = is_cosign_tag(tag);
         for rule in self.immutable_by(repository, tag) {
             if !is_signature || aims_at_cosign_tags(rule.tags.as_str()) {

@@ -52,7 +52,7 @@ async fn readyz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
         _ if node.readiness.is_ready() => return Ok("ready\n"),
         _ if node.readiness.is_stopping() => "stopping".into(),
         Some(reason) => reason,
-        None if node.consensus.members().is_empty() => match node.readiness.waits_for() {
+        None if node.consensus.members().is_empty() => match node.readiness.wait_reason() {
             none if none.is_empty() => "waiting for peers to create or join a cluster".into(),
             reason => reason,
         },

@@ -59,7 +59,7 @@ async fn await_report(
             .map_err(|_| refused(format_args!("{field} must be a number")))
     };
     let last = ReportTicket { revision: number("revision")?, time_ms: number("time_ms")? };
-    let turn = node.maintenance.reporters().turn(&name, last, node.readiness.stopping()).await?;
+    let turn = node.maintenance.reporters().wait_until_due(&name, last, node.readiness.stopping()).await?;
     Ok(at_revision(turn.revision, Freshness::Current, &turn))
 }
 

@@ -118,7 +118,7 @@ impl Blobs {
         self.receive(self.pieces(body), &mut writer, &mut Fanout::default()).await?;
         let promised = self.consensus().promises().promise(&digest);
         writer.seal(digest).await?;
-        self.tally().stored(&digest);
+        self.local_blobs().stored(&digest);
         Ok(promised)
     }
 
@@ -147,7 +147,7 @@ impl Blobs {
         // No acknowledgement waits for the rest of the chain.
         drop(copy.onward.seal(seal));
         copy.writer.seal_copy(seal.digest, seal.sums).await?;
-        self.tally().stored(&seal.digest);
+        self.local_blobs().stored(&seal.digest);
         Ok(())
     }
 

@@ -127,7 +127,7 @@ impl Blobs {
 
     /// How many blobs are held, missing or surplus on this node.
     pub(crate) fn counts(&self) -> BlobCounts {
-        BlobCounts { repair_rate: self.config().repair_rate.as_u64(), ..self.tally().counts() }
+        BlobCounts { repair_rate: self.config().repair_rate.as_u64(), ..self.local_blobs().counts() }
     }
 
     /// How many nodes should store a digest.
@@ -194,7 +194,7 @@ impl Blobs {
     }
 
     /// The blobs that this node should hold, and the blobs that it does hold.
-    pub(crate) fn tally(&self) -> &LocalBlobs {
+    pub(crate) fn local_blobs(&self) -> &LocalBlobs {
         &self.inner.local_blobs
     }
 

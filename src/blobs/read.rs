@@ -86,19 +86,19 @@ impl Blobs {
 
     /// Counts a file that has disappeared as missing, so that repair fetches it.
     fn record_missing(&self, digest: &Digest, size: u64) {
-        if self.tally().is_held(digest) {
+        if self.local_blobs().is_held(digest) {
             tracing::warn!(%digest, "this node's copy of a blob is missing; fetching it again");
-            self.tally().record(digest, size, Presence::Missing);
-            self.tally().note_vanished();
+            self.local_blobs().record(digest, size, Presence::Missing);
+            self.local_blobs().note_vanished();
         }
     }
 
     /// Counts a blob as vanished if this node held it and something else has deleted its file. Does blocking I/O.
     pub(crate) fn note_if_vanished(&self, digest: &Digest) -> Result<(), StorageError> {
-        let is_gone = self.tally().is_held(digest) && matches!(self.disk().size(digest), Ok(None));
+        let is_gone = self.local_blobs().is_held(digest) && matches!(self.disk().size(digest), Ok(None));
         // If the state no longer has the blob, garbage collection has just deleted the file.
         if is_gone && self.consensus().registry().file_blob(digest)?.is_some() {
-            self.tally().note_vanished();
+            self.local_blobs().note_vanished();
         }
         Ok(())
     }
@@ -154,7 +154,7 @@ impl Blobs {
     /// Whether a blob can be read: this node or another node that answers has a copy. Also true if the blob is not
     /// stored as a file.
     pub(crate) async fn is_available(&self, digest: &Digest) -> Result<bool, StorageError> {
-        if self.tally().is_held(digest) || self.consensus().registry().file_blob(digest)?.is_none() {
+        if self.local_blobs().is_held(digest) || self.consensus().registry().file_blob(digest)?.is_none() {
             return Ok(true);
         }
         // A file may be on the disk before it is counted as held.

@@ -134,7 +134,7 @@ async fn write_copy(
         return Ok(false);
     }
     writer.seal(*digest).await?;
-    blobs.tally().stored(digest);
+    blobs.local_blobs().stored(digest);
     Ok(true)
 }
 

@@ -122,7 +122,7 @@ impl Blobs {
         });
         match sealed.await? {
             Ok(_) => {
-                self.tally().stored(&digest);
+                self.local_blobs().stored(&digest);
                 Ok(())
             }
             Err(SealError::Storage(error)) => Err(error),

@@ -54,7 +54,7 @@ impl ImageRules {
 
     /// Whether a rule makes this tag immutable.
     pub(crate) fn is_immutable(&self, repository: &RepositoryName, tag: &Tag) -> bool {
-        self.rules.immovable(repository, tag).is_some()
+        self.rules.forbids_move(repository, tag).is_some()
     }
 
     /// The repository of this registry that contains an image, if there is one: by a name of this registry, or else by

@@ -332,7 +332,7 @@ impl Guard {
 
     fn check_membership(&self) -> Result<(), HttpError> {
         if self.consensus.members().is_empty() {
-            let waits_for = self.readiness.waits_for();
+            let waits_for = self.readiness.wait_reason();
             let reason = if waits_for.is_empty() { "it is waiting for its peers" } else { waits_for.as_str() };
             return Err(not_ready(&format!("this node is not in a cluster yet: {reason}")));
         }

@@ -74,12 +74,12 @@ impl Readiness {
     }
 
     /// Records why this node is not in a cluster yet.
-    pub(crate) fn waits(&self, reason: String) {
+    pub(crate) fn set_wait_reason(&self, reason: String) {
         *self.shared.waits_for.lock() = reason;
     }
 
     /// The last reason why this node was not in a cluster. Empty if there was none.
-    pub(crate) fn waits_for(&self) -> String {
+    pub(crate) fn wait_reason(&self) -> String {
         self.shared.waits_for.lock().clone()
     }
 

@@ -305,7 +305,7 @@ impl Follower {
             replication = pin();
             let downloaded = partial.take().filter(|blob| blob.written == size).ok_or_else(|| damaged(digest))?;
             downloaded.writer.seal(digest).await?;
-            blobs.tally().stored(&digest);
+            blobs.local_blobs().stored(&digest);
         }
         replication.count_or_send(Vec::new());
         Ok(replication)

@@ -38,7 +38,7 @@ impl SecondSites {
             task.succeeded();
             sleep(LOOK_EVERY).await;
             failed.retain(|_, at| at.elapsed() < PAUSE_AFTER_FAILURE);
-            for (digest, size) in self.blobs.tally().lost(BLOBS_PER_ROUND, |digest| failed.contains_key(digest)) {
+            for (digest, size) in self.blobs.local_blobs().lost(BLOBS_PER_ROUND, |digest| failed.contains_key(digest)) {
                 if let Err(error) = self.repair(digest, size).await {
                     tracing::debug!(%digest, %error, "cannot fetch a lost blob from another site");
                     failed.insert(digest, Instant::now());
@@ -93,7 +93,7 @@ impl SecondSites {
             writer.write(piece).await?;
         }
         writer.seal(digest).await?;
-        self.blobs.tally().stored(&digest);
+        self.blobs.local_blobs().stored(&digest);
         Ok(())
     }
 }

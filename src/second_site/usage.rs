@@ -84,7 +84,7 @@ impl SecondSites {
     async fn report(&self, link: &SiteLink, source: uuid::Uuid, since_ms: u64, asked: u64) -> Result<(), FollowError> {
         // A node that does not answer reports its pulls later.
         let _ = self.maintenance.report_pulls().await;
-        let in_use = self.maintenance.in_use_besides(source).await;
+        let in_use = self.maintenance.in_use_except(source).await;
         if let Err(error) = &in_use {
             tracing::warn!(follow = link.follow.name, %error, "cannot tell what runs here, so the source keeps the last list");
         }

@@ -20,7 +20,7 @@ pub(super) fn check(
 ) -> Result<Option<Refusal>, StorageError> {
     let mut rule = state.rules().immutable(repository, tag);
     if rule.is_some() && digest.is_some() && state.level()? >= level::BLOCKS {
-        rule = state.rules().immovable(repository, tag);
+        rule = state.rules().forbids_move(repository, tag);
     }
     if condition.is_none() && rule.is_none() {
         return Ok(None);

@@ -82,16 +82,16 @@ impl Pruner {
 
     /// If a client has more than a quarter of these files, removes its records from the oldest one, and returns it.
     fn remove_from_largest(&mut self, all: &[(SystemTime, PathBuf)], file_max: u64) -> io::Result<Option<Holder>> {
-        let mut tally = PoolUsage::default();
+        let mut pool_usage = PoolUsage::default();
         let mut total = 0;
         for (_, path) in all {
             if !self.written.contains_key(path) {
                 self.written.insert(path.clone(), larger_clients(path)?);
             }
-            self.written[path].iter().for_each(|(holder, bytes)| tally.add(holder, *bytes));
+            self.written[path].iter().for_each(|(holder, bytes)| pool_usage.add(holder, *bytes));
             total += size(path);
         }
-        let Some(largest) = tally.largest().filter(|holder| tally.of(holder) as u64 > total / 4) else {
+        let Some(largest) = pool_usage.largest().filter(|holder| pool_usage.of(holder) as u64 > total / 4) else {
             return Ok(None);
         };
         let has_records = |path: &PathBuf| self.written[path].iter().any(|(holder, _)| holder == largest);

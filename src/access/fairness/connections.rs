@@ -51,7 +51,7 @@ struct ConnectionPool {
 #[derive(Default)]
 struct ConnectionTable {
     seats: HashMap<u64, Arc<SeatState>>,
-    tally: PoolUsage,
+    pool_usage: PoolUsage,
     next: u64,
 }
 
@@ -118,7 +118,7 @@ impl Connections {
     fn seat_socket(&self, socket: WeakSocket) -> Seat {
         let holder = Holder::Address(socket.peer.ip().to_canonical());
         let mut table = self.0.table.lock();
-        table.tally.add(&holder, 1);
+        table.pool_usage.add(&holder, 1);
         let state = Arc::new(SeatState {
             socket,
             usage: Mutex::new(Usage { holder, requests: 0, used: Instant::now(), is_asking: false }),
@@ -202,8 +202,8 @@ impl Seat {
     pub(crate) fn begin(&self, holder: &Holder) -> Option<InUse> {
         if self.state.usage.lock().holder != *holder {
             let mut table = self.pool.table.lock();
-            table.tally.remove(&std::mem::replace(&mut self.state.usage.lock().holder, holder.clone()), 1);
-            table.tally.add(holder, 1);
+            table.pool_usage.remove(&std::mem::replace(&mut self.state.usage.lock().holder, holder.clone()), 1);
+            table.pool_usage.add(holder, 1);
         }
         if self.pool.busy.load(Ordering::Relaxed) >= self.pool.limit && self.must_close() {
             return None;
@@ -219,7 +219,7 @@ impl Seat {
             return false;
         }
         let holder = self.state.usage.lock().holder.clone();
-        let is_large = self.pool.table.lock().tally.is_large(&holder);
+        let is_large = self.pool.table.lock().pool_usage.is_large(&holder);
         if is_large {
             self.pool.shortage.note(&holder);
         }
@@ -231,7 +231,7 @@ impl Drop for Seat {
     fn drop(&mut self) {
         let mut table = self.pool.table.lock();
         table.seats.remove(&self.number);
-        table.tally.remove(&self.state.usage.lock().holder, 1);
+        table.pool_usage.remove(&self.state.usage.lock().holder, 1);
         self.pool.open.store(table.seats.len(), Ordering::Relaxed);
     }
 }

@@ -98,7 +98,7 @@ impl PromotionPlan {
         }
 
         let moves_tag = route.target.tag(&route.tag)?.is_some_and(|current| current.digest != digest);
-        if moves_tag && let Some(rule) = node.consensus.rules().immovable(route.target.name(), &route.tag) {
+        if moves_tag && let Some(rule) = node.consensus.rules().forbids_move(route.target.name(), &route.tag) {
             let repository = route.target.name().clone();
             let tag = route.tag.clone();
             let rule = rule.to_owned();

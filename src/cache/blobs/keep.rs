@@ -99,7 +99,7 @@ impl BlobDownload {
             SealError::Storage(error) => error.into(),
             SealError::DigestMismatch { .. } => RemoteError::unavailable("the blob changed on this node's disk"),
         })?;
-        blobs.tally().stored(&digest);
+        blobs.local_blobs().stored(&digest);
         let replication = match own {
             Some(own) => own,
             None if self.is_stored_by(peer).await? => return Ok(()),

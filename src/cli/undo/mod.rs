@@ -123,7 +123,7 @@ impl Undo {
                 report.warnings.push(warning);
             }
         }
-        report.settle(done.conflicts);
+        report.mark_applied(done.conflicts);
         report.reversal = done
             .reversal
             .map(|it| if is_repeated { Reversal { since: report.unchanged_since.clone(), ..it } } else { it });

@@ -44,7 +44,7 @@ pub(crate) async fn join_or_found(
                 true => tracing::warn!("{waiting}"),
                 false => tracing::info!("{waiting}"),
             }
-            readiness.waits(waiting.clone());
+            readiness.set_wait_reason(waiting.clone());
             said = waiting;
             since = Instant::now();
             reported = false;

@@ -133,7 +133,7 @@ fn too_few_nodes(node: &Node) -> Option<Problem> {
 }
 
 fn vanished(node: &Node) -> Option<Problem> {
-    let message = match node.blobs.tally().vanished() {
+    let message = match node.blobs.local_blobs().vanished() {
         0 => return None,
         1 => "1 blob file has disappeared from the disk".to_owned(),
         more => format!("{more} blob files have disappeared from the disk"),

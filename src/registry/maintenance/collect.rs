@@ -260,7 +260,7 @@ impl Maintenance {
             // `taken` is dropped.
             let taken = self.consensus.promises().remove(&digest, || self.blobs.disk().take_out(&digest));
             match taken {
-                Some(Ok(_taken)) => self.blobs.tally().forget(&digest),
+                Some(Ok(_taken)) => self.blobs.local_blobs().forget(&digest),
                 // The next comparison of all files finds this file again.
                 Some(Err(error)) => result = Err(error),
                 None => {}

@@ -271,7 +271,7 @@ impl Maintenance {
     }
 
     /// The images that are in use now, without the images that `site` has reported as a follower of this site.
-    pub(crate) async fn in_use_besides(&self, site: Uuid) -> Result<InUse, CollectError> {
+    pub(crate) async fn in_use_except(&self, site: Uuid) -> Result<InUse, CollectError> {
         self.in_use_by(Age::New, Some(site)).await
     }
 

@@ -151,7 +151,7 @@ impl Repair {
                 self.is_complete = false;
             }
             self.publish_counts();
-            if self.maintenance.blobs.tally().missing(1, |_| false).is_empty() {
+            if self.maintenance.blobs.local_blobs().missing(1, |_| false).is_empty() {
                 self.disk_error = None;
             }
             task.report(stepped.and(self.disk_error.clone().map_or(Ok(()), Err)));
@@ -200,7 +200,9 @@ impl Repair {
         if !self.is_complete {
             return Outstanding::Unknown;
         }
-        let Some(missing) = self.maintenance.blobs.tally().all_missing(UNDER_WAY_MAX) else { return Outstanding::Many };
+        let Some(missing) = self.maintenance.blobs.local_blobs().all_missing(UNDER_WAY_MAX) else {
+            return Outstanding::Many;
+        };
         Outstanding::Few(self.fresh.iter().map(|fresh| (fresh.digest, fresh.size)).chain(missing).collect())
     }
 
@@ -254,7 +256,7 @@ impl Repair {
             scan.seen.add(&digest);
         }
         // A blob that is pushed to many repositories is committed once for each of them.
-        if self.maintenance.blobs.tally().is_held(&digest) {
+        if self.maintenance.blobs.local_blobs().is_held(&digest) {
             return;
         }
         if self.fresh.len() >= FRESH_MAX {
@@ -293,7 +295,7 @@ impl Repair {
         let registry = self.maintenance.consensus.registry().clone();
         let mut page = blocking(move || registry.file_blobs(after.as_ref(), SPOT_CHECK_ROWS)).await??;
         self.spot_check = SpotCheck { due: Instant::now() + SPOT_CHECK_EVERY, after: page.next };
-        page.blobs.retain(|(digest, _)| self.maintenance.blobs.tally().is_held(digest));
+        page.blobs.retain(|(digest, _)| self.maintenance.blobs.local_blobs().is_held(digest));
         let found = self.compare(page.blobs).await?;
         if found.iter().any(|(_, presence)| *presence == Presence::Missing) {
             self.missed = true;
@@ -310,7 +312,7 @@ impl Repair {
                 if found == Presence::Missing {
                     maintenance.blobs.note_if_vanished(&digest)?;
                 }
-                maintenance.blobs.tally().record(&digest, size, found);
+                maintenance.blobs.local_blobs().record(&digest, size, found);
                 Ok((digest, found))
             });
             compared.collect()
@@ -349,7 +351,7 @@ impl Repair {
             // The blobs that this scan found are counted, but there may be others.
             return Ok(());
         }
-        self.maintenance.blobs.tally().compared(&scan.seen, self.compared);
+        self.maintenance.blobs.local_blobs().compared(&scan.seen, self.compared);
         self.is_complete = self.has_caught_up;
         let counts = self.maintenance.blobs.counts();
         let duration_ms = scan.started.elapsed().as_millis();
@@ -370,12 +372,12 @@ impl Repair {
                 || self.failed.get(digest).is_some_and(|pause| now < pause.until)
                 || fresh.iter().any(|fresh| fresh.digest == *digest)
         };
-        for (digest, size) in self.maintenance.blobs.tally().missing(free, waits) {
+        for (digest, size) in self.maintenance.blobs.local_blobs().missing(free, waits) {
             self.fetching.push(digest);
             let maintenance = self.maintenance.clone();
             self.fetches.spawn(async move { (digest, maintenance.fetch(digest, size).await) });
         }
-        if self.fetching.is_empty() && self.scan.is_none() && self.maintenance.blobs.tally().needs_scan() {
+        if self.fetching.is_empty() && self.scan.is_none() && self.maintenance.blobs.local_blobs().needs_scan() {
             self.next_scan = self.next_scan.min(now + FIRST_PAUSE);
         }
     }
@@ -407,7 +409,7 @@ impl Repair {
                 let is_nowhere = matches!(result, Err(BlobError::Unreachable));
                 // The first failure does not count, because a push may still be sending the blob.
                 if is_nowhere && before.is_some() {
-                    self.maintenance.blobs.tally().nowhere(&digest);
+                    self.maintenance.blobs.local_blobs().nowhere(&digest);
                 }
                 if is_nowhere && self.maintenance.blobs.disk().is_unreadable(&digest) {
                     // Try the unreadable file again: perhaps the disk only failed for a while.
@@ -457,7 +459,7 @@ impl Maintenance {
     async fn fetch(&self, digest: Digest, size: u64) -> Result<bool, BlobError> {
         let Some(_claim) = self.blobs.claims().claim(digest) else { return Ok(false) };
         // A push was faster.
-        if !self.blobs.tally().is_missing(&digest) {
+        if !self.blobs.local_blobs().is_missing(&digest) {
             return Ok(true);
         }
         self.blobs.disk().require_within_limit(size)?;
@@ -478,7 +480,7 @@ impl Maintenance {
             }
             match writer.seal(digest).await {
                 Ok(_) => {
-                    self.blobs.tally().stored(&digest);
+                    self.blobs.local_blobs().stored(&digest);
                     return Ok(true);
                 }
                 Err(SealError::Storage(error)) => return Err(error.into()),
@@ -493,7 +495,7 @@ impl Maintenance {
         // A scan may find a blob just before it is collected.
         let registry = self.consensus.registry().clone();
         if blocking(move || registry.file_blob(&digest)).await??.is_none() {
-            self.blobs.tally().forget_missing(&digest);
+            self.blobs.local_blobs().forget_missing(&digest);
             return Ok(false);
         }
         Err(BlobError::Unreachable)

@@ -427,7 +427,7 @@ impl Maintenance {
     /// Looks for a file again, and counts it. Does blocking I/O.
     fn count(&self, digest: &Digest) -> Result<(), StorageError> {
         if let Some(size) = self.consensus.registry().file_blob(digest)? {
-            self.blobs.tally().record(digest, size, self.look_for(digest, size)?);
+            self.blobs.local_blobs().record(digest, size, self.look_for(digest, size)?);
         }
         Ok(())
     }

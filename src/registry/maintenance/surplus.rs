@@ -22,7 +22,7 @@ impl Maintenance {
     /// others.
     pub(super) async fn remove_surplus(self) -> Result<(), StorageError> {
         let mut result = Ok(());
-        for batch in self.blobs.tally().surplus().chunks(ASKED_AT_ONCE) {
+        for batch in self.blobs.local_blobs().surplus().chunks(ASKED_AT_ONCE) {
             for (digest, removed) in join_all(batch.iter().map(|digest| self.remove_copy(*digest))).await {
                 match removed {
                     Ok(true) => tracing::debug!(%digest, "removed a copy that belongs on other nodes"),
@@ -64,7 +64,7 @@ impl Maintenance {
         });
         match removed.await {
             Ok(Some(Ok(()))) => {
-                self.blobs.tally().forget(&digest);
+                self.blobs.local_blobs().forget(&digest);
                 (digest, Ok(true))
             }
             Ok(None) => (digest, Ok(false)),

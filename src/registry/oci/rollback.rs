@@ -119,7 +119,7 @@ fn expected_refusal(
         return Ok(Some(Refusal::ConditionFailed { repository: name.clone(), tag: tag.clone(), current }));
     }
     if current.is_some_and(|current| current != digest)
-        && let Some(rule) = oci.consensus.rules().immovable(name, tag)
+        && let Some(rule) = oci.consensus.rules().forbids_move(name, tag)
     {
         return Ok(Some(Refusal::TagImmutable { repository: name.clone(), tag: tag.clone(), rule: rule.to_owned() }));
     }

@@ -35,7 +35,7 @@ impl Reporters {
     ///
     /// # Errors
     /// 404 if the cluster is not expected, 503 without a quorum.
-    pub(crate) async fn turn(
+    pub(crate) async fn wait_until_due(
         &self,
         name: &DocumentName,
         last: ReportTicket,

@@ -74,7 +74,7 @@ pub(crate) async fn undo(
     let registry = consensus.registry().clone();
     let rules = consensus.rules();
     let conflicts = blocking_http(move || skipped::conflicts(&registry, &rules, remaining)).await?;
-    report.settle(conflicts);
+    report.mark_applied(conflicts);
     Ok(report)
 }
 

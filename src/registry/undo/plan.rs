@@ -195,7 +195,7 @@ impl UndoPlanner<'_> {
         }
 
         let rule = if wanted.is_some() {
-            self.rules.immovable(repository, tag)
+            self.rules.forbids_move(repository, tag)
         } else {
             self.rules.immutable(repository, tag)
         };

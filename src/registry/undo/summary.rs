@@ -117,7 +117,7 @@ impl UndoReport {
 
     /// Turns the report of a plan into the report of a completed undo, in which everything was done except for
     /// `conflicts`.
-    pub(crate) fn settle(&mut self, conflicts: Vec<UndoConflict>) {
+    pub(crate) fn mark_applied(&mut self, conflicts: Vec<UndoConflict>) {
         let names = BTreeSet::from_iter(conflicts.iter().map(|conflict| &conflict.name));
         self.tags.retain(|tag| !names.contains(&tag.name()));
         self.restored.retain(|name| !names.contains(name));

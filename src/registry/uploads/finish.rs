@@ -115,7 +115,7 @@ impl SessionGuard {
                 return Err(StorageError::corrupt(what).into());
             }
         }
-        blobs.tally().stored(&digest);
+        blobs.local_blobs().stored(&digest);
         self.mark_sealed(digest, size);
         replication.count_or_send(promises);
         Ok(replication)
