@@ -99,9 +99,11 @@ pub struct RaftStatus {
     pub term: u64,
     /// The last index known to be committed.
     pub commit_index: u64,
-    /// The term and the index of the last entry in the log, committed or not. The node whose pair is highest has every
-    /// acknowledged change.
-    pub log_end: (u64, u64),
+    /// The term of the last entry in the log, committed or not. The node with the highest such term and then the highest
+    /// [`Self::log_index`] has every acknowledged change.
+    pub log_term: u64,
+    /// The index of the last entry in the log, committed or not.
+    pub log_index: u64,
     /// The last applied index.
     pub applied_index: u64,
     /// The leader, if one is known.
@@ -112,8 +114,12 @@ pub struct RaftStatus {
     pub log_bytes: u64,
     /// How often the log has been synced since the node started.
     pub log_syncs: u64,
-    /// How many snapshots this node has built, sent and installed since it started, in this order.
-    pub snapshots: [u64; 3],
+    /// How many snapshots this node has built since it started.
+    pub snapshots_built: u64,
+    /// How many snapshots this node has sent since it started.
+    pub snapshots_sent: u64,
+    /// How many snapshots this node has installed since it started.
+    pub snapshots_installed: u64,
 }
 
 /// How long the steps of the Raft group take on this node.
@@ -538,14 +544,16 @@ impl Consensus {
         RaftStatus {
             term: metrics.current_term,
             commit_index: metrics.cluster_committed.or(metrics.local_committed).map_or(0, |log_id| log_id.index),
-            log_end: last_log_id.map_or((0, 0), |last| (last.leader_id.term, last.index)),
+            log_term: last_log_id.map_or(0, |last| last.leader_id.term),
+            log_index: last_log_id.map_or(0, |last| last.index),
             applied_index: self.applied_index(),
             leader: metrics.current_leader,
             snapshot_index: metrics.snapshot.map_or(0, |log_id| log_id.index),
             log_bytes: self.inner.log.size_bytes(),
             log_syncs: self.inner.log.sync_count(),
-            snapshots: [&counters.built, &counters.sent, &counters.installed]
-                .map(|counter| counter.load(Ordering::Relaxed)),
+            snapshots_built: counters.built.load(Ordering::Relaxed),
+            snapshots_sent: counters.sent.load(Ordering::Relaxed),
+            snapshots_installed: counters.installed.load(Ordering::Relaxed),
         }
     }
 

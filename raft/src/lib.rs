@@ -72,4 +72,4 @@ pub use records::{
 };
 pub use registry::{Holding, PostponedManifest, Registry, Replicas, Untagged, Whereabouts};
 pub use state_machine::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
-pub use tasks::{LONG_ROUND, SHORT_ROUND, Task, TaskRecord, Tasks};
+pub use tasks::{LONG_ROUND, RoundFailure, SHORT_ROUND, Task, TaskRecord, Tasks};

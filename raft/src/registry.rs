@@ -83,9 +83,9 @@ impl Registry {
             if !matches!(read, Err(StorageError::Corrupt { .. })) {
                 break;
             }
-            let before = self.store.batches();
+            let before = self.store.write_position();
             read = self.row_once(key);
-            if self.store.batches() == before {
+            if self.store.write_position() == before {
                 return self.close_if_damaged(read);
             }
         }

@@ -24,13 +24,22 @@ pub struct Tasks {
     stopped: watch::Sender<bool>,
 }
 
+/// A round of a task that has failed.
+#[derive(Debug, Clone)]
+pub struct RoundFailure {
+    /// When it failed.
+    pub time: SystemTime,
+    /// Why it failed.
+    pub error: String,
+}
+
 /// How the rounds of a task have ended.
 #[derive(Debug, Clone, Default)]
 pub struct TaskRecord {
     /// When a round last succeeded.
     pub last_success: Option<SystemTime>,
     /// When a round last failed, and why.
-    pub last_error: Option<(SystemTime, String)>,
+    pub last_error: Option<RoundFailure>,
     /// Since when all rounds have failed; `None` if the last one succeeded.
     pub failing_since: Option<SystemTime>,
     /// Whether the task has panicked, so that there will be no more rounds.
@@ -152,12 +161,12 @@ impl Task {
         };
 
         let error = format!("{error:#}");
-        let is_same_error = record.last_error.as_ref().is_some_and(|(_, last)| *last == error);
+        let is_same_error = record.last_error.as_ref().is_some_and(|last| last.error == error);
         if record.failing_since.is_none() || !is_same_error {
             tracing::warn!(task = self.name, error, "a background task failed");
         }
         record.failing_since.get_or_insert(now);
-        record.last_error = Some((now, error));
+        record.last_error = Some(RoundFailure { time: now, error });
     }
 }
 
@@ -175,7 +184,7 @@ mod tests {
         assert!(since.is_some() && record().failing_since == since && record().last_success.is_none());
         task.succeeded();
         assert!(record().failing_since.is_none() && record().last_success.is_some());
-        assert_eq!(record().last_error.unwrap().1, "second");
+        assert_eq!(record().last_error.unwrap().error, "second");
     }
 
     #[tokio::test(start_paused = true)]

@@ -114,7 +114,9 @@ pub(crate) async fn status(node: &web::Data<Node>) -> Result<ClusterStatus, Http
     status.upgrade = consensus.upgrade_waits_for();
     status.responded = node_id_text(consensus.node_id());
     status.level = consensus.level();
-    (status.log_term, status.log_index) = consensus.status().log_end;
+    let raft = consensus.status();
+    status.log_term = raft.log_term;
+    status.log_index = raft.log_index;
     let follows = node.second_sites.clone();
     status.follows = blocking_http(move || follows.statuses()).await?;
     let consensus = consensus.clone();

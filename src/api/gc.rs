@@ -222,7 +222,8 @@ async fn explain(
         let message = format!("{digest} is not in any repository");
         HttpError::not_found(Code::BlobUnknown, message).revision(revision)
     };
-    let (size, unused_since) = found.blob.ok_or_else(|| freshness.missing(unknown()))?;
+    let size = found.size.ok_or_else(|| freshness.missing(unknown()))?;
+    let unused_since = found.unused_since_ms;
     let rules = node.consensus.rules();
     let grace_ms = rules.garbage_grace_ms();
     let repository_use = |place: Holding| {

@@ -48,8 +48,7 @@ pub(super) async fn inspect_image(node: web::Data<Node>, request: HttpRequest) -
     let listing = WantedRows { findings, packages, limit: ROWS_MAX };
     let users = node.workloads.users(&view, image.repository.name(), false).await;
     let body = node.inspector.examine(&view, READ_TIMEOUT, move |examiner| {
-        let mut found =
-            examiner.inspect(&image.repository, (image.tag().as_ref(), digest), Wanted::Newest, &listing)?;
+        let mut found = examiner.inspect(&image.repository, image.tag().as_ref(), digest, Wanted::Newest, &listing)?;
         users.add_to(&mut found, &image.repository.images().versions_in_pods(digest)?);
         serde_json::to_vec(&found).map_err(|_| HttpError::internal())
     });
@@ -111,7 +110,7 @@ pub(super) async fn describe_tags(node: web::Data<Node>, request: HttpRequest) -
         for (tag, TagRecord { digest, .. }) in records {
             if !repository.images().is_attachment_tag(&tag, &digest)? {
                 let found =
-                    examiner.inspect(&repository, (Some(&tag), digest), Wanted::Signatures, &WantedRows::default())?;
+                    examiner.inspect(&repository, Some(&tag), digest, Wanted::Signatures, &WantedRows::default())?;
                 tags.push(DescribedTag::of(&tag, found));
             }
             if !examiner.has_time() {

@@ -32,7 +32,8 @@ pub(crate) struct NodeReport {
 pub(crate) async fn own(node: &Node) -> Result<NodeReport, HttpError> {
     let disk = node.blobs.disk().clone();
     let free_bytes = blocking_http(move || disk.free_bytes()).await?;
-    let [pulls, pushes] = node.requests.last_hour();
+    let pulls = node.requests.pulls_of_last_hour();
+    let pushes = node.requests.pushes_of_last_hour();
     let counted_seconds = Some(node.requests.age().as_secs());
     Ok(NodeReport { free_bytes, counted_seconds, pulls, pushes, denials: node.admission.metrics.denials() })
 }

@@ -25,7 +25,6 @@ fn page(node: &Node) -> String {
     let consensus = &node.consensus;
     let mut registry = Registry::with_prefix("flotilla");
     let raft = consensus.status();
-    let [built, sent, installed] = raft.snapshots;
     let mut gauge = |name: &str, help: &str, value: u64| registry.register(name, help, ConstGauge::new(value as i64));
     gauge("raft_term", "The current Raft term", raft.term);
     gauge("raft_commit_index", "The last log index known to be committed", raft.commit_index);
@@ -58,9 +57,9 @@ fn page(node: &Node) -> String {
     registry.register_with_unit("raft_log", "Size of the log", Unit::Bytes, ConstGauge::new(raft.log_bytes as i64));
     let mut counter = |name: &str, help: &str, value: u64| registry.register(name, help, ConstCounter::new(value));
     counter("raft_log_syncs", "Syncs of the log to the disk", raft.log_syncs);
-    counter("raft_snapshots_built", "Snapshots built by this node", built);
-    counter("raft_snapshots_sent", "Snapshots sent to followers", sent);
-    counter("raft_snapshots_installed", "Snapshots installed from a leader", installed);
+    counter("raft_snapshots_built", "Snapshots built by this node", raft.snapshots_built);
+    counter("raft_snapshots_sent", "Snapshots sent to followers", raft.snapshots_sent);
+    counter("raft_snapshots_installed", "Snapshots installed from a leader", raft.snapshots_installed);
     counter("panics", "Panics of this process, each of which is a bug", crate::process::log::panics());
     let latencies = consensus.latencies();
     for (name, help, latency) in [

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_storage::{Algorithm, Digest, SealError, Staging, StorageError};
+use flotilla_storage::{Algorithm, Digest, SealError, StagedDigests, Staging, StorageError};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::task::JoinHandle;
@@ -114,7 +114,7 @@ impl StagingWriter {
     ///
     /// # Errors
     /// Fails if a piece could not be written, or if the file could not be read again.
-    pub(crate) async fn digests(&mut self, algorithm: Algorithm) -> Result<(Digest, Digest), StorageError> {
+    pub(crate) async fn digests(&mut self, algorithm: Algorithm) -> Result<StagedDigests, StorageError> {
         self.flush().await?;
         let staging = self.take_staging()?;
         let (staging, digests) = blocking(move || {
@@ -215,7 +215,7 @@ mod tests {
             writer.write(Bytes::copy_from_slice(piece)).await.unwrap();
         }
         let digest = Digest::of(Algorithm::Sha512, &content);
-        assert_eq!(writer.digests(Algorithm::Sha512).await.unwrap().0, digest);
+        assert_eq!(writer.digests(Algorithm::Sha512).await.unwrap().content, digest);
         assert_eq!(writer.seal(digest).await.unwrap(), content.len() as u64);
         assert_eq!(disk.size(&digest).unwrap(), Some(content.len() as u64));
     }
@@ -234,7 +234,10 @@ mod tests {
             drop(others);
             held_back.await.unwrap();
         }
-        assert_eq!(writer.digests(Algorithm::Sha256).await.unwrap().0, Digest::of(Algorithm::Sha256, b"firstsecond"));
+        assert_eq!(
+            writer.digests(Algorithm::Sha256).await.unwrap().content,
+            Digest::of(Algorithm::Sha256, b"firstsecond")
+        );
     }
 
     #[tokio::test]
@@ -259,6 +262,6 @@ mod tests {
         writer.write(Bytes::from_static(b"lost")).await.unwrap();
         writer.truncate(4).await.unwrap();
         assert_eq!(writer.len(), 4);
-        assert_eq!(writer.digests(Algorithm::Sha256).await.unwrap().0, Digest::of(Algorithm::Sha256, b"kept"));
+        assert_eq!(writer.digests(Algorithm::Sha256).await.unwrap().content, Digest::of(Algorithm::Sha256, b"kept"));
     }
 }

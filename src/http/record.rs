@@ -161,9 +161,14 @@ impl RequestMetrics {
         self.0.since.elapsed()
     }
 
-    /// Returns `[pulls, pushes]`: the number of manifests in each minute of the last hour, the oldest minute first.
-    pub(crate) fn last_hour(&self) -> [Vec<u32>; 2] {
-        [self.0.pulls.counts(), self.0.pushes.counts()]
+    /// The number of manifests that were pulled in each minute of the last hour, the oldest minute first.
+    pub(crate) fn pulls_of_last_hour(&self) -> Vec<u32> {
+        self.0.pulls.counts()
+    }
+
+    /// The number of manifests that were pushed in each minute of the last hour, the oldest minute first.
+    pub(crate) fn pushes_of_last_hour(&self) -> Vec<u32> {
+        self.0.pushes.counts()
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {

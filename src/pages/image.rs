@@ -171,7 +171,7 @@ pub(super) async fn show(
     let asked = listing.clone();
     let users = node.workloads.users(&view, repository.name(), true).await;
     let examined = node.inspector.examine(&view, READ_TIMEOUT, move |examiner| {
-        let mut inspection = examiner.inspect(&read, (tag.as_ref(), digest), Wanted::Newest, &asked)?;
+        let mut inspection = examiner.inspect(&read, tag.as_ref(), digest, Wanted::Newest, &asked)?;
         users.add_to(&mut inspection, &read.images().versions_in_pods(digest)?);
         Ok((records(&read, &wanted, &image)?, image, inspection))
     });

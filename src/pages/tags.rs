@@ -118,7 +118,7 @@ pub(super) async fn show(
         let page = wanted.read(&listed)?;
         let mut rows = Vec::<(Tag, Inspection)>::new();
         for (tag, TagRecord { digest, .. }) in &page.tags {
-            let mut found = examiner.inspect(&listed, (Some(tag), *digest), Wanted::Newest, &WantedRows::default())?;
+            let mut found = examiner.inspect(&listed, Some(tag), *digest, Wanted::Newest, &WantedRows::default())?;
             users.add_to(&mut found, &listed.images().versions_in_pods(*digest)?);
             rows.push((tag.clone(), found));
         }

@@ -28,7 +28,7 @@ pub mod reserve;
 mod self_test;
 pub mod sync;
 
-pub use blob_store::{BlobFile, BlobStore, SUMMED_BYTES, SealError, Staging, Summing, Sums};
+pub use blob_store::{BlobFile, BlobStore, SUMMED_BYTES, SealError, StagedDigests, Staging, Summing, Sums};
 pub use data_dir::DATA_FORMAT;
 pub use digest::{Algorithm, Digest, Hasher, ParseDigestError};
 pub use durable_file::{Lock, create_dir_durably, lock_folder, sync_folder, write_atomically};
@@ -37,6 +37,6 @@ pub use keyspace::Keyspace;
 pub use latency::Latency;
 pub use log_store::{Done, Log, LogMeta, LogStore};
 pub use metadata_store::{
-    Install, MAX_KEY_BYTES, MAX_VALUE_BYTES, Metadata, MetadataStore, PresentRows, RowStream, Rows,
+    Install, MAX_KEY_BYTES, MAX_VALUE_BYTES, Metadata, MetadataStore, PresentRows, RowStream, Rows, WritePosition,
 };
 pub use self_test::self_test;

@@ -288,7 +288,7 @@ impl Consensus {
             return false;
         }
         let Some((revision, _)) = members_with(self.client(), self.node_id(), peers).await else { return true };
-        let (_, last_index) = self.status().log_end;
+        let last_index = self.status().log_index;
         revision <= last_index
     }
 

@@ -23,9 +23,10 @@ pub struct Untagged {
 /// Where a digest is in use.
 #[derive(Debug, Clone)]
 pub struct Whereabouts {
-    /// The size of the content in bytes and, if no repository holds it, the time since when it is unused, in
-    /// milliseconds since the Unix epoch. `None` if the state does not know the digest.
-    pub blob: Option<(u64, Option<u64>)>,
+    /// The size of the content in bytes. `None` if the state does not know the digest.
+    pub size: Option<u64>,
+    /// If no repository holds the content: when it became unused, in milliseconds since the Unix epoch.
+    pub unused_since_ms: Option<u64>,
     /// The repositories that hold the digest, up to a limit.
     pub places: Vec<Holding>,
     /// Whether there may be more repositories.
@@ -179,7 +180,8 @@ impl Registry {
     pub fn whereabouts(&self, digest: &Digest, limit: usize) -> Result<Whereabouts, StorageError> {
         let blob: Option<BlobRecord> = self.row(&keys::blob(digest))?;
         let mut found = Whereabouts {
-            blob: blob.map(|blob| (blob.size, blob.is_unused().then_some(blob.unused_since_ms))),
+            size: blob.as_ref().map(|blob| blob.size),
+            unused_since_ms: blob.filter(BlobRecord::is_unused).map(|blob| blob.unused_since_ms),
             places: Vec::new(),
             more: false,
         };

@@ -4,7 +4,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_storage::{Install, Metadata, PresentRows, RowStream, Rows, StorageError};
+use flotilla_storage::{Install, Metadata, PresentRows, RowStream, Rows, StorageError, WritePosition};
 use parking_lot::Mutex;
 
 use super::{Disk, Table, put_rows};
@@ -94,9 +94,9 @@ impl Metadata for OpenState {
         Ok(Duration::ZERO)
     }
 
-    fn batches(&self) -> (u64, u64) {
+    fn write_position(&self) -> WritePosition {
         let current = self.current.lock();
-        (current.number, current.batches)
+        WritePosition { generation: current.number, batches: current.batches }
     }
 
     fn close(&self, reason: &StorageError) {

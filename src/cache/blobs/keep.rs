@@ -63,7 +63,7 @@ impl BlobDownload {
         let digest = self.digest;
         let blobs = &fetcher.0.blobs;
         let size = writer.len();
-        let (actual, _) = writer.digests(digest.algorithm()).await?;
+        let actual = writer.digests(digest.algorithm()).await?.content;
         if actual != digest {
             let message = format!("{} sent something other than {digest}", cached.upstream.registry());
             return Err(RemoteError::invalid(message));

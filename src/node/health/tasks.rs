@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use flotilla_raft::RoundFailure;
 use flotilla_raft::TaskRecord;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -33,7 +34,8 @@ pub(crate) struct TaskStatus {
 pub(super) fn statuses(node: &Node) -> Vec<TaskStatus> {
     let text = |time: SystemTime| humantime::format_rfc3339_seconds(time).to_string();
     let status = |(name, record): (&str, TaskRecord)| {
-        let (last_failure, last_error) = record.last_error.map(|(time, error)| (text(time), error)).unzip();
+        let last_failure = record.last_error.as_ref().map(|failure| text(failure.time));
+        let last_error = record.last_error.map(|failure| failure.error);
         let last_success = record.last_success.map(text);
         TaskStatus { node: node.config.name.clone(), name: name.to_owned(), last_success, last_failure, last_error }
     };
@@ -62,7 +64,7 @@ pub(super) fn failing(node: &Node) -> impl Iterator<Item = Problem> {
             let remedy = "Check the disk and the mounts of this node, and its log. If they are fine, restart it, and report a bug";
             return Some(Problem::new(ProblemKind::TaskFailing, name, message, remedy));
         }
-        let (last, error) = record.last_error?;
+        let RoundFailure { time: last, error } = record.last_error?;
         let is_lasting = record.has_crashed || last.duration_since(record.failing_since?).ok()? >= FAILING_FOR;
         let remedy = "Fix the cause. `flotilla status --tasks` shows when the task last succeeded";
         is_lasting.then(|| {

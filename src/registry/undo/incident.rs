@@ -195,12 +195,11 @@ impl Touched {
         }
 
         self.known_since_ms = Some(known_ms);
-        let mut page = registry.repositories(None, PAGE)?;
-        while let Some(last) = page.last().cloned() {
-            for repository in page.iter().filter(|repository| incident.covers(repository)) {
-                self.add_forgotten_in(registry, incident, repository)?;
+        for repository in registry.walk_repositories() {
+            let repository = repository?;
+            if incident.covers(&repository) {
+                self.add_forgotten_in(registry, incident, &repository)?;
             }
-            page = registry.repositories(Some(last.as_str()), PAGE)?;
         }
         Ok(())
     }

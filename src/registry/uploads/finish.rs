@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use flotilla_raft::{Answer, Body, Command, ProposeError, Refusal, WholeState as _, actor};
-use flotilla_storage::{Digest, SealError, StorageError};
+use flotilla_storage::{Digest, SealError, StagedDigests, StorageError};
 
 use super::session::{SessionContent, SessionGuard, UploadError};
 use crate::blobs::{BlobError, Blobs, Redundancy, ReplicaSource, Replication};
@@ -76,7 +76,7 @@ impl SessionGuard {
                     return Err(UploadError::Refused(refusal));
                 }
 
-                let (actual, sums) = file.writer.digests(digest.algorithm()).await?;
+                let StagedDigests { content: actual, sums } = file.writer.digests(digest.algorithm()).await?;
                 if actual != digest {
                     return Err(UploadError::DigestMismatch { digest });
                 }

@@ -140,7 +140,8 @@ impl Examiner {
     pub(crate) fn inspect(
         &self,
         repository: &Repository,
-        (tag, digest): (Option<&Tag>, Digest),
+        tag: Option<&Tag>,
+        digest: Digest,
         wanted: Wanted,
         listing: &WantedRows,
     ) -> Result<Inspection, StorageError> {

@@ -25,7 +25,7 @@ use crate::error::StorageError;
 use layout::BlobPaths;
 use room::Room;
 use staging::Purpose;
-pub use staging::{SealError, Staging};
+pub use staging::{SealError, StagedDigests, Staging};
 pub use sums::{BlobFile, SUMMED_BYTES, Summing, Sums};
 
 /// The largest number of damaged files that are kept although they have been replaced.

@@ -91,6 +91,15 @@ pub struct Staging {
     failed: bool,
 }
 
+/// The digests of a staged blob.
+#[derive(Debug, Clone, Copy)]
+pub struct StagedDigests {
+    /// The digest of its bytes.
+    pub content: Digest,
+    /// The digest of its checksums, which [`Staging::seal_copy`] needs.
+    pub sums: Digest,
+}
+
 impl Staging {
     pub(super) fn create(store: BlobStore, purpose: Purpose) -> Result<Self, StorageError> {
         match purpose {
@@ -286,12 +295,11 @@ impl Staging {
         self.file.set_len(length).map_err(|error| StorageError::io(&self.path, error))
     }
 
-    /// Returns the digest of everything written so far, and the digest of its checksums, which [`Staging::seal_copy`]
-    /// needs. For sha256, both are already known, unless [`Staging::truncate`] has shortened the file. Otherwise the
-    /// file is read again.
-    pub fn digests(&self, algorithm: Algorithm) -> Result<(Digest, Digest), StorageError> {
+    /// Returns the digests of everything written so far. For sha256, they are already known, unless [`Staging::truncate`]
+    /// has shortened the file. Otherwise the file is read again.
+    pub fn digests(&self, algorithm: Algorithm) -> Result<StagedDigests, StorageError> {
         let (digest, sums) = self.digest_and_sums(algorithm)?;
-        Ok((digest, sums.digest()))
+        Ok(StagedDigests { content: digest, sums: sums.digest() })
     }
 
     /// Makes the content durable and visible under its digest. Returns its size in bytes.

@@ -170,7 +170,7 @@ fn truncate_and_read_at_see_what_will_be_sealed() {
     assert_eq!(&buffer[..5], b"23abc");
     assert_eq!(staging.read_at(7, &mut buffer).unwrap(), 0);
     let digest = Digest::of(Algorithm::Sha256, b"0123abc");
-    assert_eq!(staging.digests(Algorithm::Sha256).unwrap().0, digest);
+    assert_eq!(staging.digests(Algorithm::Sha256).unwrap().content, digest);
     staging.seal(&digest).unwrap();
     assert_eq!(content(&store, &digest).unwrap(), b"0123abc");
 }
@@ -278,7 +278,7 @@ fn a_copy_is_compared_by_its_checksums_and_hashed_if_they_differ() {
     let content = vec![7; 3 * SUMMED_BYTES + 5];
     let mut original = store.stage().unwrap();
     original.write(&content).unwrap();
-    let (digest, sums) = original.digests(Algorithm::Sha256).unwrap();
+    let StagedDigests { content: digest, sums } = original.digests(Algorithm::Sha256).unwrap();
     let copy = |changed: &dyn Fn(&mut Vec<u8>), sums: &Digest| {
         let mut staging = store.stage_copy().unwrap();
         let mut content = content.clone();

@@ -42,6 +42,15 @@ pub const MAX_VALUE_BYTES: usize = database::MAX_VALUE_BYTES;
 /// The longest key in bytes.
 pub const MAX_KEY_BYTES: usize = 2048;
 
+/// How far a store has been written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WritePosition {
+    /// The number of the current generation.
+    pub generation: u64,
+    /// The number of batches that have been written to that generation.
+    pub batches: u64,
+}
+
 /// The rows of an open state: a [`MetadataStore`], or its stand-in in the simulation.
 pub trait Metadata: Send + Sync {
     /// The value of a key.
@@ -85,9 +94,8 @@ pub trait Metadata: Send + Sync {
     /// Returns the first error of any read or write. The store is then closed, and the node must stop.
     fn busy_for(&self) -> Result<Duration, StorageError>;
 
-    /// The number of the current generation, and the number of batches written to it. The pair increases with each
-    /// write and each install.
-    fn batches(&self) -> (u64, u64);
+    /// How far the store has been written. This changes with each write and each install.
+    fn write_position(&self) -> WritePosition;
 
     /// Closes the store, because a row that was read is damaged. From then on, [`Self::busy_for`] returns this
     /// reason.
@@ -197,9 +205,9 @@ impl Metadata for MetadataStore {
         self.current().busy_for()
     }
 
-    fn batches(&self) -> (u64, u64) {
+    fn write_position(&self) -> WritePosition {
         let current = self.current();
-        (current.number(), current.buffered().map_or(0, BufferedDatabase::written))
+        WritePosition { generation: current.number(), batches: current.buffered().map_or(0, BufferedDatabase::written) }
     }
 
     fn close(&self, reason: &StorageError) {
