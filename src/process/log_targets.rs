@@ -2,7 +2,7 @@
 //! an earlier release working after a module has moved.
 
 /// The former and the current path of each module that writes log lines and has moved since a release.
-const MOVED: [(&str, &str); 20] = [
+const MOVED: [(&str, &str); 21] = [
     ("flotilla::audit", "flotilla::access::audit"),
     ("flotilla::cluster", "flotilla::node::cluster"),
     ("flotilla::follow", "flotilla::second_site"),
@@ -18,6 +18,7 @@ const MOVED: [(&str, &str); 20] = [
     ("flotilla::ports", "flotilla::server::ports"),
     ("flotilla::problems", "flotilla::process::problems"),
     ("flotilla::remote", "flotilla::cache::client"),
+    ("flotilla::remote::client", "flotilla::cache::client::sending"),
     ("flotilla::secret", "flotilla::peers::secret"),
     ("flotilla::supervisor", "flotilla::peers::supervisor"),
     ("flotilla::upkeep", "flotilla::registry::maintenance"),
@@ -144,7 +145,7 @@ mod tests {
         let filter = with_moved_modules("info,flotilla::registry=debug,flotilla::upkeep=error,flotilla::cache=off");
         assert_eq!(levels(&filter, "flotilla::registry::oci::blobs"), [true, true, true]);
         assert_eq!(levels(&filter, "flotilla::registry::maintenance::repair"), [true, false, false]);
-        assert_eq!(levels(&filter, "flotilla::cache::client::client"), [false, false, false]);
+        assert_eq!(levels(&filter, "flotilla::cache::client::sending"), [false, false, false]);
         let filter = with_moved_modules("info,flotilla::access=off,flotilla::access::audit=debug");
         assert_eq!(levels(&filter, "flotilla::access::audit"), [true, true, true]);
     }

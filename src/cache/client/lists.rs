@@ -10,8 +10,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::client::RemoteRequest;
 use super::response::read;
+use super::sending::RemoteRequest;
 use super::{Fault, RemoteClient, RemoteError, RemoteRepository};
 use crate::documents::upstreams::Upstream;
 use crate::registry::image::Companion;

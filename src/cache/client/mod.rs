@@ -2,12 +2,11 @@
 //! same deviations from the distribution specification. It stores nothing, and never waits to repeat a failed request:
 //! its callers decide that by the [`Fault`].
 //!
-//! [`repository`] and [`lists`] know what to ask, and what to try instead. [`client`] sends one request. It answers a
+//! [`repository`] and [`lists`] know what to ask, and what to try instead. [`sending`] sends one request. It answers a
 //! [`challenge`] with a [`login`] from the [`keychain`], and follows [`redirects`] to permitted [`addresses`].
 
 mod addresses;
 mod challenge;
-mod client;
 mod error;
 mod keychain;
 mod lists;
@@ -18,9 +17,10 @@ mod proxies;
 mod redirects;
 mod repository;
 mod response;
+mod sending;
 
-pub(crate) use client::{Observed, RemoteClient};
 pub(crate) use error::{Fault, RemoteError};
 pub(crate) use lists::{Paged, RemoteReferrer};
 pub(crate) use metrics::Metrics;
 pub(crate) use repository::{RemoteManifest, RemoteRepository};
+pub(crate) use sending::{Observed, RemoteClient};

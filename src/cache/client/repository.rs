@@ -17,8 +17,8 @@ use reqwest::header::{
 };
 use reqwest::{Method, Response, StatusCode};
 
-use super::client::RemoteRequest;
 use super::response::{causes, header, read};
+use super::sending::RemoteRequest;
 use super::{RemoteClient, RemoteError};
 use crate::documents::upstreams::{DOCKER_HUB_URL, Upstream};
 use crate::http::DOCKER_CONTENT_DIGEST;
