@@ -69,16 +69,16 @@ use crate::tasks::Tasks;
 use crate::types::TypeConfig;
 
 /// How long a write or a linearizable read waits for a leader while there is a quorum.
-const ELECTION_LIMIT: Duration = Duration::from_secs(10);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause between two attempts to reach the leader.
-const RETRY_EACH: Duration = Duration::from_millis(25);
+const RETRY_EVERY: Duration = Duration::from_millis(25);
 
 /// How often to check whether openraft has stopped.
-const STOP_CHECKED_EACH: Duration = Duration::from_millis(100);
+const STOP_CHECKED_EVERY: Duration = Duration::from_millis(100);
 
 /// How long a stopping node waits for its last sync.
-const SYNC_LIMIT: Duration = Duration::from_secs(5);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The largest lag, in log entries, with which a node may still give promises. This is half of the window in which
 /// collections are remembered, so that a promise stays valid for a while.
@@ -296,11 +296,11 @@ impl Consensus {
 
         let tasks = consensus.tasks();
         tasks.spawn("snapshots", |task| consensus.clone().build_snapshots(task));
-        tasks.every("state comparison", contradiction::COMPARED_EACH, &consensus, Self::compare_states);
-        tasks.every("joining", founding::REJOIN_EACH, &consensus, Self::rejoin);
-        tasks.every("introductions", introductions::INTRODUCED_EACH, &consensus, Self::introduce_itself);
-        tasks.every("address hints", introductions::INTRODUCED_EACH, &consensus, Self::check_hints);
-        tasks.every("announcements", moving::ANNOUNCED_EACH, &consensus, Self::announce_itself);
+        tasks.every("state comparison", contradiction::COMPARED_EVERY, &consensus, Self::compare_states);
+        tasks.every("joining", founding::REJOIN_EVERY, &consensus, Self::rejoin);
+        tasks.every("introductions", introductions::INTRODUCED_EVERY, &consensus, Self::introduce_itself);
+        tasks.every("address hints", introductions::INTRODUCED_EVERY, &consensus, Self::check_hints);
+        tasks.every("announcements", moving::ANNOUNCED_EVERY, &consensus, Self::announce_itself);
         tasks.spawn("log report", |task| consensus.clone().watch_log(task));
         tasks.spawn("voters", |task| consensus.clone().keep_voters(task));
         Ok(consensus)
@@ -512,7 +512,7 @@ impl Consensus {
     async fn raft_stopped(&self) -> String {
         let metrics = self.inner.raft.metrics();
         // Polled, because the metrics change several times with each entry and would wake this task as often.
-        let mut ticks = tokio::time::interval(STOP_CHECKED_EACH);
+        let mut ticks = tokio::time::interval(STOP_CHECKED_EVERY);
         loop {
             ticks.tick().await;
             if let Err(fatal) = &metrics.borrow_watched().running_state {
@@ -685,7 +685,7 @@ impl Consensus {
         self.tasks().stop();
 
         // A disk that hangs must not keep the process from exiting.
-        match tokio::time::timeout(SYNC_LIMIT, self.inner.log.sync_committed()).await {
+        match tokio::time::timeout(SYNC_TIMEOUT, self.inner.log.sync_committed()).await {
             Ok(Ok(())) => {}
             Ok(Err(problem)) => tracing::warn!(error = %problem, "could not sync the log while stopping"),
             Err(_) => tracing::warn!("could not sync the log while stopping: the disk took too long"),
@@ -694,7 +694,7 @@ impl Consensus {
         // Dropping the state would flush it too, but the process may exit first. Whatever is not flushed is replayed
         // from the log.
         let registry = self.registry().clone();
-        let flushed = tokio::time::timeout(SYNC_LIMIT, spawn_blocking(move || registry.flush())).await;
+        let flushed = tokio::time::timeout(SYNC_TIMEOUT, spawn_blocking(move || registry.flush())).await;
         if let Ok(Ok(Err(problem))) = flushed {
             tracing::warn!(error = %problem, "could not flush the state while stopping");
         }

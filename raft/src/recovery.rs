@@ -23,10 +23,10 @@ use crate::types::{Entry, LogId, Vote};
 use crate::wire::forms::{LogIdForm, VoteForm};
 
 /// How long another node may take to answer.
-const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The pause before the other nodes are asked again.
-const RETRY_EACH: Duration = Duration::from_millis(250);
+const RETRY_EVERY: Duration = Duration::from_millis(250);
 
 async fn open(dir: &Path) -> Result<(RaftLog, StateRows), io::Error> {
     let folder = dir.to_owned();
@@ -82,8 +82,9 @@ pub async fn majority_runs(dir: &Path, own: NodeId, dialer: &Dialer, within: Dur
     let began = Instant::now();
     loop {
         let others = membership.nodes().filter(|(id, _)| **id != own && voters.contains(*id));
-        let asked = others
-            .map(|(id, other)| client.call::<_, Pong>(&other.peer_address, Some(*id), Call::Ping, &own, ANSWER_LIMIT));
+        let asked = others.map(|(id, other)| {
+            client.call::<_, Pong>(&other.peer_address, Some(*id), Call::Ping, &own, ANSWER_TIMEOUT)
+        });
         let running_others = join_all(asked).await.iter().filter(|answer| answer.is_ok()).count();
         let running = running_others + usize::from(voters.contains(&own));
         if 2 * running > voters.len() {
@@ -92,7 +93,7 @@ pub async fn majority_runs(dir: &Path, own: NodeId, dialer: &Dialer, within: Dur
         if began.elapsed() > within {
             return Ok(false);
         }
-        tokio::time::sleep(RETRY_EACH).await;
+        tokio::time::sleep(RETRY_EVERY).await;
     }
 }
 
@@ -101,13 +102,14 @@ pub async fn cluster_runs(peers: &[String], dialer: &Dialer, within: Duration) -
     let client = RaftClient::new(dialer).map_err(io::Error::other)?;
     let began = Instant::now();
     loop {
-        let asked = peers.iter().map(|peer| client.call::<_, Identity>(peer, None, Call::Identity, &(), ANSWER_LIMIT));
+        let asked =
+            peers.iter().map(|peer| client.call::<_, Identity>(peer, None, Call::Identity, &(), ANSWER_TIMEOUT));
         let answers = join_all(asked).await;
         let is_found = answers.into_iter().flatten().any(|other| other.cluster_id.is_some());
         if is_found || began.elapsed() > within {
             return Ok(is_found);
         }
-        tokio::time::sleep(RETRY_EACH).await;
+        tokio::time::sleep(RETRY_EVERY).await;
     }
 }
 

@@ -41,7 +41,7 @@ const FETCH_EVERY: Duration = Duration::from_secs(60);
 const RETRY_EVERY: Duration = Duration::from_secs(5);
 
 /// How long an attempt may take.
-const FETCH_LIMIT: Duration = Duration::from_secs(5);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The issuer that a password names if it is a JSON Web Token. Nothing about it has been verified.
 pub(super) fn named_issuer(password: &str) -> Option<String> {
@@ -254,7 +254,7 @@ impl PublicKeys {
         {
             return result.clone();
         }
-        let fetched = tokio::time::timeout(FETCH_LIMIT, source.keys()).await;
+        let fetched = tokio::time::timeout(FETCH_TIMEOUT, source.keys()).await;
         let fetched = fetched.context("no response in time").and_then(|fetched| fetched);
         let result = match fetched {
             Ok(keys) => {

@@ -53,7 +53,7 @@ use issuers::Issuers;
 pub(crate) use passes::SESSION_LIFETIME;
 use passwords::Passwords;
 use refusals::LoginRefusals;
-pub(crate) use sign_on::{Callback, SIGN_ON_LIMIT};
+pub(crate) use sign_on::{Callback, SIGN_ON_TIMEOUT};
 use token::{Claims, LIFETIME_MS, SKEW_MS, Scopes};
 use work_lock::WorkLock;
 

@@ -12,7 +12,7 @@ use super::accounts::{Accounts, Identity};
 use super::pass::Pass;
 use super::{Access, Client, Login, LoginError, token};
 use crate::documents::issuer::{Issuer, TOKEN_LIFETIME_MAX};
-use crate::peers::secret::Purpose;
+use crate::peers::secret::KeyPurpose;
 
 /// How long a session lasts.
 pub(crate) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
@@ -56,14 +56,14 @@ impl Access {
             expires_ms: client.expires_ms.unwrap_or(u64::MAX).min(now_ms + SESSION_LIFETIME.as_millis() as u64),
             who,
         };
-        Ok(self.0.secret.get().seal(Purpose::Sessions, accounts.cluster, &pass))
+        Ok(self.0.secret.get().seal(KeyPurpose::Sessions, accounts.cluster, &pass))
     }
 
     /// The person whose session this is, or an anonymous client if it has ended.
     pub(crate) async fn resume_session(&self, cookie: &str, address: IpAddr) -> Result<Arc<Client>, LoginError> {
         let anonymous = self.identify(None, address).await?;
         let resumed = anonymous.accounts.clone().and_then(|accounts| {
-            let pass = self.0.secret.get().unseal(Purpose::Sessions, accounts.cluster, cookie)?;
+            let pass = self.0.secret.get().unseal(KeyPurpose::Sessions, accounts.cluster, cookie)?;
             self.admit(pass, Login::Session, accounts).ok()
         });
         Ok(resumed.map_or(anonymous, Arc::new))
@@ -86,7 +86,7 @@ impl Access {
         let last_ms = session.issued_ms + TOKEN_LIFETIME_MAX.as_millis() as u64;
         let expires_ms = last_ms.min(issued_ms + lifetime.as_millis() as u64);
         let pass = Pass { issued_ms, expires_ms, ..Pass::clone(session) };
-        let sealed = self.0.secret.get().seal(Purpose::PersonalTokens, accounts.cluster, &pass);
+        let sealed = self.0.secret.get().seal(KeyPurpose::PersonalTokens, accounts.cluster, &pass);
         Ok((format!("{PREFIX}{sealed}"), Duration::from_millis(expires_ms)))
     }
 
@@ -107,7 +107,7 @@ impl Access {
     fn read_personal_token(&self, token: &str, accounts: &Accounts) -> Option<Pass> {
         // `echo` on Windows adds a space.
         let sealed = token.trim_end().strip_prefix(PREFIX)?;
-        self.0.secret.get().unseal(Purpose::PersonalTokens, accounts.cluster, sealed)
+        self.0.secret.get().unseal(KeyPurpose::PersonalTokens, accounts.cluster, sealed)
     }
 
     fn admit(&self, pass: Pass, login: Login, accounts: Arc<Accounts>) -> Result<Client, LoginError> {

@@ -46,7 +46,7 @@ const WAITING_MAX: usize = 10_000;
 const PLACE_BYTES: usize = 1024;
 
 /// How long a login may wait. Each hash takes about 30 ms of processor time, and containerd gives up after 30 seconds.
-const WAIT_LIMIT: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// After this many failures, a network is in the other queue.
 const SUSPICIOUS: u32 = 5;
@@ -198,7 +198,7 @@ impl Passwords {
         let queue = if self.known.is_suspicious(address) { &self.suspicious } else { &self.usual };
         let (sender, verdict) = oneshot::channel();
         queue.add(guess, sender);
-        timeout(WAIT_LIMIT, verdict).await.ok().and_then(Result::ok).unwrap_or(Err(LoginError::Busy))
+        timeout(WAIT_TIMEOUT, verdict).await.ok().and_then(Result::ok).unwrap_or(Err(LoginError::Busy))
     }
 
     /// Counts an invalid token that was used as a password. Like a wrong password, it counts once. Returns why the client

@@ -20,18 +20,18 @@ use super::person::{Arrival, Person, SignedToken};
 use super::{Access, Client, Login, LoginError};
 use crate::documents::claims::TrustedClaims;
 use crate::documents::issuer::{BrowserLogin, Issuer, is_safe};
-use crate::peers::secret::Purpose;
+use crate::peers::secret::KeyPurpose;
 use crate::process::blocking::blocking;
 use crate::values::text;
 
 /// How long a person may take at the issuer.
-pub(crate) const SIGN_ON_LIMIT: Duration = Duration::from_secs(30 * 60);
+pub(crate) const SIGN_ON_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// How many codes a node redeems at a time. Anyone can send invented ones.
 pub(super) const REDEMPTIONS_MAX: usize = 16;
 
 /// How long a login may wait for its turn, and then for each response of the issuer.
-const REDEMPTION_LIMIT: Duration = Duration::from_secs(10);
+const REDEMPTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most characters of an issuer's explanation that are shown.
 const EXPLANATION_MAX: usize = 400;
@@ -106,7 +106,7 @@ impl Access {
             nonce: random(),
             verifier: random(),
             next,
-            expires_ms: self.0.consensus.now_ms() + SIGN_ON_LIMIT.as_millis() as u64,
+            expires_ms: self.0.consensus.now_ms() + SIGN_ON_TIMEOUT.as_millis() as u64,
         };
         url.query_pairs_mut().extend_pairs([
             ("response_type", "code"),
@@ -118,7 +118,7 @@ impl Access {
             ("code_challenge", &URL_SAFE_NO_PAD.encode(Sha256::digest(&begun.verifier))),
             ("code_challenge_method", "S256"),
         ]);
-        Ok((url, self.0.secret.get().seal(Purpose::SignOn, accounts.cluster, &begun)))
+        Ok((url, self.0.secret.get().seal(KeyPurpose::SignOn, accounts.cluster, &begun)))
     }
 
     /// The login in a browser's cookie that a callback from the issuer `name` belongs to.
@@ -129,7 +129,7 @@ impl Access {
         callback: &Callback,
     ) -> Result<Begun, LoginError> {
         let cluster = self.cluster()?;
-        let begun = cookie.and_then(|cookie| self.0.secret.get().unseal(Purpose::SignOn, cluster, cookie));
+        let begun = cookie.and_then(|cookie| self.0.secret.get().unseal(KeyPurpose::SignOn, cluster, cookie));
         let is_this = |begun: &Begun| {
             begun.issuer == name && begun.state == callback.state && self.0.consensus.now_ms() < begun.expires_ms
         };
@@ -174,7 +174,7 @@ impl Access {
         begun: &Begun,
         code: &str,
     ) -> Result<Answers, LoginError> {
-        let turn = tokio::time::timeout(REDEMPTION_LIMIT, self.0.redemptions.acquire()).await;
+        let turn = tokio::time::timeout(REDEMPTION_TIMEOUT, self.0.redemptions.acquire()).await;
         let _turn = turn.map_err(|_| LoginError::Busy)?;
         let redeemed = redeem(server, issuer, login, &self.0.secrets_dir, begun, code).await;
         let redeemed = redeemed.map_err(|error| self.misconfigured(issuer, &error))?;
@@ -278,7 +278,7 @@ async fn redeem(
     }
     let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();
     let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded").header(ACCEPT, "application/json");
-    let response = request.body(body).timeout(REDEMPTION_LIMIT).send().await?;
+    let response = request.body(body).timeout(REDEMPTION_TIMEOUT).send().await?;
     let status = response.status();
     let redeemed: Redeemed = discovery::json(response).await.with_context(|| format!("it answers with {status}"))?;
     match (status, redeemed.error.as_str()) {
@@ -298,7 +298,7 @@ async fn user_info(
         return Ok(Map::new());
     }
     let request = server.http.get(endpoint(server.userinfo_endpoint.as_deref(), "userinfo_endpoint")?);
-    let response = request.bearer_auth(access_token).timeout(REDEMPTION_LIMIT).send().await?.error_for_status()?;
+    let response = request.bearer_auth(access_token).timeout(REDEMPTION_TIMEOUT).send().await?.error_for_status()?;
     let further: Map<String, Value> = discovery::json(response).await?;
     ensure!(further.get("sub") == claims.get("sub"), "they are about another user");
     Ok(further)

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::OPERATOR;
 use crate::documents::access::Permission;
-use crate::peers::secret::{Purpose, Secret, decode, encode};
+use crate::peers::secret::{KeyPurpose, Secret, decode, encode};
 
 /// How long an access token is accepted, in milliseconds. Some clients never renew theirs.
 pub(super) const LIFETIME_MS: u64 = 60 * 60 * 1000;
@@ -133,8 +133,8 @@ pub(super) struct Claims {
 }
 
 impl Claims {
-    fn purpose(&self) -> Purpose {
-        if self.who == OPERATOR { Purpose::Operator } else { Purpose::Tokens }
+    fn purpose(&self) -> KeyPurpose {
+        if self.who == OPERATOR { KeyPurpose::Operator } else { KeyPurpose::Tokens }
     }
 
     pub(super) fn sign(&self, secret: &Secret) -> String {
@@ -179,12 +179,12 @@ pub(super) fn source(credential: &[u8], secret: &Secret) -> String {
 
 /// The signature that names a credential in an access token, as bytes.
 pub(super) fn source_tag(credential: &[u8], secret: &Secret) -> Vec<u8> {
-    secret.sign(Purpose::Tokens, &source_message(credential))
+    secret.sign(KeyPurpose::Tokens, &source_message(credential))
 }
 
 /// Whether a [`source_tag`] is that of this credential.
 pub(super) fn is_source(tag: &[u8], credential: &[u8], secret: &Secret) -> bool {
-    secret.verify(Purpose::Tokens, &source_message(credential), tag)
+    secret.verify(KeyPurpose::Tokens, &source_message(credential), tag)
 }
 
 /// This is no JSON, so its signature never makes an access token.
@@ -298,7 +298,7 @@ mod tests {
         let verify = |token: &str, now| Claims::verify(token, &secret, cluster, now).is_some();
         assert!(verify(&proof, 10_000_000) && !verify(&proof, 10_000_000 + PROOF_LIFETIME_MS + SKEW_MS + 1));
         let claims = serde_json::to_vec(&claims(OPERATOR)).expect("JSON");
-        let tag = secret.sign(Purpose::Tokens, &claims);
+        let tag = secret.sign(KeyPurpose::Tokens, &claims);
         let forged = format!("{}.{}", URL_SAFE_NO_PAD.encode(claims), URL_SAFE_NO_PAD.encode(tag));
         assert!(!verify(&forged, 10_000_000), "signed with the key of access tokens");
     }

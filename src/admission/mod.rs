@@ -7,6 +7,7 @@
 //! It **never** stops a pod that runs.
 
 mod answer;
+mod basis;
 pub(crate) mod cases;
 pub(crate) mod configuration;
 mod decide;
@@ -20,7 +21,6 @@ pub(crate) mod preview;
 pub(crate) mod properties;
 mod review;
 pub(crate) mod serve;
-mod standing;
 mod state;
 mod webhooks;
 pub(crate) mod workloads;

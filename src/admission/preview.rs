@@ -8,9 +8,9 @@ use flotilla_raft::{DocumentName, WholeState as _};
 use flotilla_storage::StorageError;
 
 use super::Admission;
+use super::basis::DecisionBasis;
 use super::decide::{Decision, Effect, Reason, Subject, decide_pod};
 use super::lookups::Lookups;
-use super::standing::Standing;
 use super::state::AsOf;
 pub(crate) use super::state::PlannedImage;
 use crate::documents::Document;
@@ -142,7 +142,7 @@ impl Admission {
         let namespace = namespace.to_owned();
         let guessed = format!("{host}/{}", planned.target);
         blocking_http(move || {
-            let Standing { revision, documents, .. } = admission.decidable()?;
+            let DecisionBasis { revision, documents, .. } = admission.decidable()?;
             let mut names = Vec::from_iter(documents.rules.names_of(&planned.target));
             let mut refusal = None;
             let advice = if names.is_empty() { "; the settings have no registry_names" } else { "" };
@@ -176,7 +176,7 @@ impl Admission {
         let admission = self.clone();
         blocking_http(move || {
             loop {
-                let Standing { revision, mut documents, .. } = admission.decidable()?;
+                let DecisionBasis { revision, mut documents, .. } = admission.decidable()?;
                 if let Assumption::Changed { applied, deleted } = &assumption {
                     let changed = admission.documents.with(documents, applied, deleted);
                     documents =
@@ -198,7 +198,7 @@ impl Admission {
         .await
     }
 
-    fn decidable(&self) -> Result<Standing, HttpError> {
+    fn decidable(&self) -> Result<DecisionBasis, HttpError> {
         let mut standing = self.standing(false);
         standing.refusal.take().map_or(Ok(standing), |refusal| Err(HttpError::unavailable(refusal)))
     }

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::Admission;
+use super::basis::UNREADABLE;
 use super::lookups::Lookups;
 use super::metrics::{DENIED, Denial, FAILED};
 use super::review::{Head, Review};
-use super::standing::UNREADABLE;
 use super::webhooks::{Reply, Webhook, WebhookAnswer, answer, undecided};
 use crate::documents::images::ImageRules;
 use crate::http::body::read_body;

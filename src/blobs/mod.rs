@@ -44,7 +44,7 @@ pub(crate) use copies::CopyError;
 pub(crate) use fanout::Fanout;
 pub(crate) use local_blobs::{Compared, Presence, ScannedBlobs};
 pub(crate) use pieces::{BodyError, Pieces, Transfer};
-pub(crate) use read_repair::Claim;
+pub(crate) use read_repair::DigestGuard;
 pub(crate) use replication::{Redundancy, ReplicaSource, Replication};
 pub(crate) use writer::StagingWriter;
 

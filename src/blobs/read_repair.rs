@@ -34,7 +34,7 @@ const FULL_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Claims(Arc<Mutex<HashSet<Digest>>>);
 
 /// The right to fetch or verify a digest, until this is dropped.
-pub(crate) struct Claim {
+pub(crate) struct DigestGuard {
     claims: Claims,
     digest: Digest,
 }
@@ -42,34 +42,34 @@ pub(crate) struct Claim {
 impl Claims {
     /// Claims a digest for repair. Returns `None` if it is already being fetched or verified, or if too many other
     /// digests are claimed.
-    pub(crate) fn claim(&self, digest: Digest) -> Option<Claim> {
+    pub(crate) fn claim(&self, digest: Digest) -> Option<DigestGuard> {
         self.claim_below(CLAIMS_MAX, digest)
     }
 
     /// Claims a digest to verify its file. `None` if it is already being fetched or verified.
-    pub(crate) fn claim_to_verify(&self, digest: Digest) -> Option<Claim> {
+    pub(crate) fn claim_to_verify(&self, digest: Digest) -> Option<DigestGuard> {
         self.claim_below(usize::MAX, digest)
     }
 
     /// Claims a digest if it is not claimed yet and fewer than `limit` digests are.
-    fn claim_below(&self, limit: usize, digest: Digest) -> Option<Claim> {
+    fn claim_below(&self, limit: usize, digest: Digest) -> Option<DigestGuard> {
         let mut digests = self.0.lock();
         if digests.len() >= limit {
             return None;
         }
         let is_new = digests.insert(digest);
         // A claim must only be created on success, because dropping it releases the digest.
-        if is_new { Some(Claim { claims: self.clone(), digest }) } else { None }
+        if is_new { Some(DigestGuard { claims: self.clone(), digest }) } else { None }
     }
 }
 
-impl Claim {
+impl DigestGuard {
     pub(crate) fn digest(&self) -> Digest {
         self.digest
     }
 }
 
-impl Drop for Claim {
+impl Drop for DigestGuard {
     fn drop(&mut self) {
         self.claims.0.lock().remove(&self.digest);
     }

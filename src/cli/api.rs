@@ -37,10 +37,10 @@ pub(super) use failure::{Failure, GaveUp, NoAnswer, PAUSE, RETRY_TIMEOUT, accept
 const LIMIT: Duration = Duration::from_secs(15);
 
 /// Time limit for requests that change something.
-pub(super) const LONG_LIMIT: Duration = Duration::from_secs(600);
+pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Time limit for connecting, and for the startup probe.
-const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 const HEADING: &str = "Connection options";
 
@@ -134,7 +134,7 @@ impl Query {
         text: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<T> {
         // Changes may take long.
-        let limit = if method == Method::GET { LIMIT } else { LONG_LIMIT };
+        let limit = if method == Method::GET { LIMIT } else { LONG_TIMEOUT };
         let answer = self.node.send(method, path, |request| request.timeout(limit)).await?;
         let answer = answer
             .json()
@@ -247,7 +247,7 @@ impl Node {
             return None;
         }
         let mut probe = Request::new(Method::GET, joined(self.urls().first()?, "/startupz").ok()?);
-        *probe.timeout_mut() = Some(CONNECT_LIMIT);
+        *probe.timeout_mut() = Some(CONNECT_TIMEOUT);
         let answer = self.try_each(probe).await.ok()?;
         let cluster = answer.headers().get(FLOTILLA_CLUSTER)?.to_str().ok()?.parse().ok()?;
         Some((cluster, self.proof_for(cluster, answer.url()).ok()??))
@@ -291,7 +291,7 @@ impl Node {
         if let Some(client) = self.learned.clients.lock().get(url) {
             return Ok(client.clone());
         }
-        let client = self.client_for(url, |builder| builder.connect_timeout(CONNECT_LIMIT))?;
+        let client = self.client_for(url, |builder| builder.connect_timeout(CONNECT_TIMEOUT))?;
         self.learned.clients.lock().insert(url.clone(), client.clone());
         Ok(client)
     }

@@ -12,7 +12,7 @@ use similar::TextDiff;
 use super::api::{self, NoAnswer, Node};
 use super::documents::{reviving, show_changes, tell_warnings, text_at};
 use super::output::{Format, complain, say, say_lines};
-use super::stopped::{decides_on_pods, show_stopped, show_stopped_without};
+use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without};
 use super::{confirm, input, retention};
 use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentVersions};
 use crate::documents::account::is_account;

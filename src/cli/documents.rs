@@ -12,7 +12,7 @@ use super::confirm;
 use super::input;
 use super::output::{Format, complain, say, say_document, table};
 use super::retention::show_deletions;
-use super::stopped::{decides_on_pods, show_stopped, show_stopped_without};
+use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without};
 use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentRollback, DocumentVersions};
 use crate::documents::{join, removals, yaml};
 

@@ -53,7 +53,7 @@ mod scrub;
 mod secret;
 mod serve;
 mod status;
-mod stopped;
+mod stopped_images;
 #[cfg(test)]
 mod surface_tests;
 mod tag;

@@ -30,7 +30,7 @@ use crate::values::pem;
 use crate::values::timestamp::{now, rfc3339};
 
 /// How often to check the files for changes. Kubernetes replaces symbolic links, which file events do not report.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+const RELOAD_EVERY: Duration = Duration::from_secs(10);
 
 /// An issued certificate is renewed when it is valid for less than this time.
 const RENEWED_BEFORE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -243,7 +243,7 @@ impl PortCertificate {
 
     /// Reloads the files when they change, or renews the certificate, in a task with this name.
     pub(crate) fn follow(self: &Arc<Self>, tasks: &Tasks, name: &'static str) {
-        tasks.every(name, RELOAD_INTERVAL, self, Self::reload);
+        tasks.every(name, RELOAD_EVERY, self, Self::reload);
     }
 
     async fn reload(self: Arc<Self>) -> anyhow::Result<()> {

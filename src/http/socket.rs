@@ -14,7 +14,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::read_ahead::ReadAhead;
-use crate::access::fairness::connections::Seat;
+use crate::access::fairness::connections::ConnectionSlot;
 
 /// How long a TLS handshake may take. In a rollout, hundreds of handshakes wait for the same processor.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ pub(crate) struct Socket(Rc<Shared>);
 
 struct Shared {
     transport: RefCell<Transport>,
-    seat: Seat,
+    seat: ConnectionSlot,
 }
 
 enum Transport {
@@ -38,7 +38,7 @@ enum Transport {
 
 impl Socket {
     /// Completes the handshake, if the port uses TLS.
-    pub(crate) async fn accept(stream: TcpStream, seat: Seat, tls: Option<TlsAcceptor>) -> io::Result<Self> {
+    pub(crate) async fn accept(stream: TcpStream, seat: ConnectionSlot, tls: Option<TlsAcceptor>) -> io::Result<Self> {
         let transport = match tls {
             None => Transport::Plain(stream),
             Some(tls) => {
@@ -51,7 +51,7 @@ impl Socket {
     }
 
     /// The place of this connection in the pool that all clients share.
-    pub(crate) fn seat(&self) -> &Seat {
+    pub(crate) fn seat(&self) -> &ConnectionSlot {
         &self.0.seat
     }
 

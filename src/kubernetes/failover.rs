@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::outages::{Outages, Pods};
 use super::pods::{PodReadiness, PodState};
-use super::{ANSWER_LIMIT, Installation, Notice};
+use super::{ANSWER_TIMEOUT, Installation, Notice};
 
 /// How often to look for nodes that do not answer.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -22,7 +22,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
 
 /// One of several API servers may have died with the same machine, so the first attempts give up early.
-const HASTY_LIMIT: Duration = Duration::from_secs(1);
+const HASTY_TIMEOUT: Duration = Duration::from_secs(1);
 const HASTY_ATTEMPTS: u32 = 3;
 
 /// How often to check the permission to mark pods: while all is well, and after a failure.
@@ -74,7 +74,7 @@ impl Failover {
             let silent = self.silent_pods();
             let due = outages.update(&silent.keys().cloned().collect(), Instant::now());
             if !due.is_empty() {
-                let limit = if failures < HASTY_ATTEMPTS { HASTY_LIMIT } else { ANSWER_LIMIT };
+                let limit = if failures < HASTY_ATTEMPTS { HASTY_TIMEOUT } else { ANSWER_TIMEOUT };
                 let round = async {
                     self.look_up(&due, &silent, &mut outages, limit).await?;
                     if started.elapsed() > SETTLED_AFTER {
@@ -99,7 +99,7 @@ impl Failover {
     /// Reports a missing permission before a machine dies.
     async fn check_permission(&self) {
         loop {
-            let checked = within(ANSWER_LIMIT, self.installation.may_mark_pod(&self.consensus.record().name)).await;
+            let checked = within(ANSWER_TIMEOUT, self.installation.may_mark_pod(&self.consensus.record().name)).await;
             self.obstacles.0.lock().error = checked.err().as_ref().map(describe);
             let began = Instant::now();
             sleep(RECHECK_EVERY).await;

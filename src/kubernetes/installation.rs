@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::{ANSWER_LIMIT, client};
+use super::{ANSWER_TIMEOUT, client};
 
 /// The key in the Secret. The chart mounts it as a file of this name.
 const SECRET_KEY: &str = "cluster.secret";
@@ -62,7 +62,7 @@ impl Installation {
 
     /// Reads a ConfigMap. The outer error means that there was no answer.
     pub(super) async fn read_map(&self, name: &str) -> anyhow::Result<kube::Result<Option<ConfigMap>>> {
-        let found = timeout(ANSWER_LIMIT, self.config_maps().get_opt(name)).await;
+        let found = timeout(ANSWER_TIMEOUT, self.config_maps().get_opt(name)).await;
         found.with_context(|| format!("cannot read the ConfigMap {name}: no answer"))
     }
 
@@ -77,7 +77,7 @@ impl Installation {
     pub(super) async fn annotate(&self, annotations: Value) -> anyhow::Result<()> {
         let name = self.cluster_map();
         let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
-        let patched = timeout(ANSWER_LIMIT, self.config_maps().patch(&name, &PatchParams::default(), &patch)).await;
+        let patched = timeout(ANSWER_TIMEOUT, self.config_maps().patch(&name, &PatchParams::default(), &patch)).await;
         match patched.with_context(|| format!("cannot write the ConfigMap {name}: no answer"))? {
             Err(error) if self.can_do_without(&error) => Ok(()),
             patched => patched.map(drop).with_context(|| format!("cannot write the ConfigMap {name}")),
@@ -139,7 +139,7 @@ impl Installation {
     pub(crate) async fn service_addresses(&self, pod: &str) -> anyhow::Result<BTreeSet<String>> {
         let services = Api::<Service>::default_namespaced(self.client.clone());
         let both = try_join(services.get_opt(&self.name), services.get_opt(pod));
-        let (shared, own) = timeout(ANSWER_LIMIT, both).await??;
+        let (shared, own) = timeout(ANSWER_TIMEOUT, both).await??;
         Ok([shared, own].into_iter().filter_map(|service| service?.spec?.cluster_ips).flatten().collect())
     }
 

@@ -6,7 +6,7 @@ use kube::Api;
 use kube::api::GetParams;
 use tokio::time::timeout;
 
-use super::{ANSWER_LIMIT, client};
+use super::{ANSWER_TIMEOUT, client};
 
 /// The annotations in which k3s and RKE2 record their command line. They hide it from other processes.
 const ARGUMENTS: [&str; 2] = ["k3s.io/node-args", "rke2.io/node-args"];
@@ -30,7 +30,7 @@ pub(crate) async fn kubelet_report(name: &str) -> anyhow::Result<KubeletReport> 
     let client = client(None).await?.context("this is not a pod with the token of a ServiceAccount")?;
     let nodes = Api::<Node>::all(client);
     // Every machine asks, so the API server may answer from its cache.
-    let node = timeout(ANSWER_LIMIT, nodes.get_with(name, &GetParams::any())).await;
+    let node = timeout(ANSWER_TIMEOUT, nodes.get_with(name, &GetParams::any())).await;
     let node = node.context("the API server does not answer")??;
     let mut annotations = node.metadata.annotations.unwrap_or_default();
     let info = node.status.and_then(|status| status.node_info).unwrap_or_default();

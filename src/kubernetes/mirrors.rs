@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::ANSWER_LIMIT;
+use super::ANSWER_TIMEOUT;
 use super::installation::AUTHORITY_KEY;
 use crate::process::backoff::Backoff;
 
@@ -60,8 +60,8 @@ impl MirrorWatch {
     /// of the release are watched. Their names say in which namespace it is.
     pub(crate) async fn start(release: &str, hosts: impl Iterator<Item = &str>) -> anyhow::Result<Self> {
         let mut config = Config::incluster().context("this is not a pod with the token of a ServiceAccount")?;
-        config.connect_timeout = Some(ANSWER_LIMIT);
-        config.read_timeout = Some(Duration::from_secs(WATCH_SECONDS.into()) + ANSWER_LIMIT);
+        config.connect_timeout = Some(ANSWER_TIMEOUT);
+        config.read_timeout = Some(Duration::from_secs(WATCH_SECONDS.into()) + ANSWER_TIMEOUT);
         let of_release = |host: &str| {
             let (service, namespace) = host.strip_suffix(".svc")?.split_once('.')?;
             service.starts_with(release).then(|| (service.to_owned(), namespace.to_owned()))
@@ -170,7 +170,7 @@ async fn read_and_watch<K: Clone + Debug + DeserializeOwned>(
 ) -> anyhow::Result<()> {
     // With this selector, a role may be limited to the name.
     let selector = format!("metadata.name={name}");
-    let list = timeout(ANSWER_LIMIT, api.list(&ListParams::default().fields(&selector))).await;
+    let list = timeout(ANSWER_TIMEOUT, api.list(&ListParams::default().fields(&selector))).await;
     let mut list = list.context("the API server does not answer")??;
     found(list.items.pop());
     let version = list.metadata.resource_version.unwrap_or_default();

@@ -69,15 +69,15 @@ const ANSWER_LIFETIME: Duration = Duration::from_secs(30);
 const FAILURE_LIFETIME: Duration = Duration::from_secs(5);
 
 /// How long a request waits for the API server, unless it is part of a list.
-const ANSWER_LIMIT: Duration = Duration::from_secs(3);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The most questions about permissions that are asked at once. Each needs a connection of its own. With many more,
-/// the TLS handshakes of a rollout alone keep a busy API server from answering within [`ANSWER_LIMIT`].
+/// the TLS handshakes of a rollout alone keep a busy API server from answering within [`ANSWER_TIMEOUT`].
 const ASKED_MAX: usize = 20;
 
 /// The most questions that may wait until they are asked, and for how long. Each machine of a rollout may cause one.
 const WAITING_MAX: usize = 10_000;
-const WAIT_LIMIT: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most questions per second that the requests of one account may cause.
 const QUESTIONS: NonZeroU32 = NonZeroU32::new(20).expect("positive");
@@ -175,8 +175,8 @@ async fn configuration(file: Option<&Path>) -> anyhow::Result<Option<Config>> {
     if config.cluster_url.scheme_str() == Some("http") {
         config.root_cert.get_or_insert_default();
     }
-    config.connect_timeout = Some(ANSWER_LIMIT);
-    config.read_timeout = Some(ANSWER_LIMIT);
+    config.connect_timeout = Some(ANSWER_TIMEOUT);
+    config.read_timeout = Some(ANSWER_TIMEOUT);
     // Otherwise, the time for which a connection was idle counts towards the next response.
     config.reset_reader_on_write = true;
     config.headers.push((USER_AGENT, HeaderValue::from_static(concat!("flotilla/", env!("CARGO_PKG_VERSION")))));
@@ -274,8 +274,9 @@ impl Kubernetes {
     /// Asks as soon as few enough other questions are being asked.
     async fn answer(&self, question: &Question) -> CachedAnswer {
         let asked = async {
-            let _turn = timeout(WAIT_LIMIT, self.asked.acquire()).await.context("too many questions are waiting")??;
-            timeout(ANSWER_LIMIT, self.ask(question)).await?
+            let _turn =
+                timeout(WAIT_TIMEOUT, self.asked.acquire()).await.context("too many questions are waiting")??;
+            timeout(ANSWER_TIMEOUT, self.ask(question)).await?
         };
         match asked.await {
             Ok(answer) => Some(answer),

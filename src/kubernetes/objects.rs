@@ -38,7 +38,7 @@ pub(super) static WITH_IMAGES: [ImageList; 10] = [
 const PAGE: usize = 200;
 
 /// How long one request may take. A busy API server keeps requests in a queue.
-const PAGE_LIMIT: Duration = Duration::from_secs(30);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The largest page, also after it has been unpacked.
 const PAGE_MAX_BYTES: usize = 256 << 20;
@@ -137,10 +137,10 @@ pub(super) async fn get(client: &Client, path: &str, query: &str) -> anyhow::Res
     let mut attempt = 0;
     loop {
         attempt += 1;
-        let error = match tokio::time::timeout(PAGE_LIMIT, get_once(client, path, query)).await {
+        let error = match tokio::time::timeout(PAGE_TIMEOUT, get_once(client, path, query)).await {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(error)) => error,
-            Err(_) => anyhow!("no answer within {PAGE_LIMIT:?}"),
+            Err(_) => anyhow!("no answer within {PAGE_TIMEOUT:?}"),
         };
         let (attempts, pause) = match refusal(&error) {
             Some(ApiRefusal { code: 429 | 500.., retry_after: Some(pause), .. }) => {

@@ -14,7 +14,7 @@ use kube::api::PostParams;
 use tokio::time::timeout;
 
 use super::objects::{ImageList, refusal};
-use super::{ANSWER_LIMIT, Kubernetes};
+use super::{ANSWER_TIMEOUT, Kubernetes};
 
 /// How long refusals must last to be trusted without a confirmation, and how long a list that was allowed outweighs one. With
 /// very many bindings, an API server needs minutes to load them.
@@ -124,7 +124,7 @@ impl Kubernetes {
     async fn confirm_refusal(&self, list: &ImageList) -> anyhow::Result<()> {
         // It is only ready when it has all roles, not just the default ones.
         let ready = self.client.request_text(http::Request::get("/readyz").body(Vec::new())?);
-        ensure!(matches!(timeout(ANSWER_LIMIT, ready).await, Ok(Ok(_))), "it does not say that it is ready");
+        ensure!(matches!(timeout(ANSWER_TIMEOUT, ready).await, Ok(Ok(_))), "it does not say that it is ready");
 
         // Repeating the list would not do: behind a load balancer, that could reach another API server than the one that is ready.
         let attributes = ResourceAttributes {
@@ -136,7 +136,7 @@ impl Kubernetes {
         let spec = SelfSubjectAccessReviewSpec { resource_attributes: Some(attributes), non_resource_attributes: None };
         let review = SelfSubjectAccessReview { spec, ..SelfSubjectAccessReview::default() };
         let reviews = Api::all(self.client.clone());
-        let answer = timeout(ANSWER_LIMIT, reviews.create(&PostParams::default(), &review)).await;
+        let answer = timeout(ANSWER_TIMEOUT, reviews.create(&PostParams::default(), &review)).await;
         let status = answer.ok().and_then(Result::ok).and_then(|answer| answer.status);
         let status = status.context("it does not say what this account may do")?;
         ensure!(!status.allowed, "it says that this account has the permission");

@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::events::Notice;
-use super::{ANSWER_LIMIT, Installation};
+use super::{ANSWER_TIMEOUT, Installation};
 use crate::values::timestamp::rfc3339;
 
 /// The annotation of the StatefulSet that names the ConfigMap with its documents. Unlike a setting, it restarts no pod.
@@ -46,7 +46,7 @@ impl Installation {
     /// The size of the StatefulSet; `None` if it is being deleted, or if this account may not read it.
     pub(crate) async fn size(&self) -> anyhow::Result<Option<Size>> {
         // A node that stops waits for this, and the client would repeat a limited request for minutes.
-        let found = timeout(ANSWER_LIMIT, self.stateful_sets().get_opt(&self.name)).await;
+        let found = timeout(ANSWER_TIMEOUT, self.stateful_sets().get_opt(&self.name)).await;
         let found = match found.with_context(|| format!("cannot read the StatefulSet {}: no answer", self.name))? {
             // `helm uninstall` deletes the account and its permissions, too, while the pods are still ending.
             Err(kube::Error::Api(refused)) if matches!(refused.code, 401 | 403) => return Ok(None),
@@ -132,7 +132,7 @@ impl Installation {
             "count": 1,
         }))?;
         let events = Api::<Event>::default_namespaced(self.client.clone());
-        let created = timeout(ANSWER_LIMIT, events.create(&PostParams::default(), &event)).await;
+        let created = timeout(ANSWER_TIMEOUT, events.create(&PostParams::default(), &event)).await;
         match created.context("cannot create an Event: no answer")? {
             Err(error) if self.can_do_without(&error) => Ok(()),
             created => created.map(drop).context("cannot create an Event"),

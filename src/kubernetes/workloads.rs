@@ -12,7 +12,7 @@ use super::survey::Survey;
 use super::{Age, Kubernetes};
 
 /// How long a walk may take. It does not see what is created in the meantime, so this also limits how outdated it is.
-const WALK_LIMIT: Duration = Duration::from_secs(10 * 60);
+const WALK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// What a walk has found.
 pub(crate) struct Workloads {
@@ -66,9 +66,9 @@ impl Kubernetes {
     /// The API server does not answer, fails or may be starting: then it is not known what runs.
     pub(crate) async fn workloads(&self, age: Age) -> anyhow::Result<Arc<Workloads>> {
         let walk = || {
-            let walked = tokio::time::timeout(WALK_LIMIT, self.clone().walk());
+            let walked = tokio::time::timeout(WALK_TIMEOUT, self.clone().walk());
             async {
-                walked.await.with_context(|| format!("listing pods and workloads takes more than {WALK_LIMIT:?}"))?
+                walked.await.with_context(|| format!("listing pods and workloads takes more than {WALK_TIMEOUT:?}"))?
             }
         };
         self.workloads.get(age, walk).await

@@ -13,7 +13,7 @@ use percent_encoding::utf8_percent_encode;
 use sha2::{Digest as _, Sha256};
 
 use super::{HTML, IN_QUERY, Live, capitalized, layout, public_url};
-use crate::access::{Callback, Client, SESSION_LIFETIME, SIGN_ON_LIMIT};
+use crate::access::{Callback, Client, SESSION_LIFETIME, SIGN_ON_TIMEOUT};
 use crate::documents::access::Permission;
 use crate::http::body::read_body;
 use crate::http::cookies::Cookie;
@@ -79,7 +79,7 @@ pub(super) async fn with_issuer(
     let next = next(wanted.as_deref());
     match node.guard.access().begin_sign_on(&issuer, next.to_owned()).await {
         Ok((url, begun)) => {
-            let cookie = Cookie::sign_on(&public_url(&request)).set(&begun, SIGN_ON_LIMIT);
+            let cookie = Cookie::sign_on(&public_url(&request)).set(&begun, SIGN_ON_TIMEOUT);
             Ok(see(url.as_str()).append_header(cookie).finish())
         }
         Err(error) => form(&node, next, "", Some(error.into())).await,

@@ -28,10 +28,10 @@ use crate::registry::other_clusters::followers::FollowerReport;
 use crate::values::{lenient, text};
 
 /// How long a connection may take to open.
-const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a connection may be silent.
-const SILENCE_LIMIT: Duration = Duration::from_secs(15);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The largest response that is not a blob, in bytes.
 const RESPONSE_MAX: usize = 64 << 20;
@@ -96,8 +96,8 @@ impl SiteLink {
             builder
                 .redirect(Policy::none())
                 .dns_resolver(Arc::new(NoLinkLocal))
-                .connect_timeout(CONNECT_LIMIT)
-                .read_timeout(SILENCE_LIMIT)
+                .connect_timeout(CONNECT_TIMEOUT)
+                .read_timeout(SILENCE_TIMEOUT)
         };
         let http = blocking(move || outgoing::client(authorities, configure)).await??;
         let credentials = follow.credentials_file.as_ref().map(|name| secrets_dir.join("follow").join(name));

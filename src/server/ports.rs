@@ -52,7 +52,7 @@ const WEBHOOK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often to retry an address that is in use.
-const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const BIND_RETRY_EVERY: Duration = Duration::from_millis(50);
 
 /// The servers of a node.
 pub(crate) struct Ports {
@@ -93,7 +93,7 @@ pub(crate) async fn bind(address: SocketAddr, option: &str) -> anyhow::Result<Tc
                     is_logged = true;
                     tracing::warn!(%address, "the address is in use; trying again for {BIND_TIMEOUT:?}");
                 }
-                tokio::time::sleep(BIND_RETRY_INTERVAL).await;
+                tokio::time::sleep(BIND_RETRY_EVERY).await;
             }
             Err(error) => {
                 let advice = match error.kind() {

@@ -11,10 +11,10 @@ use crate::network::Call;
 
 /// How often the states are compared. If a new release computes a wrong state, the first upgraded node must stop before
 /// a rolling upgrade reaches the next one.
-pub(super) const COMPARED_EACH: Duration = Duration::from_secs(2);
+pub(super) const COMPARED_EVERY: Duration = Duration::from_secs(2);
 
 /// How long another node may take to answer.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An applied log index at which another node has a different checksum than this node.
 #[derive(Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl Consensus {
         let voters = members.iter().filter(|member| member.voter);
         let others = voters.clone().filter(|voter| voter.id != self.node_id());
         let asked = others.map(|other| {
-            self.client().call(&other.record.peer_address, Some(other.id), Call::Checksums, &(), ANSWER_LIMIT)
+            self.client().call(&other.record.peer_address, Some(other.id), Call::Checksums, &(), ANSWER_TIMEOUT)
         });
         // A release with other checksums, or without any, refuses the call.
         let answers: Vec<Vec<(u64, u64)>> = join_all(asked).await.into_iter().flatten().collect();

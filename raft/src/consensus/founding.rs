@@ -21,7 +21,7 @@ use crate::member::{NodeId, NodeRecord};
 use crate::network::{Call, CallError, Identity, JoinReply, JoinRequest, Pong};
 
 /// How long a peer may take to respond.
-const ASK_LIMIT: Duration = Duration::from_secs(2);
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a new cluster waits for all its nodes to say which levels they support.
 const LEVEL_RAISED_WITHIN: Duration = Duration::from_secs(10);
@@ -31,10 +31,10 @@ const LEVEL_RAISED_WITHIN: Duration = Duration::from_secs(10);
 const LEVEL_WAIT_MIN: Duration = Duration::from_secs(3);
 
 /// The pause between two checks whether the level is raised, or the cluster has an id.
-const CHECKED_EACH: Duration = Duration::from_millis(50);
+const CHECKED_EVERY: Duration = Duration::from_millis(50);
 
 /// How often a node checks whether it has to ask again to be added.
-pub(super) const REJOIN_EACH: Duration = Duration::from_secs(2);
+pub(super) const REJOIN_EVERY: Duration = Duration::from_secs(2);
 
 /// How many nodes a request to join is sent to in a row, each named as the leader by the one before.
 const JOIN_ATTEMPTS: usize = 3;
@@ -61,7 +61,7 @@ impl Consensus {
         let own = self.identity();
         // The node need not ask itself.
         let others = self.options().peers.iter().filter(|peer| **peer != own.record.peer_address);
-        let asked = others.map(|peer| async move { (peer, self.identity_of(peer, ASK_LIMIT).await) });
+        let asked = others.map(|peer| async move { (peer, self.identity_of(peer, ASK_TIMEOUT).await) });
         let mut known = BTreeMap::from([(own.id, own.clone())]);
         let mut silent = Vec::new();
         let mut clusters = BTreeMap::<_, Vec<_>>::new();
@@ -113,7 +113,7 @@ impl Consensus {
             // Releases before 0.14 refuse this call. If a node does not answer for another reason, a later check
             // reports that.
             let found: Result<Identity, String> =
-                self.client().call(at, Some(other.id), Call::Reach, address, ASK_LIMIT).await.ok()?;
+                self.client().call(at, Some(other.id), Call::Reach, address, ASK_TIMEOUT).await.ok()?;
             let failure = match found {
                 Ok(found) if found.id == own => return None,
                 Ok(found) => format!("{} answers there", found.record.name),
@@ -134,7 +134,7 @@ impl Consensus {
     /// Checks that another node answers at the address that it advertises.
     async fn check_address(&self, other: &Identity) -> Result<(), String> {
         let NodeRecord { name, peer_address, .. } = &other.record;
-        let failure = match self.identity_of(peer_address, ASK_LIMIT).await {
+        let failure = match self.identity_of(peer_address, ASK_TIMEOUT).await {
             Ok(found) if found.id == other.id => return Ok(()),
             Ok(found) => format!("{} answers there", found.record.name),
             Err(failure) => failure.to_string(),
@@ -175,7 +175,7 @@ impl Consensus {
                 Ok(None) => {}
                 Err(problem) => return tracing::error!(error = %problem, "cannot read the cluster's id"),
             }
-            tokio::time::sleep(CHECKED_EACH).await;
+            tokio::time::sleep(CHECKED_EVERY).await;
         }
     }
 
@@ -186,7 +186,7 @@ impl Consensus {
         while self.level() < self.options().levels.highest && began.elapsed() < max_wait {
             // There is no quorum until the other nodes have answered the first pings.
             let _ = self.upgrade().await;
-            tokio::time::sleep(CHECKED_EACH).await;
+            tokio::time::sleep(CHECKED_EVERY).await;
         }
 
         // A recovered cluster is as old as its data.
@@ -238,7 +238,7 @@ impl Consensus {
             addresses.extend(self.options().peers.iter());
         }
         let asked = addresses.into_iter().map(async |address| {
-            let pong: Pong = client.call(address, None, Call::Ping, &own, ASK_LIMIT).await.ok()?;
+            let pong: Pong = client.call(address, None, Call::Ping, &own, ASK_TIMEOUT).await.ok()?;
             // Only the cluster from which the log came has these ids.
             members.iter().any(|(id, _)| *id == pong.id).then_some((pong, address))
         });
@@ -248,7 +248,7 @@ impl Consensus {
             return Ok(());
         }
 
-        match client.call(address, Some(pong.id), Call::Identity, &(), ASK_LIMIT).await {
+        match client.call(address, Some(pong.id), Call::Identity, &(), ASK_TIMEOUT).await {
             Ok(Identity { cluster_id: Some(cluster_id), .. }) if !self.is_member() => {
                 self.join(address, cluster_id).await
             }
@@ -265,7 +265,7 @@ impl Consensus {
         let mut address = peer.to_owned();
         // A follower names the leader, which may change in the meantime.
         for _ in 0..JOIN_ATTEMPTS {
-            match self.client().call(&address, None, Call::Join, &request, ASK_LIMIT).await {
+            match self.client().call(&address, None, Call::Join, &request, ASK_TIMEOUT).await {
                 Ok(JoinReply::Member(members)) => {
                     tracing::info!(%cluster_id, members = members.len(), "joined the cluster");
                     *self.inner.members_at_join.lock() = members;

@@ -8,7 +8,7 @@ use crate::consensus::Consensus;
 use crate::member::NodeId;
 
 /// How long each attempt to hand over leadership may take.
-const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many times a leader tries to hand over leadership.
 const HAND_OVER_ATTEMPTS: usize = 2;
@@ -17,7 +17,7 @@ const HAND_OVER_ATTEMPTS: usize = 2;
 const SUCCESSOR_CHECKS: usize = 20;
 
 /// The pause between two checks for a voter that has the whole log.
-const SUCCESSOR_CHECKED_EACH: Duration = Duration::from_millis(10);
+const SUCCESSOR_CHECKED_EVERY: Duration = Duration::from_millis(10);
 
 impl Consensus {
     /// Hands over leadership, if this node leads, to a voter that has the whole log: openraft requires that of the
@@ -32,7 +32,7 @@ impl Consensus {
             let mut watched = self.raft().metrics();
             let own = self.node_id();
             let changed = watched.wait_until(|metrics| metrics.current_leader.is_some_and(|leader| leader != own));
-            if matches!(tokio::time::timeout(HAND_OVER_LIMIT, changed).await, Ok(Ok(_))) {
+            if matches!(tokio::time::timeout(HAND_OVER_TIMEOUT, changed).await, Ok(Ok(_))) {
                 tracing::info!(node_id = format!("{successor:012x}"), "leadership handed over");
                 return;
             }
@@ -61,7 +61,7 @@ impl Consensus {
             if best.as_ref().is_none_or(|best| matched(best) == metrics.last_log_index) {
                 break;
             }
-            tokio::time::sleep(SUCCESSOR_CHECKED_EACH).await;
+            tokio::time::sleep(SUCCESSOR_CHECKED_EVERY).await;
         }
         best
     }

@@ -18,13 +18,13 @@ use crate::member::{Member, NodeId};
 use crate::network::{Call, Identity, Introduction, Pong, port_of_name};
 
 /// The pause between two introductions, and between two checks of the hints.
-pub(super) const INTRODUCED_EACH: Duration = Duration::from_secs(1);
+pub(super) const INTRODUCED_EVERY: Duration = Duration::from_secs(1);
 
 /// An address that has not answered within this time is silent.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long an introduction may take: the called node tries the name, the hint that it has, and the new address.
-const INTRODUCTION_LIMIT: Duration = Duration::from_secs(4);
+const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// How long a hint or an introduction counts without being repeated.
 const VALID_FOR: Duration = Duration::from_secs(5);
@@ -69,7 +69,7 @@ impl Consensus {
         }
         let address = &self.record().peer_address;
         let others = self.other_addresses();
-        if let Err(reason) = introduce(self.client(), self.node_id(), address, &others, INTRODUCTION_LIMIT).await {
+        if let Err(reason) = introduce(self.client(), self.node_id(), address, &others, INTRODUCTION_TIMEOUT).await {
             self.stop_because(reason);
         }
         Ok(())
@@ -97,7 +97,7 @@ impl Consensus {
             return None;
         }
         if self.answers(&address).await {
-            return self.client().call(&address, Some(id), Call::Ping, &self.node_id(), ANSWER_LIMIT).await.ok();
+            return self.client().call(&address, Some(id), Call::Ping, &self.node_id(), ANSWER_TIMEOUT).await.ok();
         }
 
         let is_present = |voter| self.reachable(voter) || self.inner.introductions.lock().contains_key(&voter);
@@ -155,7 +155,7 @@ impl Consensus {
     /// Whether a node that advertises `address` answers at `target`. An old IP address may belong to another node by
     /// now.
     async fn answers_at(&self, target: &str, address: &str) -> bool {
-        let answer = self.client().call_at(target, None, Call::Identity, &(), ANSWER_LIMIT).await;
+        let answer = self.client().call_at(target, None, Call::Identity, &(), ANSWER_TIMEOUT).await;
         answer.is_ok_and(|identity: Identity| identity.record.peer_address == address)
     }
 }

@@ -27,7 +27,7 @@ use crate::state_store::Progress;
 use crate::tasks::Task;
 
 /// The interval between pings to the same member.
-const PING_EACH: Duration = Duration::from_millis(250);
+const PING_EVERY: Duration = Duration::from_millis(250);
 
 /// A member that has not answered for this long counts as unreachable. Together with the ping interval, this leaves
 /// enough time to refuse a write within 2 s, and for a busy node to answer.
@@ -38,7 +38,7 @@ const SILENCE_MAX: Duration = Duration::from_millis(1250);
 const OWN_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How long one ping may take.
-const PING_LIMIT: Duration = Duration::from_millis(1000);
+const PING_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// How long a member must keep reporting that this node was removed before this node stops. A member that lags slightly
 /// does not know a new node yet.
@@ -207,7 +207,7 @@ impl Liveness {
         for heard_at in contacts.values_mut().filter_map(|contact| contact.heard_at.as_mut()) {
             *heard_at = now.min(*heard_at + pause);
         }
-        *self.shared.pings_due.lock() = now + PING_EACH;
+        *self.shared.pings_due.lock() = now + PING_EVERY;
     }
 
     /// The node's last answer, if it is reachable. Decisions depend on it, so it expires even while this process is
@@ -289,11 +289,11 @@ impl Liveness {
     async fn ping(&self, client: &RaftClient, member: &Member) -> Result<Pong, CallError> {
         let address = &member.record.peer_address;
         let began = Instant::now();
-        let answer = client.call(address, Some(member.id), Call::Ping, &self.shared.own_id, PING_LIMIT).await;
+        let answer = client.call(address, Some(member.id), Call::Ping, &self.shared.own_id, PING_TIMEOUT).await;
         let failure = match &answer {
             Ok(_) => None,
             Err(error @ CallError::Refused { status, .. }) if *status == StatusCode::MISDIRECTED_REQUEST => {
-                match client.call(address, None, Call::Identity, &(), PING_LIMIT).await {
+                match client.call(address, None, Call::Identity, &(), PING_TIMEOUT).await {
                     Ok(stranger) => Some(FailedPing::Stranger(stranger)),
                     Err(_) => Some(FailedPing::Error(error.clone())),
                 }
@@ -386,7 +386,7 @@ impl Liveness {
         progress: watch::Receiver<Progress>,
         task: Task,
     ) {
-        let mut ticks = tokio::time::interval(PING_EACH);
+        let mut ticks = tokio::time::interval(PING_EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let in_flight: Arc<Mutex<BTreeSet<NodeId>>> = Arc::default();
         let own_id = self.shared.own_id;
@@ -476,8 +476,8 @@ mod tests {
         assert!(liveness.reachable(2), "before the next pings");
         liveness.record_pings_sent();
         assert!(liveness.reachable(2) && liveness.pong(2).is_none(), "before their answers");
-        for _ in 0..SILENCE_MAX.div_duration_f32(PING_EACH) as u32 {
-            tokio::time::advance(PING_EACH).await;
+        for _ in 0..SILENCE_MAX.div_duration_f32(PING_EVERY) as u32 {
+            tokio::time::advance(PING_EVERY).await;
             liveness.record_pings_sent();
         }
         assert!(!liveness.reachable(2), "it was asked, and did not answer");

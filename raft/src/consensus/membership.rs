@@ -22,10 +22,10 @@ const CHANGE_ATTEMPTS: u32 = 5;
 const CHANGE_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a node that wants to join may take to answer at its own address.
-const DIAL_LIMIT: Duration = Duration::from_secs(2);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a request to join waits while another node is being added.
-const ADDING_WAIT_LIMIT: Duration = Duration::from_secs(1);
+const ADDING_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Consensus {
     /// Asks a node for its identity.
@@ -72,7 +72,7 @@ impl Consensus {
         // The node is added without a vote: if it never appears, it must not raise the quorum.
         let add = if Bug::VoteAtOnce.is_planted() { ChangeMembers::AddVoters } else { ChangeMembers::AddNodes };
         // openraft refuses a second change at the same time, and logs that as an error.
-        let _adding = tokio::time::timeout(ADDING_WAIT_LIMIT, self.inner.adding.lock()).await;
+        let _adding = tokio::time::timeout(ADDING_WAIT_TIMEOUT, self.inner.adding.lock()).await;
         if self.members().iter().any(|member| member.id == id) {
             return JoinReply::Member(self.members().to_vec());
         }
@@ -87,7 +87,7 @@ impl Consensus {
     /// Verifies that a node can be reached at the address that it reports, and that its clock agrees with this node's.
     pub(super) async fn dial_back(&self, id: NodeId, record: &NodeRecord) -> Result<(), String> {
         let address = &record.peer_address;
-        match self.identity_of(address, DIAL_LIMIT).await {
+        match self.identity_of(address, DIAL_TIMEOUT).await {
             Ok(found) if found.id == id => {
                 let off_ms = found.time_ms.abs_diff(now_ms());
                 if off_ms >= CLOCK_MAX_MS {

@@ -17,13 +17,13 @@ use crate::member::{Member, NodeId, NodeRecord};
 use crate::network::{AnnounceReply, Announcement, Call, Identity, MoveState, Pong, RaftClient};
 
 /// The pause between two announcements.
-pub(super) const ANNOUNCED_EACH: Duration = Duration::from_millis(500);
+pub(super) const ANNOUNCED_EVERY: Duration = Duration::from_millis(500);
 
 /// How long the leader may take to decide on an announcement.
-const DECISION_LIMIT: Duration = Duration::from_secs(2);
+const DECISION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a node may take to answer any call about a move other than an announcement.
-pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node that no leader has called for this long asks whether the cluster looks for it elsewhere.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(3);
@@ -58,7 +58,7 @@ pub(super) async fn members_with(
     id: NodeId,
     addresses: impl IntoIterator<Item = &String>,
 ) -> Option<MembersReply> {
-    let asked = addresses.into_iter().map(|address| client.call(address, None, Call::Members, &(), ANSWER_LIMIT));
+    let asked = addresses.into_iter().map(|address| client.call(address, None, Call::Members, &(), ANSWER_TIMEOUT));
     // Releases before 0.14 refuse this call.
     let answers = join_all(asked).await.into_iter().filter_map(Result::<MembersReply, _>::ok);
     answers.filter(|(_, members)| members.iter().any(|member| member.id == id)).max_by_key(|(revision, _)| *revision)
@@ -151,7 +151,7 @@ impl Consensus {
 
         for record in running.values().filter(|record| *record != self.record()) {
             let address = &record.peer_address;
-            let members = self.client().call::<_, MembersReply>(address, None, Call::Members, &(), ANSWER_LIMIT);
+            let members = self.client().call::<_, MembersReply>(address, None, Call::Members, &(), ANSWER_TIMEOUT);
             if members.await.is_err_and(|error| error.is_unknown_call()) {
                 return Err(too_old(&record.name));
             }
@@ -161,7 +161,7 @@ impl Consensus {
             let was_held = if id == self.node_id() {
                 Ok(self.move_confirmed())
             } else {
-                self.client().call(&record.peer_address, Some(id), Call::ConfirmMove, &(), ANSWER_LIMIT).await
+                self.client().call(&record.peer_address, Some(id), Call::ConfirmMove, &(), ANSWER_TIMEOUT).await
             };
             matches!(was_held, Ok(true)).then_some(record)
         });
@@ -173,10 +173,10 @@ impl Consensus {
         let mut addresses = self.known_addresses();
         addresses.extend(self.members().iter().filter_map(|member| self.waits_at(member.id)));
         let asked = addresses.into_iter().map(async |address| {
-            let Identity { id, record, .. } = self.identity_of(&address, ANSWER_LIMIT).await.ok()?;
+            let Identity { id, record, .. } = self.identity_of(&address, ANSWER_TIMEOUT).await.ok()?;
             // Nodes that are not members are left out.
             self.inner.routes.logged(id)?;
-            let there = self.identity_of(&record.peer_address, ANSWER_LIMIT).await.ok()?;
+            let there = self.identity_of(&record.peer_address, ANSWER_TIMEOUT).await.ok()?;
             (there.id == id).then_some((id, record))
         });
         let own = (self.node_id(), self.record().clone());
@@ -188,7 +188,7 @@ impl Consensus {
         if former == moved.peer_address {
             return false;
         }
-        let found = self.identity_of(former, ANSWER_LIMIT).await;
+        let found = self.identity_of(former, ANSWER_TIMEOUT).await;
         found.is_ok_and(|found| found.id == id && found.record.peer_address != moved.peer_address)
     }
 
@@ -305,7 +305,7 @@ impl Consensus {
 
         let is_unknown = |peer: &&String| members.iter().all(|member| member.record.peer_address != **peer);
         let peers = self.options().peers.iter().filter(is_unknown);
-        let pongs = peers.map(|peer| self.client().call::<_, Pong>(peer, None, Call::Ping, &own, ANSWER_LIMIT));
+        let pongs = peers.map(|peer| self.client().call::<_, Pong>(peer, None, Call::Ping, &own, ANSWER_TIMEOUT));
         for pong in join_all(pongs).await.into_iter().flatten().filter(|pong| is_member(pong.id)) {
             self.inner.liveness.heard_elsewhere(pong, index);
         }
@@ -325,7 +325,7 @@ impl Consensus {
     /// Sends an announcement to these addresses, and returns the replies that arrive.
     async fn announce(&self, announcement: &Announcement, addresses: &BTreeSet<String>) -> Vec<AnnounceReply> {
         let call = async |address: &String| {
-            self.client().call(address, None, Call::Announce, announcement, DECISION_LIMIT).await
+            self.client().call(address, None, Call::Announce, announcement, DECISION_TIMEOUT).await
         };
         let replies = join_all(addresses.iter().map(call)).await.into_iter().zip(addresses);
         let replies = replies.filter_map(|(reply, address)| match reply {

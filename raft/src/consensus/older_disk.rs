@@ -21,16 +21,16 @@ use crate::network::{Call, LogReport, RaftClient};
 use crate::tasks::{SHORT_ROUND, Task};
 
 /// How often a node reports how far it has confirmed the log.
-const REPORTED_EACH: Duration = Duration::from_secs(1);
+const REPORTED_EVERY: Duration = Duration::from_secs(1);
 
 /// How long a member may take to answer. If all nodes start together, none answers, and each waits this long.
-const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Reports to the other members, and returns how far this node had confirmed the log, as far as they remember.
 async fn report(client: &RaftClient, others: &[(NodeId, String)], report: LogReport) -> u64 {
     let asked = others
         .iter()
-        .map(|(id, address)| client.call::<_, u64>(address, Some(*id), Call::LogReport, &report, ANSWER_LIMIT));
+        .map(|(id, address)| client.call::<_, u64>(address, Some(*id), Call::LogReport, &report, ANSWER_TIMEOUT));
     // Releases before 0.12 refuse this call.
     join_all(asked).await.into_iter().flatten().max().unwrap_or(0)
 }
@@ -134,7 +134,7 @@ impl Consensus {
 
     /// Reports to the other members every second. Stops this node if they remember a longer log than it has.
     pub(crate) async fn watch_log(self, task: Task) {
-        let mut ticks = tokio::time::interval(REPORTED_EACH);
+        let mut ticks = tokio::time::interval(REPORTED_EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;

@@ -5,7 +5,7 @@ use openraft::errors::RaftError;
 use openraft::raft::ReadPolicy;
 use tokio::time::Instant;
 
-use super::{Consensus, ELECTION_LIMIT, RETRY_EACH, ReadError};
+use super::{Consensus, ELECTION_TIMEOUT, RETRY_EVERY, ReadError};
 use crate::network::{Call, ReadIndexReply};
 
 impl Consensus {
@@ -24,11 +24,11 @@ impl Consensus {
         let gate = self.inner.queues.read().clone().ok_or(ReadError::Stopped)?.reads;
         let barrier = async {
             let index = gate.index().await?;
-            if self.wait_applied(index, ELECTION_LIMIT).await { Ok(()) } else { Err(ReadError::NoQuorum) }
+            if self.wait_applied(index, ELECTION_TIMEOUT).await { Ok(()) } else { Err(ReadError::NoQuorum) }
         };
         let began = Instant::now();
         let passed = tokio::select! {
-            result = tokio::time::timeout(ELECTION_LIMIT, barrier) => result.unwrap_or(Err(ReadError::NoQuorum)),
+            result = tokio::time::timeout(ELECTION_TIMEOUT, barrier) => result.unwrap_or(Err(ReadError::NoQuorum)),
             () = self.inner.liveness.quorum_lost() => Err(ReadError::NoQuorum),
         };
         self.inner.latencies.read_barrier.observe(began.elapsed());
@@ -42,11 +42,11 @@ impl Consensus {
                 if let Some(index) = self.ask_read_index().await {
                     return Ok(index);
                 }
-                tokio::time::sleep(RETRY_EACH).await;
+                tokio::time::sleep(RETRY_EVERY).await;
             }
             Err(ReadError::NoQuorum)
         };
-        tokio::time::timeout(ELECTION_LIMIT, attempts).await.unwrap_or(Err(ReadError::NoQuorum))
+        tokio::time::timeout(ELECTION_TIMEOUT, attempts).await.unwrap_or(Err(ReadError::NoQuorum))
     }
 
     async fn ask_read_index(&self) -> Option<u64> {

@@ -16,10 +16,10 @@ use crate::member::{NodeId, NodeRecord};
 use crate::network::{Call, Identity, Introduction, Pong, RaftClient, port_of_name};
 
 /// How long another node may take to answer. If all nodes start together, none answers, and each waits this long.
-const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The interval at which peers are asked again while there is doubt.
-const RETRY_EACH: Duration = Duration::from_secs(1);
+const RETRY_EVERY: Duration = Duration::from_secs(1);
 
 /// What the answers of the configured peers mean for this node.
 #[derive(Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ fn judge(own: Uuid, answers: &[Option<Uuid>]) -> PeerVerdict {
 /// Asks the configured peers which clusters they belong to, and compares these with the cluster `own`.
 async fn ask_peers(options: &Options, client: &RaftClient, own: Uuid) -> PeerVerdict {
     let peers = options.peers.iter().filter(|peer| **peer != options.record.peer_address);
-    let asked = peers.map(|peer| client.call::<_, Identity>(peer, None, Call::Identity, &(), ANSWER_LIMIT));
+    let asked = peers.map(|peer| client.call::<_, Identity>(peer, None, Call::Identity, &(), ANSWER_TIMEOUT));
     // Nodes of the cluster from which this one was recovered have no say.
     let cluster_of = |identity: Identity| identity.cluster_id.filter(|id| Some(*id) != options.former_cluster);
     let answers = join_all(asked).await.into_iter().map(|answer| cluster_of(answer.ok()?));
@@ -138,8 +138,8 @@ pub(crate) async fn check(
     // only the other nodes reach the original.
     let id = options.node_id;
     let others = others.iter().map(|(_, address)| address);
-    let pinged = client.call::<_, Pong>(configured, Some(id), Call::Ping, &id, ANSWER_LIMIT);
-    let introduced = introduce(client, id, configured, others, ANSWER_LIMIT);
+    let pinged = client.call::<_, Pong>(configured, Some(id), Call::Ping, &id, ANSWER_TIMEOUT);
+    let introduced = introduce(client, id, configured, others, ANSWER_TIMEOUT);
     let (pong, peers, introduced) = join3(pinged, check_peers(options, client, cluster, has_images), introduced).await;
     if let Ok(pong) = pong
         && let Some(reason) = twin(id, configured, &pong)
@@ -201,7 +201,7 @@ impl Consensus {
                      if it has no images, start it with a new directory"
                 );
             }
-            tokio::time::sleep(RETRY_EACH).await;
+            tokio::time::sleep(RETRY_EVERY).await;
         }
     }
 }

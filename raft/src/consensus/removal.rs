@@ -13,10 +13,10 @@ use crate::member::{Member, NodeId};
 use crate::network::{Call, Pong, RemoveReply};
 
 /// How long the leader may take to remove a member.
-const REMOVE_LIMIT: Duration = Duration::from_secs(10);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a member may take to answer the ping of a probe.
-const PROBE_LIMIT: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Under which conditions a member is removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub enum Removal {
 const REMOVE_ATTEMPTS: usize = 20;
 
 /// The pause between two attempts at a removal.
-const REMOVE_RETRY_EACH: Duration = Duration::from_millis(250);
+const REMOVE_RETRY_EVERY: Duration = Duration::from_millis(250);
 
 /// Why a member was not removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -69,7 +69,7 @@ impl Consensus {
                 Some(leader) => {
                     let address = leader.record.peer_address;
                     let request = (id, how);
-                    let call = self.client().call(&address, Some(leader.id), Call::Remove, &request, REMOVE_LIMIT);
+                    let call = self.client().call(&address, Some(leader.id), Call::Remove, &request, REMOVE_TIMEOUT);
                     call.await.unwrap_or_else(|problem| {
                         reason = problem.to_string();
                         RemoveReply::NotLeader
@@ -80,7 +80,7 @@ impl Consensus {
                 RemoveReply::Removed(lost) => return Ok(lost),
                 RemoveReply::Unknown => return Err(RemoveError::Unknown),
                 RemoveReply::Refused(reason) => return Err(RemoveError::Refused(reason)),
-                RemoveReply::NotLeader => tokio::time::sleep(REMOVE_RETRY_EACH).await,
+                RemoveReply::NotLeader => tokio::time::sleep(REMOVE_RETRY_EVERY).await,
             }
         }
         Err(RemoveError::NoLeader(reason))
@@ -95,7 +95,7 @@ impl Consensus {
         } else {
             let address = &member.record.peer_address;
             let own_id = self.node_id();
-            self.client().call::<_, Pong>(address, Some(member.id), Call::Ping, &own_id, PROBE_LIMIT).await.ok()
+            self.client().call::<_, Pong>(address, Some(member.id), Call::Ping, &own_id, PROBE_TIMEOUT).await.ok()
         };
         let rules_revision = self.rules().revision();
         let has_compared =

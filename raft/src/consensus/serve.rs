@@ -10,7 +10,7 @@ use openraft::raft::VoteRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::moving::ANSWER_LIMIT;
+use super::moving::ANSWER_TIMEOUT;
 use super::{Consensus, Removal};
 use crate::command::Proposal;
 use crate::member::NodeId;
@@ -98,7 +98,7 @@ impl Consensus {
                 encode(&(progress.index, progress.members.to_vec()))
             }
             Call::Reach => {
-                let found = self.identity_of(&decode::<String>(body)?, ANSWER_LIMIT).await;
+                let found = self.identity_of(&decode::<String>(body)?, ANSWER_TIMEOUT).await;
                 encode(&found.map_err(|error| error.to_string()))
             }
             Call::Announce => encode(&self.announced(decode(body)?).await),

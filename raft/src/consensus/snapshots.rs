@@ -9,7 +9,7 @@ use crate::network::COPY_SILENCE_MAX;
 use crate::tasks::Task;
 
 /// How often to check whether a snapshot is due.
-const CHECKED_EACH: Duration = Duration::from_secs(1);
+const CHECKED_EVERY: Duration = Duration::from_secs(1);
 
 /// A snapshot is built once the log has grown by this many bytes, even if it has few new entries.
 const SNAPSHOT_EACH_BYTES: u64 = 64 << 20;
@@ -23,7 +23,7 @@ impl Consensus {
     pub(super) async fn build_snapshots(self, task: Task) {
         let mut last_bytes = 0;
         let mut last_snapshot = 0;
-        let mut ticks = tokio::time::interval(CHECKED_EACH);
+        let mut ticks = tokio::time::interval(CHECKED_EVERY);
         loop {
             ticks.tick().await;
             if let Ok(mut receiving) = self.inner.receiving.try_lock() {

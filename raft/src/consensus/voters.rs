@@ -17,13 +17,13 @@ use crate::network::{BlobCounts, Pong};
 use crate::tasks::{SHORT_ROUND, Task};
 
 /// How often the leader checks the voters.
-const CHECKED_EACH: Duration = Duration::from_secs(1);
+const CHECKED_EVERY: Duration = Duration::from_secs(1);
 
 /// How long a learner must have kept up to become a voter.
 const KEPT_UP_FOR: Duration = Duration::from_secs(10);
 
 /// How often a leader that should not lead tries to hand over.
-const HAND_OVER_EACH: Duration = Duration::from_secs(10);
+const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 
 /// An even number of voters is only reduced if it is higher than this: if two voters became one, an acknowledged write
 /// could be on a single disk.
@@ -138,7 +138,7 @@ fn waits_for(pong: Option<&Pong>, target: LearnerTarget) -> Option<String> {
 
 /// Whether the last attempt to hand over leadership was long enough ago for another one.
 fn may_hand_over(last: Option<Instant>) -> bool {
-    last.is_none_or(|at| at.elapsed() > HAND_OVER_EACH)
+    last.is_none_or(|at| at.elapsed() > HAND_OVER_EVERY)
 }
 
 impl Consensus {
@@ -176,7 +176,7 @@ impl Consensus {
         let mut kept_up: BTreeMap<NodeId, Instant> = BTreeMap::new();
         let mut replacements = PendingReplacements::default();
         let mut handed_over = None;
-        let mut ticks = tokio::time::interval(CHECKED_EACH);
+        let mut ticks = tokio::time::interval(CHECKED_EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;

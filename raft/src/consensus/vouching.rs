@@ -12,7 +12,7 @@ use flotilla_storage::planted::Bug;
 use openraft::ChangeMembers;
 use tokio::time::Instant;
 
-use super::moving::ANSWER_LIMIT;
+use super::moving::ANSWER_TIMEOUT;
 use super::{Consensus, older_disk, recognition};
 use crate::member::{NodeId, NodeRecord};
 use crate::network::{AnnounceReply, Announcement, MoveState, ReadIndexReply};
@@ -65,9 +65,9 @@ impl Consensus {
             return AnnounceReply::NotLeader(leader.map(|leader| leader.peer_address));
         }
         // What a deposed leader knows about the member's log and address may be out of date.
-        let confirmed = tokio::time::timeout(ANSWER_LIMIT, self.read_index_here()).await;
+        let confirmed = tokio::time::timeout(ANSWER_TIMEOUT, self.read_index_here()).await;
         let Ok(ReadIndexReply::Index(index)) = confirmed else { return AnnounceReply::NotLeader(None) };
-        if !self.wait_applied(index, ANSWER_LIMIT).await {
+        if !self.wait_applied(index, ANSWER_TIMEOUT).await {
             return AnnounceReply::NotLeader(None);
         }
         self.vouch(&announcement).await.unwrap_or_else(AnnounceReply::NotYet)
@@ -143,7 +143,7 @@ impl Consensus {
         // The entry must not reach the old address, whose confirmation would count.
         self.inner.routes.detour(id, &record.peer_address);
         let change = self.change(ChangeMembers::SetNodes(BTreeMap::from([(id, record.clone())])));
-        let changed = tokio::time::timeout(ANSWER_LIMIT, change).await;
+        let changed = tokio::time::timeout(ANSWER_TIMEOUT, change).await;
         changed.map_err(|_| "too few of the other voters answer")??;
 
         let NodeRecord { name, peer_address, url } = record;

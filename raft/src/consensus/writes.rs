@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::{Consensus, ELECTION_LIMIT, ProposeError, RETRY_EACH};
+use super::{Consensus, ELECTION_TIMEOUT, ProposeError, RETRY_EVERY};
 use crate::actor;
 use crate::answer::Answer;
 use crate::command::{Command, Proposal};
@@ -17,13 +17,13 @@ use crate::member::NodeId;
 use crate::network::{Call, CallError, ProposeReply};
 
 /// How often to check, during a call to the leader, whether it still leads.
-const LEADER_WATCHED_EACH: Duration = Duration::from_millis(100);
+const LEADER_WATCHED_EVERY: Duration = Duration::from_millis(100);
 
 /// How long to wait for a higher level. A new cluster reaches it within a few seconds.
-const LEVEL_LIMIT: Duration = Duration::from_secs(10);
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a delete waits for the reachable nodes to apply it.
-const APPLIED_EVERYWHERE_LIMIT: Duration = Duration::from_secs(2);
+const APPLIED_EVERYWHERE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Consensus {
     /// Proposes a command to the leader, which may be this node. Retries under the same request id until the command is
@@ -43,12 +43,12 @@ impl Consensus {
                 if let Some(answer) = self.attempt(&proposal, &mut sent).await {
                     return Some(answer);
                 }
-                tokio::time::sleep(RETRY_EACH).await;
+                tokio::time::sleep(RETRY_EVERY).await;
             }
             None
         };
         let answer = tokio::select! {
-            answer = tokio::time::timeout(ELECTION_LIMIT, attempts) => answer.ok().flatten(),
+            answer = tokio::time::timeout(ELECTION_TIMEOUT, attempts) => answer.ok().flatten(),
             () = self.inner.liveness.quorum_lost() => None,
         };
         self.inner.latencies.proposal.observe(began.elapsed());
@@ -100,11 +100,11 @@ impl Consensus {
         let address = self.address_of(leader).ok_or_else(|| CallError::Unreachable("not a member".into()))?;
         let deposed = async {
             while self.reachable(leader) && self.leader() == Some(leader) {
-                tokio::time::sleep(LEADER_WATCHED_EACH).await;
+                tokio::time::sleep(LEADER_WATCHED_EVERY).await;
             }
         };
         tokio::select! {
-            answer = self.inner.client.call(&address, Some(leader), call, request, ELECTION_LIMIT) => answer,
+            answer = self.inner.client.call(&address, Some(leader), call, request, ELECTION_TIMEOUT) => answer,
             () = deposed => Err(CallError::NoAnswer("the leader changed or became unreachable".into())),
         }
     }
@@ -140,7 +140,7 @@ impl Consensus {
     pub async fn reaches_level(&self, level: u32) -> bool {
         let mut progress = self.inner.watches.progress.clone();
         let reached = progress.wait_for(|progress| progress.level >= level);
-        matches!(tokio::time::timeout(LEVEL_LIMIT, reached).await, Ok(Ok(_)))
+        matches!(tokio::time::timeout(LEVEL_TIMEOUT, reached).await, Ok(Ok(_)))
     }
 
     /// Waits up to two seconds until every reachable member has applied an index. Returns the names of the members that
@@ -150,10 +150,10 @@ impl Consensus {
     /// asks no other node. Changes of permissions need it for the same reason.
     pub async fn wait_applied_everywhere(&self, index: u64) -> Vec<String> {
         let members = self.members();
-        let limit_ms = APPLIED_EVERYWHERE_LIMIT.as_millis() as u64;
+        let limit_ms = APPLIED_EVERYWHERE_TIMEOUT.as_millis() as u64;
         let asked = members.iter().map(|member| async move {
             if member.id == self.node_id() {
-                return self.wait_applied(index, APPLIED_EVERYWHERE_LIMIT).await;
+                return self.wait_applied(index, APPLIED_EVERYWHERE_TIMEOUT).await;
             }
             if !self.reachable(member.id) {
                 return self.has_left(member);
@@ -162,7 +162,7 @@ impl Consensus {
             let request = (index, limit_ms);
             let reply: Result<bool, CallError> = self
                 .client()
-                .call(address, Some(member.id), Call::WaitApplied, &request, APPLIED_EVERYWHERE_LIMIT)
+                .call(address, Some(member.id), Call::WaitApplied, &request, APPLIED_EVERYWHERE_TIMEOUT)
                 .await;
             let has_applied = matches!(reply, Ok(true));
             if !has_applied {

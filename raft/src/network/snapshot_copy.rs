@@ -24,19 +24,19 @@ use crate::wire::forms::VoteForm;
 const CHUNK_BYTES: usize = 512 << 10;
 
 /// How long one call may take. The follower syncs from time to time.
-const CALL_LIMIT: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long the follower may take to sync all rows and install them.
-const INSTALL_LIMIT: Duration = Duration::from_secs(600);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long a node may be silent before a copy to it is abandoned.
 pub(crate) const COPY_SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The pause before a failed call is repeated.
-const RETRY_EACH: Duration = Duration::from_millis(200);
+const RETRY_EVERY: Duration = Duration::from_millis(200);
 
 /// The interval at which a node that did not accept a copy is pinged.
-const PING_EACH: Duration = Duration::from_secs(1);
+const PING_EVERY: Duration = Duration::from_secs(1);
 
 /// The follower's answer to a call.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ impl Sender<'_> {
         let address = self.address;
         let to = Some(self.to);
         let begin = (copy, VoteForm::from(vote));
-        let begun = self.client.call(address, to, Call::CopyBegin, &begin, CALL_LIMIT).await;
+        let begun = self.client.call(address, to, Call::CopyBegin, &begin, CALL_TIMEOUT).await;
         if !matches!(begun, Ok(CopyReply::Taken)) {
             // openraft would retry immediately, and each attempt costs a flush.
             self.wait_until_it_answers().await;
@@ -82,23 +82,23 @@ impl Sender<'_> {
             if Bug::SkipRow.is_planted() {
                 chunk.pop();
             }
-            self.call(Call::CopyRows, &(copy, number, chunk), CALL_LIMIT).await?;
+            self.call(Call::CopyRows, &(copy, number, chunk), CALL_TIMEOUT).await?;
         }
 
-        match self.call(Call::CopyEnd, &copy, INSTALL_LIMIT).await? {
+        match self.call(Call::CopyEnd, &copy, INSTALL_TIMEOUT).await? {
             CopyReply::Installed(vote) => Ok(SnapshotResponse::new(vote.into())),
             CopyReply::Taken | CopyReply::Other => Err(CallError::NoAnswer("the copy was not installed".into())),
         }
     }
 
-    /// Waits until the node answers a ping: at least [`PING_EACH`], at most [`COPY_SILENCE_MAX`].
+    /// Waits until the node answers a ping: at least [`PING_EVERY`], at most [`COPY_SILENCE_MAX`].
     async fn wait_until_it_answers(&self) {
         let answers = async {
             loop {
-                tokio::time::sleep(PING_EACH).await;
+                tokio::time::sleep(PING_EVERY).await;
                 let caller = NodeId::default();
                 let pong: Result<Pong, CallError> =
-                    self.client.call(self.address, Some(self.to), Call::Ping, &caller, PING_EACH).await;
+                    self.client.call(self.address, Some(self.to), Call::Ping, &caller, PING_EVERY).await;
                 if pong.is_ok() {
                     return;
                 }
@@ -122,7 +122,7 @@ impl Sender<'_> {
                         return Err(problem);
                     }
                     tracing::debug!(error = %problem, "a copy of the state was interrupted; resuming it");
-                    tokio::time::sleep(RETRY_EACH).await;
+                    tokio::time::sleep(RETRY_EVERY).await;
                 }
             }
         }

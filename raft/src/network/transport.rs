@@ -23,13 +23,13 @@ use crate::wire::forms::{AppendForm, AppendedForm, ElectedForm, ElectionForm, Tr
 
 /// How long a call with entries may take. It may have to wait for the follower's sync. openraft's own limit is the
 /// heartbeat interval: one slow sync would cause everything to be sent again.
-const APPEND_LIMIT: Duration = Duration::from_secs(5);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a request for a vote or a handover may take. A vote waits for one sync on the other node.
-const VOTE_LIMIT: Duration = Duration::from_secs(2);
+const VOTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long openraft waits before it retries an unreachable node.
-const RETRY_EACH: Duration = Duration::from_millis(200);
+const RETRY_EVERY: Duration = Duration::from_millis(200);
 
 /// Creates connections for openraft.
 pub(crate) struct Network {
@@ -105,7 +105,7 @@ impl Connection {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         // Read before the call, because the node may confirm more in the meantime.
         let confirmed = self.confirmed.index(self.target);
-        let mut elected = self.call::<_, ElectedForm>(call, &ElectionForm::from(rpc), VOTE_LIMIT).await?;
+        let mut elected = self.call::<_, ElectedForm>(call, &ElectionForm::from(rpc), VOTE_TIMEOUT).await?;
         if elected.last.map_or(0, |last| last.index) < confirmed {
             self.confirmed.set_lost(self.target, true);
             elected.granted = false;
@@ -133,7 +133,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let term = rpc.vote.leader_id.term;
         let confirmed = self.confirmed.expected(self.target, term);
-        let appended = self.call::<_, AppendedForm>(Call::Append, &AppendForm::from(&rpc), APPEND_LIMIT).await?;
+        let appended = self.call::<_, AppendedForm>(Call::Append, &AppendForm::from(&rpc), APPEND_TIMEOUT).await?;
         let previous = rpc.prev_log_id.map_or(0, |previous| previous.index);
 
         // The range begins at 1, because 0 means that nothing is known about the node's log.
@@ -177,7 +177,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         req: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Ok(self.call::<_, TransferredForm>(Call::Transfer, &TransferForm::from(&req), VOTE_LIMIT).await?.into())
+        Ok(self.call::<_, TransferredForm>(Call::Transfer, &TransferForm::from(&req), VOTE_TIMEOUT).await?.into())
     }
 
     async fn full_snapshot(
@@ -194,7 +194,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         // Ends the copy if the member moves. Otherwise, the copy would wait a minute for the old address.
         let moved = async {
             while self.address() == address {
-                tokio::time::sleep(RETRY_EACH).await;
+                tokio::time::sleep(RETRY_EVERY).await;
             }
         };
         let sender = Sender { client: &self.client, address: &address, to: self.target };
@@ -215,6 +215,6 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(RETRY_EACH)))
+        Some(Backoff::new(std::iter::repeat(RETRY_EVERY)))
     }
 }

@@ -71,7 +71,7 @@ struct Usage {
 }
 
 /// The place of one connection in the pool, until this is dropped.
-pub(crate) struct Seat {
+pub(crate) struct ConnectionSlot {
     pool: Arc<ConnectionPool>,
     number: u64,
     state: Arc<SeatState>,
@@ -111,11 +111,11 @@ impl Connections {
     }
 
     /// Counts a new connection towards its address. `None` if it is already broken.
-    pub(crate) fn seat(&self, connection: &TcpStream) -> Option<Seat> {
+    pub(crate) fn seat(&self, connection: &TcpStream) -> Option<ConnectionSlot> {
         Some(self.seat_socket(WeakSocket { descriptor: connection.as_raw_fd(), peer: connection.peer_addr().ok()? }))
     }
 
-    fn seat_socket(&self, socket: WeakSocket) -> Seat {
+    fn seat_socket(&self, socket: WeakSocket) -> ConnectionSlot {
         let holder = Holder::Address(socket.peer.ip().to_canonical());
         let mut table = self.0.table.lock();
         table.pool_usage.add(&holder, 1);
@@ -127,7 +127,7 @@ impl Connections {
         table.next += 1;
         table.seats.insert(number, state.clone());
         self.0.open.store(table.seats.len(), Ordering::Relaxed);
-        Seat { pool: self.0.clone(), number, state }
+        ConnectionSlot { pool: self.0.clone(), number, state }
     }
 
     /// Starts the task that keeps the reserve free.
@@ -190,7 +190,7 @@ impl ConnectionPool {
     }
 }
 
-impl Seat {
+impl ConnectionSlot {
     /// Takes note that a request has arrived, whose client is not known yet, or that it has its response.
     pub(crate) fn set_asking(&self, is_asking: bool) {
         let mut usage = self.state.usage.lock();
@@ -227,7 +227,7 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut table = self.pool.table.lock();
         table.seats.remove(&self.number);
@@ -254,7 +254,7 @@ mod tests {
     }
 
     /// Connections through one proxy with a request of this account each. They are told apart by their port.
-    fn connect(pool: &Connections, name: &str, port: u16, count: usize) -> (Vec<Seat>, Vec<InUse>) {
+    fn connect(pool: &Connections, name: &str, port: u16, count: usize) -> (Vec<ConnectionSlot>, Vec<InUse>) {
         let socket = WeakSocket { descriptor: -1, peer: ([192, 0, 2, 1], port).into() };
         let seats: Vec<_> = (0..count).map(|_| pool.seat_socket(socket)).collect();
         let requests = seats.iter().filter_map(|seat| seat.begin(&account(name))).collect();

@@ -18,7 +18,7 @@ use crate::registry::oci::extract::Reference;
 use crate::registry::oci::manifests;
 
 /// How long all questions to the upstream may take together.
-const UPSTREAM_LIMIT: Duration = Duration::from_secs(10);
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most manifests that one search looks at. With a narrowed block, more are read than blocked.
 const READ_MAX: usize = 10 * DIGESTS_MAX;
@@ -38,7 +38,7 @@ pub(super) struct ManifestSearch<'a> {
 
 impl<'a> ManifestSearch<'a> {
     pub(super) fn new(node: &'a Node, holders: PlaceSearch, cached: Option<RepositoryName>) -> Self {
-        let upstream = cached.map(|repository| (repository, Instant::now() + UPSTREAM_LIMIT));
+        let upstream = cached.map(|repository| (repository, Instant::now() + UPSTREAM_TIMEOUT));
         let holders = Arc::new(Mutex::new(holders));
         Self { node, holders, upstream, fetched: HashMap::new(), platforms: HashMap::new(), failure: None }
     }

@@ -22,7 +22,7 @@ const FAILURE_LASTS: Duration = Duration::from_secs(5);
 const RUNS_EVERY: Duration = Duration::from_secs(1);
 
 /// How long a helper may run on a node.
-const HELPER_LIMIT: Duration = Duration::from_secs(30);
+const HELPER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long after its start requests wait for a helper, and for one that failed the last time. Three nodes may try in turn,
 /// and clients give up after 30 seconds.
@@ -140,7 +140,7 @@ fn read(file: &Path, data_dir: Option<&Path>) -> anyhow::Result<DockerConfig> {
 /// Asks a helper. Does blocking I/O.
 fn run(name: &str, server: &str, is_node: bool) -> Result<RemoteLogin, NoCredentials> {
     let helper = CredentialHelper::named(name);
-    let answer = helper.and_then(|helper| if is_node { helper.unattended(HELPER_LIMIT) } else { helper }.get(server));
+    let answer = helper.and_then(|helper| if is_node { helper.unattended(HELPER_TIMEOUT) } else { helper }.get(server));
     match answer {
         Ok(Some((name, secret))) => Ok(RemoteLogin::of_helper(&name, secret)),
         Ok(None) => Err(NoCredentials::UnknownToHelper),

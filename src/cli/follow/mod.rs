@@ -212,7 +212,7 @@ impl Resume {
         if !self.yes {
             let plan = query
                 .node
-                .send(Method::POST, &path(true), |request| request.timeout(api::LONG_LIMIT))
+                .send(Method::POST, &path(true), |request| request.timeout(api::LONG_TIMEOUT))
                 .await?
                 .json()
                 .await?;

@@ -24,7 +24,7 @@ const ALL_BETA: &str = "AllBeta";
 const BETA_UNTIL: KubeletVersion = KubeletVersion(35);
 
 /// How often the API server and the kubelet's program are asked, and how soon after a failure.
-const ASK_EACH: Duration = Duration::from_secs(60);
+const ASK_EVERY: Duration = Duration::from_secs(60);
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(20);
 
 /// Whether the kubelet starts with the entry.
@@ -123,7 +123,7 @@ impl Evidence {
     fn ask(&self) -> VersionAnswers {
         let of_program = KubeletVersion::of_program(&self.root, rancher(&self.root), self.process.as_ref());
         let report = self.node_name.as_ref().map(|name| self.runtime.block_on(kubelet_report(name)));
-        let lifetime = if matches!(report, Some(Err(_))) { ASK_AGAIN_AFTER } else { ASK_EACH };
+        let lifetime = if matches!(report, Some(Err(_))) { ASK_AGAIN_AFTER } else { ASK_EVERY };
         VersionAnswers { until: Instant::now() + lifetime, of_program, report }
     }
 

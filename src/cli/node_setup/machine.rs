@@ -14,7 +14,7 @@ const LINKS_MAX: usize = 40;
 
 /// How long a program may take, and how often to look whether it has ended.
 const RUN_WITHIN: Duration = Duration::from_secs(10);
-const LOOK_EACH: Duration = Duration::from_millis(10);
+const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Where an absolute path of the machine is, seen from here.
 pub(super) fn below(root: &Path, path: &Path) -> PathBuf {
@@ -75,7 +75,7 @@ pub(super) fn output_of(program: &Path, argument: &str, input: &str) -> anyhow::
             child.wait()?;
             bail!("it did not end within {} seconds", RUN_WITHIN.as_secs());
         }
-        sleep(LOOK_EACH);
+        sleep(LOOK_EVERY);
     }
     let output = child.wait_with_output()?;
     ensure!(output.status.success(), "it ended with {}", output.status);

@@ -13,7 +13,7 @@ pub(super) const NOT_READY: &str = "not ready: ";
 
 /// The probe waits almost until the next one is due. So a pod is ready at once, without a probe every second.
 const WAIT_FOR: Duration = Duration::from_secs(9);
-const LOOK_EACH: Duration = Duration::from_millis(100);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Records the result of a pass: `None` if it succeeded.
 pub(super) fn write(file: &Path, problem: Option<&str>) -> anyhow::Result<()> {
@@ -32,7 +32,7 @@ pub(super) fn check(file: &Path) -> anyhow::Result<()> {
     loop {
         match fs::read_to_string(file) {
             Ok(text) if text == READY => return Ok(()),
-            _ if began.elapsed() < WAIT_FOR => sleep(LOOK_EACH),
+            _ if began.elapsed() < WAIT_FOR => sleep(LOOK_EVERY),
             Ok(problem) if problem.starts_with(NOT_READY) => bail!("{problem}"),
             Ok(_) => bail!("{} was not written by `node-setup --watch`", file.display()),
             Err(error) => bail!("cannot read {}: {error}. Does `node-setup --watch` run?", file.display()),

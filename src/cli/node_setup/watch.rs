@@ -15,7 +15,7 @@ use crate::cli::output::{say, say_lines};
 use crate::kubernetes::mirrors::{MirrorObjects, MirrorWatch, Seen};
 
 /// How often to look for changes on the machine.
-const LOOK_EACH: Duration = Duration::from_secs(10);
+const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// How much later than this pod the Services may be deleted. helm deletes them first, but other tools do not.
 const DELETED_WITHIN: Duration = Duration::from_secs(10);
@@ -85,7 +85,7 @@ async fn is_stopped(terminate: &mut Signal, watch: Option<&mut MirrorWatch>) -> 
         biased;
         _ = terminate.recv() => true,
         () = changed => false,
-        () = sleep(LOOK_EACH) => false,
+        () = sleep(LOOK_EVERY) => false,
     }
 }
 

@@ -9,7 +9,7 @@ use crate::kubernetes::{Installation, Notice};
 use crate::process::config::{Config, LEFT_OUT};
 
 /// How often the peers are asked.
-const ASK_EACH: Duration = Duration::from_millis(500);
+const ASK_EVERY: Duration = Duration::from_millis(500);
 
 /// How long a node may wait for the same reason before this is reported to Kubernetes.
 const REPORTED_AFTER: Duration = Duration::from_secs(30);
@@ -20,7 +20,7 @@ pub(crate) async fn wait_while_held(consensus: &Consensus) {
         tracing::info!(peer_address = consensus.record().peer_address, "this node has a new address; announcing it");
     }
     while consensus.is_held() {
-        tokio::time::sleep(ASK_EACH).await;
+        tokio::time::sleep(ASK_EVERY).await;
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) async fn join_or_found(
             // The log and the readiness probe say the same.
             reported = installation.report(&notice, consensus.now_ms()).await.is_ok();
         }
-        tokio::time::sleep(ASK_EACH).await;
+        tokio::time::sleep(ASK_EVERY).await;
     }
 }
 
@@ -100,6 +100,6 @@ pub(crate) async fn take_seat(consensus: Consensus, zone: String, task: flotilla
             // This node has joined, but has not applied that yet.
             None => {}
         }
-        tokio::time::sleep(ASK_EACH).await;
+        tokio::time::sleep(ASK_EVERY).await;
     }
 }

@@ -44,7 +44,7 @@ const BACKDATED: Duration = Duration::from_secs(60 * 60);
 
 /// What a derived key is for, besides connections between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum KeyPurpose {
     /// Access tokens of clients.
     Tokens,
     /// Proofs that a client has the secret.
@@ -57,7 +57,7 @@ pub(crate) enum Purpose {
     SignOn,
 }
 
-impl Purpose {
+impl KeyPurpose {
     const ALL: [Self; 5] = [Self::Tokens, Self::Operator, Self::Sessions, Self::PersonalTokens, Self::SignOn];
 
     fn label(self) -> &'static [u8] {
@@ -74,7 +74,7 @@ impl Purpose {
 /// The contents of a secret file.
 #[derive(Debug)]
 pub(crate) struct Secret {
-    /// The keys of each line, in the order of [`Purpose::ALL`].
+    /// The keys of each line, in the order of [`KeyPurpose::ALL`].
     signing: Vec<Vec<hmac::Key>>,
     /// The keys by which nodes recognise each other, one for each line. The certificate of each is its raw public key
     /// (RFC 7250).
@@ -104,8 +104,8 @@ impl Secret {
                 format!("line {number} is damaged or not a secret line: copy the file again from another node")
             })?;
             peers.push(peer_key(&secret)?);
-            let key = |purpose: Purpose| Ok(hmac::Key::new(hmac::HMAC_SHA256, &derived(&secret, purpose.label())?));
-            signing.push(Purpose::ALL.into_iter().map(key).collect::<anyhow::Result<_>>()?);
+            let key = |purpose: KeyPurpose| Ok(hmac::Key::new(hmac::HMAC_SHA256, &derived(&secret, purpose.label())?));
+            signing.push(KeyPurpose::ALL.into_iter().map(key).collect::<anyhow::Result<_>>()?);
         }
         ensure!(
             !peers.is_empty(),
@@ -156,12 +156,12 @@ impl Secret {
     }
 
     /// Signs a message with the first line.
-    pub(crate) fn sign(&self, purpose: Purpose, message: &[u8]) -> Vec<u8> {
+    pub(crate) fn sign(&self, purpose: KeyPurpose, message: &[u8]) -> Vec<u8> {
         hmac::sign(&self.signing[0][purpose as usize], message).as_ref().to_vec()
     }
 
     /// Whether any of the lines signed this message for this purpose.
-    pub(crate) fn verify(&self, purpose: Purpose, message: &[u8], tag: &[u8]) -> bool {
+    pub(crate) fn verify(&self, purpose: KeyPurpose, message: &[u8], tag: &[u8]) -> bool {
         self.signing.iter().any(|keys| hmac::verify(&keys[purpose as usize], message, tag).is_ok())
     }
 

@@ -32,7 +32,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, DnsName};
 use socket2::{SockRef, Socket};
 
-pub(crate) use file::{Purpose, Secret, decode, encode, generate};
+pub(crate) use file::{KeyPurpose, Secret, decode, encode, generate};
 pub(crate) use provider::crypto_provider;
 use tls::Keys;
 

@@ -25,7 +25,7 @@ pub(crate) use kinds::ProblemKind;
 const GRACE: Duration = Duration::from_secs(5);
 
 /// Clients decide when logins are refused, so the log mentions that at most this often.
-const LOGINS_LOGGED_EACH: Duration = Duration::from_secs(60);
+const LOGINS_LOGGED_EVERY: Duration = Duration::from_secs(60);
 
 /// The most problems of one kind in the list. Further ones appear when these are fixed.
 const OF_ONE_KIND_MAX: usize = 50;
@@ -132,7 +132,7 @@ impl Problems {
             let due = if passing.iter().any(|kind| problem.is(*kind)) { now + GRACE } else { now };
             let (due, mut is_logged) =
                 before.remove(&problem.key()).map_or((due, false), |was| (was.due, was.is_logged));
-            let must_wait = problem.is(LoginsRefused) && logins_logged.is_some_and(|at| now < at + LOGINS_LOGGED_EACH);
+            let must_wait = problem.is(LoginsRefused) && logins_logged.is_some_and(|at| now < at + LOGINS_LOGGED_EVERY);
             if !is_logged && due <= now && !must_wait {
                 let Problem { name, subject, message, remedy, .. } = &problem;
                 tracing::warn!(problem = name, subject, "{message}. {remedy}");

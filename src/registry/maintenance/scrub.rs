@@ -19,7 +19,7 @@ use utoipa::ToSchema;
 
 use super::Maintenance;
 use super::byte_rate::Rate;
-use crate::blobs::Claim;
+use crate::blobs::DigestGuard;
 use crate::process::blocking::blocking;
 use crate::values::timestamp::rfc3339;
 
@@ -45,7 +45,7 @@ const SUSPECTS_MAX: usize = 2;
 const CLAIMED_WITHIN: Duration = Duration::from_secs(600);
 
 /// How often to check whether a suspected file is still being fetched or verified.
-const CLAIMED_EACH: Duration = Duration::from_millis(100);
+const CLAIMED_EVERY: Duration = Duration::from_millis(100);
 
 /// After this time without a suspected file, an earlier failure to verify a file no longer counts.
 const QUIET_FOR: Duration = Duration::from_secs(10 * 60);
@@ -341,7 +341,7 @@ impl Maintenance {
                 match maintenance.blobs.claims().claim_to_verify(digest) {
                     Some(claim) => break claim,
                     None if began.elapsed() > CLAIMED_WITHIN => return,
-                    None => tokio::time::sleep(CLAIMED_EACH).await,
+                    None => tokio::time::sleep(CLAIMED_EVERY).await,
                 }
             };
             let checked = maintenance.check(claim, None).await;
@@ -353,7 +353,7 @@ impl Maintenance {
     /// Compares a file with its digest, and sets it aside if it is damaged. Returns false if the file does not exist or
     /// cannot be read. The claim ensures that no other task verifies the file, or replaces it with a good copy, in the
     /// meantime.
-    async fn check(&self, claim: Claim, rate: Option<&Rate>) -> Result<bool, StorageError> {
+    async fn check(&self, claim: DigestGuard, rate: Option<&Rate>) -> Result<bool, StorageError> {
         let digest = claim.digest();
         let disk = self.blobs.disk().clone();
         let blob = match blocking(move || disk.open_blob(&digest)).await? {

@@ -24,7 +24,7 @@ use crate::durable_file;
 use crate::error::StorageError;
 use layout::BlobPaths;
 use room::Room;
-use staging::Purpose;
+use staging::StagingPurpose;
 pub use staging::{SealError, StagedDigests, Staging};
 pub use sums::{BlobFile, SUMMED_BYTES, Summing, Sums};
 
@@ -131,7 +131,7 @@ impl BlobStore {
     /// # Errors
     /// Returns `Full` if there is no room for new data.
     pub fn stage(&self) -> Result<Staging, StorageError> {
-        Staging::create(self.clone(), Purpose::New)
+        Staging::create(self.clone(), StagingPurpose::New)
     }
 
     /// Starts a copy of a blob that another node hashes, for [`Staging::seal_copy`].
@@ -139,7 +139,7 @@ impl BlobStore {
     /// # Errors
     /// Returns `Full` if there is no room for new data.
     pub fn stage_copy(&self) -> Result<Staging, StorageError> {
-        Staging::create(self.clone(), Purpose::Copy)
+        Staging::create(self.clone(), StagingPurpose::Copy)
     }
 
     /// Starts a blob that is passed on to clients, and perhaps not kept. The size limit applies only when it is sealed.
@@ -147,7 +147,7 @@ impl BlobStore {
     /// # Errors
     /// Returns `Full` if the disk has too little free space.
     pub fn stage_in_transit(&self) -> Result<Staging, StorageError> {
-        Staging::create(self.clone(), Purpose::Transit)
+        Staging::create(self.clone(), StagingPurpose::Transit)
     }
 
     /// Opens a blob for reading; `None` if this node does not have it.

@@ -39,7 +39,7 @@ pub enum SealError {
 
 /// What a file is staged for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum StagingPurpose {
     /// A new blob, from [`BlobStore::stage`].
     New,
     /// A copy of a blob that another node hashes, from [`BlobStore::stage_copy`].
@@ -57,10 +57,10 @@ struct RunningHashes {
 }
 
 impl RunningHashes {
-    fn new(purpose: Purpose) -> Self {
+    fn new(purpose: StagingPurpose) -> Self {
         let sha256 = match purpose {
-            Purpose::New | Purpose::Transit => Some(Hasher::new(Algorithm::Sha256)),
-            Purpose::Copy => None,
+            StagingPurpose::New | StagingPurpose::Transit => Some(Hasher::new(Algorithm::Sha256)),
+            StagingPurpose::Copy => None,
         };
         Self { sha256, sums: Summing::default() }
     }
@@ -75,7 +75,7 @@ pub struct Staging {
     length: u64,
     /// How many bytes count against the store's limit.
     counted: u64,
-    purpose: Purpose,
+    purpose: StagingPurpose,
     /// The digest and checksums so far. `None` after a truncation: the file must then be read again to compute them.
     hashes: Option<RunningHashes>,
     /// The offset from which write-back has not been started yet.
@@ -101,10 +101,10 @@ pub struct StagedDigests {
 }
 
 impl Staging {
-    pub(super) fn create(store: BlobStore, purpose: Purpose) -> Result<Self, StorageError> {
+    pub(super) fn create(store: BlobStore, purpose: StagingPurpose) -> Result<Self, StorageError> {
         match purpose {
-            Purpose::New | Purpose::Copy => store.require_room()?,
-            Purpose::Transit => store.require_free_space()?,
+            StagingPurpose::New | StagingPurpose::Copy => store.require_room()?,
+            StagingPurpose::Transit => store.require_free_space()?,
         }
         loop {
             let random_name = format!("{:016x}", RandomState::new().hash_one(()));
@@ -142,7 +142,7 @@ impl Staging {
             return Err(StorageError::Closed);
         }
         self.store.require_free_space()?;
-        if self.purpose != Purpose::Transit {
+        if self.purpose != StagingPurpose::Transit {
             self.count_at_least(self.length + bytes.len() as u64)?;
         }
 

@@ -27,7 +27,7 @@ use crate::registry::uploads::{UploadError, Uploads};
 const QUEUED_PIECES: usize = 2;
 
 /// How often to check that the other node is still reachable.
-const REACHABILITY_INTERVAL: Duration = Duration::from_millis(200);
+const REACHABILITY_EVERY: Duration = Duration::from_millis(200);
 
 /// The largest response body that is relayed, in bytes. The owner's responses are empty or contain an error.
 const RESPONSE_MAX: u64 = 64 * 1024;
@@ -142,7 +142,7 @@ where
 /// Returns when the node is no longer reachable.
 async fn until_unreachable(uploads: &Uploads, node: NodeId) {
     while uploads.blobs().consensus().reachable(node) {
-        sleep(REACHABILITY_INTERVAL).await;
+        sleep(REACHABILITY_EVERY).await;
     }
 }
 

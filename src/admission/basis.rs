@@ -25,7 +25,7 @@ const BEHIND: &str = "this node has not caught up with the cluster since it was 
 pub(super) const UNREADABLE: &str = "this node cannot read its state";
 
 /// The data that a response is based on.
-pub(super) struct Standing {
+pub(super) struct DecisionBasis {
     pub(super) revision: u64,
     pub(super) documents: Compiled,
     /// Why no decision is possible, if that is the case.
@@ -36,7 +36,7 @@ pub(super) struct Standing {
 
 impl Admission {
     /// Reads the current data for decisions. `is_stale` says that there is no quorum to confirm it. Does blocking I/O.
-    pub(super) fn standing(&self, is_stale: bool) -> Standing {
+    pub(super) fn standing(&self, is_stale: bool) -> DecisionBasis {
         let revision = self.consensus.applied_index();
         let (documents, unreadable) = match self.documents.at(self.consensus.registry(), revision) {
             Ok(documents) => (documents, None),
@@ -48,7 +48,7 @@ impl Admission {
             (None, Some(NoDocuments::Storage(error))) => (Some(format!("{UNREADABLE}: {error}")), true),
             (None, unreadable) => (unreadable.map(|error| error.to_string()), false),
         };
-        Standing { revision, documents, refusal, is_unavailable }
+        DecisionBasis { revision, documents, refusal, is_unavailable }
     }
 
     /// Calls `decide` with the current data, and again if the signatures that it read have changed in the meantime. Also returns
@@ -61,7 +61,7 @@ impl Admission {
     ) -> Result<(T, Option<String>), StorageError> {
         let mut attempt = 1;
         loop {
-            let Standing { revision, documents, refusal, is_unavailable } = self.standing(is_stale);
+            let DecisionBasis { revision, documents, refusal, is_unavailable } = self.standing(is_stale);
             let facts = AsOf::new(self.consensus.registry().clone(), documents, revision, lookups);
             let policies = &facts.documents.policies;
             let now_ms = self.consensus.now_ms();
@@ -78,7 +78,7 @@ impl Admission {
 
     /// Why this node answers reviews with 503, if it does. Does blocking I/O.
     pub(crate) fn unavailable(&self) -> Option<String> {
-        let Standing { refusal, is_unavailable, .. } = self.standing(!self.consensus.quorum_reachable());
+        let DecisionBasis { refusal, is_unavailable, .. } = self.standing(!self.consensus.quorum_reachable());
         if is_unavailable { refusal } else { None }
     }
 
