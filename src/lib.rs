@@ -1,5 +1,5 @@
 //! Flotilla, a highly available OCI registry: the node and its command line. `main.rs` is the only binary. Apart from
-//! it, only fuzz targets and benchmarks use this crate.
+//! it, only fuzz targets and one test use this crate.
 
 mod access;
 mod admission;
@@ -43,7 +43,7 @@ pub fn run() -> ExitCode {
     cli::run()
 }
 
-/// Connects to the peer ports of the cluster with this secret file, as its nodes do. For benchmarks.
+/// Connects to the peer ports of the cluster with this secret file, as its nodes do. For tests.
 pub fn dialer(secret_file: &Path) -> anyhow::Result<Dialer> {
     secret::ClusterSecret::read(secret_file)?.dialer()
 }

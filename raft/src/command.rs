@@ -256,7 +256,7 @@ pub enum Command {
     AdoptAccounts {
         /// A part of the records of ended secrets.
         ended: EndedRecords,
-        /// The secrets of all accounts. Only the command with the last part of `ended` has them.
+        /// The secrets of all accounts. Only the last command has them.
         held: Option<Vec<HeldSecrets>>,
     },
     /// Puts and deletes documents, including users, robots, issuers or revocations. From level 8 on, no other command

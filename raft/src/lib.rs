@@ -4,7 +4,7 @@
 //! [`raft_log`]. [`state_store`] applies it with the pure [`state_machine`]. A read starts at
 //! [`Consensus::read_barrier`] and then uses [`Registry`].
 //!
-//! This crate never serves HTTP, and knows nothing about OCI status codes or Kubernetes. `src/` mounts the handlers of
+//! This crate never serves HTTP, talks to Kubernetes or chooses an OCI status code. `src/` mounts the handlers of
 //! [`network`] and translates answers for clients.
 #![forbid(unsafe_code)]
 // The rest of the crate may use clocks and randomness; `state_machine` denies them for itself.

@@ -139,7 +139,7 @@ impl FollowRole {
     }
 }
 
-/// The stored state of a `follow` document. Revisions are those of this site, except in `position`.
+/// The stored state of a `follow` document. Revisions are those of this site, except in `position` and [`Standing::known`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowRecord {
     /// The name of the document.
@@ -157,8 +157,8 @@ pub struct FollowRecord {
     pub since_ms: u64,
     /// The id of the other cluster; `None` until it is known.
     pub source: Option<Uuid>,
-    /// The last position of the source at which the tags here equalled the source's; `None` until a first comparison
-    /// has ended.
+    /// The last position of the source at which the tags here equalled the source's; `None` if there is none, as
+    /// during a comparison or after a hand-over.
     pub position: Option<SourcePosition>,
     /// Whether the tags here still equal those of the source at `position`. If not, a follower has to compare
     /// everything.
@@ -166,9 +166,9 @@ pub struct FollowRecord {
     /// Whether a comparison may delete what the source lacks: either everything here came from the source, or a person
     /// has agreed to lose the rest.
     pub may_delete: bool,
-    /// The revision at which changes of the source were last applied, or this site began to lead. `Advance` and
-    /// `Repeat` name it as their `base`, so neither is applied twice. `Define` also raises it when it forces a
-    /// comparison.
+    /// The revision at which changes of the source were last applied, or `Lead`, `TakeOver` or `Succeed` was.
+    /// `Advance` and `Repeat` name it as their `base`, so neither is applied twice. `Define` also raises it when
+    /// it forces a comparison.
     pub advanced: u64,
     /// When `position` was reached, or following began, in milliseconds since the Unix epoch.
     pub reached_ms: u64,

@@ -202,8 +202,8 @@ impl StateStore {
         Ok((state, store, watches))
     }
 
-    /// Remembers a problem and returns it, because openraft passes errors on only as text. Damaged data closes the
-    /// state, so that the node reports the damage.
+    /// Returns a problem. openraft passes errors on only as text, so an incompatible state is remembered first, and
+    /// damaged data closes the state, so that the node reports the damage.
     fn noted(&self, problem: StorageError) -> StorageError {
         if matches!(problem, StorageError::Corrupt { .. }) {
             self.store.close(&problem);

@@ -146,7 +146,11 @@ impl Access {
         let name = &begun.issuer;
         let (issuer, login) = accounts.logins().find(|(issuer, _)| issuer.name == *name).ok_or_else(no_such_issuer)?;
         let server = self.0.issuers.discover(issuer).await.inspect_err(|error| self.note_unavailable(issuer, error))?;
-        if callback.iss.map_or(server.sends_iss && callback.error.is_none(), |url| !issuer.has_url(&url)) {
+        let is_from_another_issuer = match callback.iss {
+            Some(url) => !issuer.has_url(&url),
+            None => server.sends_iss && callback.error.is_none(),
+        };
+        if is_from_another_issuer {
             return Err(refused("the response is from another issuer"));
         }
         if let Some(error) = &callback.error {

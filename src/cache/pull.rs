@@ -1,4 +1,5 @@
-//! The requests of clients: what is missing is fetched first, and then served like anything else.
+//! Every request of the Distribution API passes through here. In a cached repository, what a pull lacks is fetched first and then
+//! served like anything else, and pushes are refused.
 
 use std::pin::Pin;
 
@@ -37,7 +38,11 @@ pub(crate) async fn serve(
     payload: Payload,
 ) -> Result<HttpResponse, HttpError> {
     let oci = &fetcher.0.oci;
-    match route.repository().map(|repository| fetcher.cached(repository)).transpose()?.flatten() {
+    let cached = match route.repository() {
+        Some(repository) => fetcher.cached(repository)?,
+        None => None,
+    };
+    match cached {
         None => oci::serve(oci, request, route, payload).await,
         Some(cached) if matches!(*request.method(), Method::GET | Method::HEAD) => {
             Box::pin(read(fetcher, request, route, cached)).await

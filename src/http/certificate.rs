@@ -263,8 +263,8 @@ impl PortCertificate {
     }
 }
 
-/// Reads the certificate and its key. The error for an invalid key leaves out the cause, because the cause depends on
-/// the content of the key.
+/// Reads the certificate and its key. If the cryptography provider refuses the key, its error is left out, so that
+/// the message cannot reveal anything about a key.
 fn certified_key(files: &TlsFiles) -> anyhow::Result<CertifiedKey> {
     let cert = files.cert.display();
     let key = files.key.display();

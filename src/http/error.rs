@@ -1,4 +1,5 @@
-//! The only place that turns errors into OCI codes and HTTP statuses (distribution specification, «Error Codes»).
+//! Turns errors into OCI codes and HTTP statuses (distribution specification, «Error Codes»). A folder above this one
+//! converts its own errors with the constructors here.
 
 use std::fmt;
 

@@ -1,8 +1,8 @@
 //! The layer that every request on the client port passes through. [`route`] lists the paths with the permissions that
 //! they need, [`guard`] identifies the client and checks its permission, [`record`] logs and counts the request, and
-//! [`error`] turns errors into OCI codes. The other files limit the time and memory that a request may take.
+//! [`error`] turns errors into OCI codes. The other files handle connections, certificates, cookies and the headers of mirrors, and limit the time and memory of a request.
 //!
-//! It **never** calls a handler by name, and does not know what one does.
+//! It **never** calls a handler: `server/` connects them.
 
 pub(crate) mod body;
 pub(crate) mod certificate;

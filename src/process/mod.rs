@@ -1,7 +1,7 @@
 //! What the program needs as a process, whichever feature runs: its [`config`], its [`log`], the list of its [`problems`], [`signals`],
 //! threads for [`blocking`] work, and [`outgoing`] HTTP connections.
 //!
-//! It **never** knows about an image, a repository or a document.
+//! It **never** reads or changes an image, a repository or a document.
 
 pub(crate) mod backoff;
 pub(crate) mod blocking;

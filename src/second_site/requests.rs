@@ -69,7 +69,8 @@ impl SecondSites {
         if let Some(document) = document_of(account)
             && (are_unknown || copies.contains_key(&document))
         {
-            let (verb, other) = if are_unknown { ("may be", "") } else { ("is", "an administrator of this site, or ") };
+            let verb = if are_unknown { "may be" } else { "is" };
+            let other = if are_unknown { "" } else { "an administrator of this site, or " };
             let message = format!(
                 "{account} {verb} an account of the other site, and one login must not erase both: use {other}the cluster secret"
             );

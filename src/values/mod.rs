@@ -2,6 +2,9 @@
 //! and requests all use (docs/value-formats.md). In the other direction, [`timestamp`] writes times, and [`escape`] makes foreign text
 //! safe to show.
 //!
+//! A value also does what only it can: a [`public_key`] or a [`sigstore`] root verifies a signature, and a [`credential_helper`] runs
+//! its program.
+//!
 //! `parse` reads everything that any release has accepted, with the same meaning. `check` is for new text: it refuses what
 //! can have no effect or is probably a mistake, and says what to write instead.
 //!

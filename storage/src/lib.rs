@@ -4,7 +4,7 @@
 //! It never reports data as durable before the disk has confirmed it, and never treats a read error as missing data.
 //! Everything here blocks, so callers use their own threads. Only this crate uses sled.
 //!
-//! An append to the log: `Log::append` → queue → writer thread → one sled batch → one `fdatasync` → `done`.
+//! An append to the log: `Log::append` → queue → writer thread → rows in sled → one `fdatasync` for all → `done`.
 //! A row: `Metadata::write` → memtable → one atomic sled batch for many writes → durable with the next
 //! `Metadata::flush`.
 //! A blob: `BlobStore::stage` → `Staging::write` → `Staging::seal` (verify, fsync, rename, fsync the directory).

@@ -1,4 +1,4 @@
-//! The server side of the peer port: takes and returns encoded bytes. `src/node/cluster` mounts it.
+//! The server side of the peer port: takes and returns encoded bytes. `src/server/peer_api/raft.rs` mounts it.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -28,7 +28,7 @@ pub(crate) struct NodeStatus {
     /// Why it cannot be reached, such as `connection refused`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) unreachable_because: Option<String>,
-    /// The same, with what to do. Clients find that in the problem.
+    /// Why it cannot be reached, and what to do about it. Clients find that in the problem.
     #[serde(skip)]
     pub(crate) absence: Option<Absence>,
     /// Whether its disk is an older copy that lacks changes which the node had confirmed. It does not count until it is

@@ -1,5 +1,6 @@
-//! What a node does for its blobs in the background: it fetches missing blobs, verifies the blobs that it has, deletes
-//! unused blobs, and moves blobs that belong on other nodes.
+//! What a node does in the background. It fetches missing blobs ([`repair`]), verifies those that it has ([`scrub`]), deletes
+//! unused ones ([`collect`]), and gives up those that belong on other nodes ([`surplus`]). The leader also deletes old tags
+//! ([`retention`]), and finishes the deletion of repositories.
 
 mod byte_rate;
 mod collect;

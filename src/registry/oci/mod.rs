@@ -1,4 +1,4 @@
-//! The OCI Distribution API and nothing else.
+//! The OCI Distribution API, and the operations on tags and manifests that `/api/v1` shares with it, such as [`rollback`].
 
 mod blobs;
 mod blocked;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
-use flotilla_raft::{Answer, Command, Consensus, Outcome, Refusal, Tag};
+use flotilla_raft::{Answer, Command, Consensus, Outcome, Refusal, Tag, paging};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
@@ -162,24 +162,18 @@ impl Oci {
         let rules = self.consensus.rules();
         let repository = repository.clone();
         let find_immutable_tag = move || {
-            let mut after = None::<Tag>;
-            loop {
-                let tags = match &digest {
-                    Some(digest) => repository.tags_of(digest, after.as_ref(), TAGS_PER_BATCH)?,
-                    None => repository.tags(after.as_ref().map(Tag::as_str), TAGS_PER_BATCH)?,
-                };
-                let Some(last) = tags.last() else { return Ok::<_, StorageError>(None) };
-                for tag in &tags {
-                    if let Some(rule) = rules.immutable(repository.name(), tag) {
-                        return Ok(Some(Refusal::TagImmutable {
-                            repository: repository.name().clone(),
-                            tag: tag.clone(),
-                            rule: rule.to_owned(),
-                        }));
-                    }
+            let read = |last: Option<&Tag>| match &digest {
+                Some(digest) => repository.tags_of(digest, last, TAGS_PER_BATCH),
+                None => repository.tags(last.map(Tag::as_str), TAGS_PER_BATCH),
+            };
+            for tag in paging::rows(read) {
+                let tag = tag?;
+                if let Some(rule) = rules.immutable(repository.name(), &tag) {
+                    let rule = rule.to_owned();
+                    return Ok(Some(Refusal::TagImmutable { repository: repository.name().clone(), tag, rule }));
                 }
-                after = Some(last.clone());
             }
+            Ok::<_, StorageError>(None)
         };
         match blocking_http(find_immutable_tag).await? {
             Some(refusal) => Err(HttpError::from(refusal).revision(self.consensus.applied_index())),

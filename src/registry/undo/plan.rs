@@ -36,10 +36,10 @@ enum PlanOutcome {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum UndoPhase {
     RestoreManifests,
-    /// Restores tags such as `sha256-….sig`.
+    /// Puts companion tags, such as `sha256-….sig`, back to an earlier version.
     RestoreCompanionTags,
     RevertImageTags,
-    /// Deletes companion tags and referrers, and forgets the deletions of repositories.
+    /// Deletes referrers and the companion tags that have no earlier version, and forgets the deletions of repositories.
     CleanUp,
 }
 

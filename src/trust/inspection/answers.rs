@@ -80,7 +80,7 @@ pub(crate) struct ImageAnswer {
     pub(crate) unknown: Option<String>,
     /// Whether some platform only has unverified reports.
     pub(crate) is_unverified: bool,
-    /// The time of the oldest among the platforms' latest reports, in milliseconds since the Unix epoch.
+    /// The time of the oldest dated report among those that count for the platforms, in milliseconds since the Unix epoch.
     pub(crate) reported_ms: Option<u64>,
     /// Whether the report of some platform does not say when it was made.
     pub(crate) is_undated: bool,

@@ -3,6 +3,7 @@
 //! [`search`] finds what is attached to one manifest and verifies it, [`attachments`] does that for a whole image and
 //! decides which reports count, and [`description`] and [`facts`] put the result into words. Everything is read on
 //! request and only remembered in memory. Nothing here asks an upstream, or affects a pull or an admission.
+//! The only thing that it changes is that the leader deletes [`old_scans`], if a retention rule says so.
 
 mod about;
 mod answers;
@@ -116,7 +117,7 @@ struct InspectorInner {
     /// The rows that answer a question. They stay in memory even if the tables of all running images do not fit.
     answers: Memo<(ReportKey, Question), Tables>,
     outlines: Memo<(RepositoryName, Digest), Outline>,
-    /// The newest tag of each repository; `None` for a repository without images.
+    /// The newest tag of each repository; `None` if it has no tags, or only those of attachments.
     newest_tags: Memo<NewestTagKey, Option<Tag>>,
 }
 

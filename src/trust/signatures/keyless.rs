@@ -1,5 +1,5 @@
 //! Finds out which signers have made a keyless signature. cosign 2 spreads its evidence over annotations, so that is first put
-//! into a bundle.
+//! into a bundle. [`TrustedRoot::verify`] checks the certificate and the proofs.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -78,8 +78,15 @@ pub(super) fn certify(
     let (SignedContent::File(bytes) | SignedContent::Statement(bytes, _)) = content;
     let public = TrustedRoot::public();
     let mut tried = BTreeSet::new();
-    let roots = keyless.iter().map(|(_, identity)| &identity.root).chain((bytes.len() <= NAMED_MAX).then_some(&public));
-    for root in roots.filter(|root| tried.insert(root.fingerprint())) {
+    let mut roots = Vec::from_iter(keyless.iter().map(|(_, identity)| &identity.root));
+    if bytes.len() <= NAMED_MAX {
+        roots.push(&public);
+    }
+
+    for root in roots {
+        if !tried.insert(root.fingerprint()) {
+            continue;
+        }
         let own = keyless.iter().filter(|(_, identity)| identity.root.fingerprint() == root.fingerprint());
         let own = Vec::from_iter(own);
         if own.is_empty() && statement.is_certified() {
