@@ -30,60 +30,78 @@ const MOVED: [(&str, &str); 21] = [
 /// logins does not also silence the errors of the audit log.
 const ACCESS: &str = "flotilla::access";
 
-/// A part of a filter that sets the level of all targets that begin with a text.
+/// A part of a filter, which sets the level of all targets that begin with a text.
 struct Directive<'a> {
-    /// Empty for the default level.
+    /// Empty if it applies to all targets.
     target: &'a str,
+    /// The span or the fields that a line must have, in square brackets. Empty for all lines.
+    condition: &'a str,
     level: &'a str,
 }
 
 impl<'a> Directive<'a> {
-    /// Returns `None` for a directive that only applies within a span.
-    fn parse(text: &'a str) -> Option<Self> {
-        if text.contains('[') {
-            return None;
-        }
-        let (target, level) = text.split_once('=').unwrap_or(("", text));
-        Some(Self { target, level })
+    fn parse(text: &'a str) -> Self {
+        let (selector, level) = text.trim().rsplit_once('=').unwrap_or(("", text.trim()));
+        let (target, condition) = selector.split_at(selector.find('[').unwrap_or(selector.len()));
+        Self { target, condition, level }
     }
 
     fn covers(&self, module: &str) -> bool {
         module.starts_with(self.target)
     }
+
+    /// The text of this directive with another target.
+    fn for_target(&self, target: &str) -> String {
+        format!("{target}{}={}", self.condition, self.level)
+    }
 }
 
 /// Extends a filter, so that what it says about the former path of a module applies to the current one.
 pub(super) fn with_moved_modules(filter: &str) -> String {
-    let written = Vec::from_iter(filter.split(',').map(str::trim));
-    let directives = Vec::from_iter(written.iter().copied().filter_map(Directive::parse));
-    let mut added = Vec::new();
+    let mut directives = Vec::from_iter(filter.split(',').map(Directive::parse));
+    directives.sort_by_key(|directive| directive.target.len());
+
+    // If two directives have the same target and condition, the later one counts.
+    let mut extended = Vec::new();
     for (former, current) in MOVED {
-        if let Some(level) = former_level(&directives, former, current) {
-            added.push(format!("{current}={level}"));
+        if !only_names_current(&directives, former, current) {
+            extended.extend(for_whole_module(&directives, former, current));
         }
-        // These name a module within the one that has moved, or a span.
-        for rest in written.iter().filter_map(|text| text.strip_prefix(former)) {
-            if rest.starts_with([':', '[']) {
-                added.push(format!("{current}{rest}"));
+        for directive in &directives {
+            if let Some(within) = directive.target.strip_prefix(former)
+                && within.starts_with("::")
+            {
+                extended.push(directive.for_target(&format!("{current}{within}")));
             }
         }
     }
-    // If two directives have the same target, the later one counts.
-    format!("{},{filter}", added.join(","))
+    extended.push(filter.to_owned());
+    extended.join(",")
 }
 
-/// The level that a module had at its former path. `None` if the filter only names it by its current path.
-fn former_level<'a>(directives: &[Directive<'a>], former: &str, current: &str) -> Option<&'a str> {
+/// Whether a filter names a module by its current path, and not by its former one.
+fn only_names_current(directives: &[Directive<'_>], former: &str, current: &str) -> bool {
     let names_former = directives.iter().any(|directive| directive.covers(former) && !directive.covers(current));
     let names_current = directives
         .iter()
         .any(|directive| directive.covers(current) && !directive.covers(former) && directive.target != ACCESS);
-    if names_current && !names_former {
-        return None;
+    names_current && !names_former
+}
+
+/// The directives that were in effect for a module at its former path, for its current one. `directives` begin with the shortest target.
+fn for_whole_module(directives: &[Directive<'_>], former: &str, current: &str) -> Vec<String> {
+    let covering = Vec::from_iter(directives.iter().filter(|directive| directive.covers(former)));
+    // A directive without a condition overrides all that have a shorter target.
+    let most_specific = covering.iter().rfind(|directive| directive.condition.is_empty());
+    let length_min = most_specific.map_or(0, |directive| directive.target.len());
+
+    let mut moved = vec![format!("{current}=off")];
+    for directive in covering {
+        if directive.target.len() >= length_min {
+            moved.push(directive.for_target(current));
+        }
     }
-    let covering = directives.iter().filter(|directive| directive.covers(former));
-    let most_specific = covering.max_by_key(|directive| directive.target.len());
-    Some(most_specific.map_or("off", |directive| directive.level))
+    moved
 }
 
 #[cfg(test)]
@@ -151,9 +169,23 @@ mod tests {
     }
 
     #[test]
-    fn a_directive_for_a_span_moves_with_its_module() {
-        let filter = with_moved_modules("info,flotilla::oci[request]=debug");
-        assert!(filter.contains(",flotilla::registry::oci[request]=debug,"), "{filter}");
-        EnvFilter::try_new(filter).unwrap();
+    fn conditions_on_fields_and_spans_still_apply() {
+        let logged = |filter: &str| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let filter = EnvFilter::try_new(with_moved_modules(filter)).unwrap();
+            let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(file.reopen().unwrap()).finish();
+            tracing::subscriber::with_default(log, || {
+                let _span = tracing::info_span!(target: "flotilla::registry::oci", "request").entered();
+                tracing::info!(target: "flotilla::registry::oci::blobs", digest = 1, "with");
+                tracing::info!(target: "flotilla::registry::oci::blobs", "bare");
+            });
+            let text = std::fs::read_to_string(file.path()).unwrap();
+            ["with", "bare"].map(|message| text.contains(message))
+        };
+        assert_eq!(logged("warn,[{digest}]=info"), [true, false]);
+        assert_eq!(logged("info,flotilla[{digest}]=off"), [false, true]);
+        assert_eq!(logged("[{digest}]=info,flotilla::oci=warn"), [false, false]);
+        assert_eq!(logged("warn,flotilla::oci::blobs[{digest}]=info"), [true, false]);
+        assert_eq!(logged("warn,flotilla::oci[request]=info"), [true, true]);
     }
 }
