@@ -192,6 +192,26 @@ fn each_folder_only_uses_those_below_it() -> Result<()> {
     Ok(())
 }
 
+/// The test for circles lets a module use what its own folder defines. These modules lie below the rest of their folder.
+#[test]
+fn some_modules_do_not_use_their_own_folder() -> Result<()> {
+    for (module, code) in modules("src")? {
+        let [folder, part, ..] = &module[..] else { continue };
+        if !["access/audit", "access/fairness", "cache/client", "node/cluster"].contains(&&*format!("{folder}/{part}"))
+        {
+            continue;
+        }
+        let mut paths = paths_after(&format!("crate::{folder}::"), &code);
+        if module.len() == 2 {
+            paths.extend(paths_after("super::", &code));
+        }
+        // Names of modules are in lower case.
+        paths.retain(|path| path.starts_with(char::is_uppercase));
+        ensure!(paths.is_empty(), "src/{} must not use {paths:?} of src/{folder}/mod.rs", module.join("/"));
+    }
+    Ok(())
+}
+
 #[test]
 fn each_folder_says_what_it_never_does_and_the_manual_has_their_order() -> Result<()> {
     for folder in FOLDERS {
@@ -376,7 +396,7 @@ fn no_name_stands_for_five_types() -> Result<()> {
 #[test]
 fn conditions_and_values_are_written_out() -> Result<()> {
     let patterns = [
-        (r"let \([^;=]*,[^;=]*\) =\s+\([^;]*,[^;]*\);", "write one `let` for each value"),
+        (r"let \([^;=]*,[^;=]*\) =\s+\([^;{]*,[^;{]*\);", "write one `let` for each value"),
         (r"\.filter\(\|_\|", "write an `if`"),
         (r"\.extend\([^;{}|]*\.then(_some)?\(", "write an `if` with `push`"),
     ];

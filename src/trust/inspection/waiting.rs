@@ -58,8 +58,8 @@ mod tests {
     use super::*;
     use crate::access::fairness::{Holder, PoolClient, Pools};
 
-    fn waiter(turn: Option<Turn>, places: usize, timeouts: Duration) -> Waiter {
-        Waiter::new(turn, Arc::new(Semaphore::new(places)), Instant::now() + timeouts)
+    fn waiter(turn: Option<Turn>, places: usize, timeout: Duration) -> Waiter {
+        Waiter::new(turn, Arc::new(Semaphore::new(places)), Instant::now() + timeout)
     }
 
     #[tokio::test]
