@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use flotilla_storage::{Digest, StorageError};
 
 use super::{Registry, digest_after};
-use crate::names::RepositoryName;
 use crate::records::BlobRecord;
 use crate::rules::Rules;
 use crate::state_machine::keys;
