@@ -85,8 +85,8 @@ fn a_test_that_hangs_is_ended_and_named() -> Result<()> {
 fn a_test_that_is_not_ignored_has_neither_outside_programs_nor_root() -> Result<()> {
     let refusal = tools::find(["helm"]).err().context("the test tools can be found")?;
     ensure!(refusal.to_string().contains("needs test tools"), "{refusal}");
-    // Every machine has sed, but it is not among the basic programs.
-    ensure!(Command::new("sed").arg("--version").output().is_err(), "the whole PATH is searched");
+    // Every machine has sort, but it is not among the basic programs.
+    ensure!(Command::new("sort").arg("--version").output().is_err(), "the whole PATH is searched");
     let status = fs::read_to_string("/proc/self/status")?;
     let capabilities = status.lines().find_map(|line| line.strip_prefix("CapEff:")).context("capabilities")?;
     const SYS_ADMIN: u64 = 1 << 21;
