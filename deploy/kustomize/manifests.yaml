@@ -385,7 +385,7 @@ spec:
         app.kubernetes.io/version: 0.16.0
       annotations:
         # A changed setting restarts the pods one by one.
-        checksum/settings: d3e0998e2fa967fb8e43e80764c3ea88bd9080ec7f1a82d22f2cb3a5be324375
+        checksum/settings: c210a4dfa93c690d3eabf24ef2ad7607d69ac25d7337a6c701e3cc20c20c9ac1
     spec:
       serviceAccountName: flotilla
       automountServiceAccountToken: true
