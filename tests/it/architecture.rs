@@ -396,15 +396,18 @@ fn no_name_stands_for_five_types() -> Result<()> {
 #[test]
 fn conditions_and_values_are_written_out() -> Result<()> {
     let patterns = [
-        (r"let \([^;=]*,[^;=]*\) =\s+\([^;{]*,[^;{]*\);", "write one `let` for each value"),
+        (r"(?m)^ *let \([^;=]*,[^;=]*\) =\s+\([^;]*,[^;]*\);", "write one `let` for each value"),
         (r"\.filter\(\|_\|", "write an `if`"),
         (r"\.extend\([^;{}|]*\.then(_some)?\(", "write an `if` with `push`"),
     ];
+    // Matching several values at once with `let … else` is fine.
+    let has_else = Regex::new(r"\)\s+else \{")?;
     for (pattern, advice) in patterns {
         let pattern = Regex::new(pattern)?;
         for folder in ["src", "raft/src", "storage/src"] {
             for (module, code) in modules(folder)? {
-                let found = Vec::from_iter(pattern.find_iter(&code).map(|found| found.as_str()));
+                let mut found = Vec::from_iter(pattern.find_iter(&code).map(|found| found.as_str()));
+                found.retain(|text| !has_else.is_match(text));
                 ensure!(found.is_empty(), "{folder}/{}: {advice} instead of {found:?}", module.join("/"));
             }
         }
