@@ -28,7 +28,9 @@ pub mod reserve;
 mod self_test;
 pub mod sync;
 
-pub use blob_store::{BlobFile, BlobStore, SUMMED_BYTES, SealError, StagedDigests, Staging, Summing, Sums};
+pub use blob_store::{
+    BlobFile, BlobStore, PassingFile, PassingWriter, SUMMED_BYTES, SealError, StagedDigests, Staging, Summing, Sums,
+};
 pub use data_dir::DATA_FORMAT;
 pub use digest::{Algorithm, Digest, Hasher, ParseDigestError};
 pub use durable_file::{Lock, create_dir_durably, lock_folder, sync_folder, write_atomically};

@@ -3,8 +3,10 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::thread;
 use std::time::{Duration, SystemTime};
 
+use super::passing;
 use super::sums::Sums;
 use crate::digest::{Algorithm, Digest};
 use crate::durable_file;
@@ -52,8 +54,15 @@ impl BlobPaths {
     }
 
     fn empty_staging(&self) -> Result<(), StorageError> {
-        for path in entries(&self.staging)? {
+        let (passing, unfinished): (Vec<_>, Vec<_>) =
+            entries(&self.staging)?.into_iter().partition(|path| passing::is_passing(path));
+        for path in unfinished {
             fs::remove_file(&path).map_err(|error| StorageError::io(&path, error))?;
+        }
+        if !passing.is_empty() {
+            // There may be thousands, and the start of a node must not wait for them.
+            let deleting = thread::Builder::new().name("passing files".to_owned()).spawn(|| delete_all(passing));
+            deleting.map_err(|error| StorageError::io(&self.staging, error))?;
         }
         Ok(())
     }
@@ -149,6 +158,14 @@ impl BlobPaths {
         let name = path.file_name()?.to_str()?;
         let digest: Digest = format!("{}:{name}", algorithm.name()).parse().ok()?;
         (self.blob(&digest) == path).then_some(digest)
+    }
+}
+
+fn delete_all(paths: Vec<PathBuf>) {
+    for path in paths {
+        if let Err(error) = fs::remove_file(&path) {
+            tracing::warn!(path = %path.display(), %error, "could not delete a file; the next start deletes it");
+        }
     }
 }
 

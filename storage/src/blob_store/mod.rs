@@ -5,6 +5,7 @@
 
 mod direct;
 mod layout;
+mod passing;
 mod room;
 mod staging;
 mod sums;
@@ -23,6 +24,7 @@ use crate::digest::Digest;
 use crate::durable_file;
 use crate::error::StorageError;
 use layout::BlobPaths;
+pub use passing::{PassingFile, PassingWriter};
 use room::Room;
 use staging::StagingPurpose;
 pub use staging::{SealError, StagedDigests, Staging};
@@ -70,6 +72,7 @@ impl BlobStore {
     pub fn open(dir: &Path, min_free: u64) -> Result<Self, StorageError> {
         let paths = BlobPaths::prepare(dir)?;
         let room = Room::new(dir.to_path_buf(), min_free);
+        room.trim_passing()?;
         let unsynced = Mutex::default();
         let unreadable = Mutex::default();
         let naming = Mutex::default();
@@ -121,9 +124,54 @@ impl BlobStore {
         self.inner.room.capacity()
     }
 
-    /// The free disk space in bytes.
+    /// The free disk space in bytes, including the space of passing files.
     pub fn free_bytes(&self) -> Result<u64, StorageError> {
         self.inner.room.free()
+    }
+
+    /// How many more bytes of blobs fit into the free space and the size limit.
+    pub fn room_bytes(&self) -> Result<u64, StorageError> {
+        self.inner.room.left()
+    }
+
+    /// Starts a file for `size` bytes of a blob that this node only passes on. `sums` are the checksums of these bytes.
+    ///
+    /// # Errors
+    /// Returns `Full` if passing files may not use that much space.
+    pub fn create_passing(&self, digest: Digest, size: u64, sums: Sums) -> Result<PassingWriter, StorageError> {
+        self.trim_passing()?;
+        self.inner.room.passing().create(self.inner.paths.staging(), digest, size, sums)
+    }
+
+    /// Deletes a passing file.
+    pub fn delete_passing(&self, file: &Arc<PassingFile>) {
+        self.inner.room.passing().delete(file);
+    }
+
+    /// Deletes passing files until they use at most half of the room that is left. Every write to the store does that,
+    /// but other programs may fill the disk, too.
+    pub fn trim_passing(&self) -> Result<(), StorageError> {
+        self.inner.room.trim_passing().map(drop)
+    }
+
+    /// Stops counting passing files that somebody else has deleted. It may take several calls to notice them.
+    pub fn forget_vanished_passing(&self) {
+        self.inner.room.passing().forget_vanished();
+    }
+
+    /// Makes passing files leave this many bytes free, if that is more than `min_free`. Does not block.
+    pub fn set_passing_floor(&self, bytes: u64) {
+        self.inner.room.set_passing_floor(bytes);
+    }
+
+    /// The size of all passing files in bytes. Does not block.
+    pub fn passing_bytes(&self) -> u64 {
+        self.inner.room.passing().bytes()
+    }
+
+    /// How many bytes passing files may use, as of the last look at the disk. Does not block.
+    pub fn passing_budget(&self) -> u64 {
+        self.inner.room.passing().budget()
     }
 
     /// Starts a new blob. Its digest need not be known yet.
@@ -301,7 +349,8 @@ impl BlobStore {
     /// The disk space that unfinished blobs use, in bytes. May miss some that are added or removed in the meantime.
     pub fn staging_bytes(&self) -> u64 {
         let Ok(entries) = fs::read_dir(self.inner.paths.staging()) else { return 0 };
-        entries.flatten().filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.len()).sum()
+        let unfinished = entries.flatten().filter(|entry| !passing::is_passing(&entry.path()));
+        unfinished.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.len()).sum()
     }
 
     /// The path of a blob, whether or not it exists.

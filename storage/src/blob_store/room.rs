@@ -1,11 +1,13 @@
 //! Limits the disk space for blobs: the log and the state need the last free space, and other programs may share the
-//! disk.
+//! disk. The space of [passing files](super::passing) counts as free, because they are deleted when it is needed.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::passing::PassingFiles;
 use crate::error::StorageError;
 use crate::reserve;
 
@@ -19,6 +21,7 @@ pub(super) struct Room {
     folder: PathBuf,
     min_free: u64,
     usage: Mutex<Usage>,
+    passing: Arc<PassingFiles>,
 }
 
 /// How much space the blobs use, and their limit. All sizes are in bytes.
@@ -31,22 +34,54 @@ struct Usage {
     staged: u64,
     /// When the limit last caused a blob to be refused.
     refused_at: Option<Instant>,
+    /// The free space that passing files leave to other programs.
+    passing_floor: u64,
 }
 
 impl Usage {
     fn used(&self) -> u64 {
         self.staged.saturating_add(self.sealed.try_into().unwrap_or(0))
     }
+
+    /// As many of `bytes` as the limit allows in addition.
+    fn within_limit(&self, bytes: u64) -> u64 {
+        self.limit.map_or(bytes, |limit| bytes.min(limit.saturating_sub(self.used())))
+    }
 }
 
 impl Room {
     pub(super) fn new(folder: PathBuf, min_free: u64) -> Self {
-        Self { folder, min_free, usage: Mutex::default() }
+        Self { folder, min_free, usage: Mutex::default(), passing: Arc::default() }
     }
 
     /// The space that is available to this process, in bytes.
     pub(super) fn free(&self) -> Result<u64, StorageError> {
-        reserve::free_bytes(&self.folder)
+        Ok(reserve::free_bytes(&self.folder)?.saturating_add(self.passing.bytes()))
+    }
+
+    pub(super) fn passing(&self) -> &Arc<PassingFiles> {
+        &self.passing
+    }
+
+    pub(super) fn set_passing_floor(&self, bytes: u64) {
+        self.usage.lock().passing_floor = bytes;
+    }
+
+    /// Deletes passing files until they use at most half of the room that is left for blobs. Returns the free space.
+    pub(super) fn trim_passing(&self) -> Result<u64, StorageError> {
+        let free = self.free()?;
+        let room = {
+            let usage = self.usage.lock();
+            usage.within_limit(free.saturating_sub(self.min_free.max(usage.passing_floor)))
+        };
+        self.passing.shrink_to(room / 2);
+        Ok(free)
+    }
+
+    /// How many more bytes of blobs fit.
+    pub(super) fn left(&self) -> Result<u64, StorageError> {
+        let on_disk = self.free()?.saturating_sub(self.min_free);
+        Ok(self.usage.lock().within_limit(on_disk))
     }
 
     /// The size of the file system, in bytes.
@@ -55,8 +90,9 @@ impl Room {
         Ok(disk.f_blocks.saturating_mul(disk.f_frsize))
     }
 
+    /// Precedes every write, so that passing files give way before their space is needed.
     pub(super) fn require_free(&self) -> Result<(), StorageError> {
-        let free = self.free()?;
+        let free = self.trim_passing()?;
         let min_free = self.min_free;
         if free < min_free {
             return Err(self.full(format!("has {free} bytes free, but {min_free} must stay free for the log")));

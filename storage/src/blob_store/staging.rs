@@ -141,10 +141,11 @@ impl Staging {
         if self.failed {
             return Err(StorageError::Closed);
         }
-        self.store.require_free_space()?;
         if self.purpose != StagingPurpose::Transit {
             self.count_at_least(self.length + bytes.len() as u64)?;
         }
+        // After the bytes were counted, so that passing files make room for them.
+        self.store.require_free_space()?;
 
         self.dirty = true;
         if self.direct.is_none() && self.length >= DIRECT_FROM && !self.never_direct {

@@ -6,6 +6,7 @@
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -72,11 +73,28 @@ impl Sums {
 
     /// Whether the checksums match `bytes`, which begin at `offset`. Both ends are multiples of [`SUMMED_BYTES`], or
     /// the end of the blob.
-    fn matches(&self, offset: u64, bytes: &[u8]) -> bool {
+    pub fn matches(&self, offset: u64, bytes: &[u8]) -> bool {
         let first = usize::try_from(offset / SUMMED_BYTES as u64).unwrap_or(usize::MAX);
         let sums = self.0.get(first..).unwrap_or_default().iter();
         let pieces = bytes.chunks(SUMMED_BYTES);
-        pieces.len() <= sums.len() && pieces.zip(sums).all(|(piece, sum)| crc32c::crc32c(piece) == *sum)
+        // Every pulled byte passes here. This crate computes the same checksum, in a little over half of the time.
+        pieces.len() <= sums.len() && pieces.zip(sums).all(|(piece, sum)| crc_fast::crc32_iscsi(piece) == *sum)
+    }
+
+    /// The checksums as text, for other nodes.
+    pub fn to_hex(&self) -> String {
+        hex::encode(self.0.iter().flat_map(|sum| sum.to_le_bytes()).collect::<Vec<u8>>())
+    }
+
+    /// Reads the result of [`Sums::to_hex`]; `None` unless it has the checksums of exactly `length` bytes.
+    pub fn from_hex(text: &[u8], length: u64) -> Option<Self> {
+        let sums = Self::decode(&hex::decode(text).ok()?)?;
+        (sums.0.len() as u64 == length.div_ceil(SUMMED_BYTES as u64)).then_some(sums)
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (sums, rest) = bytes.as_chunks::<4>();
+        rest.is_empty().then(|| Self(sums.iter().map(|sum| u32::from_le_bytes(*sum)).collect()))
     }
 
     /// Writes the checksums to `staged` and renames that file to `target`, so that a reader finds either all or none of
@@ -100,11 +118,10 @@ impl Sums {
             .ok()?;
 
         let (piece_bytes, sums) = payload.split_first_chunk::<4>()?;
-        let (sums, rest) = sums.as_chunks::<4>();
-        if u32::from_le_bytes(*piece_bytes) as usize != SUMMED_BYTES || !rest.is_empty() {
+        if u32::from_le_bytes(*piece_bytes) as usize != SUMMED_BYTES {
             return None;
         }
-        Some(Self(sums.iter().map(|sum| u32::from_le_bytes(*sum)).collect()))
+        Self::decode(sums)
     }
 
     /// Deletes the checksums at `path`, if there are any. A failure is only logged.
@@ -169,6 +186,18 @@ impl BlobFile {
         }
     }
 
+    /// The checksums of a part of the blob; `None` if there are none, or unless the part consists of whole pieces.
+    pub fn sums_of(&self, part: &Range<u64>) -> Option<Sums> {
+        let piece = SUMMED_BYTES as u64;
+        let ends_with_piece = part.end.is_multiple_of(piece) || part.end == self.size;
+        if !part.start.is_multiple_of(piece) || !ends_with_piece {
+            return None;
+        }
+        let first = usize::try_from(part.start / piece).ok()?;
+        let end = usize::try_from(part.end.div_ceil(piece)).ok()?;
+        Some(Sums(self.sums.as_ref()?.0.get(first..end)?.to_vec()))
+    }
+
     /// Whether `sums` are already stored for this blob, or the blob needs no checksums.
     pub fn has_sums(&self, sums: &Sums) -> bool {
         self.is_one_piece() || self.sums.as_ref() == Some(sums)
@@ -206,6 +235,25 @@ mod tests {
         let mut other = bytes.clone();
         other[SUMMED_BYTES + 5] ^= 1;
         assert!(sums.matches(0, &other[..SUMMED_BYTES]) && !sums.matches(0, &other));
+    }
+
+    #[test]
+    fn the_checksums_of_a_part_travel_as_text() {
+        let bytes: Vec<u8> = (0..3 * SUMMED_BYTES + 77).map(|number| (number % 251) as u8).collect();
+        let size = bytes.len() as u64;
+        let piece = SUMMED_BYTES as u64;
+        let digest = Digest::of(Algorithm::Sha256, &bytes);
+        let blob = BlobFile::new(tempfile::tempfile().unwrap(), size, digest, Some(summed(&bytes, 1000)));
+        let text = blob.sums_of(&(piece..size)).unwrap().to_hex();
+        assert!(Sums::from_hex(text.as_bytes(), size - piece).unwrap().matches(0, &bytes[SUMMED_BYTES..]));
+        assert_eq!(Sums::from_hex(text.as_bytes(), size), None);
+        assert_eq!(Sums::from_hex(b"0011223", 1), None);
+        assert_eq!([1..piece, 0..piece + 1, 0..9 * piece].map(|part| blob.sums_of(&part)), [None, None, None]);
+    }
+
+    #[test]
+    fn the_checksum_is_crc32c() {
+        assert_eq!(summed(b"123456789", 4), Sums(vec![0xe306_9283]));
     }
 
     #[test]
