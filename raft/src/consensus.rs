@@ -64,7 +64,7 @@ use crate::raft_log::RaftLog;
 use crate::registry::Registry;
 use crate::rules::Rules;
 use crate::state_machine::REQUESTS_WINDOW;
-use crate::state_store::{StateStore, Watches};
+use crate::state_store::{StateStore, StateWatches};
 use crate::tasks::Tasks;
 use crate::types::TypeConfig;
 
@@ -145,7 +145,7 @@ struct ConsensusInner {
     registry: Registry,
     metadata: StateRows,
     log: RaftLog,
-    watches: Watches,
+    watches: StateWatches,
     liveness: Liveness,
     confirmed: Confirmed,
     client: RaftClient,
@@ -412,6 +412,11 @@ impl Consensus {
     /// Whether a node answers the pings of this one.
     pub fn reachable(&self, id: NodeId) -> bool {
         self.inner.liveness.reachable(id)
+    }
+
+    /// Whether a node has answered a ping within this time, and has not refused a connection since.
+    pub fn answered_within(&self, id: NodeId, limit: Duration) -> bool {
+        self.inner.liveness.answered_within(id, limit)
     }
 
     /// The last report of a reachable node about itself.

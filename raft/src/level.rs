@@ -132,6 +132,12 @@ pub const SURPLUS_NODES: u32 = 8;
 /// The state records which declared documents were applied last.
 pub const DECLARED_DOCUMENTS: u32 = 8;
 
+/// The last level that has changed what a document can contain. A later level that does so must raise this.
+pub const NEWEST_DOCUMENTS: u32 = 8;
+
+/// Nodes in Kubernetes record the zones of their machines. Earlier releases would erase them at every start.
+pub const LEARNT_ZONES: u32 = 9;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {
@@ -149,7 +155,7 @@ impl Default for Levels {
 
 impl Levels {
     /// The levels that this release supports.
-    pub const SUPPORTED: Self = Self { lowest: FIRST, highest: ENDED_SECRETS };
+    pub const SUPPORTED: Self = Self { lowest: FIRST, highest: LEARNT_ZONES };
 
     /// Returns an `Incompatible` error if a state of this level is not supported. Its text says what to do.
     pub(crate) fn check(self, level: u32) -> Result<(), StorageError> {

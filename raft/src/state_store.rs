@@ -97,7 +97,7 @@ pub(crate) struct AppliedRow {
 
 /// What the rest of the crate sees of the state machine.
 #[derive(Clone)]
-pub(crate) struct Watches {
+pub(crate) struct StateWatches {
     pub(crate) progress: watch::Receiver<Progress>,
     pub(crate) blobs: broadcast::Sender<AppliedBlob>,
     pub(crate) promises: Promises,
@@ -146,7 +146,7 @@ impl StateStore {
     ///
     /// # Errors
     /// Fails if the data is damaged. Returns `Incompatible` if this release cannot use the state.
-    pub(crate) fn open(dir: &Path, levels: Levels) -> Result<(Self, StateRows, Watches), StorageError> {
+    pub(crate) fn open(dir: &Path, levels: Levels) -> Result<(Self, StateRows, StateWatches), StorageError> {
         let store = open_state(dir)?;
         levels.check(stored_level(|key| store.get(key))?)?;
         let applied = Applied::load(|key| store.get(key))?;
@@ -178,7 +178,7 @@ impl StateStore {
 
         let counters = Arc::new(Counters::default());
         let incompatible = Incompatibility::default();
-        let watches = Watches {
+        let watches = StateWatches {
             progress: progress_seen,
             blobs: blobs.clone(),
             promises: promises.clone(),

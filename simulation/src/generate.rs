@@ -18,7 +18,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
         seed,
         nodes: pick(random, &[3, 3, 3, 3, 3, 4, 4, 5, 5, 7]),
         max_voters: pick(random, &[3, 5, 5, 7]),
-        level: u64::from(NEWEST - pick(random, &[0, 0, 1, 2])),
+        level: u64::from(NEWEST - pick(random, &[0, 0, 2, 3])),
         upgrade_after: pick(random, &[0, 5000]),
         snapshot_every: pick(random, &[10, 40, 20_000]),
         keep: pick(random, &[1, 20]),

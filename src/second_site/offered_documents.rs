@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _};
-use flotilla_raft::{DocumentKind, DocumentName, Levels, Place, level};
+use flotilla_raft::{DocumentKind, DocumentName, Place, level};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
 use super::offer::Offer;
@@ -74,7 +74,7 @@ impl Offer {
             // Only release 0.14 needs this document. Later releases copy the records of ended secrets directly.
             return if has_current_rules { Ok(None) } else { shown_text(&self.registry, text) };
         }
-        if self.level < Levels::SUPPORTED.highest {
+        if self.level < level::NEWEST_DOCUMENTS {
             text = text.and_then(|text| Some(readable::at_level(name, &text, self.level)?.text));
         }
         // With release 0.14, a run from Git would prune the copy.

@@ -1,7 +1,8 @@
 //! Decides which members vote. The leader promotes learners that keep up, so that the number of voters is odd: a fourth
-//! voter would not let the cluster survive more failures, but would make every quorum larger. This needs no operator,
-//! and a node never loses its vote just for being away.
+//! voter would not let the cluster survive more failures, but would make every quorum larger. It also moves a
+//! vote out of a zone that has most of them. This needs no operator, and a node never loses its vote just for being away.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ const VOTERS_KEPT: usize = 3;
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct MemberState {
     id: NodeId,
+    /// Empty if the member has no zone.
+    zone: String,
     is_voter: bool,
     reachable: bool,
     /// The member is being drained and will leave.
@@ -59,22 +62,42 @@ fn next_step(members: &[MemberState], leader: NodeId, voters_max: usize) -> Opti
         return step_without_surplus(members, leader, voters_max);
     }
 
-    let ready: Vec<NodeId> = members.iter().filter(|member| member.may_vote).map(|member| member.id).collect();
+    let mut ready: Vec<&MemberState> = members.iter().filter(|member| member.may_vote).collect();
+    ready.sort_by_key(|member| votes_in_zone(member, &voters));
     let is_even = voters.len().is_multiple_of(2);
     // A voter that leaves is replaced first.
     let staying = voters.iter().filter(|member| !member.is_draining).count();
     let wanted = if staying.is_multiple_of(2) { 1 } else { 2 };
     if ready.len() >= wanted && staying + wanted <= voters_max {
-        return Some(Step::Promote(ready.into_iter().take(wanted).collect()));
+        return Some(Step::Promote(ready.iter().take(wanted).map(|member| member.id).collect()));
     }
     if voters.len() > voters_max || (is_even && voters.len() > VOTERS_KEPT) {
-        // Demote a voter that is leaving or away, if there is one.
+        // Demote a voter that is leaving or away, if there is one, or else one in the zone with the most votes.
         let others = voters.iter().filter(|member| member.id != leader);
         return others
-            .min_by_key(|member| (!member.is_draining, member.reachable, member.id))
+            .min_by_key(|member| {
+                (!member.is_draining, member.reachable, Reverse(votes_in_zone(member, &voters)), member.id)
+            })
             .map(|member| Step::Demote(member.id));
     }
-    None
+    if is_even { None } else { step_out_of_crowded_zone(&voters, &ready) }
+}
+
+/// How many of the voters are in a member's zone; 0 if it has none.
+fn votes_in_zone(member: &MemberState, voters: &[&MemberState]) -> usize {
+    voters.iter().filter(|voter| !member.zone.is_empty() && voter.zone == member.zone).count()
+}
+
+/// If one zone has a majority of the votes, promotes a learner in a zone with at least two votes fewer. The next step
+/// then demotes a voter in the first zone. This only begins while all voters are well.
+fn step_out_of_crowded_zone(voters: &[&MemberState], ready: &[&MemberState]) -> Option<Step> {
+    let most = voters.iter().map(|voter| votes_in_zone(voter, voters)).max()?;
+    if most <= voters.len() / 2 || voters.iter().any(|voter| !voter.reachable || voter.is_draining) {
+        return None;
+    }
+    let learner =
+        ready.iter().find(|learner| !learner.zone.is_empty() && votes_in_zone(learner, voters) + 2 <= most)?;
+    Some(Step::Promote(BTreeSet::from([learner.id])))
 }
 
 /// The next change of the voters while a surplus member votes. Such a member only runs for a minute or two, so learners
@@ -248,6 +271,7 @@ impl Consensus {
             let lag = self.pong_of(member.id).map(|pong| target.commit_index.saturating_sub(pong.applied_index));
             MemberState {
                 id: member.id,
+                zone: member.seat.zone.clone(),
                 is_voter: member.voter,
                 reachable: self.reachable(member.id),
                 is_draining: member.seat.draining,
@@ -282,6 +306,7 @@ mod tests {
         kinds
             .map(|(kind, id)| MemberState {
                 id,
+                zone: String::new(),
                 is_voter: "vVdsS".contains(kind),
                 is_draining: kind == 'd',
                 is_surplus: "sS".contains(kind),
@@ -321,6 +346,37 @@ mod tests {
         assert_eq!(step("VVVV", 5), Some(Step::Demote(2)));
         assert_eq!(step("VVVv", 5), Some(Step::Demote(4)));
         assert_eq!(step("VV", 5), None);
+    }
+
+    /// The zones of the voters once no step is left. Member 1 leads.
+    fn settled(text: &str, zones: &str, voters_max: usize) -> String {
+        let mut members = members(text);
+        members.iter_mut().zip(zones.chars()).for_each(|(member, zone)| member.zone = zone.to_string());
+        for _ in 0..10 {
+            let Some(step) = next_step(&members, 1, voters_max) else {
+                return members.iter().filter(|member| member.is_voter).map(|member| &*member.zone).collect();
+            };
+            for member in &mut members {
+                match &step {
+                    Step::Promote(ids) if ids.contains(&member.id) => member.is_voter = true,
+                    Step::Demote(id) if *id == member.id => member.is_voter = false,
+                    _ => continue,
+                }
+                member.may_vote = !member.is_voter;
+            }
+        }
+        panic!("the votes keep moving");
+    }
+
+    #[test]
+    fn no_zone_keeps_a_majority_of_the_votes_if_a_learner_can_change_that() {
+        assert_eq!(settled("VVVR", "aabc", 5), "abc");
+        assert_eq!(settled("VVVRR", "aaabc", 3), "abc");
+        assert_eq!(settled("VVVVVRRRR", "aaabcbbcc", 5), "aabcb");
+        assert_eq!(settled("VVVRRRRRR", "aabaabccc", 5), "aabcc");
+        assert_eq!(settled("VVVVVR", "aaabbb", 5), "aaabb", "with two zones, one always has a majority");
+        assert_eq!(settled("VVVVVR", "aabbcd", 5), "aabbc");
+        assert_eq!(settled("VVvR", "aabc", 5), "aab", "no vote moves while a voter is away");
     }
 
     #[test]
