@@ -82,6 +82,7 @@ fn page(node: &Node) -> String {
     ] {
         registry.register_with_unit(name, help, Unit::Seconds, latency.histogram());
     }
+    node.blobs.register(&mut registry);
     node.problems.register(&mut registry);
     node.guard.access().refusals().register(&mut registry);
     node.requests.register(&mut registry);
@@ -105,8 +106,14 @@ fn gauges_of_parts(node: &Node, mut gauge: impl FnMut(&str, &str, u64)) {
     gauge("upload_sessions", "Upload sessions open on this node", node.uploads.len() as u64);
     gauge("upload_copies", "Copies on this node of upload sessions that belong to other nodes", copies);
     gauge("staging_bytes", "Bytes of unfinished uploads on this node's disk", disk.staging_bytes());
+    let help = "Bytes of blobs that this node keeps for its clients, and deletes when it needs the space";
+    gauge("passing_copies_bytes", help, disk.passing_bytes());
     gauge("disk_min_free_bytes", "Free space below which this node refuses pushes", node.config.min_free.as_u64());
-    gauge("disk_free_bytes", "Free space on the disk of the data folder", disk.free_bytes().unwrap_or(0));
+    gauge(
+        "disk_free_bytes",
+        "Free space on the disk of the data folder, including that of passing copies",
+        disk.free_bytes().unwrap_or(0),
+    );
     let size = node.consensus.registry().total_size().unwrap_or_default();
     let help = "Size of everything that repositories hold, counted once and not for each node";
     gauge("repositories_bytes", help, size.bytes);

@@ -30,6 +30,12 @@ pub(crate) struct ClusterStatus {
     pub(crate) tasks: Vec<TaskStatus>,
     /// How many more nodes may fail at once without losing the majority or the last copy of a blob.
     pub(crate) failures_tolerated: usize,
+    /// Whether the cluster keeps its majority and a copy of every blob if any one zone is lost; missing unless every node has a zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) survives_zone_loss: Option<bool>,
+    /// The zones whose loss it would not survive; missing if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) critical_zones: Vec<String>,
     /// The blobs that nodes still have to fetch from each other; missing if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) moving: Option<Moving>,
@@ -129,7 +135,10 @@ impl ClusterStatus {
         let leader = leader.map(|node| Leader { id: node.id.clone(), name: node.name.clone() });
         let failures_tolerated = voters.min(copies_to_spare(&nodes, replicas));
         let moving = moving(&nodes);
+        let critical_zones = critical_zones(&nodes, replicas);
         Self {
+            survives_zone_loss: critical_zones.as_ref().map(Vec::is_empty),
+            critical_zones: critical_zones.unwrap_or_default(),
             recovers: false,
             problems,
             tasks: Vec::new(),
@@ -195,6 +204,9 @@ impl ClusterStatus {
             (_, 1) => format!("{state}: the cluster survives the loss of 1 node."),
             (_, more) => format!("{state}: the cluster survives the loss of {more} nodes."),
         };
+        if self.failures_tolerated > 0 {
+            sentence += &self.zone_sentence();
+        }
         if let Some(Moving { blobs, bytes, seconds }) = self.moving {
             let _ = write!(sentence, " Blobs still to be copied: {blobs} ({})", ByteSize::b(bytes));
             if seconds > 0 {
@@ -222,14 +234,50 @@ impl ClusterStatus {
         }
         sentence
     }
+
+    /// Whether the loss of a zone is survived, with a leading space; empty without zones.
+    fn zone_sentence(&self) -> String {
+        match self.survives_zone_loss {
+            None => String::new(),
+            Some(true) => " It survives the loss of a zone.".to_owned(),
+            Some(false) => format!(" It cannot survive the loss of zone {}.", self.critical_zones.join(" or ")),
+        }
+    }
+}
+
+/// The zones without which there would be no majority, or perhaps no copy of some blob. `None` unless every node has a
+/// zone.
+fn critical_zones(nodes: &[NodeStatus], replicas: usize) -> Option<Vec<String>> {
+    let present = || nodes.iter().filter(|node| !node.has_left());
+    let zones: BTreeSet<&str> = present().map(|node| node.zone.as_str()).collect();
+    if zones.is_empty() || zones.contains("") {
+        return None;
+    }
+    let voters = || nodes.iter().filter(|node| node.role != Role::Learner);
+    let keepers = || present().filter(|node| !node.draining);
+    // Placement puts the copies of a blob into as many zones as possible.
+    let zones_with_copy = replicas.min(keepers().map(|node| &node.zone).collect::<BTreeSet<_>>().len());
+    let is_survived = |lost: &str| {
+        let votes = voters().filter(|node| node.reachable && node.zone != lost).count();
+        let mut failed: BTreeSet<&str> =
+            keepers().filter(|node| may_lack_blobs(node)).map(|node| &*node.zone).collect();
+        if keepers().any(|node| node.zone == lost) {
+            failed.insert(lost);
+        }
+        votes > voters().count() / 2 && failed.len() < zones_with_copy
+    };
+    Some(zones.into_iter().filter(|zone| !is_survived(zone)).map(str::to_owned).collect())
+}
+
+fn may_lack_blobs(node: &NodeStatus) -> bool {
+    node.blobs.is_none_or(|blobs| blobs.missing > 0 || !blobs.compared)
 }
 
 /// How many nodes may fail at once without losing the last copy of a blob. Nodes that miss blobs or are unreachable
 /// count as failed.
 fn copies_to_spare(nodes: &[NodeStatus], replicas: usize) -> usize {
     let keepers = nodes.iter().filter(|node| !node.draining);
-    let lacking = |node: &&NodeStatus| node.blobs.is_none_or(|blobs| blobs.missing > 0 || !blobs.compared);
-    replicas.min(keepers.clone().count()).saturating_sub(1 + keepers.filter(lacking).count())
+    replicas.min(keepers.clone().count()).saturating_sub(1 + keepers.filter(|node| may_lack_blobs(node)).count())
 }
 
 fn moving(nodes: &[NodeStatus]) -> Option<Moving> {
@@ -293,6 +341,45 @@ mod tests {
         let status = three(|_| {});
         assert_eq!(verdict(&status), (Verdict::Healthy, 1));
         assert_eq!(status.summary(), "Healthy: the cluster survives the loss of 1 node.");
+    }
+
+    #[test]
+    fn a_zone_is_critical_if_it_has_half_of_the_votes_or_the_only_copies() {
+        // A capital letter is a voter in that zone, a small one a learner, and `!` makes the node before it lack a blob.
+        let critical = |layout: &str, replicas| {
+            let mut nodes: Vec<NodeStatus> = Vec::new();
+            for letter in layout.chars() {
+                if letter == '!' {
+                    nodes.last_mut().unwrap().blobs.as_mut().unwrap().missing = 1;
+                    continue;
+                }
+                let role = if letter.is_uppercase() { Role::Follower } else { Role::Learner };
+                nodes.push(NodeStatus { zone: letter.to_lowercase().to_string().replace('-', ""), ..node("n", role) });
+            }
+            critical_zones(&nodes, replicas).map(|zones| zones.concat())
+        };
+        for (layout, replicas, zones) in [
+            ("ABC", 3, ""),
+            ("ABCABc", 2, ""),
+            ("AAA", 3, "a"),
+            ("AAB", 3, "a"),
+            ("AAABCbc", 3, "a"),
+            ("ABC", 1, "abc"),
+            ("A!BC", 3, ""),
+            ("A!BC", 2, "bc"),
+        ] {
+            assert_eq!(critical(layout, replicas).as_deref(), Some(zones), "{layout} with {replicas} copies");
+        }
+        assert_eq!(critical("ABC-", 3), None);
+    }
+
+    #[test]
+    fn the_verdict_says_whether_the_loss_of_a_zone_is_survived() {
+        let summary = |zones: [&str; 3]| {
+            three(|nodes| nodes.iter_mut().zip(zones).for_each(|(node, zone)| node.zone = zone.to_owned())).summary()
+        };
+        assert!(summary(["a", "b", "c"]).ends_with("1 node. It survives the loss of a zone."));
+        assert!(summary(["a", "a", "c"]).ends_with("1 node. It cannot survive the loss of zone a."));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use uuid::Uuid;
 
-use super::Blobs;
+use super::{Blobs, Traffic};
 use crate::peers::client::Seal;
 use crate::process::request_id;
 
@@ -105,7 +105,8 @@ impl Chain {
         // Without a seal, the body ends with an error. That breaks the connection, so the node discards its copy.
         let seal_dropped = sealed.clone().into_stream().filter_map(async |seal| seal.err());
         let abort = seal_dropped.map(|_| Err(ErrorKind::ConnectionAborted.into()));
-        let body = ReceiverStream::new(queued).map(Ok).chain(abort);
+        let meter = blobs.meter(&first, Traffic::Push);
+        let body = ReceiverStream::new(queued).inspect(move |piece: &Bytes| meter.count(piece)).map(Ok).chain(abort);
 
         let promise = tokio::spawn(request_id::keep(async move {
             let _permit = permit;

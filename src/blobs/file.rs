@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_storage::{BlobFile, BlobStore, Digest, SUMMED_BYTES, StorageError};
+use flotilla_storage::{BlobFile, BlobStore, Digest, SUMMED_BYTES, StorageError, Sums};
 use futures::{Stream, TryStreamExt, stream};
 use rustix::io::{ReadWriteFlags, preadv2};
 
@@ -55,20 +55,17 @@ impl FileReader {
         self.blob.is_verifiable()
     }
 
+    /// The checksums of the range; `None` if there are none, or unless the range begins and ends where they do.
+    pub(crate) fn checksums(&self) -> Option<Sums> {
+        self.blob.sums_of(&self.range)
+    }
+
     /// The next piece; `None` at the end.
     pub(crate) async fn next(&mut self) -> Option<io::Result<Bytes>> {
         if self.position >= self.range.end {
             return None;
         }
-        let piece = match self.read_cached() {
-            Some(piece) => piece,
-            None => {
-                let piece = next_piece(&self.range, self.position, self.transfer.piece_size());
-                let blob = Arc::clone(&self.blob);
-                let read = tokio::task::spawn_blocking(move || read_piece(&blob, piece));
-                read.await.unwrap_or_else(|error| Err(io::Error::other(error)))
-            }
-        };
+        let piece = read_first_piece(&self.blob, &(self.position..self.range.end), &self.transfer).await;
         match &piece {
             Ok(piece) => self.position += piece.len() as u64,
             Err(error) => tracing::error!(%error, "cannot read the file of a blob"),
@@ -82,23 +79,38 @@ impl FileReader {
         let rest = stream::unfold(self, |mut file| async move { file.next().await.map(|piece| (piece, file)) });
         futures::StreamExt::chain(stream::iter(first), rest)
     }
+}
 
-    /// Reads the next piece if it is in the page cache. `None` if it is not, or if the file system cannot tell. Never
-    /// waits for the disk, so it may run on an async thread. Using another thread would cost more than this read.
-    fn read_cached(&self) -> Option<io::Result<Bytes>> {
-        let size = self.transfer.piece_size();
-        let piece = next_piece(&self.range, self.position, size.min(CACHED_PIECE));
-        let blocks = covering_blocks(&piece, self.blob.size);
-        let length = length(&blocks);
-        // Buffers of the largest size are pooled, but too large while there are many transfers.
-        let mut buffer = Buffer::new(size.max(length));
-        let target = &mut [io::IoSliceMut::new(buffer.fill_first(length))];
-        let count = preadv2(&self.blob.file, target, blocks.start, ReadWriteFlags::NOWAIT).ok()?;
-        if count != length {
-            return None;
-        }
-        Some(verified_piece(&self.blob, buffer, &blocks, &piece))
+/// Reads and verifies the first piece of a range that is not empty.
+pub(super) async fn read_first_piece(
+    blob: &Arc<BlobFile>,
+    range: &Range<u64>,
+    transfer: &Transfer,
+) -> io::Result<Bytes> {
+    let size = transfer.piece_size();
+    if let Some(piece) = read_cached(blob, range, size) {
+        return piece;
     }
+    let piece = next_piece(range, range.start, size);
+    let blob = Arc::clone(blob);
+    let read = tokio::task::spawn_blocking(move || read_piece(&blob, piece));
+    read.await.unwrap_or_else(|error| Err(io::Error::other(error)))
+}
+
+/// Reads the first piece of a range if it is in the page cache. `None` if it is not, or if the file system cannot tell.
+/// Never waits for the disk, so it may run on an async thread. Using another thread would cost more than this read.
+fn read_cached(blob: &BlobFile, range: &Range<u64>, size: usize) -> Option<io::Result<Bytes>> {
+    let piece = next_piece(range, range.start, size.min(CACHED_PIECE));
+    let blocks = covering_blocks(&piece, blob.size);
+    let length = length(&blocks);
+    // Buffers of the largest size are pooled, but too large while there are many transfers.
+    let mut buffer = Buffer::new(size.max(length));
+    let target = &mut [io::IoSliceMut::new(buffer.fill_first(length))];
+    let count = preadv2(&blob.file, target, blocks.start, ReadWriteFlags::NOWAIT).ok()?;
+    if count != length {
+        return None;
+    }
+    Some(verified_piece(blob, buffer, &blocks, &piece))
 }
 
 /// Streams this node's own copy, which is opened when the first piece is requested.

@@ -7,18 +7,23 @@
 //! A push: `registry/uploads/` → `writer` (this disk) and `fanout` → *network* → `server/peer_api/` → `copies`
 //! (other disks) → `registry/uploads/finish.rs` → [`Replication::commit`].
 //!
-//! A pull: `registry/oci/blobs.rs` → `read` → `file` or `peers/client.rs`.
+//! A pull: `registry/oci/blobs.rs` → `read` → `file`. Without a copy here: `read` → `passing` or `remote` → `holders`.
 
 mod copies;
 mod fanout;
 mod file;
+mod growing;
+mod holders;
 mod local_blobs;
+mod passing;
 mod pieces;
 pub(crate) mod placement;
 mod quota;
 mod read;
 mod read_repair;
+mod remote;
 mod replication;
+mod traffic;
 mod verified;
 mod writer;
 
@@ -37,15 +42,20 @@ use crate::peers::client::PeerClient;
 use crate::process::blocking::blocking;
 use crate::process::config::Config;
 use copies::UploadCopies;
+use holders::Stalls;
 use local_blobs::LocalBlobs;
+use passing::PassingCopies;
 use read_repair::Claims;
+use traffic::CrossZoneBytes;
 
 pub(crate) use copies::CopyError;
 pub(crate) use fanout::Fanout;
+pub(crate) use growing::{GrowingFile, Location};
 pub(crate) use local_blobs::{Compared, Presence, ScannedBlobs};
 pub(crate) use pieces::{BodyError, Pieces, Transfer};
 pub(crate) use read_repair::DigestGuard;
 pub(crate) use replication::{Redundancy, ReplicaSource, Replication};
+pub(crate) use traffic::{Meter, Traffic};
 pub(crate) use writer::StagingWriter;
 
 /// How many files that may be damaged can wait to be verified. The scrub finds any others.
@@ -82,6 +92,9 @@ struct BlobsInner {
     copies: UploadCopies,
     claims: Claims,
     local_blobs: LocalBlobs,
+    passing: PassingCopies,
+    stalls: Stalls,
+    cross_zone: CrossZoneBytes,
     copy_times: Latency,
     /// The digests whose number of copies differs from the configuration.
     replicas: RwLock<Replicas>,
@@ -97,6 +110,9 @@ impl Blobs {
             copies: UploadCopies::new(config.max_uploads.saturating_mul(config.replicas)),
             claims: Claims::default(),
             local_blobs: LocalBlobs::default(),
+            passing: PassingCopies::default(),
+            stalls: Stalls::default(),
+            cross_zone: CrossZoneBytes::default(),
             copy_times: Latency::default(),
             replicas: RwLock::default(),
             suspected: broadcast::Sender::new(SUSPECTED_MAX),
@@ -196,6 +212,10 @@ impl Blobs {
     /// The blobs that this node should hold, and the blobs that it does hold.
     pub(crate) fn local_blobs(&self) -> &LocalBlobs {
         &self.inner.local_blobs
+    }
+
+    fn passing(&self) -> &PassingCopies {
+        &self.inner.passing
     }
 
     /// The digests whose number of copies differs from the configuration.

@@ -1,23 +1,28 @@
 //! Reads a blob from this node's file, or else from a node that has it. If that node fails, the next one continues.
 
-use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
 use flotilla_raft::{Member, WholeState as _};
-use flotilla_storage::{Digest, StorageError};
-use futures::stream::BoxStream;
+use flotilla_storage::{Digest, StorageError, Sums};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use tokio::time::timeout;
 
 use super::file::FileReader;
 use super::local_blobs::Presence;
-use super::read_repair::ReadRepair;
+use super::passing::{self, PassingReader};
+use super::remote::RemoteReader;
 use super::verified::verified;
 use super::{BlobError, BlobStream, Blobs, placement};
-use crate::peers::client::STALL_TIMEOUT;
+use crate::peers::client::Checks;
 use crate::process::blocking::blocking;
+
+/// A range of this node's own copy, for another node.
+pub(crate) struct LocalRange {
+    pub(crate) bytes: BlobStream,
+    /// The checksums of the range, if the other node wants them and they exist.
+    pub(crate) checksums: Option<Sums>,
+}
 
 impl Blobs {
     /// Streams `range` of a blob of `size` bytes. An error after the first byte means that no node could continue, or
@@ -29,13 +34,13 @@ impl Blobs {
         let is_whole = range.start == 0 && range.end == size && size > 0;
         match FileReader::open(self.disk().clone(), *digest, range.clone()).await {
             Ok(Some((file, first))) if file.is_verifiable() => {
-                return Ok(self.stream_with_fallback(*digest, size, range, file, first));
+                return Ok(self.stream_from(ReadSource::File(file), *digest, range, first));
             }
             Ok(Some((file, first))) if !is_whole => {
                 // A part of a file without checksums cannot be verified. Have the whole file verified, which also
                 // creates checksums for later reads.
                 self.suspect(*digest);
-                return Ok(self.stream_with_fallback(*digest, size, range, file, first));
+                return Ok(self.stream_from(ReadSource::File(file), *digest, range, first));
             }
             Ok(Some((file, first))) => match self.stream_with_hashing(*digest, file.into_stream(first)).await {
                 Some(hashed) => return Ok(hashed),
@@ -49,24 +54,37 @@ impl Blobs {
                 self.suspect(*digest);
             }
         }
-        let remote = self.read_remote(digest, size, range, false).await?;
-        if is_whole { Ok(Box::pin(verified(remote, *digest, || {}))) } else { Ok(remote) }
+        let remote = self.read_elsewhere(*digest, size, range).await?;
+        if is_whole && self.belongs_here(digest) {
+            self.keep_copy(*digest, size);
+        }
+        Ok(remote)
     }
 
-    /// Streams this node's copy. If a piece of it cannot be read, copies on other nodes provide the rest.
-    fn stream_with_fallback(
+    /// Streams a range of a blob without using this node's own copy.
+    pub(super) async fn read_elsewhere(
         &self,
         digest: Digest,
         size: u64,
-        mut range: Range<u64>,
-        file: FileReader,
-        first: Bytes,
-    ) -> BlobStream {
-        range.start += first.len() as u64;
-        let reader = FallbackReader { blobs: self.clone(), digest, size, range, source: ReadSource::File(file) };
-        let rest = stream::unfold(reader, |mut reader| async move { reader.next().await.map(|item| (item, reader)) });
-        let first = (!first.is_empty()).then_some(Ok(first));
-        Box::pin(stream::iter(first).chain(rest))
+        range: Range<u64>,
+    ) -> Result<BlobStream, BlobError> {
+        if size >= passing::BLOB_MIN {
+            let mut passing = Box::new(PassingReader::new(self.clone(), digest, size, range.clone()));
+            if let Ok(first) = passing.next().await {
+                return Ok(self.stream_from(ReadSource::Passing(passing), digest, range, first.unwrap_or_default()));
+            }
+        }
+        // The blob is small, or its holders run an earlier release, or their files have no checksums.
+        let is_whole = range.start == 0 && range.end == size && size > 0;
+        let mut others = Box::new(RemoteReader::new(self.clone(), digest, range.clone(), Checks::IfPossible));
+        let first = others.next().await?.unwrap_or_default();
+        let remote = self.stream_from(ReadSource::Others(others), digest, range, first);
+        if is_whole { Ok(Box::pin(verified(remote, digest, || {}))) } else { Ok(remote) }
+    }
+
+    /// Streams a range, of which `source` has returned the `first` piece. If it fails, other nodes provide the rest.
+    fn stream_from(&self, source: ReadSource, digest: Digest, range: Range<u64>, first: Bytes) -> BlobStream {
+        FallbackReader { blobs: self.clone(), digest, range, source }.into_stream(first)
     }
 
     /// Streams a local copy that has no checksums, and hashes it on the way. Returns `None` if the copy turns out to be
@@ -103,52 +121,28 @@ impl Blobs {
         Ok(())
     }
 
-    /// Streams this node's own copy. Returns `None` if there is no copy, or if `only_verifiable` is set and the copy
-    /// has no checksums.
+    /// Streams this node's own copy. Returns `None` if there is no copy, or if it lacks the checksums that `checks`
+    /// needs.
     pub(crate) async fn read_local(
         &self,
         digest: &Digest,
         range: Range<u64>,
-        only_verifiable: bool,
-    ) -> Result<Option<BlobStream>, StorageError> {
+        checks: Checks,
+    ) -> Result<Option<LocalRange>, StorageError> {
+        let sends_checksums = checks == Checks::ByBoth && range.end - range.start <= passing::PART_MAX;
         let opened = FileReader::open(self.disk().clone(), *digest, range).await;
         let Some((file, first)) = opened.inspect_err(|_| self.suspect(*digest))? else { return Ok(None) };
         if !file.is_verifiable() {
             self.suspect(*digest);
-            if only_verifiable {
+            if checks != Checks::IfPossible {
                 return Ok(None);
             }
         }
+        let checksums = if sends_checksums { file.checksums() } else { None };
         let blobs = self.clone();
         let digest = *digest;
-        Ok(Some(Box::pin(file.into_stream(first).inspect_err(move |_| blobs.suspect(digest)))))
-    }
-
-    /// Streams a blob from other nodes. If `only_verifiable` is set, uses only copies that have checksums.
-    async fn read_remote(
-        &self,
-        digest: &Digest,
-        size: u64,
-        range: Range<u64>,
-        only_verifiable: bool,
-    ) -> Result<BlobStream, BlobError> {
-        let is_whole = range.start == 0 && range.end == size;
-        let keeps_copy = is_whole && self.belongs_here(digest);
-        let read_repair = if keeps_copy { ReadRepair::begin(self, *digest, size).await } else { None };
-        let mut remote = RemoteReader {
-            blobs: self.clone(),
-            digest: *digest,
-            range,
-            only_verifiable,
-            holders: self.holders_to_ask(digest),
-            has_progressed: false,
-            chunks: None,
-            read_repair,
-        };
-        let Some(first) = remote.next().await else { return Ok(stream::empty().boxed()) };
-        let first = first.map_err(|_| BlobError::Unreachable)?;
-        let rest = stream::unfold(remote, |mut remote| async move { remote.next().await.map(|item| (item, remote)) });
-        Ok(stream::once(async { Ok(first) }).chain(rest).boxed())
+        let bytes = Box::pin(file.into_stream(first).inspect_err(move |_| blobs.suspect(digest)));
+        Ok(Some(LocalRange { bytes, checksums }))
     }
 
     /// Whether a blob can be read: this node or another node that answers has a copy. Also true if the blob is not
@@ -194,25 +188,12 @@ impl Blobs {
         names.sort();
         names
     }
-
-    /// All other members, in the order in which they are asked for a blob: reachable nodes first, and within each group
-    /// the nodes that should have the blob.
-    pub(crate) fn holders_to_ask(&self, digest: &Digest) -> VecDeque<Member> {
-        let own = self.node_id();
-        let members = self.consensus().members();
-        let mut ordered = placement::ordered(digest.as_bytes(), &members, self.copies_of(digest));
-        // The sort is stable: reachable and unreachable nodes each stay in the order of placement.
-        ordered.sort_by_key(|id| !self.consensus().reachable(*id));
-        let others = ordered.into_iter().filter(|id| *id != own);
-        others.filter_map(|id| members.iter().find(|member| member.id == id).cloned()).collect()
-    }
 }
 
-/// A blob that is read from this node's file, or from other nodes once the file turned out to be damaged.
+/// A range of a blob that is read from the best source that works.
 struct FallbackReader {
     blobs: Blobs,
     digest: Digest,
-    size: u64,
     /// The part of the blob that has not been read yet.
     range: Range<u64>,
     source: ReadSource,
@@ -220,102 +201,40 @@ struct FallbackReader {
 
 enum ReadSource {
     File(FileReader),
-    Others(BlobStream),
+    Passing(Box<PassingReader>),
+    Others(Box<RemoteReader>),
 }
 
 impl FallbackReader {
-    async fn next(&mut self) -> Option<io::Result<Bytes>> {
-        if let ReadSource::File(file) = &mut self.source {
-            match file.next().await? {
-                Ok(piece) => {
-                    self.range.start += piece.len() as u64;
-                    return Some(Ok(piece));
-                }
-                Err(error) => {
-                    let digest = self.digest;
+    /// Streams `first`, which the source has already returned, and then the rest of the range.
+    fn into_stream(mut self, first: Bytes) -> BlobStream {
+        self.range.start += first.len() as u64;
+        let rest = stream::try_unfold(self, |mut reader| async move {
+            let piece = reader.next().await.map_err(io::Error::other)?;
+            Ok(piece.map(|piece| (piece, reader)))
+        });
+        let first = (!first.is_empty()).then_some(Ok(first));
+        Box::pin(stream::iter(first).chain(rest))
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, BlobError> {
+        let digest = self.digest;
+        loop {
+            let read = match &mut self.source {
+                ReadSource::Others(others) => return others.next().await,
+                ReadSource::Passing(passing) => passing.next().await.map_err(drop),
+                ReadSource::File(file) => file.next().await.transpose().map_err(|error| {
                     tracing::error!(%digest, %error, "a blob is damaged on this node; reading the rest from other nodes");
                     self.blobs.suspect(digest);
-                    // The bytes already sent can no longer be hashed, so only copies with checksums can be used.
-                    match self.blobs.read_remote(&digest, self.size, self.range.clone(), true).await {
-                        Ok(others) => self.source = ReadSource::Others(others),
-                        Err(_) => return Some(Err(error)),
-                    }
-                }
+                }),
+            };
+            if let Ok(piece) = read {
+                self.range.start += piece.as_ref().map_or(0, |piece| piece.len() as u64);
+                return Ok(piece);
             }
+            // The bytes already sent can no longer be hashed, so only copies with checksums can be used.
+            let others = RemoteReader::new(self.blobs.clone(), digest, self.range.clone(), Checks::ByHolder);
+            self.source = ReadSource::Others(Box::new(others));
         }
-        match &mut self.source {
-            ReadSource::File(_) => None,
-            ReadSource::Others(others) => others.next().await,
-        }
-    }
-}
-
-/// A blob that is read from other nodes.
-struct RemoteReader {
-    blobs: Blobs,
-    digest: Digest,
-    /// The part of the blob that has not been read yet.
-    range: Range<u64>,
-    only_verifiable: bool,
-    /// Nodes that have not been asked since the last byte arrived.
-    holders: VecDeque<Member>,
-    /// Whether bytes have arrived since `holders` was last filled.
-    has_progressed: bool,
-    /// The response that is being read; `None` between connections.
-    chunks: Option<BoxStream<'static, io::Result<Bytes>>>,
-    read_repair: Option<ReadRepair>,
-}
-
-impl RemoteReader {
-    async fn next(&mut self) -> Option<io::Result<Bytes>> {
-        while !self.range.is_empty() {
-            if self.chunks.is_none() && !self.connect().await {
-                return Some(Err(io::Error::new(io::ErrorKind::NotFound, "cannot read the blob from any node")));
-            }
-            if let Some(chunk) = self.next_chunk().await {
-                self.range.start += chunk.len() as u64;
-                if let Some(read_repair) = &mut self.read_repair {
-                    read_repair.push(&chunk).await;
-                }
-                return Some(Ok(chunk));
-            }
-            self.chunks = None;
-        }
-        // Dropping the read repair after the last byte makes it seal its copy.
-        self.read_repair = None;
-        None
-    }
-
-    /// Asks one holder after another until one responds. Returns `false` if none does.
-    async fn connect(&mut self) -> bool {
-        // After an interruption, all nodes are asked again, even those that failed before.
-        if std::mem::take(&mut self.has_progressed) {
-            self.holders = self.blobs.holders_to_ask(&self.digest);
-        }
-        while let Some(peer) = self.holders.pop_front() {
-            match self.blobs.peers().get(&peer, &self.digest, self.range.clone(), self.only_verifiable).await {
-                Ok(response) => {
-                    self.chunks = Some(response.bytes_stream().map_err(io::Error::other).boxed());
-                    return true;
-                }
-                Err(error) => tracing::debug!(digest = %self.digest, %error, "cannot read a blob from another node"),
-            }
-        }
-        false
-    }
-
-    /// The next bytes of the current connection; `None` if it broke, stalled or ended early.
-    async fn next_chunk(&mut self) -> Option<Bytes> {
-        let chunks = self.chunks.as_mut()?;
-        let Ok(Some(Ok(mut chunk))) = timeout(STALL_TIMEOUT, chunks.next()).await else { return None };
-        if chunk.is_empty() {
-            return None;
-        }
-        let left = self.range.end - self.range.start;
-        if chunk.len() as u64 > left {
-            chunk.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-        }
-        self.has_progressed = true;
-        Some(chunk)
     }
 }

@@ -2,14 +2,12 @@
 //! time.
 
 use std::collections::HashSet;
+use std::error::Error;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
-use flotilla_storage::{Digest, SealError};
+use flotilla_storage::Digest;
+use futures::TryStreamExt as _;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
-use tokio::time::timeout;
 
 use super::Blobs;
 use super::writer::StagingWriter;
@@ -19,15 +17,9 @@ use crate::process::request_id;
 /// How many copies are fetched at a time, for repair and for clients together.
 const CLAIMS_MAX: usize = 8;
 
-/// How many copies may be fetched for clients at a time, out of [`CLAIMS_MAX`]. Such a fetch lasts as long as the
-/// download, and repair must continue while clients are slow.
+/// How many copies may be fetched for clients at a time, out of [`CLAIMS_MAX`]. Repair must continue during a
+/// rollout.
 const CLIENT_CLAIMS_MAX: usize = 5;
-
-/// How many chunks may wait for the disk.
-const QUEUED_CHUNKS: usize = 16;
-
-/// How long a client waits for the disk when the queue is full, before the copy is given up.
-const FULL_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The digests that are being fetched or verified.
 #[derive(Clone, Default)]
@@ -75,67 +67,38 @@ impl Drop for DigestGuard {
     }
 }
 
-/// Keeps a copy of a stream that is sent to a client. If it is dropped before the last byte, nothing is kept, and
-/// repair fetches the blob later.
-pub(crate) struct ReadRepair {
-    /// The queue of the task that writes the copy; `None` once the copy has been given up.
-    chunks: Option<mpsc::Sender<Bytes>>,
-}
-
-impl ReadRepair {
-    /// Begins a copy, unless the blob is already being fetched, or there is no room for it.
-    pub(crate) async fn begin(blobs: &Blobs, digest: Digest, size: u64) -> Option<Self> {
-        blobs.disk().require_within_limit(size).ok()?;
-        let claim = blobs.claims().claim_below(CLIENT_CLAIMS_MAX, digest)?;
-        let disk = blobs.disk().clone();
-        let staging = match blocking(move || disk.stage()).await.and_then(|staged| staged) {
-            Ok(staging) => staging,
-            Err(error) => {
-                tracing::warn!(%digest, %error, "cannot keep a copy of a blob that is read from another node");
-                return None;
-            }
-        };
-        let (chunks, received) = mpsc::channel(QUEUED_CHUNKS);
-        let blobs = blobs.clone();
+impl Blobs {
+    /// Fetches a blob that belongs on this node in the background, because a client wants it. Repair might only reach it
+    /// much later. Does nothing if the blob is already being fetched, or if there is no room for it.
+    pub(super) fn keep_copy(&self, digest: Digest, size: u64) {
+        if !self.is_within_limit(size) {
+            return;
+        }
+        let Some(claim) = self.claims().claim_below(CLIENT_CLAIMS_MAX, digest) else { return };
+        let blobs = self.clone();
         tokio::spawn(request_id::keep(async move {
-            match write_copy(&blobs, StagingWriter::new(staging), received, &digest, size).await {
-                Ok(true) => tracing::debug!(%digest, size, "kept a copy of a blob that was read from another node"),
-                Ok(false) => {}
+            match blobs.write_copy(digest, size).await {
+                Ok(()) => tracing::debug!(%digest, size, "kept a copy of a blob that was read from another node"),
                 Err(error) => {
                     tracing::warn!(%digest, %error, "cannot keep a copy of a blob that was read from another node")
                 }
             }
             drop(claim);
         }));
-        Some(Self { chunks: Some(chunks) })
     }
 
-    /// Adds the next chunk. Gives up the copy if the disk is too slow.
-    pub(crate) async fn push(&mut self, chunk: &Bytes) {
-        let Some(chunks) = &self.chunks else { return };
-        if !matches!(timeout(FULL_QUEUE_TIMEOUT, chunks.send(chunk.clone())).await, Ok(Ok(()))) {
-            self.chunks = None;
+    /// A large blob is read through its passing copy, so it travels only once for this and for the clients.
+    async fn write_copy(&self, digest: Digest, size: u64) -> Result<(), Box<dyn Error + Send + Sync>> {
+        let disk = self.disk().clone();
+        let mut writer = StagingWriter::new(blocking(move || disk.stage()).await??);
+        let mut pieces = self.read_elsewhere(digest, size, 0..size).await?;
+        while let Some(piece) = pieces.try_next().await? {
+            writer.write(piece).await?;
         }
+        writer.seal(digest).await?;
+        self.local_blobs().stored(&digest);
+        Ok(())
     }
-}
-
-/// Writes the chunks, and seals the copy if it is complete. Returns whether it was complete.
-async fn write_copy(
-    blobs: &Blobs,
-    mut writer: StagingWriter,
-    mut chunks: mpsc::Receiver<Bytes>,
-    digest: &Digest,
-    size: u64,
-) -> Result<bool, SealError> {
-    while let Some(chunk) = chunks.recv().await {
-        writer.write(chunk).await?;
-    }
-    if writer.len() != size {
-        return Ok(false);
-    }
-    writer.seal(*digest).await?;
-    blobs.local_blobs().stored(digest);
-    Ok(true)
 }
 
 #[cfg(test)]

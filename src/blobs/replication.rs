@@ -6,14 +6,14 @@ use bytes::Bytes;
 use flotilla_raft::{Answer, Body, Member, NodeId, Pin, Refusal, RepositoryName};
 use flotilla_storage::{Digest, SealError, StorageError};
 use futures::stream::BoxStream;
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt as _, stream};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout_at};
 
 use super::copies::CopyError;
 use super::file::local_file;
 use super::placement;
-use super::{BlobError, Blobs};
+use super::{BlobError, Blobs, Traffic};
 use crate::peers::client::PeerError;
 use crate::process::blocking::blocking;
 use crate::process::request_id;
@@ -371,6 +371,7 @@ impl Blobs {
             ReplicaSource::Bytes(bytes) => stream::once(async { Ok(bytes) }).boxed(),
             ReplicaSource::File => local_file(self.disk().clone(), *digest, 0..size).boxed(),
         };
-        self.peers().put(peer, digest, size, body).await
+        let meter = self.meter(peer, Traffic::Push);
+        self.peers().put(peer, digest, size, body.inspect_ok(move |piece| meter.count(piece))).await
     }
 }

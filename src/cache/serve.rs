@@ -7,6 +7,7 @@ use flotilla_storage::Digest;
 use serde::Deserialize;
 
 use super::Fetcher;
+use super::blobs::WantedBy;
 use crate::registry::oci::extract::Reference;
 
 /// The response header with the size of a blob, in bytes.
@@ -45,17 +46,33 @@ pub(crate) async fn list(fetcher: Fetcher, subject: Option<Digest>, query: web::
 /// Streams a blob while it arrives. 409 if this node itself reads it from another one, 422 with the upstream's
 /// [`RemoteError`](super::RemoteError).
 pub(crate) async fn blob(fetcher: Fetcher, path: web::Path<String>, query: web::Query<FetchQuery>) -> HttpResponse {
+    arriving_blob(&fetcher, &path, &query, WantedBy::Holder).await
+}
+
+/// As [`blob`], but this node may read the blob from the one that asks the upstream. 409 if it uses a relay itself.
+pub(crate) async fn relayed_blob(
+    fetcher: Fetcher,
+    path: web::Path<String>,
+    query: web::Query<FetchQuery>,
+) -> HttpResponse {
+    arriving_blob(&fetcher, &path, &query, WantedBy::Neighbour).await
+}
+
+async fn arriving_blob(fetcher: &Fetcher, path: &str, query: &FetchQuery, wanted_by: WantedBy) -> HttpResponse {
     let (Ok(digest), Ok(repository)) = (path.parse::<Digest>(), query.repository.parse::<RepositoryName>()) else {
         return HttpResponse::BadRequest().finish();
     };
     let Ok(Some(cached)) = fetcher.cached(&repository) else { return HttpResponse::NotFound().finish() };
-    let arrival = match fetcher.arrival(&cached, digest, true) {
-        Ok(arrival) if arrival.is_relayed() => return HttpResponse::Conflict().finish(),
-        Ok(arrival) => arrival,
-        // This node fetches too much already.
-        Err(_) => return HttpResponse::ServiceUnavailable().finish(),
+    // An error means that this node fetches too much already.
+    let Ok(arrival) = fetcher.arrival(&cached, digest, wanted_by) else {
+        return HttpResponse::ServiceUnavailable().finish();
     };
-    match arrival.size_for_peer().await {
+    let size = match wanted_by {
+        WantedBy::Neighbour if !arrival.has_relay => arrival.size().await,
+        WantedBy::Holder if !arrival.is_relayed() => arrival.size_for_peer().await,
+        _ => return HttpResponse::Conflict().finish(),
+    };
+    match size {
         Ok(Some(size)) => {
             let mut response = HttpResponse::Ok();
             response.insert_header((SIZE_HEADER, size));

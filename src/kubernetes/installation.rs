@@ -52,7 +52,7 @@ impl Installation {
     }
 
     /// The name of the ConfigMap that the nodes write.
-    fn cluster_map(&self) -> String {
+    pub(super) fn cluster_map(&self) -> String {
         format!("{}-cluster", self.name)
     }
 

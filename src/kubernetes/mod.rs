@@ -22,6 +22,7 @@ mod surplus;
 pub(crate) mod survey;
 mod webhooks;
 mod workloads;
+mod zones;
 
 use std::convert::Infallible;
 use std::fmt;

@@ -29,6 +29,7 @@ use crate::http::record::RequestMetrics;
 use crate::kubernetes::{Declared, Installation, Kubernetes, Obstacles};
 use crate::node::cluster::leaving::Departure;
 use crate::node::cluster::settings::MemberSettings;
+use crate::node::cluster::zones::Zones;
 use crate::peers::client::PeerClient;
 use crate::peers::secret::ClusterSecret;
 use crate::process::config::{Auth, Config};
@@ -56,6 +57,7 @@ pub(crate) struct Node {
     pub(crate) problems: Problems,
     /// What the members are configured with.
     pub(crate) settings: MemberSettings,
+    pub(crate) zones: Zones,
     pub(crate) blobs: Blobs,
     pub(crate) uploads: Uploads,
     pub(crate) maintenance: Maintenance,
@@ -148,6 +150,7 @@ impl Node {
             departure: Departure::default(),
             problems: Problems::default(),
             settings: MemberSettings::default(),
+            zones: Zones::default(),
             watches: Watches::start(consensus.clone(), &tasks, readiness.stopping()),
             hooks: Hooks::new(consensus.clone(), blobs.peers().clone(), documents.clone(), config.clone()),
             second_sites: SecondSites::new(blobs.clone(), oci.clone(), maintenance.clone()),

@@ -92,6 +92,17 @@ pub(crate) struct Seal {
     pub(crate) sums: Digest,
 }
 
+/// Who compares the bytes of a blob with its checksums, when it is read from a peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Checks {
+    /// The peer does, if its copy has checksums. Otherwise it sends the bytes unchecked.
+    IfPossible,
+    /// The peer does. Without checksums, it responds with 404.
+    ByHolder,
+    /// The peer does, and also sends the checksums in [`CHECKSUMS_HEADER`].
+    ByBoth,
+}
+
 /// The client for requests to the peer ports of other nodes. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct PeerClient {
@@ -145,17 +156,21 @@ impl PeerClient {
         self.send(peer, self.control.post(url)).await.map(drop)
     }
 
-    /// Reads part of a blob. With `checked`, the peer only sends bytes that it compares with checksums. The caller must
-    /// watch for stalls between chunks.
+    /// Reads part of a blob. The caller must watch for stalls between chunks.
     pub(crate) async fn get(
         &self,
         peer: &Member,
         digest: &Digest,
         range: Range<u64>,
-        checked: bool,
+        checks: Checks,
     ) -> Result<Response, PeerError> {
         let last = range.end.saturating_sub(1);
-        let url = format!("{}?checked={checked}", self.blob_url(peer, digest));
+        let query = match checks {
+            Checks::IfPossible => "checked=false",
+            Checks::ByHolder => "checked=true",
+            Checks::ByBoth => "checked=true&checksums=true",
+        };
+        let url = format!("{}?{query}", self.blob_url(peer, digest));
         let request = self.stream.get(url).header(RANGE, format!("bytes={}-{last}", range.start));
         let answer = timeout(CONTROL_TIMEOUT, self.send(peer, request)).await;
         answer.unwrap_or(Err(PeerError::Stalled { node: peer.id }))
@@ -242,6 +257,11 @@ impl PeerClient {
         self.read(peer, "/reporters", limit).await
     }
 
+    /// The zone that the peer should have, and its room for blobs. Releases before 0.16 answer 404.
+    pub(crate) async fn zone<T: DeserializeOwned>(&self, peer: &Member) -> Result<T, PeerError> {
+        self.read(peer, "/zone", CONTROL_TIMEOUT).await
+    }
+
     /// When the peer last heard from other sites. Releases before 0.15 answer 404.
     pub(crate) async fn contacts<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
         self.read(peer, "/contacts", limit).await
@@ -298,15 +318,18 @@ impl PeerClient {
     }
 
     /// Reads a blob from `offset` on, while the peer fetches it from the upstream. A response with any status is returned,
-    /// unless another node has the address now.
+    /// unless another node has the address now. With `is_relay`, the peer may read the blob from a third node; releases
+    /// before 0.16 then answer 404.
     pub(crate) async fn upstream_blob(
         &self,
         peer: &Member,
         repository: &RepositoryName,
         digest: &Digest,
         offset: u64,
+        is_relay: bool,
     ) -> Result<Response, PeerError> {
-        let url = self.url(peer, format_args!("/upstream/blobs/{digest}?repository={repository}&offset={offset}"));
+        let route = if is_relay { "relayed-blobs" } else { "blobs" };
+        let url = self.url(peer, format_args!("/upstream/{route}/{digest}?repository={repository}&offset={offset}"));
         let answer = timeout(UPSTREAM_TIMEOUT, Self::any_status(peer, self.stream.get(url))).await;
         answer.unwrap_or(Err(PeerError::Stalled { node: peer.id }))
     }
@@ -404,6 +427,9 @@ pub(crate) const OFFSET_HEADER: &str = "flotilla-offset";
 
 /// The response header with a promise: the log index that the peer had applied when it was asked.
 pub(crate) const PROMISED_HEADER: &str = "flotilla-promised";
+
+/// The response header with the checksums of a range of a blob.
+pub(crate) const CHECKSUMS_HEADER: &str = "flotilla-checksums";
 
 /// The response header with a number of files.
 pub(crate) const COUNT_HEADER: &str = "flotilla-count";

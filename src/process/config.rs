@@ -90,7 +90,7 @@ pub(crate) struct Config {
     #[arg(long, value_name = "COPIES", value_parser = voters)]
     pub(crate) min_copies: usize,
 
-    /// Failure domain of this node, such as eu-1a; copies of a blob are spread over as many zones as possible
+    /// Failure domain of this node, such as eu-1a; copies of a blob are spread over as many zones as possible. In Kubernetes, the default is the zone of its machine
     #[arg(long, value_name = "NAME", default_value = "", value_parser = values::zone)]
     pub(crate) zone: String,
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{Stream, stream};
 use tokio::sync::watch;
 
-use crate::blobs::Transfer;
+use crate::blobs::{GrowingFile, Location, Transfer};
 use crate::cache::client::RemoteError;
 use crate::process::blocking::blocking;
 
@@ -26,19 +26,20 @@ pub(in crate::cache) struct Arrival {
     progress: watch::Receiver<Progress>,
     /// Whether another node relies on this one to ask the upstream.
     pub(super) for_peer: bool,
+    /// Whether this node first asked a holder to relay the blob. It then relays it to no other node.
+    pub(in crate::cache) has_relay: bool,
     /// Later ones have higher numbers.
     pub(super) number: u64,
 }
 
 /// How much of a blob has arrived.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct Progress {
     /// Whether this node reads the blob from another one, not from the upstream.
     pub(super) is_relayed: bool,
     /// The blob's size in bytes, once it is known.
     pub(super) size: Option<u64>,
-    /// The first bytes, which clients need not wait to be written.
-    pub(super) first: Bytes,
+    pub(super) bytes: GrowingFile,
     /// The file with all bytes, once it exists.
     pub(super) file: Option<Arc<File>>,
     /// Whether the blob will be stored. Otherwise it is only passed on.
@@ -50,10 +51,10 @@ pub(super) struct Progress {
 
 impl Arrival {
     /// A blob of which nothing has arrived yet, and the sender for its progress.
-    pub(super) fn begin(registry: Arc<str>, for_peer: bool) -> (watch::Sender<Progress>, Self) {
+    pub(super) fn begin(registry: Arc<str>, for_peer: bool, has_relay: bool) -> (watch::Sender<Progress>, Self) {
         // Until it is known, other nodes must not wait for this one: it may be about to wait for them.
         let (sender, progress) = watch::channel(Progress { is_relayed: !for_peer, ..Progress::default() });
-        (sender, Self { registry, progress, for_peer, number: NEXT.fetch_add(1, Ordering::Relaxed) })
+        (sender, Self { registry, progress, for_peer, has_relay, number: NEXT.fetch_add(1, Ordering::Relaxed) })
     }
 
     /// Whether this node reads the blob from another one, not from the upstream.
@@ -84,7 +85,7 @@ impl Arrival {
     }
 
     /// The blob's size in bytes; `None` if the blob turns out to be in the repository.
-    pub(super) async fn size(&self) -> Result<Option<u64>, RemoteError> {
+    pub(in crate::cache) async fn size(&self) -> Result<Option<u64>, RemoteError> {
         self.until(|progress| match (progress.size, &progress.end) {
             (Some(size), Some(Err(problem))) if progress.readable < size => Some(Err(problem.clone())),
             (Some(size), _) => Some(Ok(Some(size))),
@@ -135,15 +136,15 @@ impl Arrival {
 
     /// The first bytes of a range, fewer while many transfers run.
     pub(super) async fn piece(&self, range: &Range<u64>, transfer: &Transfer) -> io::Result<Bytes> {
-        let ready = self.until(|progress| match &progress.end {
-            _ if progress.readable > range.start => Some(Ok(progress.clone())),
-            Some(Err(problem)) => Some(Err(problem.clone())),
-            _ => None,
-        });
-        let Progress { first, file, readable, .. } = ready.await.map_err(io::Error::other)?;
-        let range = range.start..readable.min(range.end).min(range.start + transfer.piece_size() as u64);
-        let (Some(file), false) = (file, range.start < first.len() as u64) else {
-            return Ok(first.slice(range.start as usize..first.len().min(range.end as usize)));
+        let piece_end = range.end.min(range.start + transfer.piece_size() as u64);
+        let ready =
+            self.until(|progress| match progress.bytes.locate(&(range.start..piece_end.min(progress.readable))) {
+                Some(location) => Some(Ok((location, progress.file.clone()))),
+                None => progress.end.clone()?.err().map(Err),
+            });
+        let (range, file) = match ready.await.map_err(io::Error::other)? {
+            (Location::Memory(piece), _) => return Ok(piece),
+            (Location::File(range), file) => (range, file.ok_or(io::ErrorKind::NotFound)?),
         };
         let read = blocking(move || {
             let mut piece = vec![0; usize::try_from(range.end - range.start).unwrap_or_default()];

@@ -4,7 +4,6 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use flotilla_raft::Member;
 use flotilla_storage::{Digest, StorageError};
 use futures::{FutureExt as _, future};
@@ -18,9 +17,6 @@ use crate::process::blocking::blocking;
 
 /// How long it is remembered that the upstream sent a wrong blob.
 const REMEMBERED_FOR: Duration = Duration::from_secs(2);
-
-/// How much of a blob's beginning clients get without waiting until it is written, in bytes.
-const FIRST_PIECE: usize = 4 << 10;
 
 impl BlobDownload {
     /// Fetches the blob, tells its readers how that ended, and removes the arrival.
@@ -49,14 +45,18 @@ impl BlobDownload {
         }
         let mut attempts = Attempts::new(self.for_peer);
         let mut file = None;
+        let mut relay = self.relay.clone();
         loop {
             let nodes = if self.for_peer { vec![None] } else { fetcher.nodes_for(digest.as_bytes()) };
-            let peer = attempts.choose(&nodes)?;
+            // Only the first attempt uses the relay. Later, that node might be reading from this one.
+            let is_relay = relay.is_some();
+            let peer = if is_relay { relay.take() } else { attempts.choose(&nodes)? };
             let peer = peer.as_ref();
             progress.send_if_modified(|progress| {
                 std::mem::replace(&mut progress.is_relayed, peer.is_some()) != peer.is_some()
             });
-            let Some((mut writer, incoming)) = self.connect(peer, file.take(), attempts.failures > 0).await? else {
+            let Some((mut writer, incoming)) = self.connect(peer, is_relay, file.take(), attempts.failures > 0).await?
+            else {
                 return Ok(());
             };
             let before = writer.len();
@@ -86,6 +86,7 @@ impl BlobDownload {
     async fn connect(
         &self,
         peer: Option<&Member>,
+        is_relay: bool,
         file: Option<StagingWriter>,
         has_failed: bool,
     ) -> Result<Option<(StagingWriter, Result<Incoming, Interrupted>)>, RemoteError> {
@@ -112,7 +113,7 @@ impl BlobDownload {
                 None => self.begin().await.map_err(Some),
             }
         };
-        match future::try_join3(looked, begun, async { Ok(self.ask(peer, offset).await) }).await {
+        match future::try_join3(looked, begun, async { Ok(self.ask(peer, is_relay, offset).await) }).await {
             Ok(((), file, incoming)) => Ok(Some((file, incoming))),
             Err(problem) => problem.map_or(Ok(None), Err),
         }
@@ -162,19 +163,19 @@ impl BlobDownload {
             if writer.len() + piece.len() as u64 > size {
                 return Err(wrong("is longer than announced").into());
             }
-            if writer.len() == 0 {
-                let first_len = piece.len().min(FIRST_PIECE).min(readable_max as usize);
-                let first = Bytes::copy_from_slice(&piece[..first_len]);
-                progress.send_modify(|progress| {
-                    progress.readable = first.len() as u64;
-                    progress.first = first;
-                });
-            }
+            progress.send_modify(|progress| {
+                progress.bytes.append(piece.clone());
+                progress.readable = progress.bytes.len().min(readable_max);
+            });
             // Clients may have read more than the file has now, so another attempt cannot continue it.
             let failed = |error: StorageError| Interrupted { is_final: true, problem: error.into() };
             writer.write(piece).await.map_err(failed)?;
             writer.flush().await.map_err(failed)?;
-            progress.send_modify(|progress| progress.readable = writer.len().min(readable_max));
+            // Clients have nothing new to read, so they are not woken.
+            progress.send_if_modified(|progress| {
+                progress.bytes.mark_written(1);
+                false
+            });
         }
         if writer.len() != size {
             return Err(RemoteError::unavailable("the connection ended early").into());

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use flotilla_storage::Digest;
 use futures::stream::{self};
 
-use super::PAUSE;
 use super::ahead::RangeAhead;
+use super::{PAUSE, WantedBy};
 use crate::cache::client::{Fault, RemoteError};
 use crate::cache::{Cached, Fetcher};
 use crate::http::error::{Code, HttpError};
@@ -56,7 +56,7 @@ impl Fetcher {
         }
         let began = Instant::now();
         let (arrival, size) = loop {
-            match self.arrival(cached, digest, false) {
+            match self.arrival(cached, digest, WantedBy::Client) {
                 Err(_) if began.elapsed() < PLACE_WITHIN => {}
                 arrival => {
                     let arrival = arrival?;

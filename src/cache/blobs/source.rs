@@ -10,6 +10,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use reqwest::Response;
 
 use super::{BlobDownload, Interrupted};
+use crate::blobs::Traffic;
 use crate::cache::client::{Fault, RemoteError};
 use crate::cache::serve::{PASSED_ON_HEADER, SIZE_HEADER};
 
@@ -25,10 +26,15 @@ pub(super) struct Incoming {
 
 impl BlobDownload {
     /// Asks a node for the blob from an offset on; without one, the upstream.
-    pub(super) async fn ask(&self, peer: Option<&Member>, offset: u64) -> Result<Incoming, Interrupted> {
+    pub(super) async fn ask(
+        &self,
+        peer: Option<&Member>,
+        is_relay: bool,
+        offset: u64,
+    ) -> Result<Incoming, Interrupted> {
         let Self { fetcher, cached, digest, .. } = self;
         if let Some(peer) = peer {
-            return self.ask_peer(peer, offset).await;
+            return self.ask_peer(peer, is_relay, offset).await;
         }
         if let Some(incoming) = self.join(offset).await {
             return Ok(incoming);
@@ -62,16 +68,18 @@ impl BlobDownload {
         is_there.then(|| Incoming { bytes: other.read(offset..size).boxed(), size, skipped: 0, is_kept: None })
     }
 
-    async fn ask_peer(&self, peer: &Member, offset: u64) -> Result<Incoming, Interrupted> {
+    async fn ask_peer(&self, peer: &Member, is_relay: bool, offset: u64) -> Result<Incoming, Interrupted> {
         let Self { fetcher, cached, digest, .. } = self;
-        let answer = fetcher.0.blobs.peers().upstream_blob(peer, &cached.repository, digest, offset);
+        let answer = fetcher.0.blobs.peers().upstream_blob(peer, &cached.repository, digest, offset, is_relay);
         let answer = fetcher.while_reachable(Some(peer), answer).await;
         let answer: Response = answer?.map_err(|error| RemoteError::unavailable(error.to_string()))?;
         let size = answer.headers().get(SIZE_HEADER).and_then(|size| size.to_str().ok()?.parse().ok());
         match size {
             Some(size) => {
                 let is_kept = Some(!answer.headers().contains_key(PASSED_ON_HEADER));
-                let bytes = answer.bytes_stream().map_err(io::Error::other).boxed();
+                let meter = fetcher.0.blobs.meter(peer, Traffic::Pull);
+                let bytes =
+                    answer.bytes_stream().inspect_ok(move |piece| meter.count(piece)).map_err(io::Error::other).boxed();
                 Ok(Incoming { bytes, size, skipped: 0, is_kept })
             }
             // That node has already tried several times.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use flotilla_raft::{Command, Consensus, Search};
+use flotilla_raft::{Consensus, Search};
 
 use crate::http::readiness::Readiness;
 use crate::kubernetes::{Installation, Notice};
@@ -83,23 +83,4 @@ async fn attempt(consensus: &Consensus, config: &Config, installation: Option<&I
     names.sort_unstable();
     tracing::info!(nodes = names.join(", "), "creating a cluster");
     consensus.found(nodes).await.map_err(|problem| format!("cannot create the cluster: {problem}"))
-}
-
-/// Records this node's zone in the cluster, unless it is already there.
-pub(crate) async fn take_seat(consensus: Consensus, zone: String, task: flotilla_raft::Task) {
-    loop {
-        let members = consensus.members();
-        match members.iter().find(|member| member.id == consensus.node_id()) {
-            Some(own) if own.seat.zone == zone => return task.succeeded(),
-            Some(_) => {
-                let node = consensus.node_id();
-                let zone = zone.clone();
-                let placed = consensus.propose(uuid::Uuid::new_v4(), Command::PlaceNode { node, zone }).await;
-                task.report(placed.map(drop));
-            }
-            // This node has joined, but has not applied that yet.
-            None => {}
-        }
-        tokio::time::sleep(ASK_EVERY).await;
-    }
 }

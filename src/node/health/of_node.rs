@@ -55,7 +55,9 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     found.extend(outdated_names(node));
     found.extend(unknown_authorities(node));
     found.extend(tasks::failing(node));
-    found.into_iter().map(|problem| Problem { nodes: vec![node.config.name.clone()], ..problem }).collect()
+    let of_this_node = found.into_iter().map(|problem| Problem { nodes: vec![node.config.name.clone()], ..problem });
+    // These concern the nodes that they name, whichever node has noticed them.
+    of_this_node.chain(node.zones.problems()).collect()
 }
 
 /// The keyless signers for whom this node has seen a signature of an authority or a log that their root lacks.

@@ -1,22 +1,16 @@
 //! Problems with the room for this node's blobs.
 
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
-
 use bytesize::ByteSize;
 
 use crate::node::Node;
 use crate::process::problems::{Problem, ProblemKind, disk_errors};
-use crate::registry::maintenance::StorageSize;
+use crate::registry::maintenance::{SharedDisk, StorageSize};
 
 /// A disk is nearly full below this multiple of `min_free`. The alert uses the same number.
 const NEARLY_FULL: u64 = 4;
 
 /// Storage is nearly full when blobs use more than this percentage of their room.
 const STORAGE_NEARLY_FULL: u64 = 90;
-
-/// The part of a machine's disk that should stay free, in percent. By default, the kubelet evicts pods below 10.
-const SHARED_FREE: u64 = 15;
 
 const DELETE: &str = "delete images: `flotilla repository list --sort size` shows the largest, and \
     `flotilla repository delete --erase NAME` keeps no history of one, even if it is deleted already";
@@ -39,8 +33,8 @@ pub(super) fn of_storage(node: &Node) -> Vec<Problem> {
     // If the disk does not say, the task that holds its reserve fails.
     let Ok(free) = store.free_bytes() else { return found };
     found.extend(disk(name, ByteSize(free), ByteSize(store.used_bytes()), node.config.min_free));
-    if let (Some(volume), Ok(capacity)) = (size.volume, store.capacity_bytes()) {
-        found.extend(shared_disk(name, volume, capacity, free, is_on_disk_of_kubelet(&node.config.data_dir)));
+    if let (Some(_), Some(disk)) = (size.volume, size.shared_disk) {
+        found.extend(shared_disk(name, disk, free));
     }
     found
 }
@@ -77,23 +71,15 @@ fn storage(name: &str, size: StorageSize, used: u64, is_at_limit: bool, enlarge:
         .then(|| Problem::new(ProblemKind::StorageNearlyFull, name, message, remedy))
 }
 
-/// A file system that is much larger than the volume is shared, too. All sizes are in bytes.
-fn shared_disk(name: &str, volume: u64, capacity: u64, free: u64, is_of_kubelet: bool) -> Option<Problem> {
-    let is_shared = is_of_kubelet || capacity / 2 > volume;
-    (is_shared && free < capacity / 100 * SHARED_FREE).then(|| {
+fn shared_disk(name: &str, disk: SharedDisk, free: u64) -> Option<Problem> {
+    (free < disk.free_min()).then(|| {
         let message = format!(
             "the volume shares a disk of which only {} of {} are free. If it fills up further, Kubernetes may evict pods",
             ByteSize(free),
-            ByteSize(capacity)
+            ByteSize(disk.capacity)
         );
         Problem::new(ProblemKind::SharedDiskLow, name, message, format!("Free space on the machine, or {DELETE}"))
     })
-}
-
-/// In a pod, `/etc/hosts` is a file in the kubelet's directory, whose disk the kubelet watches.
-fn is_on_disk_of_kubelet(dir: &Path) -> bool {
-    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
-    device(dir).is_some_and(|own| Some(own) == device(Path::new("/etc/hosts")))
 }
 
 #[cfg(test)]
@@ -109,7 +95,8 @@ mod tests {
     #[test]
     fn a_shared_disk_is_reported_before_the_kubelet_evicts_pods() {
         let is_low = |capacity: u64, free: u64, is_of_kubelet| {
-            shared_disk("n1", 20 << 30, capacity << 30, free << 30, is_of_kubelet).is_some()
+            let disk = SharedDisk::of(20 << 30, capacity << 30, is_of_kubelet);
+            disk.and_then(|disk| shared_disk("n1", disk, free << 30)).is_some()
         };
         assert!(is_low(100, 14, false) && !is_low(100, 16, true));
         assert!(!is_low(20, 2, false), "a disk of its own");

@@ -128,6 +128,8 @@ kinds! {
     SecretsDiffer = "secrets_differ",
     /// The nodes have different values for a setting on which a promise depends.
     SettingsDiffer = "settings_differ",
+    /// The zones of the machines are not used, because one machine has none, or a node has no room for its new share of the blobs.
+    ZonesWaiting = "zones_waiting",
     /// A node has panicked since its start.
     Panicked = "panicked",
     /// A background task keeps failing, or hangs.

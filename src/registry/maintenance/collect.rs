@@ -100,7 +100,11 @@ impl Maintenance {
     pub(crate) async fn collect_orphans(&self) -> Result<u64, CollectError> {
         let _guard = self.own.walking.lock().await;
         let maintenance = self.clone();
-        let orphans = blocking(move || maintenance.orphans()).await??;
+        let orphans = blocking(move || {
+            maintenance.blobs.delete_unknown_passing_copies()?;
+            maintenance.orphans()
+        });
+        let orphans = orphans.await??;
         let mut count = 0;
         for batch in orphans.chunks(ONE_ENTRY) {
             let (collected, _) = self.propose_collection(batch.to_vec()).await?;
@@ -256,6 +260,7 @@ impl Maintenance {
     fn remove(&self, digests: Vec<Digest>) -> Result<(), StorageError> {
         let mut result = Ok(());
         for digest in digests {
+            self.blobs.delete_passing_copy(&digest);
             // Only the name is removed under the lock of the promises. The bytes take longer, and are removed when
             // `taken` is dropped.
             let taken = self.consensus.promises().remove(&digest, || self.blobs.disk().take_out(&digest));

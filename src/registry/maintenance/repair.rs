@@ -8,16 +8,15 @@ use std::time::Duration;
 
 use flotilla_raft::{AppliedBlob, SHORT_ROUND, Task, WholeState as _};
 use flotilla_storage::{Digest, SealError, StorageError};
-use futures::StreamExt;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use super::Maintenance;
 use super::confirmation::Outstanding;
-use crate::blobs::{BlobError, Compared, Presence, ScannedBlobs, StagingWriter, placement};
-use crate::peers::client::STALL_TIMEOUT;
+use crate::blobs::{BlobError, Compared, Presence, ScannedBlobs, StagingWriter, Traffic, placement};
+use crate::peers::client::Checks;
 use crate::process::backoff::Backoff;
 use crate::process::blocking::blocking;
 
@@ -466,14 +465,11 @@ impl Maintenance {
         for peer in self.blobs.holders_to_ask(&digest) {
             let disk = self.blobs.disk().clone();
             let mut writer = StagingWriter::new(blocking(move || disk.stage()).await??);
-            let Ok(response) = self.blobs.peers().get(&peer, &digest, 0..size, false).await else { continue };
-            let mut chunks = response.bytes_stream();
-            while let Ok(Some(Ok(chunk))) = timeout(STALL_TIMEOUT, chunks.next()).await {
+            let asked = self.blobs.ask_holder(&peer, &digest, 0..size, Checks::IfPossible, Traffic::Repair).await;
+            let Ok(mut response) = asked else { continue };
+            while let Some(chunk) = response.next().await {
                 self.own.repair_rate.wait(chunk.len()).await;
                 writer.write(chunk).await?;
-                if writer.len() > size {
-                    break;
-                }
             }
             if writer.len() != size {
                 continue;

@@ -1,6 +1,8 @@
 //! Keeps the blobs of this node within `storage_limit`, or within the size of its volume in Kubernetes. Some
 //! provisioners ignore that size, and hand out a directory on the disk of the machine.
 
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use flotilla_raft::Tasks;
@@ -19,6 +21,9 @@ const MEASURE_EVERY: Duration = Duration::from_secs(60 * 60);
 /// files.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
+/// The part of a machine's disk that should stay free, in percent. By default, the kubelet evicts pods below 10.
+const SHARED_FREE: u64 = 15;
+
 /// How much room the blobs of this node have.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct StorageSize {
@@ -26,6 +31,29 @@ pub(crate) struct StorageSize {
     pub(crate) volume: Option<u64>,
     /// The size beyond which blobs are refused, in bytes.
     pub(crate) limit: Option<u64>,
+    /// The disk on which the volume lies, if others use it, too.
+    pub(crate) shared_disk: Option<SharedDisk>,
+    /// Whether all this has been looked up at least once.
+    pub(crate) is_known: bool,
+}
+
+/// A disk that a volume shares with its machine, or with other volumes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SharedDisk {
+    /// Its size in bytes.
+    pub(crate) capacity: u64,
+}
+
+impl SharedDisk {
+    /// A file system that is much larger than the volume is shared, too. All sizes are in bytes.
+    pub(crate) fn of(volume: u64, capacity: u64, is_of_kubelet: bool) -> Option<Self> {
+        (is_of_kubelet || capacity / 2 > volume).then_some(Self { capacity })
+    }
+
+    /// How many bytes should stay free.
+    pub(crate) fn free_min(self) -> u64 {
+        self.capacity / 100 * SHARED_FREE
+    }
 }
 
 impl Maintenance {
@@ -38,6 +66,7 @@ impl Maintenance {
     /// id.
     pub(crate) async fn limit_storage(&self, tasks: &Tasks) {
         if self.config.storage_limit.is_none() && self.own.installation.is_none() {
+            self.own.storage_size.lock().is_known = true;
             return;
         }
         let maintenance = self.clone();
@@ -70,7 +99,24 @@ impl Maintenance {
             *measured = Some(Instant::now());
         }
         self.blobs.disk().set_limit(limit);
-        *self.own.storage_size.lock() = StorageSize { volume, limit };
+        let maintenance = self.clone();
+        let shared_disk = blocking(move || maintenance.shared_disk(volume)).await?;
+        self.blobs.disk().set_passing_floor(shared_disk.map_or(0, SharedDisk::free_min));
+        let is_known = asked.is_ok() || self.storage_size().is_known;
+        *self.own.storage_size.lock() = StorageSize { volume, limit, shared_disk, is_known };
         asked.map(drop)
     }
+
+    /// Does blocking I/O. If the disk does not tell its size, the task that holds its reserve fails.
+    fn shared_disk(&self, volume: Option<u64>) -> Option<SharedDisk> {
+        self.own.installation.as_ref()?;
+        let capacity = self.blobs.disk().capacity_bytes().ok()?;
+        SharedDisk::of(volume.unwrap_or(capacity), capacity, is_on_disk_of_kubelet(&self.config.data_dir))
+    }
+}
+
+/// In a pod, `/etc/hosts` is a file in the kubelet's directory, whose disk the kubelet watches.
+fn is_on_disk_of_kubelet(dir: &Path) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    device(dir).is_some_and(|own| Some(own) == device(Path::new("/etc/hosts")))
 }

@@ -18,10 +18,11 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
 const ASKED_AT_ONCE: usize = 32;
 
 impl Maintenance {
-    /// Removes copies that belong on other nodes and have arrived there. A failure with one copy does not stop the
-    /// others.
+    /// Removes copies that belong on other nodes and have arrived there, and passing copies that must give way. A
+    /// failure with one copy does not stop the others.
     pub(super) async fn remove_surplus(self) -> Result<(), StorageError> {
-        let mut result = Ok(());
+        let blobs = self.blobs.clone();
+        let mut result = blocking(move || blobs.trim_passing_copies()).await?;
         for batch in self.blobs.local_blobs().surplus().chunks(ASKED_AT_ONCE) {
             for (digest, removed) in join_all(batch.iter().map(|digest| self.remove_copy(*digest))).await {
                 match removed {

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::blobs::{BodyError, CopyError};
 use crate::node::Node;
-use crate::peers::client::{OFFSET_HEADER, PROMISED_HEADER, Seal};
+use crate::peers::client::{CHECKSUMS_HEADER, Checks, OFFSET_HEADER, PROMISED_HEADER, Seal};
 use crate::process::blocking::blocking;
 use crate::process::problems::disk_errors;
 
@@ -21,6 +21,19 @@ pub(super) struct GetQuery {
     /// Whether to send only bytes that have been verified against their checksums.
     #[serde(default)]
     checked: bool,
+    /// Whether to send the checksums, too.
+    #[serde(default)]
+    checksums: bool,
+}
+
+impl GetQuery {
+    fn checks(&self) -> Checks {
+        match (self.checked, self.checksums) {
+            (_, true) => Checks::ByBoth,
+            (true, false) => Checks::ByHolder,
+            (false, false) => Checks::IfPossible,
+        }
+    }
 }
 
 pub(super) async fn get_blob(
@@ -41,13 +54,17 @@ pub(super) async fn get_blob(
     };
     let Some(range) = range else { return HttpResponse::RangeNotSatisfiable().finish() };
     let length = range.end - range.start;
-    match node.blobs.read_local(&digest, range.clone(), query.checked).await {
-        Ok(Some(stream)) => HttpResponse::PartialContent()
-            .insert_header((CONTENT_RANGE, format!("bytes {}-{}/{size}", range.start, range.end.saturating_sub(1))))
-            .body(body::SizedStream::new(length, stream)),
-        Ok(None) => HttpResponse::NotFound().finish(),
-        Err(error) => disk_failed(&error),
+    let local = match node.blobs.read_local(&digest, range.clone(), query.checks()).await {
+        Ok(Some(local)) => local,
+        Ok(None) => return HttpResponse::NotFound().finish(),
+        Err(error) => return disk_failed(&error),
+    };
+    let mut response = HttpResponse::PartialContent();
+    response.insert_header((CONTENT_RANGE, format!("bytes {}-{}/{size}", range.start, range.end.saturating_sub(1))));
+    if let Some(checksums) = local.checksums {
+        response.insert_header((CHECKSUMS_HEADER, checksums.to_hex()));
     }
+    response.body(body::SizedStream::new(length, local.bytes))
 }
 
 #[derive(Deserialize)]

@@ -24,6 +24,7 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         |node: Data<Node>, request, path, body| oci::uploads::forwarded(node.uploads.clone(), request, path, body);
     let upstream_manifest = |node: Data<Node>, path, query| cache::serve::manifest(node.fetcher.clone(), path, query);
     let upstream_blob = |node: Data<Node>, path, query| cache::serve::blob(node.fetcher.clone(), path, query);
+    let relayed_blob = |node: Data<Node>, path, query| cache::serve::relayed_blob(node.fetcher.clone(), path, query);
     let upstream_tags = |node: Data<Node>, query| cache::serve::list(node.fetcher.clone(), None, query);
     let upstream_referrers = |node: Data<Node>, subject: Path<Digest>, query| {
         cache::serve::list(node.fetcher.clone(), Some(*subject), query)
@@ -46,10 +47,13 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         // Images of other registries, which one node fetches for all.
         .route("/peer/v1/upstream/manifests/{reference}", get().to(upstream_manifest))
         .route("/peer/v1/upstream/blobs/{digest}", get().to(upstream_blob))
+        .route("/peer/v1/upstream/relayed-blobs/{digest}", get().to(relayed_blob))
         .route("/peer/v1/upstream/tags", get().to(upstream_tags))
         .route("/peer/v1/upstream/referrers/{digest}", get().to(upstream_referrers))
         // Whether this node is about to stop, so that others must not count on it.
         .route("/peer/v1/leaving", get().to(is_leaving))
+        // The zone that this node should have, and its room for the blobs that zones would move to it.
+        .route("/peer/v1/zone", get().to(zone))
         // This node's part of what an operator asks of the whole cluster.
         .route("/peer/v1/scrub", get().to(scrub))
         .route("/peer/v1/scrub", post().to(start_scrub))
@@ -70,6 +74,10 @@ async fn has_session(node: Data<Node>, upload: Path<Uuid>) -> impl Responder {
 
 async fn is_leaving(node: Data<Node>) -> impl Responder {
     Json(node.departure.is_announced())
+}
+
+async fn zone(node: Data<Node>) -> Result<impl Responder, HttpError> {
+    Ok(Json(cluster::zones::report(&node).await?))
 }
 
 async fn scrub(node: Data<Node>) -> impl Responder {

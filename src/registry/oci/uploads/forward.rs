@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use super::super::DOCKER_CONTENT_DIGEST;
 use super::DOCKER_UPLOAD_UUID;
-use crate::blobs::{BodyError, Pieces};
+use crate::blobs::{BodyError, Meter, Pieces, Traffic};
 use crate::http::FLOTILLA_REVISION;
 use crate::http::error::{Code, HttpError};
 use crate::http::guard::FLOTILLA_ACTOR;
@@ -109,9 +109,10 @@ async fn exchange(
     let body = reqwest::Body::wrap_stream(ReceiverStream::new(queued));
     let sent = uploads.blobs().peers().forward_upload(owner, method, target, headers, Some(body));
     let mut sent = std::pin::pin!(sent);
+    let meter = uploads.blobs().meter(owner, Traffic::Push);
     tokio::select! {
         response = &mut sent => Ok(response),
-        pumped = pump(uploads.blobs().pieces(payload.into_inner()), pieces) => match pumped {
+        pumped = pump(uploads.blobs().pieces(payload.into_inner()), pieces, meter) => match pumped {
             Ok(()) => Ok(sent.await),
             Err(error) => Err(super::http_error(UploadError::Body(error), None)),
         },
@@ -120,7 +121,11 @@ async fn exchange(
 
 /// Passes the client's body on. If the body breaks off, the forwarded request fails too, and the owner discards the
 /// bytes that have arrived.
-async fn pump<S, E>(mut body: Pieces<S>, pieces: mpsc::Sender<std::io::Result<Bytes>>) -> Result<(), BodyError>
+async fn pump<S, E>(
+    mut body: Pieces<S>,
+    pieces: mpsc::Sender<std::io::Result<Bytes>>,
+    meter: Meter,
+) -> Result<(), BodyError>
 where
     S: futures::Stream<Item = Result<Bytes, E>> + Unpin,
 {
@@ -132,6 +137,7 @@ where
                 return Err(error);
             }
         };
+        meter.count(&piece);
         if pieces.send(Ok(piece)).await.is_err() {
             break;
         }
