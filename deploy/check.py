@@ -38,6 +38,9 @@ def check_node_setup(pod):
     """It can write to the machines, so it must know no secret, and never gets the token of the nodes."""
     assert pod["automountServiceAccountToken"] is False or pod["serviceAccountName"].endswith("-node-setup")
     assert not any("secret" in volume for volume in pod["volumes"])
+    variables = [variable["name"] for variable in pod["containers"][0]["env"]]
+    if "FLOTILLA_BEFORE" in variables:
+        assert variables.index("NODE_IP") < variables.index("FLOTILLA_BEFORE"), "only earlier variables are expanded"
 
 
 def rules(webhooks):

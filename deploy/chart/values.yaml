@@ -19,6 +19,10 @@ nameOverride: ""
 # three: see docs/install/operate.md
 replicas: 3
 
+# Machines and clients in the cluster use the nodes in their own zone first, because clouds charge for traffic between zones. Turn
+# this off if most machines are in one zone: they would leave the other nodes idle. See docs/rollouts.md
+preferOwnZone: true
+
 # Names and addresses that clients outside the cluster use, such as registry.example.com. The nodes' certificate is valid
 # for them, and Ingress, HTTPRoute and Certificate use them
 hosts: []
@@ -60,6 +64,7 @@ service:
   loadBalancerClass: ""
   loadBalancerSourceRanges: []
   sessionAffinity: ""
+  # Default with preferOwnZone: PreferSameZone, or its former name PreferClose before Kubernetes 1.35
   trafficDistribution: ""
   # PreferDualStack gives it an address of each family that the cluster has. Default: one, of the cluster's first family
   ipFamilyPolicy: ""
@@ -84,6 +89,9 @@ nodeSetup:
   namespace: ""
   # Other names of the registry in images, with the port if there is one, such as registry.example.com:5000
   registries: []
+  # Peer-to-peer caches that machines ask first, for content but never for tags, as in ["http://$(NODE_IP):30020"] for Spegel.
+  # $(NODE_IP) is the address of the machine. They check neither permissions nor blocks: see docs/rollouts.md
+  before: []
   # Whether machines ask a mirrored registry, such as docker.io, if Flotilla refuses an image or does not answer
   fallback: true
   # Install the kubelet's credential provider, so that pods log in with their ServiceAccounts and need no pull secret. The
@@ -108,7 +116,8 @@ podsMayPull: false
 rbac:
   # Without it, the chart creates no role and no binding
   create: true
-  # List the pods, workloads and machines of the whole cluster, to keep and to check the images that run
+  # List the pods, workloads and machines of the whole cluster, to keep and to check the images that run, and to learn the
+  # zones of the nodes
   listWorkloads: true
   # Ask whether roles give a ServiceAccount access to a repository
   reviewAccess: true

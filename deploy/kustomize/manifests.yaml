@@ -91,7 +91,7 @@ rules:
   - apiGroups: [batch]
     resources: [jobs, cronjobs]
     verbs: [list]
-  # `flotilla running` checks the platforms of the machines.
+  # `flotilla running` checks the platforms of the machines, and each node reads the zone of its own.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list]
@@ -314,6 +314,7 @@ metadata:
     app.kubernetes.io/part-of: flotilla
     app.kubernetes.io/version: 0.16.0
 spec:
+  trafficDistribution: PreferClose
   selector:
     app.kubernetes.io/name: flotilla
   ports:

@@ -6,6 +6,7 @@ use kube::Api;
 use kube::api::GetParams;
 use tokio::time::timeout;
 
+use super::zones::ZONE_LABEL;
 use super::{ANSWER_TIMEOUT, client};
 
 /// The annotations in which k3s and RKE2 record their command line. They hide it from other processes.
@@ -20,6 +21,8 @@ pub(crate) struct KubeletReport {
     pub(crate) container_runtime: String,
     /// The arguments of k3s or RKE2, as JSON.
     pub(crate) arguments: Option<String>,
+    /// The zone of the machine; empty if it has none.
+    pub(crate) zone: String,
 }
 
 /// Reads the Node with this name, as the ServiceAccount of this pod.
@@ -38,5 +41,6 @@ pub(crate) async fn kubelet_report(name: &str) -> anyhow::Result<KubeletReport> 
         version: info.kubelet_version,
         container_runtime: info.container_runtime_version,
         arguments: ARGUMENTS.into_iter().find_map(|name| annotations.remove(name)),
+        zone: node.metadata.labels.unwrap_or_default().remove(ZONE_LABEL).unwrap_or_default(),
     })
 }

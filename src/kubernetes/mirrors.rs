@@ -1,4 +1,5 @@
-//! What `flotilla node-setup` needs to know about its installation: the Service of each node, and the certificate authority.
+//! What `flotilla node-setup` needs to know about its installation: the Service and the zone of each node, and the
+//! certificate authority.
 //!
 //! These objects are watched. That is immediate, unlike DNS and volumes. And the API server only authorizes a watch when it
 //! begins, so it still reports that a Service was deleted while `helm uninstall` deletes the ServiceAccount and its roles.
@@ -19,6 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::ANSWER_TIMEOUT;
 use super::installation::AUTHORITY_KEY;
+use super::zones::ZONE_ANNOTATION;
 use crate::process::backoff::Backoff;
 
 /// After this time, the API server ends a watch, and the object is read again.
@@ -40,13 +42,48 @@ pub(crate) enum Seen {
     Present(String),
 }
 
+/// An object, `None` if it does not exist, or why the API server has not answered.
+type Answer<K> = Result<Option<K>, String>;
+
+impl Seen {
+    fn update<K>(&mut self, answer: Answer<K>, field: impl FnOnce(K) -> Option<String>) {
+        match answer {
+            Ok(Some(object)) => *self = Self::Present(field(object).unwrap_or_default()),
+            Ok(None) => *self = Self::Absent,
+            Err(reason) if *self == Self::Pending => *self = Self::Unknown(reason),
+            Err(_) => {}
+        }
+    }
+}
+
 /// The objects of an installation.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct MirrorObjects {
     /// The IP address of each Service, by its name.
     pub(crate) services: BTreeMap<String, Seen>,
     /// The certificate authority, in PEM format.
     pub(crate) authority: Seen,
+    /// The zones that nodes have published, by the names of their Services. They are in the ConfigMap of the authority.
+    pub(crate) zones: BTreeMap<String, String>,
+}
+
+impl MirrorObjects {
+    fn update_service(&mut self, name: &str, answer: Answer<Service>) {
+        self.services.entry(name.to_owned()).or_default().update(answer, |service| service.spec?.cluster_ip);
+    }
+
+    fn update_map(&mut self, release: &str, answer: Answer<ConfigMap>) {
+        if let Ok(map) = &answer {
+            self.zones.clear();
+            let annotations = map.as_ref().and_then(|map| map.metadata.annotations.as_ref());
+            for (key, zone) in annotations.into_iter().flatten() {
+                if let Some(ordinal) = key.strip_prefix(ZONE_ANNOTATION) {
+                    self.zones.insert(format!("{release}-{ordinal}"), zone.clone());
+                }
+            }
+        }
+        self.authority.update(answer, |map| map.data?.remove(AUTHORITY_KEY));
+    }
 }
 
 /// Follows the objects of an installation, as the ServiceAccount of this pod.
@@ -74,21 +111,20 @@ impl MirrorWatch {
         let own = found.into_iter().filter(|(_, namespace)| namespace == client.default_namespace());
         let names: Vec<String> = own.map(|(service, _)| service).collect();
         let services = names.iter().map(|name| (name.clone(), Seen::Pending)).collect();
-        let (sender, mut objects) = watch::channel(MirrorObjects { services, authority: Seen::Pending });
+        let (sender, mut objects) = watch::channel(MirrorObjects { services, ..MirrorObjects::default() });
         for name in names {
             tokio::spawn(follow(
                 Api::<Service>::default_namespaced(client.clone()),
-                name,
-                |service| service.spec?.cluster_ip,
-                |objects, name| objects.services.entry(name.to_owned()).or_default(),
+                name.clone(),
+                move |objects, answer| objects.update_service(&name, answer),
                 sender.clone(),
             ));
         }
+        let release = release.to_owned();
         tokio::spawn(follow(
             Api::<ConfigMap>::default_namespaced(client.clone()),
             format!("{release}-cluster"),
-            |map| map.data?.remove(AUTHORITY_KEY),
-            |objects, _| &mut objects.authority,
+            move |objects, answer| objects.update_map(&release, answer),
             sender,
         ));
         let is_answered = |objects: &MirrorObjects| {
@@ -130,33 +166,27 @@ impl MirrorWatch {
     }
 }
 
-/// Keeps the `field` of one object up to date in its `place`.
+/// Calls `update` with each answer about one object, and wakes the receiver if that changes anything.
 async fn follow<K: Clone + Debug + DeserializeOwned>(
     api: Api<K>,
     name: String,
-    field: fn(K) -> Option<String>,
-    place: for<'a> fn(&'a mut MirrorObjects, &str) -> &'a mut Seen,
+    update: impl Fn(&mut MirrorObjects, Answer<K>),
     sender: watch::Sender<MirrorObjects>,
 ) {
-    let report = |now: Seen| {
+    let report = |answer: Answer<K>| {
         sender.send_if_modified(|objects| {
-            let known = place(objects, &name);
-            let is_news = *known != now && (*known == Seen::Pending || !matches!(now, Seen::Unknown(_)));
-            if is_news {
-                *known = now;
-            }
-            is_news
+            let before = objects.clone();
+            update(objects, answer);
+            *objects != before
         });
     };
-    let found = |object: Option<K>| {
-        report(object.map_or(Seen::Absent, |object| Seen::Present(field(object).unwrap_or_default())));
-    };
+    let found = |object: Option<K>| report(Ok(object));
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     while !sender.is_closed() {
         let began = Instant::now();
         match read_and_watch(&api, &name, &found).await {
             Ok(()) => backoff.reset(),
-            Err(error) => report(Seen::Unknown(format!("{error:#}"))),
+            Err(error) => report(Err(format!("{error:#}"))),
         }
         sleep_until(began + backoff.advance()).await;
     }
@@ -185,4 +215,33 @@ async fn read_and_watch<K: Clone + Debug + DeserializeOwned>(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn annotated(annotations: &[(&str, &str)]) -> Answer<ConfigMap> {
+        let mut map = ConfigMap::default();
+        let annotations = annotations.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
+        map.metadata.annotations = Some(annotations.collect());
+        Ok(Some(map))
+    }
+
+    #[test]
+    fn zones_follow_the_config_map_and_outlast_a_failure() {
+        let mut objects = MirrorObjects::default();
+        objects.update_map("images", Err("no answer".to_owned()));
+        assert_eq!(objects.authority, Seen::Unknown("no answer".to_owned()));
+
+        objects.update_map("images", annotated(&[("flotilla.dev/zone-10", "b"), ("example.com/zone-1", "c")]));
+        assert_eq!(objects.zones, BTreeMap::from([("images-10".to_owned(), "b".to_owned())]));
+
+        let known = objects.clone();
+        objects.update_map("images", Err("no answer".to_owned()));
+        assert_eq!(objects, known);
+
+        objects.update_map("images", annotated(&[]));
+        assert!(objects.zones.is_empty());
+    }
 }

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -16,11 +17,13 @@ use chaos_tests::image::{Image, random_bytes, sha256};
 use chaos_tests::process::{self, Signal};
 use chaos_tests::wait::until_ok;
 use chaos_tests::{namespaces, tools};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 use tokio::net::TcpStream;
 
 use crate::fixture::{RUNTIME, SOON, flotilla};
+use crate::stand_in::{Proxy, status};
 
 const REGISTRY: &str = "flotilla.flotilla.svc:5000";
 
@@ -78,6 +81,85 @@ fn without_the_fallback_containerd_only_gets_what_the_mirror_serves() -> Result<
         }
         Ok(())
     })
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_cache_in_front_is_asked_for_content_but_not_for_tags_and_may_fail() -> Result<()> {
+    let programs = tools::find(["containerd", "ctr"])?;
+    namespaces::require()?;
+    let folder = tempfile::tempdir()?;
+    // Bound, so that nothing else listens there.
+    let closed = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    closed.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())?;
+    let stopped = format!("http://{}", closed.local_addr()?.as_socket().context("an address")?);
+    RUNTIME.block_on(async {
+        let cluster = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
+        cluster.client().push("team/app", "small", &image(&[100])?, Way::Put).await?;
+        let node = cluster.node(0).url.as_str();
+        let cache = Proxy::start(node)?;
+        let hosts = folder.path().join("etc/containerd/certs.d");
+        let containerd = Containerd::start(programs, folder.path(), &hosts).await?;
+        let root = format!("--root={}", folder.path().display());
+        let pull_behind = async |cache: &str| {
+            let arguments = ["node-setup", &root, "--registry", REGISTRY, "--mirror", node, "--before", cache];
+            let (done, said) = flotilla(&arguments).await?;
+            ensure!(done, "{said}");
+            containerd.pull(SMALL).await.with_context(|| format!("behind {cache}"))
+        };
+        let is_for_blob = |path: &String| path.contains("/blobs/");
+
+        // The second form of 127.0.0.1 changes the form of the whole file.
+        for url in [cache.url.clone(), cache.url.replace("127.0.0.1", "[::ffff:127.0.0.1]")] {
+            let of_cache = record_paths(&cache, None);
+            pull_behind(&url).await?;
+            let of_cache = of_cache.lock().clone();
+            ensure!(of_cache.iter().any(is_for_blob), "{of_cache:?}");
+            ensure!(of_cache.iter().all(|path| path.contains("/sha256:")), "{of_cache:?}");
+        }
+
+        for refusal in [404, 500] {
+            let of_cache = record_paths(&cache, Some(refusal));
+            pull_behind(&cache.url).await?;
+            ensure!(of_cache.lock().iter().any(is_for_blob), "the cache that answers {refusal} was not asked");
+        }
+        pull_behind(&stopped).await?;
+        Ok(())
+    })
+}
+
+/// Records the paths of the requests to a proxy from now on. With a `refusal`, it answers all of them with this status.
+fn record_paths(proxy: &Proxy, refusal: Option<u16>) -> Arc<Mutex<Vec<String>>> {
+    let paths = Arc::new(Mutex::new(Vec::new()));
+    let recorded = Arc::clone(&paths);
+    proxy.now(move |request| {
+        recorded.lock().push(request.path().to_owned());
+        refusal.and_then(status)
+    });
+    paths
+}
+
+#[test]
+fn a_cache_in_the_default_file_is_reported_until_it_is_named() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let cache = "http://127.0.0.1:30020";
+    fs::create_dir_all(root.path().join("certs/_default"))?;
+    fs::write(root.path().join("certs/_default/hosts.toml"), format!("[host.'{cache}']\ncapabilities = ['pull']\n"))?;
+    let set_up = |more: &[&str]| {
+        let root = format!("--root={}", root.path().display());
+        let mirror = "--mirror=http://127.0.0.1:5000";
+        let arguments =
+            ["node-setup", &root, "--hosts-dir=/certs", "--registry=a.example", "--registry=b.example", mirror];
+        let (done, said) = RUNTIME.block_on(flotilla(&[&arguments, more].concat()))?;
+        ensure!(done, "{said}");
+        Ok(said)
+    };
+    let said = set_up(&[])?;
+    ensure!(said.matches("/certs/_default/hosts.toml").count() == 1 && said.contains(cache), "{said}");
+    let said = set_up(&["--before", cache])?;
+    ensure!(!said.contains("_default"), "{said}");
+    ensure!(fs::read_to_string(root.path().join("certs/b.example/hosts.toml"))?.contains(cache));
+    Ok(())
 }
 
 #[test]

@@ -22,6 +22,11 @@
 {{- if and (not (kindIs "invalid" .Values.documents)) (include "flotilla.grants" (list . "create")) (not $is_older) }}true{{ end -}}
 {{- end }}
 
+{{/* Not empty if machines and clients use the nodes in their own zone first. Reused values of an older release lack the value. */}}
+{{- define "flotilla.prefersOwnZone" -}}
+{{- if ne (toString .Values.preferOwnZone) "false" }}true{{ end -}}
+{{- end }}
+
 {{/* The port of the Service for clients. */}}
 {{- define "flotilla.port" -}}
 {{- .Values.service.port | default 5000 | int -}}

@@ -89,6 +89,19 @@ spec:
               value: {{ $name }}
             - name: FLOTILLA_STATUS_FILE
               value: /run/flotilla/status
+            {{- if not (include "flotilla.prefersOwnZone" .) }}
+            - name: FLOTILLA_ANY_ZONE
+              value: "true"
+            {{- end }}
+            {{- with $values.before }}
+            - name: NODE_IP
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.hostIP
+            # An IPv6 address needs the brackets, and node-setup removes them from an IPv4 address.
+            - name: FLOTILLA_BEFORE
+              value: {{ join "," . | replace "$(NODE_IP)" "[$(NODE_IP)]" | quote }}
+            {{- end }}
           {{- if $has_probe }}
           # Ready means that containerd pulls from the nodes. The command waits for that, and otherwise prints the reason.
           readinessProbe:
@@ -171,7 +184,7 @@ rules:
     resources: [namespaces]
     resourceNames: [{{ quote .Release.Namespace }}]
     verbs: [get]
-  # The certificate authority.
+  # The certificate authority, and the zones of the nodes.
   - apiGroups: [""]
     resources: [configmaps]
     resourceNames: [{{ $name }}-cluster]

@@ -144,7 +144,7 @@ rules:
   - apiGroups: [batch]
     resources: [jobs, cronjobs]
     verbs: [list]
-  # `flotilla running` checks the platforms of the machines.
+  # `flotilla running` checks the platforms of the machines, and each node reads the zone of its own.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list]

@@ -6,7 +6,7 @@
 {{- $roles = append $roles (dict "suffix" "tokens" "group" "system:nodes" "rule" $rule) -}}
 {{- end -}}
 {{- if include "flotilla.nodeSetup" . -}}
-{{- /* node-setup reads the versions of its machine's kubelet and containerd. A role cannot be limited to a pod's own Node. */ -}}
+{{- /* node-setup reads its machine's zone, and the versions of its kubelet and containerd. A role cannot be limited to a pod's own Node. */ -}}
 {{- $rule := dict "apiGroups" (list "") "resources" (list "nodes") "verbs" (list "get") -}}
 {{- $account := printf "%s-node-setup" (include "flotilla.name" .) -}}
 {{- $roles = append $roles (dict "suffix" "node-setup" "account" $account "rule" $rule) -}}

@@ -22,6 +22,10 @@ spec:
   {{- dict $field . | toYaml | nindent 2 }}
   {{- end }}
   {{- end }}
+  {{- if and (include "flotilla.prefersOwnZone" .) (not .Values.service.trafficDistribution) }}
+  {{- /* Both mean the same. Before 1.35, the first depends on a feature gate; from then on, the second is deprecated. */}}
+  trafficDistribution: {{ semverCompare ">=1.35.0-0" .Capabilities.KubeVersion.Version | ternary "PreferSameZone" "PreferClose" }}
+  {{- end }}
   {{- with .Values.service.ipFamilyPolicy }}
   ipFamilyPolicy: {{ . }}
   {{- end }}

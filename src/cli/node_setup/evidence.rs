@@ -50,6 +50,8 @@ pub(super) struct Evidence {
     /// Remembered, so that the files of a kubelet that no longer starts are still found.
     process: Option<KubeletProcess>,
     answers: Option<VersionAnswers>,
+    /// Remembered while the API server does not answer.
+    zone: Option<String>,
 }
 
 /// What the kubelet's program and the API server last said.
@@ -71,7 +73,7 @@ impl Evidence {
         let expects_process = is_watching && stated.is_none();
         let runtime = runtime.clone();
         let root = root.to_owned();
-        Self { runtime, root, node_name, stated, expects_process, process: None, answers: None }
+        Self { runtime, root, node_name, stated, expects_process, process: None, answers: None, zone: None }
     }
 
     /// Looks at the machine again. Returns its kubelet, and whether that starts with the entry.
@@ -100,10 +102,21 @@ impl Evidence {
         Some(&self.report()?.as_ref().ok()?.container_runtime)
     }
 
+    /// The zone that the machine's Node last named; empty if it has none. `None` if the Node has never been read.
+    pub(super) fn zone(&mut self) -> Option<&str> {
+        self.node_name.as_ref()?;
+        self.refresh();
+        self.zone.as_deref()
+    }
+
     fn refresh(&mut self) {
         self.find_process();
         if self.answers.as_ref().is_none_or(|answers| answers.until <= Instant::now()) {
-            self.answers = Some(self.ask());
+            let answers = self.ask();
+            if let Some(Ok(report)) = &answers.report {
+                self.zone = Some(report.zone.clone());
+            }
+            self.answers = Some(answers);
         }
     }
 

@@ -1,6 +1,7 @@
 //! `flotilla node-setup`: tells the containerd of a machine where it can pull the images of this registry, and its
 //! kubelet how to log in.
 
+mod caches;
 mod containerd;
 mod effect;
 mod evidence;
@@ -10,6 +11,7 @@ mod kubelet;
 mod machine;
 mod mounts;
 mod nodes;
+mod order;
 mod process;
 mod provider;
 mod settings;
@@ -18,7 +20,6 @@ mod version;
 mod watch;
 
 use std::fmt::Write as _;
-use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -27,7 +28,7 @@ use reqwest::Url;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::output::{complain_of, say, say_lines};
+use super::output::{complain_of, counted, say, say_lines};
 use crate::kubernetes::mirrors::MirrorObjects;
 use crate::values::{registry_host, text, url};
 use containerd::Containerd;
@@ -36,6 +37,7 @@ use evidence::Evidence;
 use files::Setup;
 use installer::Installer;
 use machine::locate;
+use order::{Mirror, Preference};
 use version::KubeletVersion;
 
 /// Configure containerd and the kubelet on this machine to pull images from the registry.
@@ -55,6 +57,15 @@ pub(super) struct NodeSetup {
     #[arg(long = "mirror", value_name = "URL", required_unless_present_any = ["remove", "check"], value_parser = url::server)]
     mirrors: Vec<Url>,
 
+    /// URL of a peer-to-peer cache, such as Spegel, that containerd asks before the nodes: for content, but never for tags.
+    /// The cache does not check permissions or blocks, and gets the login of a pull if it asks for one. May be repeated
+    #[arg(long, value_name = "URL,…", env = "FLOTILLA_BEFORE", value_delimiter = ',', value_parser = caches::parse)]
+    before: Vec<Url>,
+
+    /// In a pod: spread the machines over all nodes, instead of trying the nodes in the machine's own zone first
+    #[arg(long, env = "FLOTILLA_ANY_ZONE")]
+    any_zone: bool,
+
     /// The CA certificate of the nodes, as `flotilla ca` prints it; default: the system's authorities
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
@@ -73,12 +84,12 @@ pub(super) struct NodeSetup {
     #[arg(long, value_name = "VERSION", requires = "credentials_for")]
     kubelet_version: Option<KubeletVersion>,
 
-    /// In a pod: name of this machine's Node, from which the versions of the kubelet and containerd are read
+    /// In a pod: name of this machine's Node, from which its zone and the versions of the kubelet and containerd are read
     #[arg(long, value_name = "NAME", env = "FLOTILLA_MACHINE")]
     machine: Option<String>,
 
-    /// In a pod with --watch: name of the chart's StatefulSet. The Services of the nodes and the CA certificate are then read
-    /// from the API server. If these Services are deleted when the command is stopped, it deletes its files
+    /// In a pod with --watch: name of the chart's StatefulSet. The Services and zones of the nodes and the CA certificate are
+    /// then read from the API server. If these Services are deleted when the command is stopped, it deletes its files
     #[arg(long, value_name = "NAME", env = "FLOTILLA_KUBERNETES_RELEASE")]
     kubernetes_release: Option<String>,
 
@@ -158,21 +169,29 @@ impl NodeSetup {
         effect: &mut Effect,
         installer: &mut Installer<'_>,
     ) -> anyhow::Result<String> {
-        let mirrors = self.mirrors.iter().map(|mirror| nodes::reachable(runtime, mirror, objects));
-        let mut mirrors = mirrors.collect::<anyhow::Result<Vec<_>>>()?;
+        let mut mirrors = Vec::new();
+        for mirror in &self.mirrors {
+            mirrors
+                .push(Mirror { url: nodes::reachable(runtime, mirror, objects)?, zone: nodes::zone(mirror, objects) });
+        }
         let ca = self.ca.as_deref().map(|file| nodes::authority(file, objects)).transpose()?;
-        // Otherwise, all machines would pull from the first node.
-        let machine = fs::read(self.root.join("etc/machine-id")).unwrap_or_default();
-        let first = machine.into_iter().map(usize::from).sum::<usize>() % mirrors.len();
-        mirrors.rotate_left(first);
-
         let containerd = Containerd::find(&self.root, self.hosts_dir.as_deref())?;
+
         let mut said = String::new();
+        let preference =
+            if self.any_zone { Preference::Any } else { Preference::of(installer.evidence.zone(), objects) };
+        if let Preference::Zone(zone) = &preference {
+            let near = mirrors.iter().filter(|mirror| mirror.zone == *zone).count();
+            writeln!(said, "this machine is in the zone {zone}, which has {}", counted(near, "node"))?;
+        }
+        let mirrors = self.in_order(mirrors, &preference, &containerd);
+        let before = caches::urls(&self.before, &mirrors)?;
         let mut failures = Vec::new();
         for registry in &self.registries {
             let setup = Setup {
                 owner: self.owner(),
                 registry,
+                before: &before,
                 mirrors: &mirrors,
                 ca: ca.as_deref(),
                 falls_back: !self.no_fallback,
@@ -185,12 +204,32 @@ impl NodeSetup {
             }
             writeln!(said, "{registry}: containerd pulls from {}", mirrors.join(", "))?;
         }
+        if !before.is_empty() {
+            writeln!(said, "containerd first asks {} for content, but never for tags", before.join(", "))?;
+        }
+        let listed = [before, mirrors].concat();
+        for directory in &containerd.directories {
+            if let Some(note) = caches::note_on_default(&self.root, directory, &listed) {
+                writeln!(said, "{note}")?;
+            }
+        }
         if self.watch {
             self.remove(|registry| !self.registries.contains(registry))?;
         }
         ensure!(failures.is_empty(), "{}", failures.join("; "));
         said.extend(effect.judge(&self.root, &containerd, installer.evidence.container_runtime())?);
         Ok(said.trim_end().to_owned())
+    }
+
+    /// The URLs of the nodes, in the order in which this machine tries them.
+    fn in_order(&self, mirrors: Vec<Mirror>, preference: &Preference, containerd: &Containerd) -> Vec<String> {
+        let urls = order::urls(mirrors, preference, order::turn(&self.root, self.machine.as_deref()));
+        if *preference != Preference::Unknown {
+            return urls;
+        }
+        let written =
+            |directory: &PathBuf| files::written_order(&locate(&self.root, directory).join(self.owner()), &urls);
+        containerd.directories.iter().find_map(written).unwrap_or(urls)
     }
 
     fn owner(&self) -> &str {

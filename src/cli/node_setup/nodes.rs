@@ -1,4 +1,4 @@
-//! How containerd reaches the nodes: their addresses, and the authority that it must trust.
+//! How containerd reaches the nodes: their addresses and zones, and the authority that it must trust.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -19,10 +19,9 @@ const RESOLVE_WITHIN: Duration = Duration::from_secs(5);
 /// The URL by which containerd reaches a node. Machines cannot resolve the names of Services, but can use their
 /// addresses. DNS is only asked if the API server has not answered, because it remembers names that did not exist.
 pub(super) fn reachable(runtime: &Handle, mirror: &Url, objects: &MirrorObjects) -> anyhow::Result<String> {
-    let Some(host) = mirror.host_str().filter(|host| host.ends_with(".svc")) else {
+    let Some((host, name)) = mirror.host_str().zip(service(mirror)) else {
         return Ok(mirror.origin().ascii_serialization());
     };
-    let name = host.split('.').next().unwrap_or(host);
     let port = mirror.port_or_known_default().unwrap_or_default();
     let address = match objects.services.get(name) {
         Some(Seen::Present(address)) => {
@@ -38,6 +37,16 @@ pub(super) fn reachable(runtime: &Handle, mirror: &Url, objects: &MirrorObjects)
         }
     };
     Ok(format!("{}://{address}", mirror.scheme()))
+}
+
+/// The zone of a node; empty if it has published none.
+pub(super) fn zone(mirror: &Url, objects: &MirrorObjects) -> String {
+    service(mirror).and_then(|name| objects.zones.get(name)).cloned().unwrap_or_default()
+}
+
+/// The name of the Service in a URL, if its host is one.
+fn service(mirror: &Url) -> Option<&str> {
+    mirror.host_str()?.strip_suffix(".svc")?.split('.').next()
 }
 
 /// The certificate authority in PEM format. The file is only read if the API server has not answered, because the kubelet
