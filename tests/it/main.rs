@@ -74,6 +74,7 @@ mod releases;
 mod reporters;
 mod restarts;
 mod retention;
+mod rollouts;
 mod running;
 mod scrub;
 mod second_site;

@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use crate::image::{Image, OCI_MANIFEST, descriptor, sha256};
+use crate::image::{Image, OCI_MANIFEST, descriptor, random_bytes, sha256};
 use crate::namespaces::run;
 
 const NAME: &str = "org.opencontainers.image.ref.name";
@@ -19,9 +19,20 @@ const NAME: &str = "org.opencontainers.image.ref.name";
 /// # Errors
 /// This machine has no `sleep`.
 pub fn sleeper(note: &str) -> anyhow::Result<Image> {
+    sleeper_with(note, &[])
+}
+
+/// A [`sleeper`] whose layer also has this many random bytes, so that no machine has it yet.
+pub fn padded_sleeper(padding_bytes: usize) -> anyhow::Result<Image> {
+    let folder = tempfile::tempdir()?;
+    fs::write(folder.path().join("padding"), random_bytes(&mut rand::rng(), padding_bytes))?;
+    sleeper_with("padded", &["--directory", folder.path().to_str().context("a path")?, "padding"])
+}
+
+fn sleeper_with(note: &str, others: &[&str]) -> anyhow::Result<Image> {
     let settings =
         json!({"Cmd": ["sleep", "infinity"], "Env": ["PATH=/"], "StopSignal": "SIGKILL", "Labels": {"note": note}});
-    pack(Path::new("/bin/sleep"), "sleep", &[], settings)
+    pack(Path::new("/bin/sleep"), "sleep", others, settings)
 }
 
 /// An image with a file under this name, and with `cp`.

@@ -77,6 +77,13 @@ impl Machine {
         run(Command::new("ip").args(["link", "set", &self.name, "master", "lan"])).map(drop)
     }
 
+    /// All packets to and from the pod with this IPv4 address vanish. The machine and its other pods keep their network.
+    pub async fn cut_pod_network(&self, address: &str) -> anyhow::Result<()> {
+        let rules = ["INPUT --source", "OUTPUT --destination", "FORWARD --source", "FORWARD --destination"];
+        let commands = rules.map(|rule| format!("iptables --wait --insert {rule} {address} --jump DROP"));
+        self.run(&commands.join("\n")).await.map(drop)
+    }
+
     /// Restarts the kubelet with the flags in `/etc/default/kubelet`, and waits until it has accepted its configuration.
     pub async fn restart_kubelet(&self) -> anyhow::Result<()> {
         let id = || anyhow::Ok(fs::read_to_string(self.file("/run/kubelet.pid")?)?);

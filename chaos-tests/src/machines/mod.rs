@@ -49,6 +49,8 @@ pub struct Options {
     pub ipv6_only: bool,
     /// For how long the Node of a dead machine stays ready. Kubernetes' default is 50 seconds.
     pub node_grace: Duration,
+    /// The machines run containerd 2 from the test tools, instead of the containerd of this computer.
+    pub containerd_2: bool,
 }
 
 /// The addresses in a cluster. `@` stands for the number of a machine.
@@ -114,6 +116,11 @@ impl Machines {
             ("OWN_CGROUP", OWN_CGROUP.to_owned()),
             ("PROGRAMS", conda.display().to_string()),
         ];
+        if options.containerd_2 {
+            let [containerd, shim] = tools::find(["containerd", "containerd-shim-runc-v2"])?;
+            variables.push(("CONTAINERD", containerd.display().to_string()));
+            variables.push(("CONTAINERD_SHIM", shim.display().to_string()));
+        }
         run(Command::new(LAN).envs(variables.clone()))?;
 
         let address = addresses.control.parse()?;

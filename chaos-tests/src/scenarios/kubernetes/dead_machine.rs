@@ -19,7 +19,7 @@ const INSTALL_GOAL: Duration = Duration::from_secs(20);
 const RESTART_GOAL: Duration = Duration::from_secs(10);
 
 /// No request that is sent later than this after the death may fail, or get a forbidden pod admitted.
-const FAILURE_GOAL: Duration = Duration::from_secs(5);
+pub(super) const FAILURE_GOAL: Duration = Duration::from_secs(5);
 
 /// How long the clients run before the death, and after it. Kubernetes notices it after 50 seconds.
 const BEFORE: Duration = Duration::from_secs(3);
@@ -77,7 +77,7 @@ pub(super) async fn survives(on: &Installation, login: &Login) -> anyhow::Result
 }
 
 /// The names of the pods to which the Service sends requests.
-async fn ready_endpoints(on: &Installation) -> anyhow::Result<Vec<String>> {
+pub(super) async fn ready_endpoints(on: &Installation) -> anyhow::Result<Vec<String>> {
     let path = "/apis/discovery.k8s.io/v1/namespaces/flotilla/endpointslices";
     let list = on.get(&format!("{path}?labelSelector=kubernetes.io/service-name=flotilla")).await?;
     let slices = list["items"].as_array().into_iter().flatten();

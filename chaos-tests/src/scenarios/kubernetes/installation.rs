@@ -37,7 +37,8 @@ const READY_WITHIN: Duration = Duration::from_secs(400);
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-const PUBLIC: &str = "kind: access\nrules: [{who: [anonymous], may: pull, repositories: ['public/**']}]";
+/// Lets everybody pull the images below `public/`.
+pub(super) const PUBLIC: &str = "kind: access\nrules: [{who: [anonymous], may: pull, repositories: ['public/**']}]";
 
 /// The release `flotilla` in the namespace `flotilla`.
 pub(super) struct Installation {

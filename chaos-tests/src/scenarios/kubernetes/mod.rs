@@ -21,6 +21,7 @@ mod robots;
 mod second_site;
 mod shrinking;
 mod webhooks;
+mod zones;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -55,6 +56,8 @@ enum Scenario {
     Short,
     /// Measures the installation, restarts, and for how long clients and the webhooks suffer from a dead machine.
     DeadMachine,
+    /// Machines in three zones pull from the node in their own zone, and from another one when that node fails.
+    Zones,
     /// Upgrades from an earlier release under load, rolls back, and upgrades again.
     Upgrade,
     /// From three nodes to five, three, one and three.
@@ -108,7 +111,9 @@ pub async fn kubernetes(Choice { scenario, machines, image, from }: Choice, seed
     // The short scenario checks an order of events, which must not depend on the speed of this computer.
     let node_grace = Duration::from_secs(if scenario == Scenario::Short { 3600 } else { 50 });
     let began = Instant::now();
-    let options = Options { machines, ipv6_only: scenario == Scenario::Ipv6, node_grace };
+    // Before 2.1, containerd waits 30 seconds for a node that drops packets, whatever hosts.toml says.
+    let containerd_2 = scenario == Scenario::Zones;
+    let options = Options { machines, ipv6_only: scenario == Scenario::Ipv6, node_grace, containerd_2 };
     let cluster = Machines::start(options).await?;
     println!("start a cluster of {machines} machines ({:.1} s)", began.elapsed().as_secs_f64());
     let mut on = Installation::new(cluster, helm, seed);
@@ -121,6 +126,7 @@ async fn run(scenario: Scenario, on: &mut Installation, image: Option<PathBuf>, 
     match scenario {
         Scenario::Short => dead_machine::short(on).await,
         Scenario::DeadMachine => dead_machine::measure(on).await,
+        Scenario::Zones => zones::zones(on).await,
         Scenario::Upgrade => operations::upgrade(on, from).await,
         Scenario::Scaling => operations::scaling(on).await,
         Scenario::LostVolume => faults::lost_volume(on).await,
