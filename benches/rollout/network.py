@@ -1,0 +1,132 @@
+"""The network: one namespace for each server, with a limited outgoing link, and a bridge between them.
+
+This program and its clients use the bridge's own address, so nothing limits what they receive.
+"""
+
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+# How long a packet may wait for a link before it is dropped.
+QUEUE_MS = 50
+
+# How much a link may send at once after a pause. It exceeds the largest packet that TCP passes to a device.
+BURST_BYTES_MIN = 96 << 10
+BURST_SECONDS = 0.004
+
+# The least, the initial and the largest send buffer of a connection, in bytes. By default, a buffer can hold a whole
+# layer of this benchmark, and the kernel would go on sending it after its server was killed.
+SEND_BUFFERS = "4096 16384 262144"
+
+
+@dataclass(frozen=True)
+class Machine:
+    """A network namespace with the address 10.0.SUBNET.HOST. Each zone has a subnet of its own."""
+
+    subnet: int
+    host: int
+
+    @property
+    def name(self) -> str:
+        """The name of the namespace, and of its port on the bridge."""
+        return f"m{self.subnet}-{self.host}"
+
+    @property
+    def address(self) -> str:
+        """Its IP address."""
+        return f"10.0.{self.subnet}.{self.host}"
+
+    def command(self, *arguments: str) -> list[str]:
+        """The command line that runs a program on this machine. The program keeps the process id."""
+        return ["nsenter", f"--net=/run/netns/{self.name}", *arguments]
+
+    def sent_bytes(self) -> int:
+        """All bytes that have left this machine, which are those that its port on the bridge has received."""
+        for line in Path("/proc/net/dev").read_text().splitlines():
+            device, _, counters = line.partition(":")
+            if device.strip() == self.name:
+                return int(counters.split()[0])
+        raise RuntimeError(f"the bridge has no port {self.name}")
+
+    def count_bytes_to(self, subnets: set[int]) -> None:
+        """Starts to count the bytes that this machine sends to these subnets. A rule without a target only counts."""
+        for subnet in subnets:
+            run(*self.command("iptables", "--append", "OUTPUT", "--destination", f"10.0.{subnet}.0/24"))
+
+    def counted_bytes(self) -> int:
+        """The bytes that were sent to the subnets of `count_bytes_to`."""
+        listing = run(*self.command("iptables", "--list", "OUTPUT", "--numeric", "--verbose", "--exact"))
+        rules = listing.splitlines()[2:]
+        return sum(int(rule.split()[1]) for rule in rules)
+
+
+class Network:
+    """The bridge. Create it only once, and only in a private network and mount namespace."""
+
+    def __init__(self, rate_mbit: float) -> None:
+        self.rate_mbit = rate_mbit
+        Path("/run/netns").mkdir(exist_ok=True)
+        run("mount", "-t", "tmpfs", "none", "/run/netns")
+        # Without a fixed hardware address, a bridge takes that of one of its ports, and these come and go.
+        run("ip", "link", "add", "switch", "address", "02:00:00:00:00:01", "up", "type", "bridge")
+        run("ip", "address", "add", "10.0.0.1/16", "dev", "switch")
+        self.has_fq_codel = succeeds("tc", "qdisc", "add", "dev", "lo", "root", "fq_codel")
+        self.has_iptables = succeeds("iptables", "--list", "OUTPUT", "--numeric")
+
+    @property
+    def bytes_per_second(self) -> float:
+        """The rate of each link."""
+        return self.rate_mbit * 1e6 / 8
+
+    def describe(self) -> str:
+        """The properties of the links that affect the results."""
+        queue = "fq_codel" if self.has_fq_codel else f"one FIFO queue of {QUEUE_MS} ms (the kernel has no fq_codel)"
+        congestion_control = Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text().strip()
+        return f"{self.rate_mbit:g} Mbit/s, tbf with {queue}, TCP with {congestion_control}"
+
+    @contextmanager
+    def machine(self, subnet: int, host: int) -> Iterator[Machine]:
+        """Creates a machine, and deletes it at the end."""
+        machine = Machine(subnet, host)
+        name = machine.name
+        # A later machine with the same IP address gets the same hardware address, so that no ARP entry becomes wrong.
+        hardware_address = f"02:00:00:00:{subnet:02x}:{host:02x}"
+        run("ip", "netns", "add", name)
+        run("ip", "link", "add", name, "up", "master", "switch", "type", "veth", "peer", "eth0", "netns", name)
+        run("ip", "-n", name, "address", "add", f"{machine.address}/16", "dev", "eth0")
+        run("ip", "-n", name, "link", "set", "eth0", "address", hardware_address, "up")
+        run("ip", "-n", name, "link", "set", "lo", "up")
+        self._limit(machine)
+        try:
+            yield machine
+        finally:
+            run("ip", "link", "delete", name)
+            run("ip", "netns", "delete", name)
+
+    def _limit(self, machine: Machine) -> None:
+        burst_bytes = max(BURST_BYTES_MIN, round(self.bytes_per_second * BURST_SECONDS))
+        add = ["tc", "-n", machine.name, "qdisc", "add", "dev", "eth0"]
+        limits = ["rate", f"{self.rate_mbit}mbit", "burst", str(burst_bytes), "latency", f"{QUEUE_MS}ms"]
+        run(*add, "root", "handle", "1:", "tbf", *limits)
+        if self.has_fq_codel:
+            run(*add, "parent", "1:1", "fq_codel")
+        run(*machine.command("sh", "-c", f"echo {SEND_BUFFERS} >/proc/sys/net/ipv4/tcp_wmem"))
+
+
+def run(*command: str) -> str:
+    """Runs a command that must succeed, and returns its output."""
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    if result.returncode != 0:
+        raise RuntimeError(f"`{' '.join(command)}` failed: {result.stderr.strip()}")
+    return result.stdout
+
+
+def succeeds(*command: str) -> bool:
+    """Whether a command exists and succeeds."""
+    try:
+        run(*command)
+    except (FileNotFoundError, RuntimeError):
+        return False
+    return True
