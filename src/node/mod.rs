@@ -57,7 +57,7 @@ pub(crate) struct Node {
     pub(crate) problems: Problems,
     /// What the members are configured with.
     pub(crate) settings: MemberSettings,
-    pub(crate) zones: Zones,
+    pub(crate) zones: Arc<Zones>,
     pub(crate) blobs: Blobs,
     pub(crate) uploads: Uploads,
     pub(crate) maintenance: Maintenance,
@@ -150,7 +150,7 @@ impl Node {
             departure: Departure::default(),
             problems: Problems::default(),
             settings: MemberSettings::default(),
-            zones: Zones::default(),
+            zones: Arc::new(Zones::new(blobs.clone(), maintenance.clone(), readiness.clone(), installation.clone())),
             watches: Watches::start(consensus.clone(), &tasks, readiness.stopping()),
             hooks: Hooks::new(consensus.clone(), blobs.peers().clone(), documents.clone(), config.clone()),
             second_sites: SecondSites::new(blobs.clone(), oci.clone(), maintenance.clone()),

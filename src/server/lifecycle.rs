@@ -23,7 +23,7 @@ use crate::http::readiness::Readiness;
 use crate::kubernetes::{Controller, Failover, Installation, Kubernetes, Notice};
 use crate::node::cluster::recovery::StartRequest;
 use crate::node::cluster::surplus::{self, Shrinking};
-use crate::node::cluster::{founding, recovery, zones};
+use crate::node::cluster::{founding, recovery};
 use crate::node::health;
 use crate::node::{Certificates, Node};
 use crate::peers::client::PeerClient;
@@ -435,7 +435,7 @@ async fn start(node: web::Data<Node>, task: Task) {
     node.hooks.start(&node.tasks);
     node.second_sites.start(&node.tasks);
     declared::start(&node);
-    node.tasks.spawn("zone", |task| zones::run(node.clone(), task));
+    node.tasks.spawn("zone", |task| node.zones.clone().run(task));
 
     wait_until_able_to_serve(&node).await;
     readiness.started();

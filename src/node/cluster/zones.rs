@@ -5,9 +5,9 @@
 //! if the machine loses its label.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use actix_web::web::Data;
 use bytesize::ByteSize;
 use flotilla_raft::{Command, Consensus, Member, NodeId, Task, WholeState as _, level};
 use flotilla_storage::StorageError;
@@ -17,12 +17,13 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use uuid::Uuid;
 
-use crate::blobs::placement;
+use crate::blobs::{Blobs, placement};
+use crate::http::readiness::Readiness;
 use crate::kubernetes::Installation;
-use crate::node::Node;
 use crate::process::backoff::Backoff;
 use crate::process::blocking::blocking;
 use crate::process::problems::{Problem, ProblemKind};
+use crate::registry::maintenance::Maintenance;
 
 /// How often the recorded zone is compared with the one that this node should have.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
@@ -44,8 +45,11 @@ const ZONED_MEMBERS_MIN: usize = 3;
 const PAGE_ROWS: usize = 1000;
 
 /// What a node knows about its zone.
-#[derive(Default)]
 pub(crate) struct Zones {
+    blobs: Blobs,
+    maintenance: Maintenance,
+    readiness: Readiness,
+    installation: Option<Installation>,
     /// The zone of its machine, which is empty if that has none; `None` until the API server has answered.
     of_machine: Mutex<Option<String>>,
     /// Why that zone is not recorded.
@@ -72,184 +76,202 @@ enum Attempt {
 }
 
 impl Zones {
+    /// Nothing happens until [`Zones::run`] is called.
+    pub(crate) fn new(
+        blobs: Blobs,
+        maintenance: Maintenance,
+        readiness: Readiness,
+        installation: Option<Installation>,
+    ) -> Self {
+        Self { blobs, maintenance, readiness, installation, of_machine: Mutex::default(), obstacles: Mutex::default() }
+    }
+
     /// Why the zones of the machines are not recorded.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         self.obstacles.lock().clone()
     }
-}
 
-/// Keeps the recorded zone of this node up to date, until the node stops.
-pub(crate) async fn run(node: Data<Node>, task: Task) {
-    let Some(installation) = &node.installation else { return record_configured(&node, &task).await };
-    let record = async {
-        if node.config.zone.is_empty() { record_learnt(&node).await } else { record_configured(&node, &task).await }
-    };
-    join(learn(&node, installation, &task), record).await;
-}
+    /// Keeps the recorded zone of this node up to date, until the node stops.
+    pub(crate) async fn run(self: Arc<Self>, task: Task) {
+        let Some(installation) = &self.installation else { return self.record_configured(&task).await };
+        let record = async {
+            if self.blobs.config().zone.is_empty() {
+                self.record_learnt().await
+            } else {
+                self.record_configured(&task).await
+            }
+        };
+        join(self.learn(installation, &task), record).await;
+    }
 
-/// This node's report.
-pub(crate) async fn report(node: &Node) -> Result<ZoneReport, StorageError> {
-    let disk = node.blobs.disk().clone();
-    let is_known = node.maintenance.storage_size().is_known;
-    let room_bytes = if is_known { Some(blocking(move || disk.room_bytes()).await??) } else { None };
-    let is_configured = !node.config.zone.is_empty() || node.installation.is_none();
-    let zone = if is_configured { Some(node.config.zone.clone()) } else { node.zones.of_machine.lock().clone() };
-    Ok(ZoneReport { zone, held_bytes: node.blobs.counts().held_bytes, room_bytes })
+    /// This node's report.
+    pub(crate) async fn report(&self) -> Result<ZoneReport, StorageError> {
+        let disk = self.blobs.disk().clone();
+        let is_known = self.maintenance.storage_size().is_known;
+        let room_bytes = if is_known { Some(blocking(move || disk.room_bytes()).await??) } else { None };
+        let is_configured = !self.blobs.config().zone.is_empty() || self.installation.is_none();
+        let zone = if is_configured { Some(self.blobs.config().zone.clone()) } else { self.of_machine.lock().clone() };
+        Ok(ZoneReport { zone, held_bytes: self.blobs.counts().held_bytes, room_bytes })
+    }
+
+    async fn record_configured(&self, task: &Task) {
+        let consensus = self.blobs.consensus();
+        let config = self.blobs.config();
+        loop {
+            match recorded_zone(consensus) {
+                Some(recorded) if recorded == config.zone => return task.succeeded(),
+                Some(_) => {
+                    let command = Command::PlaceNode { node: consensus.node_id(), zone: config.zone.clone() };
+                    task.report(consensus.propose(Uuid::new_v4(), command).await.map(drop));
+                }
+                None => {}
+            }
+            sleep(COMPARE_EVERY / 2).await;
+        }
+    }
+
+    /// Reads the zone of this node's machine, and publishes it for the machines that pull.
+    async fn learn(&self, installation: &Installation, task: &Task) {
+        let name = &self.blobs.config().name;
+        let mut backoff = Backoff::new(LEARN_FIRST_PAUSE, LEARN_EVERY);
+        loop {
+            let is_settled = async {
+                let Some(zone) = installation.zone_of_machine(name).await? else { return Ok(false) };
+                *self.of_machine.lock() = Some(zone.clone());
+                installation.publish_zone(name, &zone).await
+            };
+            let is_settled: anyhow::Result<bool> = is_settled.await;
+            let pause = if matches!(is_settled, Ok(true)) { LEARN_EVERY } else { backoff.advance() };
+            task.report(is_settled.map(drop));
+            sleep(pause).await;
+        }
+    }
+
+    async fn record_learnt(&self) {
+        let mut backoff = Backoff::new(COMPARE_EVERY, SHARES_PAUSE_MAX);
+        let mut next_attempt = Instant::now();
+        loop {
+            let learnt = self.of_machine.lock().clone().unwrap_or_default();
+            let is_outdated =
+                !learnt.is_empty() && recorded_zone(self.blobs.consensus()).is_some_and(|zone| zone != learnt);
+            if !is_outdated {
+                self.obstacles.lock().clear();
+                backoff.reset();
+                next_attempt = Instant::now();
+            } else if next_attempt <= Instant::now()
+                && self.blobs.consensus().level() >= level::LEARNT_ZONES
+                && self.readiness.has_caught_up()
+            {
+                match self.attempt(learnt).await {
+                    Ok(Attempt::Idle) => {}
+                    Ok(Attempt::Hindered(problems)) => {
+                        *self.obstacles.lock() = problems;
+                        next_attempt = Instant::now() + backoff.advance();
+                    }
+                    Err(error) => {
+                        tracing::warn!(error = format!("{error:#}"), "cannot record the zones of the nodes");
+                        next_attempt = Instant::now() + backoff.advance();
+                    }
+                }
+            }
+            sleep(COMPARE_EVERY).await;
+        }
+    }
+
+    /// Records the zones of all nodes, one right after the other, so that blobs move only once.
+    async fn attempt(&self, own_zone: String) -> anyhow::Result<Attempt> {
+        let consensus = self.blobs.consensus();
+        let layout = consensus.layout_revision();
+        let before = consensus.members();
+        // A node without a zone counts as a zone of its own. So once the others have theirs, it is waiting that moves blobs
+        // to the wrong nodes.
+        let is_new = recorded_zone(consensus).is_some_and(|zone| zone.is_empty());
+        let with_zone = before.iter().filter(|member| !member.seat.zone.is_empty()).count();
+        if is_new && with_zone >= ZONED_MEMBERS_MIN.min(before.len().saturating_sub(1)) {
+            consensus.propose(Uuid::new_v4(), Command::PlaceNode { node: consensus.node_id(), zone: own_zone }).await?;
+            return Ok(Attempt::Idle);
+        }
+
+        let Some(reports) = self.reports(&before).await else { return Ok(Attempt::Idle) };
+        let mut after = before.to_vec();
+        for member in &mut after {
+            if let Some(zone) = reports.get(&member.id).and_then(|report| report.zone.clone())
+                && !zone.is_empty()
+            {
+                member.seat.zone = zone;
+            }
+        }
+        let unlabelled = after.iter().filter(|member| member.seat.zone.is_empty() && !member.seat.draining);
+        let problems: Vec<Problem> = unlabelled.map(|member| missing_label(&member.record.name)).collect();
+        if !problems.is_empty() {
+            return Ok(Attempt::Hindered(problems));
+        }
+
+        let (old_shares, new_shares) = {
+            let consensus = consensus.clone();
+            let default = self.blobs.config().replicas;
+            let layouts = [before.to_vec(), after.clone()];
+            blocking(move || shares(&consensus, default, &layouts)).await??.into()
+        };
+        let mut problems = Vec::new();
+        for member in &after {
+            let share = |shares: &Shares| shares.get(&member.id).copied().unwrap_or(0);
+            if let Some(report) = reports.get(&member.id)
+                && share(&new_shares) > share(&old_shares)
+            {
+                problems.extend(shortage(&member.record.name, share(&new_shares), report));
+            }
+        }
+        if !problems.is_empty() {
+            return Ok(Attempt::Hindered(problems));
+        }
+        // Another node may have been faster, or a member may have joined.
+        if consensus.layout_revision() != layout {
+            return Ok(Attempt::Idle);
+        }
+        for (old, new) in before.iter().zip(after).filter(|(old, new)| old.seat.zone != new.seat.zone) {
+            tracing::info!(name = old.record.name, zone = new.seat.zone, "recording the zone of a node's machine");
+            consensus.propose(Uuid::new_v4(), Command::PlaceNode { node: new.id, zone: new.seat.zone }).await?;
+        }
+        Ok(Attempt::Idle)
+    }
+
+    /// The reports of the members; `None` while one that stores blobs does not answer, does not know its room, or has never
+    /// known its zone.
+    async fn reports(&self, members: &[Member]) -> Option<BTreeMap<NodeId, ZoneReport>> {
+        let ask = async |member: &Member| -> Option<ZoneReport> {
+            if member.id == self.blobs.consensus().node_id() {
+                self.report().await.ok()
+            } else if self.blobs.consensus().reachable(member.id) {
+                self.blobs.peers().zone(member).await.ok()
+            } else {
+                None
+            }
+        };
+        let mut asked = Vec::new();
+        for member in members {
+            asked.push(ask(member));
+        }
+        let mut reports = BTreeMap::new();
+        for (member, report) in members.iter().zip(join_all(asked).await) {
+            match report {
+                Some(report)
+                    if report.room_bytes.is_some() && (report.zone.is_some() || !member.seat.zone.is_empty()) =>
+                {
+                    reports.insert(member.id, report);
+                }
+                _ if member.seat.draining => {}
+                _ => return None,
+            }
+        }
+        Some(reports)
+    }
 }
 
 /// The zone that the cluster has for this node; `None` if the node has joined, but has not applied that yet.
 fn recorded_zone(consensus: &Consensus) -> Option<String> {
     let members = consensus.members();
     members.iter().find(|member| member.id == consensus.node_id()).map(|own| own.seat.zone.clone())
-}
-
-async fn record_configured(node: &Node, task: &Task) {
-    let Node { consensus, config, .. } = node;
-    loop {
-        match recorded_zone(consensus) {
-            Some(recorded) if recorded == config.zone => return task.succeeded(),
-            Some(_) => {
-                let command = Command::PlaceNode { node: consensus.node_id(), zone: config.zone.clone() };
-                task.report(consensus.propose(Uuid::new_v4(), command).await.map(drop));
-            }
-            None => {}
-        }
-        sleep(COMPARE_EVERY / 2).await;
-    }
-}
-
-/// Reads the zone of this node's machine, and publishes it for the machines that pull.
-async fn learn(node: &Node, installation: &Installation, task: &Task) {
-    let name = &node.config.name;
-    let mut backoff = Backoff::new(LEARN_FIRST_PAUSE, LEARN_EVERY);
-    loop {
-        let is_settled = async {
-            let Some(zone) = installation.zone_of_machine(name).await? else { return Ok(false) };
-            *node.zones.of_machine.lock() = Some(zone.clone());
-            installation.publish_zone(name, &zone).await
-        };
-        let is_settled: anyhow::Result<bool> = is_settled.await;
-        let pause = if matches!(is_settled, Ok(true)) { LEARN_EVERY } else { backoff.advance() };
-        task.report(is_settled.map(drop));
-        sleep(pause).await;
-    }
-}
-
-async fn record_learnt(node: &Node) {
-    let mut backoff = Backoff::new(COMPARE_EVERY, SHARES_PAUSE_MAX);
-    let mut next_attempt = Instant::now();
-    loop {
-        let learnt = node.zones.of_machine.lock().clone().unwrap_or_default();
-        let is_outdated = !learnt.is_empty() && recorded_zone(&node.consensus).is_some_and(|zone| zone != learnt);
-        if !is_outdated {
-            node.zones.obstacles.lock().clear();
-            backoff.reset();
-            next_attempt = Instant::now();
-        } else if next_attempt <= Instant::now()
-            && node.consensus.level() >= level::LEARNT_ZONES
-            && node.readiness.has_caught_up()
-        {
-            match attempt(node, learnt).await {
-                Ok(Attempt::Idle) => {}
-                Ok(Attempt::Hindered(problems)) => {
-                    *node.zones.obstacles.lock() = problems;
-                    next_attempt = Instant::now() + backoff.advance();
-                }
-                Err(error) => {
-                    tracing::warn!(error = format!("{error:#}"), "cannot record the zones of the nodes");
-                    next_attempt = Instant::now() + backoff.advance();
-                }
-            }
-        }
-        sleep(COMPARE_EVERY).await;
-    }
-}
-
-/// Records the zones of all nodes, one right after the other, so that blobs move only once.
-async fn attempt(node: &Node, own_zone: String) -> anyhow::Result<Attempt> {
-    let consensus = &node.consensus;
-    let layout = consensus.layout_revision();
-    let before = consensus.members();
-    // A node without a zone counts as a zone of its own. So once the others have theirs, it is waiting that moves blobs
-    // to the wrong nodes.
-    let is_new = recorded_zone(consensus).is_some_and(|zone| zone.is_empty());
-    let with_zone = before.iter().filter(|member| !member.seat.zone.is_empty()).count();
-    if is_new && with_zone >= ZONED_MEMBERS_MIN.min(before.len().saturating_sub(1)) {
-        consensus.propose(Uuid::new_v4(), Command::PlaceNode { node: consensus.node_id(), zone: own_zone }).await?;
-        return Ok(Attempt::Idle);
-    }
-
-    let Some(reports) = reports(node, &before).await else { return Ok(Attempt::Idle) };
-    let mut after = before.to_vec();
-    for member in &mut after {
-        if let Some(zone) = reports.get(&member.id).and_then(|report| report.zone.clone())
-            && !zone.is_empty()
-        {
-            member.seat.zone = zone;
-        }
-    }
-    let unlabelled = after.iter().filter(|member| member.seat.zone.is_empty() && !member.seat.draining);
-    let problems: Vec<Problem> = unlabelled.map(|member| missing_label(&member.record.name)).collect();
-    if !problems.is_empty() {
-        return Ok(Attempt::Hindered(problems));
-    }
-
-    let (old_shares, new_shares) = {
-        let consensus = consensus.clone();
-        let default = node.config.replicas;
-        let layouts = [before.to_vec(), after.clone()];
-        blocking(move || shares(&consensus, default, &layouts)).await??.into()
-    };
-    let mut problems = Vec::new();
-    for member in &after {
-        let share = |shares: &Shares| shares.get(&member.id).copied().unwrap_or(0);
-        if let Some(report) = reports.get(&member.id)
-            && share(&new_shares) > share(&old_shares)
-        {
-            problems.extend(shortage(&member.record.name, share(&new_shares), report));
-        }
-    }
-    if !problems.is_empty() {
-        return Ok(Attempt::Hindered(problems));
-    }
-    // Another node may have been faster, or a member may have joined.
-    if consensus.layout_revision() != layout {
-        return Ok(Attempt::Idle);
-    }
-    for (old, new) in before.iter().zip(after).filter(|(old, new)| old.seat.zone != new.seat.zone) {
-        tracing::info!(name = old.record.name, zone = new.seat.zone, "recording the zone of a node's machine");
-        consensus.propose(Uuid::new_v4(), Command::PlaceNode { node: new.id, zone: new.seat.zone }).await?;
-    }
-    Ok(Attempt::Idle)
-}
-
-/// The reports of the members; `None` while one that stores blobs does not answer, does not know its room, or has never
-/// known its zone.
-async fn reports(node: &Node, members: &[Member]) -> Option<BTreeMap<NodeId, ZoneReport>> {
-    let ask = async |member: &Member| -> Option<ZoneReport> {
-        if member.id == node.consensus.node_id() {
-            report(node).await.ok()
-        } else if node.consensus.reachable(member.id) {
-            node.peers.zone(member).await.ok()
-        } else {
-            None
-        }
-    };
-    let mut asked = Vec::new();
-    for member in members {
-        asked.push(ask(member));
-    }
-    let mut reports = BTreeMap::new();
-    for (member, report) in members.iter().zip(join_all(asked).await) {
-        match report {
-            Some(report) if report.room_bytes.is_some() && (report.zone.is_some() || !member.seat.zone.is_empty()) => {
-                reports.insert(member.id, report);
-            }
-            _ if member.seat.draining => {}
-            _ => return None,
-        }
-    }
-    Some(reports)
 }
 
 /// The size in bytes of the blobs that belong on each node.

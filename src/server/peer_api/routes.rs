@@ -77,7 +77,7 @@ async fn is_leaving(node: Data<Node>) -> impl Responder {
 }
 
 async fn zone(node: Data<Node>) -> Result<impl Responder, HttpError> {
-    Ok(Json(cluster::zones::report(&node).await?))
+    Ok(Json(node.zones.report().await?))
 }
 
 async fn scrub(node: Data<Node>) -> impl Responder {
