@@ -204,7 +204,7 @@ impl ClusterStatus {
             (_, 1) => format!("{state}: the cluster survives the loss of 1 node."),
             (_, more) => format!("{state}: the cluster survives the loss of {more} nodes."),
         };
-        if self.failures_tolerated > 0 {
+        if self.verdict != Verdict::NoQuorum {
             sentence += &self.zone_sentence();
         }
         if let Some(Moving { blobs, bytes, seconds }) = self.moving {

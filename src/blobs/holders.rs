@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -20,25 +21,25 @@ use crate::peers::order::{Reader, nearest_first};
 /// unreachable, because pings share a link that a rollout fills.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often a response without new bytes looks whether its node still answers pings.
+/// How often a request without progress looks whether its node still answers pings.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// How long a node is passed over after a read has stalled. Its disk may hang, although it answers pings.
-const AVOIDED_FOR: Duration = Duration::from_secs(30);
+/// How long [`RecentNodes`] remembers a node.
+const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 
-/// When a read from each node last stalled.
+/// The nodes with which something has happened a short while ago.
 #[derive(Default)]
-pub(super) struct Stalls(Mutex<HashMap<NodeId, Instant>>);
+pub(super) struct RecentNodes(Mutex<HashMap<NodeId, Instant>>);
 
-impl Stalls {
-    fn record(&self, node: NodeId) {
-        let mut stalls = self.0.lock();
-        stalls.retain(|_, at| at.elapsed() < AVOIDED_FOR);
-        stalls.insert(node, Instant::now());
+impl RecentNodes {
+    pub(super) fn record(&self, node: NodeId) {
+        let mut nodes = self.0.lock();
+        nodes.retain(|_, at| at.elapsed() < REMEMBERED_FOR);
+        nodes.insert(node, Instant::now());
     }
 
-    fn is_recent(&self, node: NodeId) -> bool {
-        self.0.lock().get(&node).is_some_and(|at| at.elapsed() < AVOIDED_FOR)
+    pub(super) fn contains(&self, node: NodeId) -> bool {
+        self.0.lock().get(&node).is_some_and(|at| at.elapsed() < REMEMBERED_FOR)
     }
 }
 
@@ -60,13 +61,19 @@ impl Blobs {
     pub(crate) fn holders_to_ask(&self, digest: &Digest) -> VecDeque<Member> {
         let mut ordered = reading_order(digest, &self.consensus().members(), self.copies_of(digest), self.node_id());
         // The sort is stable, so each group stays in order.
-        ordered.sort_by_cached_key(|member| (self.is_silent(member.id), self.inner.stalls.is_recent(member.id)));
+        ordered.sort_by_cached_key(|member| (self.is_silent(member.id), self.inner.stalls.contains(member.id)));
         ordered.into()
     }
 
     /// Whether another node is probably down, and not just busy.
     fn is_silent(&self, node: NodeId) -> bool {
         !self.consensus().answered_within(node, SILENCE_TIMEOUT)
+    }
+
+    /// Whether a node is silent, while another holder of a blob answers.
+    fn is_replaceable(&self, node: NodeId, digest: &Digest) -> bool {
+        let placed = || placement::placed(digest, &self.consensus().members(), self.copies_of(digest));
+        self.is_silent(node) && placed().into_iter().any(|other| other != self.node_id() && !self.is_silent(other))
     }
 
     /// Asks a node for a range of a blob.
@@ -79,7 +86,16 @@ impl Blobs {
         traffic: Traffic,
     ) -> Result<HolderResponse, PeerError> {
         let length = range.end - range.start;
-        let asked = self.peers().get(holder, digest, range, checks).await;
+        // On a full link, a connection may take seconds. That is no reason to turn to another zone while pings arrive.
+        let is_patient = !self.is_silent(holder.id);
+        let mut asking = pin!(self.peers().get(holder, digest, range, checks, is_patient));
+        let asked = loop {
+            match timeout(LOOK_EVERY, &mut asking).await {
+                Ok(asked) => break asked,
+                Err(_) if self.is_replaceable(holder.id, digest) => break Err(PeerError::Stalled { node: holder.id }),
+                Err(_) => {}
+            }
+        };
         let response = asked.inspect_err(|error| {
             tracing::debug!(%digest, %error, "cannot read a blob from another node");
             if matches!(error, PeerError::Stalled { .. }) {
@@ -108,7 +124,10 @@ impl HolderResponse {
                     self.blobs.inner.stalls.record(self.holder);
                     return None;
                 }
-                Err(_) if self.should_switch() => return None,
+                // Repair would have to begin again, so it waits.
+                Err(_) if self.traffic == Traffic::Pull && self.blobs.is_replaceable(self.holder, &self.digest) => {
+                    return None;
+                }
                 Err(_) => {}
             }
         };
@@ -116,17 +135,6 @@ impl HolderResponse {
         chunk.truncate(usize::try_from(self.length - self.received).unwrap_or(usize::MAX));
         self.received += chunk.len() as u64;
         if chunk.is_empty() { None } else { Some(chunk) }
-    }
-
-    /// Whether a client waits for a silent node, although another holder answers. Repair would have to begin again, so
-    /// it waits.
-    fn should_switch(&self) -> bool {
-        let blobs = &self.blobs;
-        if self.traffic != Traffic::Pull || !blobs.is_silent(self.holder) {
-            return false;
-        }
-        let placed = placement::placed(&self.digest, &blobs.consensus().members(), blobs.copies_of(&self.digest));
-        placed.into_iter().any(|node| node != blobs.node_id() && !blobs.is_silent(node))
     }
 }
 

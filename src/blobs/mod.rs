@@ -42,7 +42,7 @@ use crate::peers::client::PeerClient;
 use crate::process::blocking::blocking;
 use crate::process::config::Config;
 use copies::UploadCopies;
-use holders::Stalls;
+use holders::RecentNodes;
 use local_blobs::LocalBlobs;
 use passing::PassingCopies;
 use read_repair::Claims;
@@ -93,7 +93,8 @@ struct BlobsInner {
     claims: Claims,
     local_blobs: LocalBlobs,
     passing: PassingCopies,
-    stalls: Stalls,
+    /// The nodes from which a read has stalled. Their disks may hang, although they answer pings.
+    stalls: RecentNodes,
     cross_zone: CrossZoneBytes,
     copy_times: Latency,
     /// The digests whose number of copies differs from the configuration.
@@ -111,7 +112,7 @@ impl Blobs {
             claims: Claims::default(),
             local_blobs: LocalBlobs::default(),
             passing: PassingCopies::default(),
-            stalls: Stalls::default(),
+            stalls: RecentNodes::default(),
             cross_zone: CrossZoneBytes::default(),
             copy_times: Latency::default(),
             replicas: RwLock::default(),

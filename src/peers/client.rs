@@ -22,8 +22,8 @@ use crate::process::request_id;
 /// How long to wait for a connection before the caller tries another peer.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long to wait for a connection to a peer that no other can replace: the owner of an upload session, or the holder
-/// of a copy that is to be sealed. Callers turn elsewhere sooner if it stops answering.
+/// How long to wait for a connection to a peer that no other should replace: the owner of an upload session, the holder
+/// of a copy that is to be sealed, or the nearest holder of a blob. Callers turn elsewhere sooner if it stops answering.
 const LONG_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time limit for a request that does not read or write blobs.
@@ -156,13 +156,14 @@ impl PeerClient {
         self.send(peer, self.control.post(url)).await.map(drop)
     }
 
-    /// Reads part of a blob. The caller must watch for stalls between chunks.
+    /// Reads part of a blob. With `is_patient`, waits longer for a connection. The caller must watch for stalls between chunks.
     pub(crate) async fn get(
         &self,
         peer: &Member,
         digest: &Digest,
         range: Range<u64>,
         checks: Checks,
+        is_patient: bool,
     ) -> Result<Response, PeerError> {
         let last = range.end.saturating_sub(1);
         let query = match checks {
@@ -171,7 +172,8 @@ impl PeerClient {
             Checks::ByBoth => "checked=true&checksums=true",
         };
         let url = format!("{}?{query}", self.blob_url(peer, digest));
-        let request = self.stream.get(url).header(RANGE, format!("bytes={}-{last}", range.start));
+        let client = if is_patient { &self.long_connect } else { &self.stream };
+        let request = client.get(url).header(RANGE, format!("bytes={}-{last}", range.start));
         let answer = timeout(CONTROL_TIMEOUT, self.send(peer, request)).await;
         answer.unwrap_or(Err(PeerError::Stalled { node: peer.id }))
     }

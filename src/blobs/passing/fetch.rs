@@ -1,12 +1,10 @@
 //! Fills one part: receives it from a holder, and writes it to the disk at the same time. Neither the disk nor a client
 //! can slow the receiving down.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
-use flotilla_raft::Member;
 use flotilla_storage::{Digest, SUMMED_BYTES, StorageError, Sums};
 use futures::future::join;
 use tokio::sync::OwnedSemaphorePermit;
@@ -48,7 +46,19 @@ impl Fetch {
             if range.is_empty() {
                 return;
             }
-            let Some(mut response) = self.ask(&holder, range).await else { continue };
+            // The readers then ask this holder themselves, which keeps them in their zone.
+            let outdated_holders = &self.blobs.passing().outdated_holders;
+            if outdated_holders.contains(holder.id) {
+                break;
+            }
+            let length = range.end - range.start;
+            let asked = self.blobs.ask_holder(&holder, &self.digest, range, Checks::ByBoth, Traffic::Pull).await;
+            let Ok(response) = asked else { continue };
+            let Some(sums) = response.checksums() else {
+                outdated_holders.record(holder.id);
+                break;
+            };
+            let mut response = CheckedResponse { response, sums, length, checked: 0, unchecked: BytesMut::new() };
             let Some(first) = response.next(&self.digest).await else { continue };
             let written = self.write(response.length, response.sums.clone());
             let ((), written) = join(self.receive(first, response), written).await;
@@ -58,13 +68,6 @@ impl Fetch {
             return;
         }
         self.part.finish(PartEnd::Unavailable);
-    }
-
-    async fn ask(&self, holder: &Member, range: Range<u64>) -> Option<CheckedResponse> {
-        let length = range.end - range.start;
-        let response = self.blobs.ask_holder(holder, &self.digest, range, Checks::ByBoth, Traffic::Pull).await.ok()?;
-        let sums = response.checksums()?;
-        Some(CheckedResponse { response, sums, length, checked: 0, unchecked: BytesMut::new() })
     }
 
     async fn receive(&self, first: Bytes, mut response: CheckedResponse) {

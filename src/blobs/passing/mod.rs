@@ -28,6 +28,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::Blobs;
+use super::holders::RecentNodes;
 use crate::process::request_id;
 use fetch::Fetch;
 use part::Part;
@@ -42,9 +43,12 @@ const UNIT: u64 = 6 * SUMMED_BYTES as u64;
 /// The largest part in bytes, about 30 MiB. Its checksums travel in a header.
 pub(super) const PART_MAX: u64 = 128 * UNIT;
 
-/// A part takes at most this share of the room for passing copies. Those that are being read may take half of it, and
-/// the parts that are fetched ahead for them the other half. More would displace each other before they are read.
-const PARTS_IN_BUDGET: u64 = 4;
+/// A blob is fetched in at least this many parts, unless that would make them shorter than two units.
+const PARTS_MIN: u64 = 8;
+
+/// How many parts are fetched for a reader at a time. One connection would get no more of the holder's link than each of
+/// the holder's own clients, and often less. Whenever it fell behind, the link of this node would be idle.
+const PARTS_AT_ONCE: u64 = 4;
 
 /// The most parts that are fetched at a time.
 const FETCHES_MAX: usize = 128;
@@ -63,6 +67,8 @@ pub(super) struct PassingCopies {
     unwritten_bytes: AtomicU64,
     /// The planned size of the parts that have readers.
     bytes_in_use: AtomicU64,
+    /// The holders that have sent no checksums, because they run an earlier release.
+    outdated_holders: RecentNodes,
 }
 
 /// The parts of one blob, by their offsets. They do not overlap.
@@ -70,8 +76,13 @@ type BlobParts = BTreeMap<u64, Arc<Part>>;
 
 impl Default for PassingCopies {
     fn default() -> Self {
-        let fetches = Arc::new(Semaphore::new(FETCHES_MAX));
-        Self { parts: Mutex::default(), fetches, unwritten_bytes: AtomicU64::new(0), bytes_in_use: AtomicU64::new(0) }
+        Self {
+            parts: Mutex::default(),
+            fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
+            unwritten_bytes: AtomicU64::new(0),
+            bytes_in_use: AtomicU64::new(0),
+            outdated_holders: RecentNodes::default(),
+        }
     }
 }
 
@@ -96,13 +107,17 @@ impl Blobs {
         }
 
         let budget = self.disk().passing_budget();
-        let length_max = PART_MAX.min(budget / PARTS_IN_BUDGET / UNIT * UNIT);
+        let length_max = part_length_max(size, budget);
         if length_max == 0 || passing.unwritten_bytes.load(Ordering::Relaxed) > UNWRITTEN_MAX / 2 {
             return None;
         }
         let next = parts.range(range.start + 1..).next().map_or(size, |(start, _)| *start);
         let end = part_end(range, size, length_max).min(next);
-        if passing.bytes_in_use.load(Ordering::Relaxed) + (end - earliest) > budget / 2 {
+        let length = end - earliest;
+        // Parts that displace each other before they are read would have to be fetched again.
+        let displaces_others = self.disk().passing_bytes() + length > budget;
+        let needed = (passing.bytes_in_use.load(Ordering::Relaxed) + length) * PARTS_AT_ONCE;
+        if displaces_others && needed > budget {
             return None;
         }
         let permit = Arc::clone(&passing.fetches).try_acquire_owned().ok()?;
@@ -143,6 +158,13 @@ impl Blobs {
     }
 }
 
+/// The length of the longest part of a blob of `size` bytes, if passing copies may use `budget` bytes; 0 if that is too
+/// little. The parts for one reader take at most half of the budget.
+fn part_length_max(size: u64, budget: u64) -> u64 {
+    let preferred = (size / PARTS_MIN).clamp(2 * UNIT, PART_MAX);
+    preferred.min(budget / (2 * PARTS_AT_ONCE)) / UNIT * UNIT
+}
+
 /// Where the part with the first byte of `range` ends.
 ///
 /// The unit in which the range ends is left to the next part. A client that reads several ranges at once needs that unit
@@ -156,6 +178,14 @@ fn part_end(range: &Range<u64>, size: u64, length_max: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parts_are_shorter_for_a_small_blob_and_with_little_room() {
+        assert_eq!(part_length_max(80 << 30, u64::MAX), PART_MAX);
+        assert_eq!(part_length_max(80 * UNIT + 5, u64::MAX), 10 * UNIT);
+        assert_eq!(part_length_max(BLOB_MIN, u64::MAX), 2 * UNIT);
+        assert_eq!([8 * UNIT, 8 * UNIT - 1].map(|budget| part_length_max(80 << 30, budget)), [UNIT, 0]);
+    }
 
     #[test]
     fn a_part_is_as_long_as_the_range_needs() {

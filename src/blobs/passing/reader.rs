@@ -11,8 +11,8 @@ use flotilla_storage::{BlobFile, Digest, PassingFile};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::PART_MAX;
 use super::part::{Part, PartEnd, PartProgress};
+use super::{PART_MAX, PARTS_AT_ONCE};
 use crate::blobs::file::read_first_piece;
 use crate::blobs::growing::Location;
 use crate::blobs::remote::RemoteReader;
@@ -135,15 +135,18 @@ impl PassingReader {
         Ok(Some(piece))
     }
 
-    /// Starts the next part when this one has arrived. So the fetches stay one part ahead of the fastest client.
+    /// Starts the next parts, once this one has begun to arrive. So the fetches stay ahead of the fastest client.
     fn read_ahead(&self, reader: &mut PartReader) {
-        if reader.has_read_ahead || reader.part.progress.borrow().end != Some(PartEnd::Received) {
+        if std::mem::replace(&mut reader.has_read_ahead, true) {
             return;
         }
-        reader.has_read_ahead = true;
-        let rest = reader.part.end()..self.range.end;
-        if !rest.is_empty() {
-            self.blobs.passing_part(self.digest, self.size, &rest);
+        let mut rest = reader.part.end().max(self.range.start)..self.range.end;
+        for _ in 1..PARTS_AT_ONCE {
+            if rest.is_empty() {
+                return;
+            }
+            let Some(next) = self.blobs.passing_part(self.digest, self.size, &rest) else { return };
+            rest.start = rest.start.max(next.end());
         }
     }
 

@@ -9,7 +9,7 @@ use reqwest::Url;
 use toml::{Table, Value};
 
 use super::machine::locate;
-use crate::values::url;
+use crate::values::{name, url};
 
 /// containerd only reads this file for registries that have no directory of their own.
 const DEFAULT_FILE: &str = "_default/hosts.toml";
@@ -17,13 +17,19 @@ const DEFAULT_FILE: &str = "_default/hosts.toml";
 /// Parses the URL of a cache. An IPv4 address may be in brackets, because the chart puts them around the address of the
 /// machine without knowing its family.
 pub(super) fn parse(text: &str) -> Result<Url, String> {
+    let mut text = text.to_owned();
     if let Some((scheme, rest)) = text.split_once('[')
         && let Some((address, port)) = rest.split_once(']')
         && address.parse::<Ipv4Addr>().is_ok()
     {
-        return url::server(&format!("{scheme}{address}{port}"));
+        text = format!("{scheme}{address}{port}");
     }
-    url::server(text)
+    // URLs allow letters in a host that would spoil the file, or that belong to a variable which nothing has replaced.
+    let has_host = |url: &Url| url.domain().is_none_or(|domain| name::dns(domain).is_ok());
+    url::server(&text).ok().filter(has_host).ok_or_else(|| {
+        "expected a URL with the address or the name of the cache, and without a path, such as http://10.0.0.7:30020"
+            .to_owned()
+    })
 }
 
 /// The URLs of the caches, each once. containerd ignores a whole file that names a host twice.
@@ -97,5 +103,12 @@ mod tests {
                     [host.'http://fd00::7:30020']\n[host.'http://10.0.0.7:30021']\n";
         assert_eq!(other_hosts(text, &listed), ["http://10.0.0.7:30021", "https://mirror.example"]);
         assert!(other_hosts("not TOML", &listed).is_empty());
+    }
+
+    #[test]
+    fn a_host_that_is_neither_an_address_nor_a_name_is_refused() {
+        for text in ["http://$(NODE_IP):30020", "http://a\"b", "http://cache/path", "cache:30020"] {
+            parse(text).expect_err(text);
+        }
     }
 }

@@ -88,7 +88,21 @@ impl Zones {
 
     /// Why the zones of the machines are not recorded.
     pub(crate) fn problems(&self) -> Vec<Problem> {
-        self.obstacles.lock().clone()
+        let mut problems = self.obstacles.lock().clone();
+        let name = &self.blobs.config().name;
+        if self.is_without_label() && !problems.iter().any(|problem| problem.subject == *name) {
+            problems.push(missing_label(name));
+        }
+        problems
+    }
+
+    /// Whether other members have zones, while this node has none to record.
+    fn is_without_label(&self) -> bool {
+        let consensus = self.blobs.consensus();
+        let has_no_zone = self.blobs.config().zone.is_empty()
+            && self.of_machine.lock().as_ref().is_some_and(String::is_empty)
+            && recorded_zone(consensus).is_some_and(|zone| zone.is_empty());
+        has_no_zone && consensus.members().iter().any(|member| !member.seat.zone.is_empty())
     }
 
     /// Keeps the recorded zone of this node up to date, until the node stops.

@@ -120,9 +120,9 @@ fn a_node_reads_in_its_own_zone_and_turns_to_another_when_that_copy_is_damaged_o
     on_zones(&["a", "a", "b"], 2, async |cluster| {
         let intact = Blob::random(2 * MIB);
         let damaged = Blob::random(2 * MIB);
-        // A node is at most one part ahead of its clients, so it cannot have the third part when the holder dies.
-        let three_parts = Blob::random(61 * MIB);
-        store(cluster, &[&intact, &damaged, &three_parts], 2).await?;
+        // A node is at most half of such a blob ahead of its clients, so it cannot have the end when the holder dies.
+        let large = Blob::random(61 * MIB);
+        store(cluster, &[&intact, &damaged, &large], 2).await?;
 
         let (reader, _) = reader_and_near_holder(cluster, &intact)?;
         reader.pull(&intact).await?;
@@ -133,13 +133,13 @@ fn a_node_reads_in_its_own_zone_and_turns_to_another_when_that_copy_is_damaged_o
         flip_a_bit(&cluster.node(holder).blob_file(&damaged.digest))?;
         try_join_all((0..3).map(|_| reader.pull(&damaged))).await?;
 
-        let (reader, holder) = reader_and_near_holder(cluster, &three_parts)?;
+        let (reader, holder) = reader_and_near_holder(cluster, &large)?;
         let before = reader.fetched_bytes().await?;
-        let path = three_parts.path();
+        let path = large.path();
         let responses = try_join_all((0..2).map(|_| reader.begin(&path))).await?;
         cluster.node(holder).kill();
         for body in try_join_all(responses.into_iter().map(reqwest::Response::bytes)).await? {
-            ensure!(body == three_parts.content, "wrong bytes after the holder has died");
+            ensure!(body == large.content, "wrong bytes after the holder has died");
         }
         ensure!(reader.fetched_bytes().await? > before, "the holder died after the transfer");
         Ok(())

@@ -17,16 +17,16 @@ fn a_node_fetches_a_large_blob_once_for_all_its_clients_and_only_what_they_ask_f
         let smallest_kept = Blob::random(MIB);
         let abandoned = Blob::random(8 * MIB);
         let ranged = Blob::random(8 * MIB + 12_345);
-        let two_parts = Blob::random(32 * MIB + 1);
-        store(cluster, &[&small, &smallest_kept, &abandoned, &ranged, &two_parts], 1).await?;
+        let large = Blob::random(32 * MIB + 1);
+        store(cluster, &[&small, &smallest_kept, &abandoned, &ranged, &large], 1).await?;
 
         a_small_blob_is_not_kept(cluster, &small).await?;
         let [reader, _] = Reader::all::<2>(cluster, &smallest_kept.digest)?;
         clients_share_one_fetch(&reader, &smallest_kept, 20).await?;
         the_gauge_shows_the_only_copy(&reader, &smallest_kept).await?;
-        let [one, other] = Reader::all::<2>(cluster, &two_parts.digest)?;
-        clients_share_one_fetch(&one, &two_parts, 4).await?;
-        a_client_that_does_not_read_holds_up_no_other(&other, &two_parts).await?;
+        let [one, other] = Reader::all::<2>(cluster, &large.digest)?;
+        clients_share_one_fetch(&one, &large, 4).await?;
+        a_client_that_does_not_read_holds_up_no_other(&other, &large).await?;
         the_first_client_may_hang_up(cluster, &abandoned).await?;
         ranges_fetch_what_they_need(cluster, &ranged).await
     })
@@ -73,8 +73,13 @@ async fn the_first_client_may_hang_up(cluster: &Cluster, blob: &Blob) -> Result<
     let [reader, _] = Reader::all::<2>(cluster, &blob.digest)?;
     let before = reader.fetched_bytes().await?;
     drop(reader.begin(&blob.path()).await?);
-    // The blob has only one part, whose fetch continues without any client.
-    reader.keeps(&blob.digest, blob.size()).await?;
+    // The first four of nine parts were begun for that client, and their fetches continue without it.
+    with_retries(PATIENCE, "these parts arrive", async || {
+        let kept = reader.kept_bytes(&blob.digest);
+        ensure!(kept >= 4 * 4 * UNIT, "it has {kept} bytes");
+        Ok(())
+    })
+    .await?;
     reader.pull(blob).await?;
     reader.has_fetched_once(blob, before).await
 }
