@@ -11,6 +11,7 @@
 
 mod copies;
 mod fanout;
+mod feeds;
 mod file;
 mod growing;
 mod holders;
@@ -42,6 +43,7 @@ use crate::peers::client::PeerClient;
 use crate::process::blocking::blocking;
 use crate::process::config::Config;
 use copies::UploadCopies;
+use feeds::Feeds;
 use holders::RecentNodes;
 use local_blobs::LocalBlobs;
 use passing::PassingCopies;
@@ -93,6 +95,7 @@ struct BlobsInner {
     claims: Claims,
     local_blobs: LocalBlobs,
     passing: PassingCopies,
+    feeds: Arc<Feeds>,
     /// The nodes from which a read has stalled. Their disks may hang, although they answer pings.
     stalls: RecentNodes,
     cross_zone: CrossZoneBytes,
@@ -112,6 +115,7 @@ impl Blobs {
             claims: Claims::default(),
             local_blobs: LocalBlobs::default(),
             passing: PassingCopies::default(),
+            feeds: Arc::default(),
             stalls: RecentNodes::default(),
             cross_zone: CrossZoneBytes::default(),
             copy_times: Latency::default(),

@@ -43,12 +43,8 @@ const UNIT: u64 = 6 * SUMMED_BYTES as u64;
 /// The largest part in bytes, about 30 MiB. Its checksums travel in a header.
 pub(super) const PART_MAX: u64 = 128 * UNIT;
 
-/// A blob is fetched in at least this many parts, unless that would make them shorter than two units.
-const PARTS_MIN: u64 = 8;
-
-/// How many parts are fetched for a reader at a time. One connection would get no more of the holder's link than each of
-/// the holder's own clients, and often less. Whenever it fell behind, the link of this node would be idle.
-const PARTS_AT_ONCE: u64 = 4;
+/// How many parts are fetched for a reader at a time: the one that it reads, and the next.
+const PARTS_AT_ONCE: u64 = 2;
 
 /// The most parts that are fetched at a time.
 const FETCHES_MAX: usize = 128;
@@ -107,7 +103,8 @@ impl Blobs {
         }
 
         let budget = self.disk().passing_budget();
-        let length_max = part_length_max(size, budget);
+        // The parts for one reader take at most half of the budget.
+        let length_max = PART_MAX.min(budget / (2 * PARTS_AT_ONCE) / UNIT * UNIT);
         if length_max == 0 || passing.unwritten_bytes.load(Ordering::Relaxed) > UNWRITTEN_MAX / 2 {
             return None;
         }
@@ -158,13 +155,6 @@ impl Blobs {
     }
 }
 
-/// The length of the longest part of a blob of `size` bytes, if passing copies may use `budget` bytes; 0 if that is too
-/// little. The parts for one reader take at most half of the budget.
-fn part_length_max(size: u64, budget: u64) -> u64 {
-    let preferred = (size / PARTS_MIN).clamp(2 * UNIT, PART_MAX);
-    preferred.min(budget / (2 * PARTS_AT_ONCE)) / UNIT * UNIT
-}
-
 /// Where the part with the first byte of `range` ends.
 ///
 /// The unit in which the range ends is left to the next part. A client that reads several ranges at once needs that unit
@@ -178,14 +168,6 @@ fn part_end(range: &Range<u64>, size: u64, length_max: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn parts_are_shorter_for_a_small_blob_and_with_little_room() {
-        assert_eq!(part_length_max(80 << 30, u64::MAX), PART_MAX);
-        assert_eq!(part_length_max(80 * UNIT + 5, u64::MAX), 10 * UNIT);
-        assert_eq!(part_length_max(BLOB_MIN, u64::MAX), 2 * UNIT);
-        assert_eq!([8 * UNIT, 8 * UNIT - 1].map(|budget| part_length_max(80 << 30, budget)), [UNIT, 0]);
-    }
 
     #[test]
     fn a_part_is_as_long_as_the_range_needs() {

@@ -11,8 +11,8 @@ use flotilla_storage::{BlobFile, Digest, PassingFile};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::PART_MAX;
 use super::part::{Part, PartEnd, PartProgress};
-use super::{PART_MAX, PARTS_AT_ONCE};
 use crate::blobs::file::read_first_piece;
 use crate::blobs::growing::Location;
 use crate::blobs::remote::RemoteReader;
@@ -135,18 +135,14 @@ impl PassingReader {
         Ok(Some(piece))
     }
 
-    /// Starts the next parts, once this one has begun to arrive. So the fetches stay ahead of the fastest client.
+    /// Starts the next part, once this one has begun to arrive. So the fetches stay ahead of the fastest client.
     fn read_ahead(&self, reader: &mut PartReader) {
         if std::mem::replace(&mut reader.has_read_ahead, true) {
             return;
         }
-        let mut rest = reader.part.end().max(self.range.start)..self.range.end;
-        for _ in 1..PARTS_AT_ONCE {
-            if rest.is_empty() {
-                return;
-            }
-            let Some(next) = self.blobs.passing_part(self.digest, self.size, &rest) else { return };
-            rest.start = rest.start.max(next.end());
+        let rest = reader.part.end().max(self.range.start)..self.range.end;
+        if !rest.is_empty() {
+            self.blobs.passing_part(self.digest, self.size, &rest);
         }
     }
 

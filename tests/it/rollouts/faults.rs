@@ -120,7 +120,7 @@ fn a_node_reads_in_its_own_zone_and_turns_to_another_when_that_copy_is_damaged_o
     on_zones(&["a", "a", "b"], 2, async |cluster| {
         let intact = Blob::random(2 * MIB);
         let damaged = Blob::random(2 * MIB);
-        // A node is at most half of such a blob ahead of its clients, so it cannot have the end when the holder dies.
+        // A node is at most one part ahead of its clients, so it cannot have the third part when the holder dies.
         let large = Blob::random(61 * MIB);
         store(cluster, &[&intact, &damaged, &large], 2).await?;
 

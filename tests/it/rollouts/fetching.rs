@@ -73,13 +73,8 @@ async fn the_first_client_may_hang_up(cluster: &Cluster, blob: &Blob) -> Result<
     let [reader, _] = Reader::all::<2>(cluster, &blob.digest)?;
     let before = reader.fetched_bytes().await?;
     drop(reader.begin(&blob.path()).await?);
-    // The first four of nine parts were begun for that client, and their fetches continue without it.
-    with_retries(PATIENCE, "these parts arrive", async || {
-        let kept = reader.kept_bytes(&blob.digest);
-        ensure!(kept >= 4 * 4 * UNIT, "it has {kept} bytes");
-        Ok(())
-    })
-    .await?;
+    // The blob has only one part, whose fetch continues without any client.
+    reader.keeps(&blob.digest, blob.size()).await?;
     reader.pull(blob).await?;
     reader.has_fetched_once(blob, before).await
 }
