@@ -11,8 +11,11 @@ MIB = 1 << 20
 # Speed-ups are relative to a cluster of this size.
 BASE_NODES = 3
 
-# The least speed-up of the case `layer`, by the number of nodes.
-SPEED_UP_MIN = {6: 1.7, 9: 2.3}
+# For the case `layer`, by the number of nodes: by which factor the bytes on the busiest link must shrink at least.
+RELIEF_MIN = {6: 1.7, 9: 2.3}
+
+# The least speed-up of that case. It is lower, because a rollout of a few seconds does not keep every link full.
+SPEED_UP_MIN = {6: 1.2, 9: 1.5}
 
 MEMORY_BYTES_MAX = 512 * MIB
 
@@ -115,11 +118,17 @@ def of_speed(result: Result, results: list[Result]) -> list[str]:
     """More nodes are faster."""
     if result.case is not Case.LAYER or result.nodes not in SPEED_UP_MIN:
         return []
-    goal = SPEED_UP_MIN[result.nodes]
-    measured = speed_up(result, results, BASE_NODES)
-    if measured is None or measured >= goal:
+    base = next((other for other in results if other.case is Case.LAYER and other.nodes == BASE_NODES), None)
+    if base is None:
         return []
-    return [f"{measured:.2f} times as fast as {BASE_NODES} nodes; the goal is {goal}"]
+    messages = []
+    relief = base.rollout.copies_sent_max / result.rollout.copies_sent_max
+    if relief < RELIEF_MIN[result.nodes]:
+        messages.append(f"the busiest link has {relief:.2f} times fewer bytes; the goal is {RELIEF_MIN[result.nodes]}")
+    measured = base.rollout.seconds / result.rollout.seconds
+    if measured < SPEED_UP_MIN[result.nodes]:
+        messages.append(f"{measured:.2f} times as fast as {BASE_NODES} nodes; the goal is {SPEED_UP_MIN[result.nodes]}")
+    return messages
 
 
 def of_zones(result: Result) -> list[str]:
