@@ -56,6 +56,9 @@ async fn forward(shared: Data<Shared>, request: HttpRequest, body: web::Bytes) -
 
 impl Proxy {
     pub(crate) fn start(target: &str) -> Result<Self> {
+        // reqwest needs one, and another test may have installed it.
+        #[expect(deprecated, reason = "the registry uses ring, too")]
+        let _ = rustls::crypto::ring::default_provider().install_default();
         let rule: Arc<Mutex<Rule>> = Arc::new(Mutex::new(Box::new(|_| None)));
         let shared = Shared { target: target.to_owned(), http: reqwest::Client::new(), rule: rule.clone() };
         let app = move || App::new().app_data(Data::new(shared.clone())).default_service(web::to(forward));
