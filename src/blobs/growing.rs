@@ -17,7 +17,7 @@ pub(crate) struct GrowingFile {
 
 /// Where the first bytes of a range are.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Location {
+pub(crate) enum ByteLocation {
     /// They are not written yet.
     Memory(Bytes),
     /// In this range of the file.
@@ -58,19 +58,19 @@ impl GrowingFile {
     }
 
     /// Finds the first bytes of a range; `None` if they have not arrived.
-    pub(crate) fn locate(&self, range: &Range<u64>) -> Option<Location> {
+    pub(crate) fn locate(&self, range: &Range<u64>) -> Option<ByteLocation> {
         if range.is_empty() {
             return None;
         }
         if range.start < self.written {
-            return Some(Location::File(range.start..range.end.min(self.written)));
+            return Some(ByteLocation::File(range.start..range.end.min(self.written)));
         }
         let mut offset = self.written;
         for piece in &self.unwritten {
             let end = offset + piece.len() as u64;
             if range.start < end {
                 let wanted = (range.start - offset) as usize..(range.end.min(end) - offset) as usize;
-                return Some(Location::Memory(piece.slice(wanted)));
+                return Some(ByteLocation::Memory(piece.slice(wanted)));
             }
             offset = end;
         }
@@ -88,11 +88,11 @@ mod tests {
         for piece in ["abc", "defg", "hi"] {
             file.append(Bytes::from(piece));
         }
-        assert_eq!(file.locate(&(1..9)), Some(Location::Memory("bc".into())));
+        assert_eq!(file.locate(&(1..9)), Some(ByteLocation::Memory("bc".into())));
         assert_eq!(file.mark_written(1), 3);
-        assert_eq!(file.locate(&(1..9)), Some(Location::File(1..3)));
-        assert_eq!(file.locate(&(4..6)), Some(Location::Memory("ef".into())));
-        assert_eq!(file.locate(&(7..20)), Some(Location::Memory("hi".into())));
+        assert_eq!(file.locate(&(1..9)), Some(ByteLocation::File(1..3)));
+        assert_eq!(file.locate(&(4..6)), Some(ByteLocation::Memory("ef".into())));
+        assert_eq!(file.locate(&(7..20)), Some(ByteLocation::Memory("hi".into())));
         assert_eq!([file.locate(&(9..20)), file.locate(&(1..1))], [None, None]);
         assert_eq!(file.discard_unwritten(), 6);
         assert_eq!((file.len(), file.locate(&(3..9))), (3, None));

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::traffic::{Meter, Traffic};
 use super::{Blobs, placement};
 use crate::peers::client::{CHECKSUMS_HEADER, Checks, PeerError, STALL_TIMEOUT};
-use crate::peers::order::{Reader, nearest_first};
+use crate::peers::order::{ReaderPlace, nearest_first};
 
 /// A node is passed over if it has not answered a ping for this long. That is longer than it takes to count as
 /// unreachable, because pings share a link that a rollout fills.
@@ -153,8 +153,8 @@ fn reading_order(digest: &Digest, members: &[Member], copies: usize, reader: Nod
     let earlier = ordered.iter().take_while(|member| member.id != reader);
     let turn = earlier.filter(|member| !has_near_holder || member.seat.zone == zone).count() as u64;
 
-    let holders = nearest_first(holders, |member| &member.seat.zone, Reader { zone, turn });
-    let rest = nearest_first(rest, |member| &member.seat.zone, Reader { zone, turn: 0 });
+    let holders = nearest_first(holders, |member| &member.seat.zone, ReaderPlace { zone, turn });
+    let rest = nearest_first(rest, |member| &member.seat.zone, ReaderPlace { zone, turn: 0 });
     holders.into_iter().chain(rest).cloned().collect()
 }
 

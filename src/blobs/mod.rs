@@ -52,7 +52,7 @@ use traffic::CrossZoneBytes;
 
 pub(crate) use copies::CopyError;
 pub(crate) use fanout::Fanout;
-pub(crate) use growing::{GrowingFile, Location};
+pub(crate) use growing::{ByteLocation, GrowingFile};
 pub(crate) use local_blobs::{Compared, Presence, ScannedBlobs};
 pub(crate) use pieces::{BodyError, Pieces, Transfer};
 pub(crate) use read_repair::DigestGuard;

@@ -1,9 +1,9 @@
 //! The order in which a reader asks nodes for content. Readers are other nodes, and the machines that `node-setup`
 //! configures.
 
-/// A node or a machine that reads content.
+/// Where a node or a machine that reads content stands among the others.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Reader<'a> {
+pub(crate) struct ReaderPlace<'a> {
     /// Its zone; empty if it has none, or should prefer none.
     pub(crate) zone: &'a str,
     /// Readers with consecutive turns begin with different nodes. A hash spreads many readers just as well.
@@ -12,7 +12,7 @@ pub(crate) struct Reader<'a> {
 
 /// Orders nodes for a reader: first those in its own zone, then the others. Within both groups, readers are spread
 /// evenly, and so are the readers of a node that fails.
-pub(crate) fn nearest_first<T>(nodes: Vec<T>, zone_of: impl Fn(&T) -> &str, reader: Reader<'_>) -> Vec<T> {
+pub(crate) fn nearest_first<T>(nodes: Vec<T>, zone_of: impl Fn(&T) -> &str, reader: ReaderPlace<'_>) -> Vec<T> {
     let (near, far) = nodes.into_iter().partition(|node| !reader.zone.is_empty() && zone_of(node) == reader.zone);
     let mut ordered = permutation(near, reader.turn);
     ordered.extend(permutation(far, reader.turn));
@@ -36,7 +36,7 @@ mod tests {
 
     /// The letter of a node's name is its zone.
     fn ordered(zone: &str, turn: u64) -> Vec<&'static str> {
-        nearest_first(vec!["a1", "b1", "c1", "a2", "b2", "c2"], |name| &name[..1], Reader { zone, turn })
+        nearest_first(vec!["a1", "b1", "c1", "a2", "b2", "c2"], |name| &name[..1], ReaderPlace { zone, turn })
     }
 
     #[test]

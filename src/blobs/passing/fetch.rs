@@ -10,7 +10,7 @@ use futures::future::join;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::UNWRITTEN_MAX;
-use super::part::{Part, PartEnd};
+use super::part::{PartEnd, PassingPart};
 use crate::blobs::holders::HolderResponse;
 use crate::blobs::{Blobs, Traffic};
 use crate::peers::client::Checks;
@@ -20,7 +20,7 @@ use crate::process::blocking::blocking;
 pub(super) struct Fetch {
     blobs: Blobs,
     digest: Digest,
-    part: Arc<Part>,
+    part: Arc<PassingPart>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -36,7 +36,7 @@ struct CheckedResponse {
 }
 
 impl Fetch {
-    pub(super) fn new(blobs: Blobs, digest: Digest, part: Arc<Part>, permit: OwnedSemaphorePermit) -> Self {
+    pub(super) fn new(blobs: Blobs, digest: Digest, part: Arc<PassingPart>, permit: OwnedSemaphorePermit) -> Self {
         Self { blobs, digest, part, _permit: permit }
     }
 

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A copy consists of parts, each with a file of its own. The first [`reader`] that needs a part starts its [`fetch`],
-//! which then runs whatever that client does. So only what clients ask for is fetched, in any order, and a blob may be
+//! which continues even if that client hangs up. So only what clients ask for is fetched, in any order, and a blob may be
 //! larger than the room for such copies.
 //!
 //! A passing copy is **never** a copy for any other purpose: no other node reads it, and no promise or count includes
@@ -31,7 +31,7 @@ use super::Blobs;
 use super::holders::RecentNodes;
 use crate::process::request_id;
 use fetch::Fetch;
-use part::Part;
+use part::PassingPart;
 pub(super) use reader::PassingReader;
 
 /// The smallest blob that gets a passing copy, in bytes.
@@ -68,7 +68,7 @@ pub(super) struct PassingCopies {
 }
 
 /// The parts of one blob, by their offsets. They do not overlap.
-type BlobParts = BTreeMap<u64, Arc<Part>>;
+type BlobParts = BTreeMap<u64, Arc<PassingPart>>;
 
 impl Default for PassingCopies {
     fn default() -> Self {
@@ -85,7 +85,7 @@ impl Default for PassingCopies {
 impl Blobs {
     /// The part with the first byte of `range`, in a blob of `size` bytes. Starts to fetch it if necessary. `None` if
     /// this node cannot take another part now.
-    fn passing_part(&self, digest: Digest, size: u64, range: &Range<u64>) -> Option<Arc<Part>> {
+    fn passing_part(&self, digest: Digest, size: u64, range: &Range<u64>) -> Option<Arc<PassingPart>> {
         let passing = self.passing();
         let mut all = passing.parts.lock();
         let parts = all.entry(digest).or_default();
@@ -118,7 +118,7 @@ impl Blobs {
             return None;
         }
         let permit = Arc::clone(&passing.fetches).try_acquire_owned().ok()?;
-        let part = Arc::new(Part::new(earliest..end));
+        let part = Arc::new(PassingPart::new(earliest..end));
         parts.insert(part.start, Arc::clone(&part));
         let fetch = Fetch::new(self.clone(), digest, Arc::clone(&part), permit);
         tokio::spawn(request_id::keep(fetch.run()));

@@ -12,7 +12,7 @@ use super::UNIT;
 use crate::blobs::growing::GrowingFile;
 
 /// A range of a blob. It begins and ends where a checksum does.
-pub(super) struct Part {
+pub(super) struct PassingPart {
     /// Its offset in the blob.
     pub(super) start: u64,
     /// The length that it had at first.
@@ -44,7 +44,7 @@ pub(super) enum PartEnd {
     Unavailable,
 }
 
-impl Part {
+impl PassingPart {
     pub(super) fn new(range: Range<u64>) -> Self {
         let length = range.end - range.start;
         let progress = PartProgress { length, bytes: GrowingFile::default(), file: None, end: None };

@@ -12,9 +12,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::PART_MAX;
-use super::part::{Part, PartEnd, PartProgress};
+use super::part::{PartEnd, PartProgress, PassingPart};
 use crate::blobs::file::read_first_piece;
-use crate::blobs::growing::Location;
+use crate::blobs::growing::ByteLocation;
 use crate::blobs::remote::RemoteReader;
 use crate::blobs::{BlobError, Blobs, Transfer};
 use crate::peers::client::Checks;
@@ -45,7 +45,7 @@ enum PieceSource {
 /// Counts its part as in use.
 struct PartReader {
     blobs: Blobs,
-    part: Arc<Part>,
+    part: Arc<PassingPart>,
     changes: watch::Receiver<PartProgress>,
     /// The part's file, once this reader has needed it.
     opened: Option<Arc<BlobFile>>,
@@ -147,7 +147,7 @@ impl PassingReader {
     }
 
     /// Deletes a part whose file cannot be read, unless that is because it was deleted.
-    fn delete_unreadable(&self, part: &Arc<Part>, file: &PassingFile, error: &std::io::Error) {
+    fn delete_unreadable(&self, part: &Arc<PassingPart>, file: &PassingFile, error: &std::io::Error) {
         if !file.is_deleted() {
             tracing::warn!(digest = %self.digest, %error, "cannot read a passing copy; reading from other nodes");
             let part = Arc::clone(part);
@@ -166,7 +166,7 @@ impl Drop for PartReader {
 }
 
 impl PartReader {
-    fn new(blobs: Blobs, part: Arc<Part>) -> Self {
+    fn new(blobs: Blobs, part: Arc<PassingPart>) -> Self {
         if part.readers.fetch_add(1, Ordering::Relaxed) == 0 {
             blobs.passing().bytes_in_use.fetch_add(part.planned, Ordering::Relaxed);
         }
@@ -214,8 +214,8 @@ fn find(progress: &PartProgress, wanted: &Range<u64>) -> Option<Lookup> {
         return Some(Lookup::Beyond(progress.end));
     }
     Some(match (progress.bytes.locate(wanted)?, &progress.file) {
-        (Location::Memory(piece), _) => Lookup::Memory(piece),
-        (Location::File(range), Some(file)) => Lookup::File(Arc::clone(file), range),
-        (Location::File(_), None) => Lookup::Beyond(Some(PartEnd::Abandoned)),
+        (ByteLocation::Memory(piece), _) => Lookup::Memory(piece),
+        (ByteLocation::File(range), Some(file)) => Lookup::File(Arc::clone(file), range),
+        (ByteLocation::File(_), None) => Lookup::Beyond(Some(PartEnd::Abandoned)),
     })
 }

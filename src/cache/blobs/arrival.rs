@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{Stream, stream};
 use tokio::sync::watch;
 
-use crate::blobs::{GrowingFile, Location, Transfer};
+use crate::blobs::{ByteLocation, GrowingFile, Transfer};
 use crate::cache::client::RemoteError;
 use crate::process::blocking::blocking;
 
@@ -143,8 +143,8 @@ impl Arrival {
                 None => progress.end.clone()?.err().map(Err),
             });
         let (range, file) = match ready.await.map_err(io::Error::other)? {
-            (Location::Memory(piece), _) => return Ok(piece),
-            (Location::File(range), file) => (range, file.ok_or(io::ErrorKind::NotFound)?),
+            (ByteLocation::Memory(piece), _) => return Ok(piece),
+            (ByteLocation::File(range), file) => (range, file.ok_or(io::ErrorKind::NotFound)?),
         };
         let read = blocking(move || {
             let mut piece = vec![0; usize::try_from(range.end - range.start).unwrap_or_default()];

@@ -37,7 +37,7 @@ use evidence::Evidence;
 use files::Setup;
 use installer::Installer;
 use machine::locate;
-use order::{Mirror, Preference};
+use order::{Preference, ZonedUrl};
 use version::KubeletVersion;
 
 /// Configure containerd and the kubelet on this machine to pull images from the registry.
@@ -171,8 +171,10 @@ impl NodeSetup {
     ) -> anyhow::Result<String> {
         let mut mirrors = Vec::new();
         for mirror in &self.mirrors {
-            mirrors
-                .push(Mirror { url: nodes::reachable(runtime, mirror, objects)?, zone: nodes::zone(mirror, objects) });
+            mirrors.push(ZonedUrl {
+                url: nodes::reachable(runtime, mirror, objects)?,
+                zone: nodes::zone(mirror, objects),
+            });
         }
         let ca = self.ca.as_deref().map(|file| nodes::authority(file, objects)).transpose()?;
         let containerd = Containerd::find(&self.root, self.hosts_dir.as_deref())?;
@@ -222,7 +224,7 @@ impl NodeSetup {
     }
 
     /// The URLs of the nodes, in the order in which this machine tries them.
-    fn in_order(&self, mirrors: Vec<Mirror>, preference: &Preference, containerd: &Containerd) -> Vec<String> {
+    fn in_order(&self, mirrors: Vec<ZonedUrl>, preference: &Preference, containerd: &Containerd) -> Vec<String> {
         let urls = order::urls(mirrors, preference, order::turn(&self.root, self.machine.as_deref()));
         if *preference != Preference::Unknown {
             return urls;

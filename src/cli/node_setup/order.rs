@@ -6,10 +6,10 @@ use std::path::Path;
 use flotilla_storage::{Algorithm, Digest};
 
 use crate::kubernetes::mirrors::{MirrorObjects, Seen};
-use crate::peers::order::{Reader, nearest_first};
+use crate::peers::order::{ReaderPlace, nearest_first};
 
 /// A node, as containerd reaches it.
-pub(super) struct Mirror {
+pub(super) struct ZonedUrl {
     pub(super) url: String,
     /// Empty if it has none.
     pub(super) zone: String,
@@ -39,12 +39,12 @@ impl Preference {
 }
 
 /// The URLs of the nodes, in the order for the machine with this [`turn`].
-pub(super) fn urls(mirrors: Vec<Mirror>, preference: &Preference, turn: u64) -> Vec<String> {
+pub(super) fn urls(mirrors: Vec<ZonedUrl>, preference: &Preference, turn: u64) -> Vec<String> {
     let zone = match preference {
         Preference::Zone(zone) => zone.as_str(),
         Preference::Any | Preference::Unknown => "",
     };
-    let ordered = nearest_first(mirrors, |mirror| mirror.zone.as_str(), Reader { zone, turn });
+    let ordered = nearest_first(mirrors, |mirror| mirror.zone.as_str(), ReaderPlace { zone, turn });
     ordered.into_iter().map(|mirror| mirror.url).collect()
 }
 
@@ -75,7 +75,7 @@ mod tests {
         let mut counts = BTreeMap::new();
         for number in 0..600 {
             let mirrors = ["a1", "b1", "c1", "a2", "b2", "c2"]
-                .map(|name| Mirror { url: name.to_owned(), zone: name[..1].to_owned() });
+                .map(|name| ZonedUrl { url: name.to_owned(), zone: name[..1].to_owned() });
             let name = format!("worker-{number}");
             let mut ordered = urls(mirrors.into(), preference, turn(root.path(), Some(name.as_str())));
             assert_eq!(ordered.len(), 6, "the other zones are still tried");
