@@ -70,6 +70,6 @@ pub use records::{
     Candidate, Change, Changed, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Referrer,
     RepositoryDeletion, RepositorySize, TagPush, TagRecord, TagVersion, TotalSize,
 };
-pub use registry::{Holding, PostponedManifest, Registry, Replicas, Untagged, Whereabouts};
+pub use registry::{Holding, LinkedFile, PostponedManifest, Registry, Replicas, Untagged, Whereabouts};
 pub use state_machine::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
 pub use tasks::{LONG_ROUND, RoundFailure, SHORT_ROUND, Task, TaskRecord, Tasks};

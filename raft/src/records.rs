@@ -207,6 +207,11 @@ pub(crate) struct Holders {
 }
 
 impl BlobRecord {
+    /// How many times repositories hold the digest, or keep it for history.
+    pub(crate) fn holdings(&self) -> u64 {
+        self.links + self.manifests + self.holders.shelved
+    }
+
     pub(crate) fn is_unused(&self) -> bool {
         self.links == 0 && self.manifests == 0 && self.holders.shelved == 0
     }

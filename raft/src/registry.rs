@@ -31,7 +31,7 @@ use crate::wire::{self, Kind};
 
 pub use follows::PostponedManifest;
 pub use garbage::{Holding, Untagged, Whereabouts};
-pub use replicas::Replicas;
+pub use replicas::{LinkedFile, Replicas};
 
 /// A page of the digests that are stored as files.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use flotilla_storage::{Digest, Install, StorageError};
+use flotilla_storage::{Install, StorageError};
 use futures::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
@@ -24,6 +24,7 @@ use crate::level::{self, Incompatibility, Levels};
 use crate::machine::{StateRows, open_state, spawn_blocking, spawn_worker};
 use crate::member::{Member, NodeId, NodeRecord};
 use crate::promises::Promises;
+use crate::registry::LinkedFile;
 use crate::rules::Rules;
 use crate::state_machine::{ClusterLayout, keys, load_rules, long_rows};
 use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
@@ -49,15 +50,9 @@ const APPLIED_BLOBS_MAX: usize = 4096;
 /// A change of the blobs that this node should have.
 #[derive(Debug, Clone)]
 pub enum AppliedBlob {
-    /// A command named this file, which this node may have to fetch.
-    Linked {
-        /// The digest.
-        digest: Digest,
-        /// The file's size in bytes.
-        size: u64,
-        /// The number of copies, if a rule sets it.
-        replicas: Option<usize>,
-    },
+    /// A command named this file, which this node may have to fetch. While a rule sets the number of copies, every file
+    /// that enters a repository is announced, whatever the command.
+    Linked(LinkedFile),
     /// A command collected files. [`Promises`] lists them.
     Collected,
     /// A snapshot replaced the whole state.

@@ -137,8 +137,8 @@ async fn a_large_manifest_is_announced_whether_it_was_pushed_or_fetched() {
     for index in [1, 2] {
         let expected = Digest::of(Algorithm::Sha256, format!("manifest {index}").as_bytes());
         match announced.try_recv() {
-            Ok(AppliedBlob::Linked { digest, size, .. }) => {
-                assert_eq!((digest, size), (expected, INLINE_BODY_MAX + index));
+            Ok(AppliedBlob::Linked(file)) => {
+                assert_eq!((file.digest, file.size), (expected, INLINE_BODY_MAX + index));
             }
             other => panic!("manifest {index}: {other:?}"),
         }

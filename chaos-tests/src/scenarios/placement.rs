@@ -147,6 +147,13 @@ async fn copies_by_rule(cluster: &Cluster) -> Result<()> {
     client.send(Method::POST, &mount, &[], "".into()).await?.expect(&[201])?;
     client.push_blob("kept/one", &blob, Way::Put).await?;
     has(3).await?;
+    let rules = "[{repositories: more/**, replicas: 3}, {repositories: '**', replicas: 2}]";
+    client.apply(&format!("kind: settings\nreplicas: {rules}\n")).await?;
+    has(2).await?;
+    // Two copies are enough to acknowledge this mount. The third follows without a scan.
+    let mount = format!("/v2/more/one/blobs/uploads/?mount={}&from=kept/one", sha256(&blob));
+    client.send(Method::POST, &mount, &[], "".into()).await?.expect(&[201])?;
+    has(3).await?;
     client.apply("kind: settings\nreplicas: [{repositories: '**', replicas: 2}]\n").await?;
     has(2).await?;
     client.send(Method::DELETE, "/api/v1/documents/settings/default", &[], "".into()).await?.expect(&[200])?;

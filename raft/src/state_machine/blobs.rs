@@ -251,6 +251,7 @@ fn put_link(
     blob.links += 1;
     sizes::begin(state, &key, repository, blob)?;
     let former_uses = shelf::take(state, repository, digest, blob)?.map_or(0, |shelved| shelved.uses);
+    state.holder_added(repository, digest, blob);
     let link = LinkRecord { size: blob.size, inline, revision, uses, unused_since_ms, former_uses };
     state.put(key, &link)?;
     state.count_blobs(repository, 1)?;

@@ -53,6 +53,7 @@ fn store(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool, allowed: Mi
     let mut blob = record_body(state, &put.digest, put.size, &put.body)?;
     if is_new {
         blob.manifests += 1;
+        state.holder_added(&put.repository, &put.digest, &blob);
         sizes::begin(state, &key, &put.repository, &mut blob)?;
     }
     uses::put_blob(state, &put.digest, blob, state.time_ms())?;

@@ -20,7 +20,8 @@ use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName};
 use crate::paging;
 use crate::provenance::{ChangeNotes, CopyOrigin};
-use crate::records::{Parents, RepositoryRecord};
+use crate::records::{BlobRecord, Parents, RepositoryRecord};
+use crate::registry::LinkedFile;
 use crate::rules::Rules;
 use crate::wire::{self, Kind};
 
@@ -61,6 +62,8 @@ pub(crate) struct State<'a> {
     requests: &'a mut Requests,
     /// The files that this chunk has collected, each with the log index of its collection.
     collected: Vec<(u64, Digest)>,
+    /// The files that have entered repositories while a rule sets the number of copies.
+    linked: Vec<LinkedFile>,
 }
 
 impl<'a> State<'a> {
@@ -89,6 +92,7 @@ impl<'a> State<'a> {
             layout,
             requests,
             collected: Vec::new(),
+            linked: Vec::new(),
         }
     }
 
@@ -415,6 +419,21 @@ impl<'a> State<'a> {
     /// Records that the current entry collects the file of this digest.
     pub(super) fn file_collected(&mut self, digest: Digest) {
         self.collected.push((self.index, digest));
+    }
+
+    /// Records that a repository begins to hold a digest, which may change its number of copies. `blob` must count the
+    /// new holder already.
+    pub(super) fn holder_added(&mut self, repository: &RepositoryName, digest: &Digest, blob: &BlobRecord) {
+        if blob.file && self.rules.sets_replicas() {
+            let mut file = LinkedFile::new(&self.rules, repository, *digest, blob.size);
+            file.is_only_holder = blob.holdings() == 1;
+            self.linked.push(file);
+        }
+    }
+
+    /// Takes the files that have entered repositories so far, in order.
+    pub(crate) fn take_linked(&mut self) -> Vec<LinkedFile> {
+        std::mem::take(&mut self.linked)
     }
 
     /// The rules for the next chunk.

@@ -48,6 +48,7 @@ pub(super) fn revive(
     let remains = former.remains.unwrap_or_default();
     let Some(mut blob) = state.get::<BlobRecord>(&keys::blob(digest))? else { return Ok(()) };
     blob.manifests += 1;
+    state.holder_added(repository, digest, &blob);
     sizes::begin(state, &keys::manifest(repository, digest), repository, &mut blob)?;
     state.put(keys::blob(digest), &blob)?;
     for blob in record.named() {

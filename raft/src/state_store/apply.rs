@@ -16,6 +16,7 @@ use crate::command::{Body, Content};
 use crate::level::Levels;
 use crate::machine::{StateRows, spawn_thread};
 use crate::promises::{File, Promises};
+use crate::registry::LinkedFile;
 use crate::row_cache::{Cached, RowCache};
 use crate::rules::Rules;
 use crate::state_machine::{self, ClusterLayout, Reader as _, Requests, State, keys, load_rules, long_rows};
@@ -128,14 +129,17 @@ impl Worker {
                     let answer = state_machine::apply(&mut state, &proposal)?;
                     let collected = state.take_collected().into_iter();
                     files.extend(collected.map(|(index, digest)| File::Collected { index, digest }));
+                    let mut linked = state.take_linked();
                     if answer.result.is_ok()
                         && let Some(Content { repository, digest, size, body: Body::File { .. } }) =
                             proposal.command.content()
                     {
                         files.push(File::Named { digest });
-                        let replicas = state.rules().replicas(repository);
-                        applied_blobs.push(AppliedBlob::Linked { digest, size, replicas });
+                        if !linked.iter().any(|file| file.digest == digest) {
+                            linked.push(LinkedFile::new(state.rules(), repository, digest, size));
+                        }
                     }
+                    applied_blobs.extend(linked.into_iter().map(AppliedBlob::Linked));
                     answer
                 }
             };

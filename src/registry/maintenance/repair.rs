@@ -19,6 +19,7 @@ use crate::blobs::{BlobError, Compared, Presence, ScannedBlobs, StagingWriter, T
 use crate::peers::client::Checks;
 use crate::process::backoff::Backoff;
 use crate::process::blocking::blocking;
+use crate::values::timestamp;
 
 /// How long after the commit of its name to look for a blob. Until then, it is usually still being sent.
 const GRACE: Duration = Duration::from_millis(300);
@@ -40,6 +41,9 @@ const FETCHES: usize = 3;
 
 /// How often all blobs are compared.
 const SCAN_EVERY: Duration = Duration::from_secs(600);
+
+/// How often the table of copies is built again, to find the blobs that need fewer copies since a deletion.
+const REPLICAS_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How many rows of the state a scan reads at a time.
 const SCAN_ROWS: usize = 200;
@@ -65,6 +69,8 @@ pub(super) struct Repair {
     fetching: Vec<Digest>,
     /// The revisions that the current or last scan uses.
     compared: Compared,
+    /// What the table of copies was built for; `None` if it has not been built, or has missed links since.
+    replicas_built: Option<ReplicasBuild>,
     /// The scan in progress.
     scan: Option<Scan>,
     /// When the next scan is due.
@@ -78,6 +84,14 @@ pub(super) struct Repair {
     /// Why this node could not store the last blob that it fetched.
     disk_error: Option<StorageError>,
     spot_check: SpotCheck,
+}
+
+/// What a table of copies is valid for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct ReplicasBuild {
+    rules_revision: u64,
+    /// The number of the day. It follows the date, so that all nodes lower a number of copies at about the same time.
+    day: u64,
 }
 
 /// The next check of a few files between two scans.
@@ -123,6 +137,7 @@ impl Repair {
             fetches: JoinSet::new(),
             fetching: Vec::new(),
             compared: Compared::default(),
+            replicas_built: None,
             scan: None,
             next_scan: Instant::now(),
             missed: false,
@@ -186,7 +201,13 @@ impl Repair {
     /// read one by one while the buffer is full, the next event would be missed again.
     fn lagged(&mut self, applied: &mut Receiver<AppliedBlob>) {
         *applied = applied.resubscribe();
+        self.links_missed();
+    }
+
+    /// Notes that the state has links that this node was not told about.
+    fn links_missed(&mut self) {
         self.missed = true;
+        self.replicas_built = None;
     }
 
     fn publish_counts(&self) {
@@ -207,13 +228,13 @@ impl Repair {
 
     fn applied(&mut self, event: AppliedBlob) {
         match event {
-            AppliedBlob::Linked { digest, size, replicas } => {
+            AppliedBlob::Linked(file) => {
                 let default = self.maintenance.config.replicas;
-                self.maintenance.blobs.replicas().write().linked(&digest, replicas, default);
-                self.committed(digest, size);
+                self.maintenance.blobs.replicas().write().linked(&file, default);
+                self.committed(file.digest, file.size);
             }
             AppliedBlob::Collected => {}
-            AppliedBlob::Everything => self.missed = true,
+            AppliedBlob::Everything => self.links_missed(),
         }
     }
 
@@ -324,11 +345,25 @@ impl Repair {
         let started = Instant::now();
         self.scan = None;
         self.missed = false;
-        let consensus = self.maintenance.consensus.clone();
-        let default = self.maintenance.config.replicas;
-        let replicas = blocking(move || consensus.registry().replicas(&consensus.rules(), default)).await??;
-        *self.maintenance.blobs.replicas().write() = replicas;
+        self.build_replicas_if_due().await?;
         self.scan = Some(Scan { started, after: None, seen: ScannedBlobs::default() });
+        Ok(())
+    }
+
+    /// Builds the table of copies, unless it is up to date. That may read every link in the registry. The links that
+    /// are made meanwhile wait as events.
+    async fn build_replicas_if_due(&mut self) -> Result<(), StorageError> {
+        let rules = self.maintenance.consensus.rules();
+        let day = timestamp::now().as_secs() / REPLICAS_EVERY.as_secs();
+        let wanted = ReplicasBuild { rules_revision: rules.revision(), day };
+        if self.replicas_built == Some(wanted) {
+            return Ok(());
+        }
+        let registry = self.maintenance.consensus.registry().clone();
+        let default = self.maintenance.config.replicas;
+        let replicas = blocking(move || registry.replicas(&rules, default)).await??;
+        *self.maintenance.blobs.replicas().write() = replicas;
+        self.replicas_built = Some(wanted);
         Ok(())
     }
 

@@ -14,6 +14,9 @@ use crate::process::blocking::blocking;
 /// How often to check the remaining copies.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
 
+/// How long to wait for the link of a push to which this node has just promised a copy.
+const LINKED_WITHIN: Duration = Duration::from_secs(2);
+
 /// How many copies are checked at a time.
 const ASKED_AT_ONCE: usize = 32;
 
@@ -23,7 +26,16 @@ impl Maintenance {
     pub(super) async fn remove_surplus(self) -> Result<(), StorageError> {
         let blobs = self.blobs.clone();
         let mut result = blocking(move || blobs.trim_passing_copies()).await?;
-        for batch in self.blobs.local_blobs().surplus().chunks(ASKED_AT_ONCE) {
+        let surplus = self.blobs.local_blobs().surplus();
+        for digest in &surplus {
+            // From here on, if this node promises the bytes to another one, or applies a push of them, it keeps them.
+            self.consensus.promises().leave(digest);
+        }
+        // A blob with few copies may be on its way into a repository that needs more, and that counts on this one.
+        if surplus.iter().any(|digest| self.blobs.copies_of(digest) < self.config.replicas) {
+            tokio::time::sleep(LINKED_WITHIN).await;
+        }
+        for batch in surplus.chunks(ASKED_AT_ONCE) {
             for (digest, removed) in join_all(batch.iter().map(|digest| self.remove_copy(*digest))).await {
                 match removed {
                     Ok(true) => tracing::debug!(%digest, "removed a copy that belongs on other nodes"),
@@ -35,17 +47,16 @@ impl Maintenance {
         result
     }
 
-    /// Removes one copy if all nodes that should have the blob have it. Returns whether it was removed.
+    /// Removes one leaving copy if all nodes that should have the blob have it. Returns whether it was removed.
     async fn remove_copy(&self, digest: Digest) -> (Digest, Result<bool, StorageError>) {
         let revision = self.consensus.layout_revision();
         let members = self.consensus.members();
         let copies = self.blobs.copies_of(&digest);
         let placed = placement::placed(&digest, &members, copies);
         if placed.is_empty() || placed.contains(&self.blobs.node_id()) {
+            self.consensus.promises().stay(&digest);
             return (digest, Ok(false));
         }
-        // From here on, if this node promises the bytes to another one, it keeps them.
-        self.consensus.promises().leave(&digest);
         let keepers: Vec<&Member> = members.iter().filter(|member| placed.contains(&member.id)).collect();
         let asked = keepers.iter().map(|keeper| self.blobs.peers().holds(keeper, &digest, revision));
         if !join_all(asked).await.into_iter().all(|kept| kept.unwrap_or(false)) {
@@ -55,8 +66,8 @@ impl Maintenance {
         let maintenance = self.clone();
         let removed = blocking(move || {
             let consensus = &maintenance.consensus;
-            // If the layout has changed, other nodes should have been asked.
-            let is_same = || consensus.layout_revision() == revision;
+            // If the layout or the number of copies has changed, other nodes should have been asked.
+            let is_same = || consensus.layout_revision() == revision && maintenance.blobs.copies_of(&digest) == copies;
             let removed =
                 consensus.promises().remove_leaving(&digest, is_same, || maintenance.blobs.disk().take_out(&digest));
             // The file that was taken out is dropped on this blocking thread, because deleting its bytes may take a

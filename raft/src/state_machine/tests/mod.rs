@@ -4,6 +4,7 @@ mod accounts;
 mod follows;
 mod memory;
 mod preconditions;
+mod replicas;
 mod scenario;
 mod undo;
 
