@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 pub use self::accounts::{AccountsChange, DocumentBatch};
 pub use self::following::{FirstRole, FollowAction, FollowCommand, FollowStart};
+use crate::clock::ClockAction;
 use crate::cursor::Cursor;
 use crate::level;
 use crate::member::NodeId;
@@ -280,6 +281,8 @@ pub enum Command {
     SetSurplus(Vec<NodeId>),
     /// Records the digest of the declared documents that were applied last. From level 8 on.
     RecordDeclared(Digest),
+    /// Records gaps in the time of the state, or resets its clock. From level 9 on.
+    ChangeClock(ClockAction),
 }
 
 /// The parameters of a [`Command::RollBackTag`].
@@ -472,6 +475,7 @@ impl Command {
             Self::ChangeFollowers(_) => "change-followers",
             Self::SetSurplus(_) => "set-surplus",
             Self::RecordDeclared(_) => "record-declared",
+            Self::ChangeClock(_) => "change-clock",
         }
     }
 
@@ -510,6 +514,7 @@ impl Command {
             Self::ChangeFollowers(_) => level::SITES,
             Self::SetSurplus(_) => level::SURPLUS_NODES,
             Self::RecordDeclared(_) => level::DECLARED_DOCUMENTS,
+            Self::ChangeClock(_) => level::CLOCKS,
             Self::AdoptAccounts { .. } | Self::ChangeAccounts(_) => level::ENDED_SECRETS,
             Self::RollBackTag(_) | Self::DeleteUnneededManifest { .. } => level::PRECONDITIONS,
         }
@@ -567,6 +572,7 @@ impl Command {
             | Self::RequestReports
             | Self::SetSurplus(_)
             | Self::RecordDeclared(_)
+            | Self::ChangeClock(_)
             | Self::EvictManifest { .. } => 0,
             Self::Undo(steps) => steps.len() * TAG_CHANGE_BYTES,
             // A namespace is shorter than a digest.
@@ -621,6 +627,7 @@ impl Command {
             | Self::ChangeFollowers(_)
             | Self::SetSurplus(_)
             | Self::RecordDeclared(_)
+            | Self::ChangeClock(_)
             | Self::RequestReports
             | Self::EvictManifest { .. } => None,
         }

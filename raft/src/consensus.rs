@@ -21,6 +21,7 @@ mod replacement;
 mod serve;
 mod snapshots;
 mod surplus;
+mod timeline;
 mod upgrades;
 mod voters;
 mod vouching;
@@ -44,7 +45,7 @@ pub use self::absence::Absence;
 pub use self::removal::{Removal, RemoveError};
 pub use self::replacement::replaced_by;
 pub use crate::network::BlobCounts;
-pub use crate::state_store::AppliedBlob;
+pub use crate::state_store::{AppliedBlob, StateSpace};
 pub use errors::{ProposeError, ReadError, StartError, Stopped};
 pub use founding::Search;
 pub use options::Options;
@@ -217,9 +218,10 @@ impl Consensus {
     async fn open(options: Options, dialer: &Dialer) -> Result<Self, StartError> {
         let dir = options.data_dir.clone();
         let levels = options.levels;
+        let min_free_bytes = options.min_free_bytes;
         let opened = spawn_blocking(move || {
             let mut log = RaftLog::open(&dir)?;
-            let opened_state = StateStore::open(&dir, levels)?;
+            let opened_state = StateStore::open(&dir, levels, min_free_bytes)?;
             let (_, metadata, watches) = &opened_state;
             log.incompatible = watches.incompatible.clone();
             log.check_continues(metadata)?;
@@ -448,7 +450,7 @@ impl Consensus {
     }
 
     /// The timestamp that this node, as the leader, gives to an entry; `None` until it knows the clocks of a majority.
-    /// Its own clock is not enough: a jump forward would advance the time of the state, which never goes back.
+    /// Its own clock is not enough: a jump forward would advance the time of the state, which only a reset sets back.
     fn stamp_ms(&self) -> Option<u64> {
         self.inner.liveness.time_ms(&self.members())
     }
@@ -539,6 +541,11 @@ impl Consensus {
     /// Fails if one of the writer threads has ended, so that nothing more can be stored.
     pub fn storage_busy_for(&self) -> Result<Duration, StorageError> {
         Ok(self.inner.log.busy_for()?.max(self.inner.metadata.busy_for()?))
+    }
+
+    /// The disk space that this node's state uses, and how much it needs. Does blocking I/O, but reads no rows.
+    pub fn state_space(&self) -> Result<StateSpace, StorageError> {
+        self.inner.watches.space.measure(&self.inner.metadata)
     }
 
     /// The Raft group as this node sees it.

@@ -138,6 +138,10 @@ pub const NEWEST_DOCUMENTS: u32 = 8;
 /// Nodes in Kubernetes record the zones of their machines. Earlier releases would erase them at every start.
 pub const LEARNT_ZONES: u32 = 9;
 
+/// The state records gaps in its time, and forgets no history for an hour after one. Its clock can be reset, and while
+/// it is in the future, nothing is deleted because of it.
+pub const CLOCKS: u32 = 9;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

@@ -12,6 +12,7 @@
 
 pub mod actor;
 mod answer;
+pub mod clock;
 pub mod command;
 pub mod consensus;
 #[cfg(test)]
@@ -56,7 +57,7 @@ pub use command::{
 };
 pub use consensus::{
     Absence, AppliedBlob, BlobCounts, Consensus, Latencies, Options, ProposeError, RaftStatus, ReadError, Removal,
-    RemoveError, Search, ServeError, StartError, Stopped, WholeState, replaced_by,
+    RemoveError, Search, ServeError, StartError, StateSpace, Stopped, WholeState, replaced_by,
 };
 pub use cursor::{Cursor, Place, RevisionGap, Stall};
 pub use document_kind::DocumentKind;

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use flotilla_storage::{Digest, Keyspace, StorageError};
 use uuid::Uuid;
 
+use crate::clock::ClockHistory;
 use crate::machine::StateRows;
 use crate::member::SurplusRecords;
 use crate::names::{RepositoryName, Tag};
@@ -126,6 +127,16 @@ impl Registry {
     /// When the state last changed, by the leader's clock, in milliseconds since the Unix epoch.
     pub fn last_change_ms(&self) -> Result<u64, StorageError> {
         Ok(self.row::<AppliedRow>(&keys::applied())?.unwrap_or_default().time_ms)
+    }
+
+    /// The recorded gaps and resets of the clock.
+    pub fn clock_history(&self) -> Result<ClockHistory, StorageError> {
+        Ok(self.row(&keys::clock())?.unwrap_or_default())
+    }
+
+    /// Whether times are still being corrected after a reset of the clock.
+    pub(crate) fn is_resetting_clock(&self) -> Result<bool, StorageError> {
+        Ok(self.store.get(&keys::redating())?.is_some())
     }
 
     /// The record of a tag.

@@ -88,7 +88,8 @@ pub(crate) struct Era {
     pub(crate) began: u64,
     /// A random number other than 0 that identifies the era.
     pub(crate) id: u64,
-    /// The clock of the state before the era's first proposal, in milliseconds since the Unix epoch.
+    /// The latest time that the clock of the state had before the era's first proposal, in milliseconds since the Unix
+    /// epoch.
     pub(crate) previous_ms: u64,
 }
 

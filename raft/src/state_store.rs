@@ -6,7 +6,9 @@
 
 mod apply;
 mod checksum;
+mod rewrite;
 pub(crate) mod snapshot;
+mod space;
 
 use std::io;
 use std::path::Path;
@@ -20,6 +22,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
+use crate::clock::ClockHistory;
 use crate::level::{self, Incompatibility, Levels};
 use crate::machine::{StateRows, open_state, spawn_blocking, spawn_worker};
 use crate::member::{Member, NodeId, NodeRecord};
@@ -34,6 +37,8 @@ use apply::{Derived, Worker};
 pub(crate) use checksum::Checksum;
 use checksum::Checksums;
 use snapshot::{Builder, Snapshot, SnapshotRows};
+use space::SpaceGauge;
+pub use space::StateSpace;
 
 /// The largest number of entries in one batch.
 const CHUNK_ENTRIES: usize = 256;
@@ -90,6 +95,9 @@ pub(crate) struct AppliedRow {
     pub(crate) time_ms: u64,
 }
 
+/// The gaps between the entries that this process has applied below [`level::CLOCKS`], until an entry records them.
+pub(crate) type UnrecordedGaps = Arc<parking_lot::Mutex<ClockHistory>>;
+
 /// What the rest of the crate sees of the state machine.
 #[derive(Clone)]
 pub(crate) struct StateWatches {
@@ -99,6 +107,8 @@ pub(crate) struct StateWatches {
     pub(crate) rules: watch::Receiver<Arc<Rules>>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) checksums: Checksums,
+    pub(crate) space: SpaceGauge,
+    pub(crate) unrecorded_gaps: UnrecordedGaps,
     /// Why this release cannot use the state, once that is known.
     pub(crate) incompatible: Incompatibility,
 }
@@ -123,6 +133,7 @@ pub(crate) struct StateStore {
     promises: Promises,
     rules: watch::Sender<Arc<Rules>>,
     counters: Arc<Counters>,
+    space: SpaceGauge,
 }
 
 /// An entry to apply, and the channel for its answer if a client of this node waits for it.
@@ -137,16 +148,19 @@ pub(crate) enum Job {
 }
 
 impl StateStore {
-    /// Opens the state in `dir`, for a release that supports these levels. Does blocking I/O.
+    /// Opens the state in `dir`, for a release that supports these levels. Rewrites an oversized state if that leaves
+    /// `min_free_bytes` of the disk free. Does blocking I/O.
     ///
     /// # Errors
     /// Fails if the data is damaged. Returns `Incompatible` if this release cannot use the state.
-    pub(crate) fn open(dir: &Path, levels: Levels) -> Result<(Self, StateRows, StateWatches), StorageError> {
+    pub(crate) fn open(dir: &Path, levels: Levels, min_free_bytes: u64) -> Result<(Self, StateRows, StateWatches), StorageError> {
         let store = open_state(dir)?;
         levels.check(stored_level(|key| store.get(key))?)?;
         let applied = Applied::load(|key| store.get(key))?;
         tracing::info!("verifying the state; this takes longer the more tags there are");
-        Checksum::verify(&store)?;
+        let totals = Checksum::verify(&store)?;
+        let rewrite_failure = rewrite::rewrite_if_oversized(&store, totals, min_free_bytes)?;
+        let space = SpaceGauge::new(totals.bytes, rewrite_failure);
 
         let (progress, progress_seen) = watch::channel(progress_of(&applied, &store)?);
         let (blobs, _) = broadcast::channel(APPLIED_BLOBS_MAX);
@@ -157,7 +171,9 @@ impl StateStore {
         let derived = Derived::of(&store, &checksums)?;
         let (rules, rules_seen) = watch::channel(derived.rules.clone());
 
+        let unrecorded_gaps = UnrecordedGaps::default();
         let mut worker = Worker {
+            unrecorded_gaps: unrecorded_gaps.clone(),
             store: store.clone(),
             levels,
             progress: progress.clone(),
@@ -166,6 +182,7 @@ impl StateStore {
             rules: rules.clone(),
             flushing: Arc::default(),
             checksums: checksums.clone(),
+            space: space.clone(),
             derived,
         };
         spawn_worker("apply", queue, move |job| worker.run(job))
@@ -174,12 +191,14 @@ impl StateStore {
         let counters = Arc::new(Counters::default());
         let incompatible = Incompatibility::default();
         let watches = StateWatches {
+            unrecorded_gaps,
             progress: progress_seen,
             blobs: blobs.clone(),
             promises: promises.clone(),
             rules: rules_seen,
             counters: counters.clone(),
             checksums,
+            space: space.clone(),
             incompatible: incompatible.clone(),
         };
         let state = Self {
@@ -193,6 +212,7 @@ impl StateStore {
             promises,
             rules,
             counters,
+            space,
         };
         Ok((state, store, watches))
     }
@@ -307,6 +327,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotRows) -> Result<(), io::Error> {
         let store = self.store.clone();
         let levels = self.levels;
+        let space = self.space.clone();
         let installed = spawn_blocking(move || {
             let install = match snapshot {
                 SnapshotRows::Received(received) => received.into_install()?,
@@ -314,7 +335,9 @@ impl RaftStateMachine<TypeConfig> for StateStore {
             };
             // Checked before these rows replace a state that this release can read.
             levels.check(stored_level(|key| install.get(key))?)?;
+            let rows_bytes = install.rows_bytes();
             install.finish()?;
+            space.set_rows_bytes(rows_bytes);
             let applied = Applied::load(|key| store.get(key))?;
             let progress = progress_of(&applied, &store)?;
             Ok::<_, StorageError>((applied, progress))

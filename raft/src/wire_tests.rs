@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use crate::answer::{Answer, Outcome, Refusal};
+use crate::clock::{ClockAction, ClockGap, ClockHistory, ClockReset};
 use crate::command::{AccountsChange, DocumentBatch, FirstRole, FollowAction, FollowCommand, FollowStart};
 use crate::command::{
     Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange, UndoAction,
@@ -40,6 +41,7 @@ use crate::second_site::{
 use crate::second_site_records::FollowRecords;
 use crate::secrets::{AccountOrigin, AccountSecret, EndedRecord, EndedRecords, Fingerprint, HeldSecrets, SecretTerms};
 use crate::state_machine::long_rows::Head;
+use crate::state_machine::redating::Redating;
 use crate::state_store::AppliedRow;
 use crate::types::Vote;
 use crate::wire::forms::{
@@ -473,6 +475,22 @@ fn surplus_members_and_declared_documents_keep_their_form() {
     golden("commands-declared", Kind::Entry, &declared_commands());
     let record = crate::SurplusRecord { since_ms: 5, is_drained_by_hand: true };
     golden("row-surplus", Kind::Row, &crate::SurplusRecords::from([(0xabc, record)]));
+}
+
+pub(crate) fn clock_commands() -> Vec<Command> {
+    let gaps = vec![ClockGap { from_ms: 5, until_ms: 100_000_000 }];
+    [ClockAction::RecordGaps(gaps), ClockAction::Reset, ClockAction::Resume].map(Command::ChangeClock).into()
+}
+
+#[test]
+fn gaps_and_resets_of_the_clock_keep_their_form() {
+    golden("commands-clock", Kind::Entry, &clock_commands());
+    let mut history = ClockHistory::default();
+    history.add_gap(ClockGap { from_ms: 5, until_ms: 100_000_000 });
+    history.add_reset(ClockReset { revision: 7, from_ms: 900_000_000, to_ms: 200_000_000 });
+    golden("row-clock", Kind::Row, &history);
+    let redating = Redating { from_ms: 900_000_000, right_until_ms: 5, table: 6, after: Some(b"tapp".to_vec()) };
+    golden("row-redating", Kind::Row, &redating);
 }
 
 #[test]

@@ -32,6 +32,7 @@ pub(crate) mod secret_files;
 mod source;
 pub(crate) mod status;
 pub(crate) mod tags;
+pub(crate) mod time;
 mod token;
 pub(crate) mod transaction;
 pub(crate) mod undo;
@@ -51,6 +52,7 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     cluster::configure(routes);
     routes.service(metrics::metrics_page);
     token::configure(routes);
+    time::configure(routes);
     routes.service(access::explain_access);
     account::configure(routes);
     routes.service(ended::list_revocations).service(ended::add_revocations);

@@ -11,6 +11,7 @@ use super::api::{self, Node, Query};
 use super::data_dir::AtNextStart;
 use super::node::Decommission;
 use super::output::say;
+use super::reset_time::ResetTime;
 use super::status::Status;
 use crate::api::cluster::ConfirmedMove;
 use crate::api::status::{ClusterStatus, Verdict};
@@ -24,7 +25,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The highest number of a pod whose volume may be deleted. The Role in the Helm chart lists them.
 const LAST_POD: usize = 20;
 
-/// Show the state of the cluster, complete an upgrade or a move, change its size in Kubernetes, or recover from a lost majority
+/// Show the state of the cluster, complete an upgrade or a move, change its size in Kubernetes, or recover from a wrong date or a lost majority
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Cluster {
     Status(Status),
@@ -36,6 +37,7 @@ pub(super) enum Cluster {
     /// Run this once, with the URL of any node. Make sure first that nothing runs at the old addresses, or can start there again,
     /// or there will be two clusters. The command can only check the old addresses that the nodes still reach.
     ConfirmMove(Query),
+    ResetTime(ResetTime),
     Recover(Recover),
 }
 
@@ -56,6 +58,10 @@ impl Cluster {
             }
             Self::ConfirmMove(query) => {
                 api::run(confirm_move(query))?;
+                Ok(ExitCode::SUCCESS)
+            }
+            Self::ResetTime(reset) => {
+                api::run(reset.run())?;
                 Ok(ExitCode::SUCCESS)
             }
             Self::Recover(recover) => {

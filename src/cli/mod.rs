@@ -47,6 +47,7 @@ mod reference_tests;
 mod remembered;
 mod reporter;
 mod repository;
+mod reset_time;
 mod retention;
 mod running;
 mod scrub;

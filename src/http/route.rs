@@ -96,6 +96,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/audit", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/cluster", Always, &[("GET", AUDIT)]),
         Resource::new("/api/v1/cluster/confirm-move", Always, &[("POST", ADMIN)]),
+        Resource::new("/api/v1/cluster/reset-time", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/cluster/upgrade", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/nodes/{node}", CaughtUp, &[("DELETE", ADMIN)]),
         Resource::new("/api/v1/nodes/{node}/drain", CaughtUp, &[("PUT", ADMIN), ("DELETE", ADMIN)]),

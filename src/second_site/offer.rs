@@ -333,6 +333,7 @@ impl Offer {
             SourceEntry { tag, is_deleted, push, bytes, is_blob, ..SourceEntry::new(repository, digest, revision) };
         if self.has_current_rules() {
             let site = self.registry.cluster_id()?.unwrap_or_default();
+            let time_ms = self.registry.clock_history()?.corrected_ms(revision, time_ms);
             entry.origin = Some(SourceOrigin::new(site, place, &actor, time_ms, notes.provenance));
             entry.deletion = notes.deletion;
         }

@@ -186,10 +186,17 @@ impl Registry {
 
     /// Up to `limit` changes after a position, in order. Leaves out the changes that are reported only to followers.
     pub fn changes(&self, after: Place, limit: usize) -> Result<Vec<(Place, Change)>, StorageError> {
-        self.changes_where(after, limit, |change| !matches!(change.what, Changed::TagRenew | Changed::LateBlob))
+        let is_reported = |change: &Change| !matches!(change.what, Changed::TagRenew | Changed::LateBlob);
+        let mut changes = self.changes_where(after, limit, is_reported)?;
+        let clock_history = self.clock_history()?;
+        for (place, change) in &mut changes {
+            change.time_ms = clock_history.corrected_ms(place.revision, change.time_ms);
+        }
+        Ok(changes)
     }
 
     /// Up to `limit` changes after a position, in order, including the changes that are reported only to followers.
+    /// Followers recognize the history by their times, so a reset of the clock does not correct these.
     pub fn all_changes(&self, after: Place, limit: usize) -> Result<Vec<(Place, Change)>, StorageError> {
         self.changes_where(after, limit, |_| true)
     }

@@ -2,7 +2,7 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, history, keys, shelf, sizes, uses};
+use super::{Applied, State, clock, history, keys, shelf, sizes, uses};
 use crate::answer::{Outcome, Refusal};
 use crate::command::Body;
 use crate::level;
@@ -155,7 +155,7 @@ pub(super) fn unshelve(
 
 /// Removes those of the given blobs that no push can still need, without waiting for the end of their grace time.
 pub(super) fn release(state: &mut State<'_>, blobs: &[(RepositoryName, Digest)]) -> Applied {
-    let now_ms = state.time_ms();
+    let now_ms = clock::deletion_time_ms(state)?;
     // The bytes skip their grace time too. Otherwise a team could fill the disks with many times its quota.
     let since_ms = now_ms.saturating_sub(state.rules().garbage_grace_ms());
     for (repository, digest) in blobs {

@@ -129,11 +129,17 @@ fn write_rules(state: &mut State<'_>, rules: Option<&RuleSet>, space: Option<&Sp
         state.replace(keys::space_rules(), &record)?;
     }
     if rules.is_some() || space.is_some() {
-        let rules = state.get(&keys::rules())?;
-        let space = state.get(&keys::space_rules())?;
-        state.set_rules(compiled(rules, space)?);
+        put_rules_in_force(state)?;
         garbage::begin_shortening(state)?;
     }
+    Ok(())
+}
+
+/// Makes the stored rules those of the following commands.
+pub(super) fn put_rules_in_force(state: &mut State<'_>) -> Result<(), StorageError> {
+    let rules = state.get(&keys::rules())?;
+    let space = state.get(&keys::space_rules())?;
+    state.set_rules(compiled(rules, space)?);
     Ok(())
 }
 

@@ -4,7 +4,7 @@
 
 use flotilla_storage::StorageError;
 
-use super::{State, keys};
+use super::{State, clock, keys};
 use crate::command::Proposal;
 use crate::level;
 use crate::second_site::{ERAS_MAX, Era};
@@ -29,7 +29,9 @@ pub(super) fn begin_if_due(state: &mut State<'_>, proposal: &Proposal) -> Result
     let (high, low) = proposal.request_id.as_u64_pair();
     let id = (high ^ low).max(1);
     let mut eras: Vec<Era> = state.get(&keys::eras())?.unwrap_or_default();
-    eras.push(Era { began: state.index(), id, previous_ms: state.time_ms() });
+    // After a reset, the last change may still have a later time than the clock.
+    let previous_ms = state.time_ms().max(clock::history(state)?.highest_ms());
+    eras.push(Era { began: state.index(), id, previous_ms });
     let excess = eras.len().saturating_sub(ERAS_MAX);
     eras.drain(..excess);
     state.replace(keys::eras(), &eras)

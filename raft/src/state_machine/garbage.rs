@@ -6,7 +6,7 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::uses::{drop_former, enqueue, queued_ms, touch};
-use super::{Applied, State, blobs, blocks, history, keys, listings, read_only, sizes};
+use super::{Applied, State, blobs, blocks, clock, history, keys, listings, read_only, sizes};
 use crate::answer::{Collected, Outcome};
 use crate::level;
 use crate::names::RepositoryName;
@@ -175,7 +175,7 @@ fn due_candidates(
     age_ms: u64,
     limit: usize,
 ) -> Result<Vec<(u64, Candidate)>, StorageError> {
-    let Some(until_ms) = state.time_ms().checked_sub(age_ms) else { return Ok(Vec::new()) };
+    let Some(until_ms) = clock::deletion_time_ms(state)?.checked_sub(age_ms) else { return Ok(Vec::new()) };
     let mut candidates = Vec::new();
     for (key, _) in state.scan_some(&keys::garbage(queue), None, limit)? {
         candidates.push(keys::parse_candidate(&key)?);

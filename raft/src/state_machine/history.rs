@@ -5,7 +5,7 @@ use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
 
 use super::journal::{CHANGES, envelopes};
-use super::{State, keys};
+use super::{State, clock, keys};
 use crate::cursor::Place;
 use crate::level;
 use crate::names::{RepositoryName, Tag};
@@ -155,7 +155,12 @@ pub(super) fn forget(state: &mut State<'_>) -> Result<(), StorageError> {
     if changes_made <= FEW_CHANGES && !state.index().is_multiple_of(STEP) {
         return Ok(());
     }
-    let Some(kept_since_ms) = state.time_ms().checked_sub(state.rules().history_ms()) else { return Ok(()) };
+    let now_ms = clock::deletion_time_ms(state)?;
+    let clock_history = clock::history(state)?;
+    if clock_history.pausing_gap(now_ms).is_some() {
+        return Ok(());
+    }
+    let Some(kept_since_ms) = now_ms.checked_sub(state.rules().history_ms()) else { return Ok(()) };
 
     // The entries since the last step may have made this many changes without forgetting any.
     let changes_per_step = STEP * FEW_CHANGES;
@@ -169,7 +174,9 @@ pub(super) fn forget(state: &mut State<'_>) -> Result<(), StorageError> {
             break;
         }
         let changes = decode_changes(&row)?;
-        if changes.last().is_some_and(|(_, newest)| newest.time_ms >= kept_since_ms) {
+        let newest_ms =
+            changes.last().map(|(place, newest)| clock_history.corrected_ms(place.revision, newest.time_ms));
+        if newest_ms.is_some_and(|newest_ms| newest_ms >= kept_since_ms) {
             break;
         }
 

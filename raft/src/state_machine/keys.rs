@@ -158,6 +158,16 @@ pub(crate) fn pulls_recorded() -> Vec<u8> {
     key(Keyspace::Meta, &[b"pulls"])
 }
 
+/// The row with the gaps and the resets of the clock.
+pub(crate) fn clock() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"clock"])
+}
+
+/// The row that exists while times are being corrected after a reset of the clock.
+pub(crate) fn redating() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"redating"])
+}
+
 /// The prefix of all cursors.
 pub(crate) fn cursors() -> Vec<u8> {
     key(Keyspace::Meta, &[b"cursor/"])
@@ -538,6 +548,16 @@ pub(crate) fn parse_held(key: &[u8]) -> Result<(RepositoryName, Digest), Storage
         Some((parse_repository(repository)?, Digest::from_key(digest)?))
     };
     parse().ok_or_else(|| StorageError::Corrupt { what: "key of a blob or manifest in a repository".into() })
+}
+
+/// Parses the key of a [`tag`].
+pub(crate) fn parse_tag(key: &[u8]) -> Result<(RepositoryName, Tag), StorageError> {
+    let parse = || {
+        let (_keyspace, rest) = key.split_first()?;
+        let (repository, tag) = split_name(rest)?;
+        Some((parse_repository(repository)?, std::str::from_utf8(tag).ok()?.parse().ok()?))
+    };
+    parse().ok_or_else(|| StorageError::Corrupt { what: "key of a tag".into() })
 }
 
 /// Parses the key of a [`candidate`] into the time since when it has been unused, and the candidate itself.

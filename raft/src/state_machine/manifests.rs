@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 
 use super::blobs::{bytes_missing, record_body};
-use super::{Applied, State, blobs, blocks, history, keys, listings, read_only, sizes, tags, uses};
+use super::{Applied, State, blobs, blocks, clock, history, keys, listings, read_only, sizes, tags, uses};
 use crate::answer::{Collected, Outcome, Refusal};
 use crate::command::{Body, ManifestPut};
 use crate::document_kind::DocumentKind;
@@ -256,7 +256,7 @@ pub(super) fn evict(state: &mut State<'_>, repository: &RepositoryName, digest: 
     let named = record.named();
     remove(state, repository, digest, record, Keep::ForTags)?;
     // Backdate the bytes, so that the next collection deletes them.
-    let since_ms = state.time_ms().saturating_sub(state.rules().garbage_grace_ms());
+    let since_ms = clock::deletion_time_ms(state)?.saturating_sub(state.rules().garbage_grace_ms());
     for blob in named {
         let link: Option<LinkRecord> = state.get(&keys::link(repository, &blob))?;
         if link.is_some_and(|link| link.uses == 0) {
@@ -355,6 +355,7 @@ fn remains(
 /// Removes manifests that have been untagged for long enough. A child is kept as long as its index, a referrer as long
 /// as its subject.
 pub(super) fn collect_untagged(state: &mut State<'_>, repository: &RepositoryName, digests: &[Digest]) -> Applied {
+    let now_ms = clock::deletion_time_ms(state)?;
     let mut collected = Collected::default();
     for digest in digests {
         if state.is_full() {
@@ -368,7 +369,7 @@ pub(super) fn collect_untagged(state: &mut State<'_>, repository: &RepositoryNam
 
         let since_ms = state.get(&keys::untagged(repository, digest))?.unwrap_or(record.time_ms);
         let due_ms = state.rules().untagged_due_ms(repository, since_ms);
-        let is_due = due_ms.is_some_and(|due_ms| due_ms <= state.time_ms());
+        let is_due = due_ms.is_some_and(|due_ms| due_ms <= now_ms);
         let has_subject = match &record.subject {
             Some(subject) => state.exists(&keys::manifest(repository, subject))?,
             None => false,

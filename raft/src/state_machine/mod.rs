@@ -8,6 +8,7 @@
 mod accounts;
 mod blobs;
 mod blocks;
+mod clock;
 mod cursors;
 mod documents;
 pub(crate) mod eras;
@@ -26,6 +27,7 @@ mod other_clusters;
 mod pulls;
 mod read_only;
 mod reader;
+pub(crate) mod redating;
 mod repositories;
 mod requests;
 mod rollback;
@@ -66,7 +68,7 @@ pub(crate) fn apply(state: &mut State<'_>, proposal: &Proposal) -> Result<Answer
     }
 
     eras::begin_if_due(state, proposal)?;
-    state.begin(proposal);
+    clock::begin(state, proposal)?;
     let answer = Answer { revision: state.index(), result: decide(state, proposal)? };
     requests::remember(state, proposal, &answer)?;
     history::forget(state)?;
@@ -136,6 +138,7 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
             state.put(keys::declared(), digest)?;
             Ok(Ok(Outcome::Done))
         }
+        Command::ChangeClock(action) => clock::change(state, action),
         Command::RaiseLevel { level } => raise_level(state, *level),
         Command::Collect { orphans, limit } => garbage::collect(state, orphans, *limit),
     }

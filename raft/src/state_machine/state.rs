@@ -53,6 +53,8 @@ pub(crate) struct State<'a> {
     /// How many times the current entry has put or deleted a row.
     written: usize,
     time_ms: u64,
+    /// The time of the current proposal, which is earlier than `time_ms` after a jump of the clocks.
+    proposed_ms: u64,
     actor: String,
     notes: ChangeNotes,
     /// The origins of the documents that the current entry copies.
@@ -85,6 +87,7 @@ impl<'a> State<'a> {
             changes: 0,
             written: 0,
             time_ms,
+            proposed_ms: time_ms,
             actor: String::new(),
             notes: ChangeNotes::default(),
             document_origins: Vec::new(),
@@ -164,14 +167,24 @@ impl<'a> State<'a> {
         Ok(self.get(&keys::level())?.unwrap_or(level::FIRST))
     }
 
-    /// The clock of the state, in milliseconds since the Unix epoch. It never goes back.
+    /// The clock of the state, in milliseconds since the Unix epoch. Only a reset sets it back.
     pub(crate) fn time_ms(&self) -> u64 {
         self.time_ms
+    }
+
+    pub(super) fn set_time_ms(&mut self, time_ms: u64) {
+        self.time_ms = time_ms;
+    }
+
+    /// When the leader received the current proposal, in milliseconds since the Unix epoch.
+    pub(super) fn proposed_ms(&self) -> u64 {
+        self.proposed_ms
     }
 
     /// Starts to apply a proposal: sets the actor, and advances the clock to the proposal's time.
     pub(super) fn begin(&mut self, proposal: &Proposal) {
         self.time_ms = self.time_ms.max(proposal.time_ms);
+        self.proposed_ms = proposal.time_ms;
         self.actor.clone_from(&proposal.actor);
         self.notes = ChangeNotes::default();
         self.document_origins.clear();

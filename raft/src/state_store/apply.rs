@@ -10,10 +10,13 @@ use openraft::entry::RaftEntry;
 use tokio::sync::{broadcast, watch};
 
 use super::checksum::{Checksum, Checksums};
-use super::{Applied, AppliedBlob, AppliedRow, Job, Progress, Work, progress_at};
+use super::space::SpaceGauge;
+use super::{Applied, AppliedBlob, AppliedRow, Job, Progress, UnrecordedGaps, Work, progress_at};
 use crate::answer::{Answer, Outcome};
+use crate::clock::{ClockGap, ClockHistory};
 use crate::command::{Body, Content};
-use crate::level::Levels;
+use crate::command::{Command, Proposal};
+use crate::level::{self, Levels};
 use crate::machine::{StateRows, spawn_thread};
 use crate::promises::{File, Promises};
 use crate::registry::LinkedFile;
@@ -40,6 +43,8 @@ pub(super) struct Worker {
     pub(super) rules: watch::Sender<Arc<Rules>>,
     pub(super) flushing: Arc<AtomicBool>,
     pub(super) checksums: Checksums,
+    pub(super) space: SpaceGauge,
+    pub(super) unrecorded_gaps: UnrecordedGaps,
     pub(super) derived: Derived,
 }
 
@@ -126,6 +131,7 @@ impl Worker {
                     done_at(log_id.index)
                 }
                 EntryPayload::Normal(proposal) => {
+                    note_gap(&self.unrecorded_gaps, &state, &proposal)?;
                     let answer = state_machine::apply(&mut state, &proposal)?;
                     let collected = state.take_collected().into_iter();
                     files.extend(collected.map(|(index, digest)| File::Collected { index, digest }));
@@ -171,6 +177,7 @@ impl Worker {
             // Putting a manifest again, for example under another tag, writes the row with its content again.
             if former != value {
                 new_checksum.replace(&key, former.as_deref(), value.as_deref());
+                self.space.replace_row(&key, former.as_deref(), value.as_deref());
                 rows.push((key, value));
             }
         }
@@ -233,6 +240,18 @@ impl Worker {
             self.flushing.store(false, Ordering::Release);
         }
     }
+}
+
+/// Remembers the gap before a proposal if the state cannot record it yet, and forgets the gaps that the proposal records.
+fn note_gap(unrecorded: &UnrecordedGaps, state: &State<'_>, proposal: &Proposal) -> Result<(), StorageError> {
+    if matches!(proposal.command, Command::ChangeClock(_)) {
+        *unrecorded.lock() = ClockHistory::default();
+    } else if let Some(gap) = ClockGap::between(state.time_ms(), proposal.time_ms)
+        && state.level()? < level::CLOCKS
+    {
+        unrecorded.lock().add_gap(gap);
+    }
+    Ok(())
 }
 
 /// The answer to an entry without a command.

@@ -7,6 +7,7 @@ pub(crate) mod of_node;
 mod of_speed;
 mod of_state;
 mod of_storage;
+mod of_time;
 pub(crate) mod tasks;
 
 use std::time::{Duration, Instant};

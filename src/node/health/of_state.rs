@@ -6,6 +6,7 @@ use flotilla_storage::StorageError;
 
 use super::EXPIRES_SOON;
 use super::of_accounts::reused_secrets;
+use super::of_time::of_time;
 use crate::node::Node;
 use crate::node::cluster::surplus;
 use crate::process::problems::{Problem, ProblemKind};
@@ -22,6 +23,7 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     found.extend(node.second_sites.problems()?);
     found.extend(node.declared.problems());
     found.extend(node.maintenance.running_images_unknown()?);
+    found.extend(of_time(&node.consensus)?);
     found.extend(surplus::problem(&node.consensus));
     found.extend(ending_exceptions(node)?);
     found.extend(outdated_roots(node)?);

@@ -52,6 +52,8 @@ kinds! {
     StorageNearlyFull = "storage_nearly_full",
     /// A volume in Kubernetes shares a disk of which less than 15 % is free.
     SharedDiskLow = "shared_disk_low",
+    /// The files of a node's state are much larger than its rows, and a restart would free that space.
+    StateOversized = "state_oversized",
     /// A node has found damaged blob files since its last scrub began.
     DamageFound = "damage_found",
     /// In the last minute, a request has failed because of an error of the disk.
@@ -124,6 +126,10 @@ kinds! {
     NameOutdated = "name_outdated",
     /// The clocks of two nodes differ by 5 s or more.
     ClockDiffers = "clock_differs",
+    /// In the last hour, the registry has come back after more than a day, or its clocks have jumped as far.
+    DeletionsPaused = "deletions_paused",
+    /// The registry's time is more than ten minutes ahead of the clocks of its nodes.
+    TimeAhead = "time_ahead",
     /// The nodes do not all have the same secret file.
     SecretsDiffer = "secrets_differ",
     /// The nodes have different values for a setting on which a promise depends.

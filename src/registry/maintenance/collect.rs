@@ -15,7 +15,7 @@ use super::{CollectError, Maintenance};
 use crate::process::blocking::blocking;
 
 /// How often the leader checks whether something is due.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+pub(super) const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// How often all files are compared with the names in the state, and all images with the retention rules.
 const WALK_EVERY: Duration = Duration::from_secs(600);
@@ -157,16 +157,17 @@ impl Maintenance {
             }
             task.begin(LONG_ROUND);
             let result = async {
-                if self.may_collect() {
+                if self.leads() {
                     self.finish_deletions().await?;
                 }
                 if self.is_something_due().await? {
                     let (collected, _) = self.collect_due().await?;
                     tracing::info!(?collected, "collected unused data");
                 }
-                if next_walk <= Instant::now() && self.consensus.quorum_reachable() {
+                let is_walk_due = next_walk <= Instant::now() && self.consensus.quorum_reachable();
+                if is_walk_due && self.consensus.timeline()?.allows_deletions() {
                     let orphans = self.collect_orphans().await?;
-                    if self.may_collect() {
+                    if self.may_collect()? {
                         self.forget_deletions().await?;
                     }
                     next_walk = Instant::now() + WALK_EVERY;
@@ -188,7 +189,7 @@ impl Maintenance {
                 continue;
             }
             let round = async {
-                if self.may_collect() {
+                if self.may_collect()? {
                     let tags = self.retain().await?;
                     let untagged = self.collect_untagged(NOTICE, LEADER_TIMEOUT).await?;
                     if tags + untagged > 0 {
@@ -214,12 +215,25 @@ impl Maintenance {
 
     /// Whether this node applies the retention rules by itself now: it is the leader, and the rules are not new.
     pub(crate) async fn is_due_to_retain(&self) -> Result<bool, CollectError> {
-        let is_its_turn = self.consensus.quorum_reachable() && self.may_collect();
+        let is_its_turn = self.consensus.quorum_reachable() && self.may_collect()?;
         Ok(is_its_turn && self.is_in_force_for(&self.current_rules().await?, NOTICE))
     }
 
-    /// Whether this node decides what is due: it is the leader, and its clock agrees with the others.
-    fn may_collect(&self) -> bool {
+    /// Keeps the clock of the state running, if this node is the leader.
+    pub(super) async fn keep_time(self) -> Result<(), CollectError> {
+        if self.consensus.leader() == Some(self.blobs.node_id()) && self.consensus.quorum_reachable() {
+            self.consensus.keep_time(&self.consensus.timeline()?).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether this node deletes what is due by itself: it leads, and the time has not jumped.
+    fn may_collect(&self) -> Result<bool, StorageError> {
+        Ok(self.leads() && self.consensus.timeline()?.allows_deletions())
+    }
+
+    /// Whether this node is the leader, and its clock agrees with the others.
+    fn leads(&self) -> bool {
         let leads = self.consensus.leader() == Some(self.blobs.node_id());
         if leads && !self.consensus.clock_agrees() {
             tracing::warn!(
@@ -231,7 +245,7 @@ impl Maintenance {
     }
 
     async fn is_something_due(&self) -> Result<bool, StorageError> {
-        if !self.may_collect() {
+        if !self.may_collect()? {
             return Ok(false);
         }
         let consensus = self.consensus.clone();

@@ -134,6 +134,7 @@ impl Maintenance {
         tasks.every("pull times", pulls::REPORT_EVERY, self, |this| async move {
             this.pulls().report(&this.consensus).await
         });
+        tasks.every("registry time", collect::LOOK_EVERY, self, Self::keep_time);
         tasks.spawn("garbage collection", |task| self.clone().collect_by_itself(task));
         tasks.spawn("retention", |task| self.clone().retain_by_itself(task));
         tasks.spawn("file deletion", |task| self.clone().remove_collected(task));

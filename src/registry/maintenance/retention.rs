@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flotilla_raft::clock::AHEAD_MAX_MS;
 use flotilla_raft::rules::Rules;
 use flotilla_raft::{
     Command, Condition, DocumentKind, ProposeError, Refusal, RepositoryName, Tag, TagChange, TagRecord, Untagged,
@@ -80,7 +81,10 @@ impl Maintenance {
     /// The retention rules in force.
     pub(crate) async fn current_rules(&self) -> Result<Versioned<RetentionRules>, CollectError> {
         let maintenance = self.clone();
-        Ok(blocking(move || maintenance.documents().retention(maintenance.consensus.registry())).await??)
+        let mut rules = blocking(move || maintenance.documents().retention(maintenance.consensus.registry())).await??;
+        // The documents may have been read before a reset of the clock.
+        rules.since_ms = self.consensus.registry().clock_history()?.corrected_ms(rules.revision, rules.since_ms);
+        Ok(rules)
     }
 
     /// The tags that no rule keeps now, with up to `limit` of them in the list.
@@ -297,11 +301,15 @@ impl Maintenance {
         mut each: impl FnMut(ExpiredTag) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let role = |tag: &ExpiredTag| self.role_of(repository, &tag.tag, &tag.digest, in_use);
+        // A tag from the future would push out those that are pushed after it. It stays, and takes no place.
+        let future_ms = self.consensus.now_ms().saturating_add(AHEAD_MAX_MS);
         // For each role, the oldest of the newest tags is on top.
         let mut newest = BTreeMap::<TagRole, BinaryHeap<_>>::new();
         self.each_tag(repository, planned, |tag| {
             let newest = newest.entry(role(&tag)?).or_default();
-            newest.push(Reverse(position(&tag)));
+            if tag.moved_ms <= future_ms {
+                newest.push(Reverse(position(&tag)));
+            }
             if newest.len() > kept.map_or(0, |kept| kept.newest) {
                 newest.pop();
             }
@@ -317,6 +325,7 @@ impl Maintenance {
         };
         self.each_tag(repository, planned, |tag| {
             let reason = match role(&tag)? {
+                _ if tag.moved_ms > future_ms => None,
                 TagRole::Companion => None,
                 TagRole::Orphan if !self.has_waited(repository, tag.moved_ms) => None,
                 TagRole::Orphan if has_images => Some(ORPHANED.into()),
@@ -355,8 +364,9 @@ impl Maintenance {
     ) -> Result<bool, StorageError> {
         let Some(within) = kept.pulled else { return Ok(false) };
         let registry = self.consensus.registry();
-        let now_ms = self.consensus.now_ms();
-        let is_recent = |time_ms, within| Duration::from_millis(now_ms.saturating_sub(time_ms)) < within;
+        // No client could pull while the registry was off.
+        let timeline = self.consensus.timeline()?;
+        let is_recent = |time_ms, within| Duration::from_millis(timeline.running_since_ms(time_ms)) < within;
         // Until pulls have been recorded for that long, the last pull may be unknown.
         if is_recent(used_ms, within)
             || registry.pulls_recorded_since_ms()?.is_none_or(|since| is_recent(since, within))

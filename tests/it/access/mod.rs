@@ -65,6 +65,7 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("POST", "/api/v1/running/preview", "admin"),
     ("GET", "/api/v1/cluster", "audit"),
     ("POST", "/api/v1/cluster/confirm-move", "admin"),
+    ("POST", "/api/v1/cluster/reset-time", "admin"),
     ("POST", "/api/v1/cluster/upgrade", "admin"),
     ("DELETE", "/api/v1/nodes/{node}", "admin"),
     ("PUT", "/api/v1/nodes/{node}/drain", "admin"),

@@ -53,6 +53,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("scrub status", "GET /api/v1/scrub"),
     ("scrub run", "POST /api/v1/scrub"),
     ("node", "DELETE /api/v1/nodes/{node}"),
+    ("cluster reset-time", "POST /api/v1/cluster/reset-time"),
     ("cluster upgrade", "POST /api/v1/cluster/upgrade"),
 ];
 

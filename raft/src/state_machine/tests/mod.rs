@@ -1,6 +1,7 @@
 //! Runs commands on a state in memory.
 
 mod accounts;
+mod clock;
 mod follows;
 mod memory;
 mod preconditions;

@@ -1,0 +1,281 @@
+//! Corrects the rows that have times in the future, after the clock of the state was reset (docs/adr/0033).
+//!
+//! Whatever such a row records has happened by now, so it gets the time of the reset. That is never too early for a
+//! rule that deletes by age. Three kinds of times stay as they are. Revocations must remain later than the tokens that
+//! they have ended. Other sites have copies of the times of leads, and recognize this history by the times in the
+//! journal of changes, which is corrected when it is read.
+
+use flotilla_storage::{Keyspace, StorageError};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{Applied, State, documents, history, keys, uses};
+use crate::answer::Outcome;
+use crate::member::SurplusRecords;
+use crate::other_clusters::ReportHead;
+use crate::records::{
+    BlobRecord, Candidate, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, RepositoryDeletion,
+    RepositoryRecord, RulesRecord, SpaceRecord, TagRecord, TagVersion,
+};
+use crate::second_site::{FollowLag, FollowerRecord};
+use crate::second_site_records::FollowRecords;
+
+/// How many rows one entry reads.
+const STEP_ROWS: usize = 1000;
+
+const MINUTE_MS: u64 = 60 * 1000;
+const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
+
+/// The most by which a push is dated before the reset, in milliseconds.
+const PUSHES_SPREAD_MS: u64 = MINUTE_MS;
+
+/// How far the correction has got. The row only exists until it is finished.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Redating {
+    /// The clock of the state before the reset.
+    pub(crate) from_ms: u64,
+    /// The last time before the clock jumped; 0 if that is not known.
+    pub(crate) right_until_ms: u64,
+    /// The position of the current table in [`TABLES`].
+    pub(crate) table: u32,
+    /// The last key that was corrected in that table.
+    pub(crate) after: Option<Vec<u8>>,
+}
+
+/// Rows of one kind that have times.
+#[derive(Debug, Clone, Copy)]
+enum DatedTable {
+    Reports,
+    Followers,
+    FollowLags,
+    Deletions,
+    EarlierDeletions,
+    Documents,
+    Tags,
+    TagVersions,
+    Manifests,
+    Untagged,
+    Pulled,
+    DeletedManifests,
+    Links,
+    UnusedBytes,
+    Repositories,
+}
+
+/// All nodes must take the same steps, so this order can only change with a new level. A deletion copies times from one
+/// table to another, so the table that gets them comes later.
+const TABLES: [DatedTable; 15] = [
+    DatedTable::Reports,
+    DatedTable::Followers,
+    DatedTable::FollowLags,
+    DatedTable::Deletions,
+    DatedTable::EarlierDeletions,
+    DatedTable::Documents,
+    DatedTable::Tags,
+    DatedTable::TagVersions,
+    DatedTable::Manifests,
+    DatedTable::Untagged,
+    DatedTable::Pulled,
+    DatedTable::DeletedManifests,
+    DatedTable::Links,
+    DatedTable::UnusedBytes,
+    DatedTable::Repositories,
+];
+
+impl DatedTable {
+    fn prefix(self) -> Vec<u8> {
+        let all_of = |space: Keyspace| vec![space.prefix()];
+        match self {
+            Self::Reports => keys::report_heads(),
+            Self::Followers => keys::follower(""),
+            Self::FollowLags => keys::follow_lag(""),
+            Self::Deletions => keys::all_deleted(),
+            Self::EarlierDeletions => keys::all_earlier_deletions(),
+            Self::Documents => keys::documents(),
+            Self::Tags => all_of(Keyspace::Tag),
+            Self::TagVersions => all_of(Keyspace::History),
+            Self::Manifests => all_of(Keyspace::Manifest),
+            Self::Untagged => all_of(Keyspace::Untagged),
+            Self::Pulled => all_of(Keyspace::Pulled),
+            Self::DeletedManifests => all_of(Keyspace::Former),
+            Self::Links => all_of(Keyspace::Link),
+            Self::UnusedBytes => keys::garbage(keys::Queue::Bytes),
+            Self::Repositories => all_of(Keyspace::Repository),
+        }
+    }
+}
+
+impl Redating {
+    /// The new time of a push. Retention keeps the tags that were pushed last, so their order must survive: each minute
+    /// between two pushes becomes a millisecond, and revisions decide within a minute.
+    fn pushed_ms(&self, time_ms: u64, now_ms: u64) -> u64 {
+        if time_ms <= now_ms {
+            return time_ms;
+        }
+        let earlier_by_ms = (self.from_ms.saturating_sub(time_ms) / MINUTE_MS).min(PUSHES_SPREAD_MS);
+        let earliest_ms = self.right_until_ms.saturating_add(1).min(now_ms);
+        now_ms.saturating_sub(earlier_by_ms).max(earliest_ms)
+    }
+}
+
+/// Corrects the single rows, and prepares the steps through the tables. The clock has just been set back from
+/// `from_ms`.
+pub(super) fn begin(state: &mut State<'_>, from_ms: u64, right_until_ms: u64) -> Result<(), StorageError> {
+    let now_ms = state.time_ms();
+    let limit = |time_ms: &mut u64| *time_ms = now_ms.min(*time_ms);
+    edit(state, &keys::rules(), |record: &mut RulesRecord| limit(&mut record.time_ms))?;
+    edit(state, &keys::space_rules(), |record: &mut SpaceRecord| limit(&mut record.time_ms))?;
+    documents::put_rules_in_force(state)?;
+    edit(state, &keys::pulls_recorded(), limit)?;
+    edit(state, &keys::surplus(), |records: &mut SurplusRecords| {
+        for record in records.values_mut() {
+            limit(&mut record.since_ms);
+        }
+    })?;
+    edit(state, &keys::follows(), |FollowRecords(records): &mut FollowRecords| {
+        for record in records {
+            limit(&mut record.since_ms);
+            limit(&mut record.reached_ms);
+        }
+    })?;
+    state.put(keys::redating(), &Redating { from_ms, right_until_ms, table: 0, after: None })
+}
+
+/// Corrects the next rows, if a reset has left any.
+pub(super) fn resume(state: &mut State<'_>) -> Applied {
+    let Some(mut redating) = state.get::<Redating>(&keys::redating())? else { return Ok(Ok(Outcome::Done)) };
+    let mut rows_left = STEP_ROWS;
+    while let Some(&table) = TABLES.get(redating.table as usize) {
+        for (key, _) in state.scan_some(&table.prefix(), redating.after.as_deref(), rows_left)? {
+            correct(state, &redating, table, &key)?;
+            redating.after = Some(key);
+            rows_left -= 1;
+            if rows_left == 0 || state.is_full() {
+                state.replace(keys::redating(), &redating)?;
+                return Ok(Ok(Outcome::Unfinished));
+            }
+        }
+        redating.table += 1;
+        redating.after = None;
+    }
+    state.delete_long(keys::redating())?;
+    Ok(Ok(Outcome::Done))
+}
+
+/// Corrects one row of a table.
+fn correct(state: &mut State<'_>, redating: &Redating, table: DatedTable, key: &[u8]) -> Result<(), StorageError> {
+    let now_ms = state.time_ms();
+    let limit = |time_ms: &mut u64| *time_ms = now_ms.min(*time_ms);
+    match table {
+        DatedTable::Reports => edit(state, key, |head: &mut ReportHead| limit(&mut head.time_ms)),
+        DatedTable::Followers => edit(state, key, |record: &mut FollowerRecord| limit(&mut record.time_ms)),
+        DatedTable::FollowLags => edit(state, key, |lag: &mut FollowLag| {
+            limit(&mut lag.contact_ms);
+            limit(&mut lag.waiting_since_ms);
+        }),
+        DatedTable::Deletions | DatedTable::EarlierDeletions => {
+            edit(state, key, |deletion: &mut RepositoryDeletion| limit(&mut deletion.time_ms))
+        }
+        DatedTable::Documents => edit(state, key, |version: &mut DocumentVersion| limit(&mut version.time_ms)),
+        DatedTable::Tags => correct_tag(state, redating, key),
+        DatedTable::TagVersions => correct_tag_version(state, redating, key),
+        DatedTable::Manifests => edit(state, key, |record: &mut ManifestRecord| limit(&mut record.time_ms)),
+        DatedTable::Untagged | DatedTable::Pulled => edit(state, key, limit),
+        DatedTable::DeletedManifests => correct_deleted_manifest(state, key),
+        DatedTable::Links => correct_link(state, key),
+        DatedTable::UnusedBytes => correct_unused_bytes(state, key),
+        DatedTable::Repositories => edit(state, key, |record: &mut RepositoryRecord| {
+            limit(&mut record.size.pushed_ms);
+            record.size.day = record.size.day.min(now_ms / DAY_MS);
+        }),
+    }
+}
+
+/// Changes a row, and stores it if it differs afterwards.
+fn edit<T>(state: &mut State<'_>, key: &[u8], change: impl FnOnce(&mut T)) -> Result<(), StorageError>
+where
+    T: Serialize + DeserializeOwned + Clone + PartialEq,
+{
+    let Some(before) = state.get::<T>(key)? else { return Ok(()) };
+    let mut after = before.clone();
+    change(&mut after);
+    if after == before { Ok(()) } else { state.replace(key.to_vec(), &after) }
+}
+
+fn correct_tag(state: &mut State<'_>, redating: &Redating, key: &[u8]) -> Result<(), StorageError> {
+    let Some(mut record) = state.get::<TagRecord>(key)? else { return Ok(()) };
+    if record.time_ms <= state.time_ms() {
+        return Ok(());
+    }
+    record.time_ms = redating.pushed_ms(record.time_ms, state.time_ms());
+    state.replace(key.to_vec(), &record)?;
+    // Followers have copied the time of the push. They copy it again when a tag is renewed.
+    let (repository, tag) = keys::parse_tag(key)?;
+    history::tag_renewed(state, &repository, &tag, record.digest)
+}
+
+fn correct_tag_version(state: &mut State<'_>, redating: &Redating, key: &[u8]) -> Result<(), StorageError> {
+    let now_ms = state.time_ms();
+    let revision = keys::revision_of_version(key)?;
+    edit(state, key, |version: &mut TagVersion| {
+        let mut push = version.push(revision);
+        push.time_ms = redating.pushed_ms(push.time_ms, now_ms);
+        version.time_ms = version.time_ms.min(now_ms);
+        // An undo gives the tag this place among the others.
+        if version.digest.is_some() && version.push(revision) != push {
+            version.lineage.push = Some(push);
+        }
+    })
+}
+
+fn correct_deleted_manifest(state: &mut State<'_>, key: &[u8]) -> Result<(), StorageError> {
+    let now_ms = state.time_ms();
+    let (repository, digest) = keys::parse_held(key)?;
+    let Some(before) = state.get::<FormerManifest>(key)? else { return Ok(()) };
+
+    let mut former = before.clone();
+    former.record.time_ms = former.record.time_ms.min(now_ms);
+    if let Some(remains) = &mut former.remains {
+        remains.pulled_ms = remains.pulled_ms.map(|pulled_ms| pulled_ms.min(now_ms));
+    }
+    former.deleted_ms = former.deleted_ms.min(now_ms);
+    former.queued_ms = former.queued_ms.min(now_ms);
+    if before.deleted_ms > now_ms && before.queued_ms > 0 {
+        former.queued_ms = uses::queued_ms(state, &repository, now_ms);
+    }
+    if former == before {
+        return Ok(());
+    }
+
+    let candidate = Candidate::Former(repository, digest);
+    state.delete(keys::candidate(before.in_queue_ms(), &candidate));
+    uses::enqueue(state, former.in_queue_ms(), &candidate);
+    state.replace(key.to_vec(), &former)
+}
+
+fn correct_link(state: &mut State<'_>, key: &[u8]) -> Result<(), StorageError> {
+    let now_ms = state.time_ms();
+    let Some(link) = state.get::<LinkRecord>(key)? else { return Ok(()) };
+    if link.unused_since_ms <= now_ms {
+        return Ok(());
+    }
+    if link.uses == 0 {
+        let (repository, digest) = keys::parse_held(key)?;
+        let candidate = Candidate::Link(repository, digest);
+        state.delete(keys::candidate(link.unused_since_ms, &candidate));
+        uses::enqueue(state, now_ms, &candidate);
+    }
+    state.put(key.to_vec(), &LinkRecord { unused_since_ms: now_ms, ..link })
+}
+
+fn correct_unused_bytes(state: &mut State<'_>, key: &[u8]) -> Result<(), StorageError> {
+    let now_ms = state.time_ms();
+    if let (since_ms, Candidate::Bytes(digest)) = keys::parse_candidate(key)?
+        && since_ms > now_ms
+        && let Some(blob) = state.get::<BlobRecord>(&keys::blob(&digest))?
+    {
+        state.delete(key.to_vec());
+        uses::put_blob(state, &digest, blob, now_ms)?;
+    }
+    Ok(())
+}

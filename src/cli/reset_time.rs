@@ -1,0 +1,66 @@
+//! `flotilla cluster reset-time`: the way back after the nodes have run with a date in the future.
+
+use anyhow::{Context as _, ensure};
+use reqwest::Method;
+
+use super::api::{LONG_TIMEOUT, Query};
+use super::confirm;
+use super::output::complain;
+use crate::api::time::TimeReset;
+use crate::values::timestamp::{now, rfc3339};
+
+/// Set the registry's time back, after the nodes have run with a date in the future.
+///
+/// Correct the clocks of the nodes first. Everything that is dated in the future then gets the present date, and retention and
+/// garbage collection continue. Tags keep their order, and revoked tokens stay revoked.
+///
+/// Example: `flotilla cluster reset-time --dry-run`
+#[derive(Debug, clap::Args)]
+pub(super) struct ResetTime {
+    /// Only show what would be done
+    #[arg(long)]
+    dry_run: bool,
+
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+
+    #[command(flatten)]
+    query: Query,
+}
+
+impl ResetTime {
+    pub(super) async fn run(self) -> anyhow::Result<()> {
+        if self.dry_run {
+            return self.query.show(&self.send(true).await?, describe);
+        }
+        if !self.yes {
+            complain(format_args!("{}", describe(&self.send(true).await?)));
+            let answer = confirm::ask("Is the date of the nodes right?", false).await?;
+            let is_confirmed = answer.context("Nothing was changed: add --yes if the date of the nodes is right")?;
+            ensure!(is_confirmed, "Nothing was changed");
+        }
+        self.query.show(&self.send(false).await?, describe)
+    }
+
+    async fn send(&self, dry_run: bool) -> anyhow::Result<TimeReset> {
+        let parameters = [("now", rfc3339(now().as_millis() as u64)), ("dry_run", dry_run.to_string())];
+        let response = self.query.node.send(Method::POST, "/api/v1/cluster/reset-time", |request| {
+            request.query(&parameters).timeout(LONG_TIMEOUT)
+        });
+        Ok(response.await?.json().await?)
+    }
+}
+
+fn describe(reset: &TimeReset) -> String {
+    let TimeReset { from, to, was_ahead, applied } = reset;
+    match (was_ahead, applied) {
+        (true, true) => format!("Set the registry's time back from {from} to {to}."),
+        (true, false) => format!("This would set the registry's time back from {from} to {to}, the date of the nodes."),
+        (false, true) => format!("The registry's time was not in the future. No tag is dated after {to} now."),
+        (false, false) => format!(
+            "The registry's time is not in the future. This would only correct tags from another site that are dated after {to}, \
+             the date of the nodes."
+        ),
+    }
+}
