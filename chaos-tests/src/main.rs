@@ -141,7 +141,8 @@ enum Scenario {
     },
     /// Damages blobs on disk: clients get the right bytes or an error, and the scrub repairs the files.
     Damage,
-    /// Kills all nodes and cuts the power during pushes, and does the same to another registry.
+    /// Kills all nodes and cuts the power during pushes, and does the same to another registry. Then does both while a
+    /// node rewrites its state.
     Crash {
         #[arg(long, default_value_t = 10)]
         times: u32,

@@ -23,6 +23,7 @@ async fn start(dir: &Path) -> Consensus {
 async fn start_with(dir: &Path, levels: Levels) -> Result<Consensus, StartError> {
     let options = Options {
         data_dir: dir.to_path_buf(),
+        min_free_bytes: 0,
         node_id: 7,
         record: NodeRecord { name: "n1".into(), peer_address: "127.0.0.1:1".into(), url: "http://127.0.0.1:2".into() },
         snapshot_every: 20_000,

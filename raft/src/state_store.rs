@@ -153,7 +153,11 @@ impl StateStore {
     ///
     /// # Errors
     /// Fails if the data is damaged. Returns `Incompatible` if this release cannot use the state.
-    pub(crate) fn open(dir: &Path, levels: Levels, min_free_bytes: u64) -> Result<(Self, StateRows, StateWatches), StorageError> {
+    pub(crate) fn open(
+        dir: &Path,
+        levels: Levels,
+        min_free_bytes: u64,
+    ) -> Result<(Self, StateRows, StateWatches), StorageError> {
         let store = open_state(dir)?;
         levels.check(stored_level(|key| store.get(key))?)?;
         let applied = Applied::load(|key| store.get(key))?;

@@ -28,7 +28,7 @@ impl StoreBuilder<TypeConfig, RaftLog, StateStore, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, RaftLog, StateStore), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().expect("a folder");
         let log = RaftLog::open(dir.path()).expect("a log");
-        let (state, _, _) = StateStore::open(dir.path(), Levels::SUPPORTED).expect("a state");
+        let (state, _, _) = StateStore::open(dir.path(), Levels::SUPPORTED, 0).expect("a state");
         Ok((dir, log, state))
     }
 }
@@ -130,7 +130,7 @@ async fn entries_are_there_after_a_restart_and_across_memory_and_disk() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_manifest_is_announced_whether_it_was_pushed_or_fetched() {
     let dir = tempfile::tempdir().expect("a folder");
-    let (mut state, _, watches) = StateStore::open(dir.path(), Levels::SUPPORTED).expect("a state");
+    let (mut state, _, watches) = StateStore::open(dir.path(), Levels::SUPPORTED, 0).expect("a state");
     let mut announced = watches.blobs.subscribe();
     apply(&mut state, [founding(), large_manifest(1, Command::PutManifest), large_manifest(2, Command::FetchManifest)])
         .await;
@@ -149,7 +149,7 @@ async fn a_large_manifest_is_announced_whether_it_was_pushed_or_fetched() {
 async fn a_copy_is_the_state_at_the_log_id_that_it_names_while_applies_go_on() {
     let from = tempfile::tempdir().expect("a folder");
     let to = tempfile::tempdir().expect("a folder");
-    let (mut source, _, _) = StateStore::open(from.path(), Levels::SUPPORTED).expect("a state");
+    let (mut source, _, _) = StateStore::open(from.path(), Levels::SUPPORTED, 0).expect("a state");
     apply(&mut source, [founding()].into_iter().chain((1..200).map(link))).await;
     assert!(source.get_current_snapshot().await.expect("none yet").is_none());
     source.try_create_snapshot_builder(true).await.expect("a builder").build_snapshot().await.expect("built");
@@ -157,7 +157,7 @@ async fn a_copy_is_the_state_at_the_log_id_that_it_names_while_applies_go_on() {
     assert_eq!(snapshot.meta.last_log_id, Some(log_id(199)));
     let SnapshotRows::State(state) = snapshot.snapshot else { panic!("a state") };
 
-    let (mut target, store, watches) = StateStore::open(to.path(), Levels::SUPPORTED).expect("a state");
+    let (mut target, store, watches) = StateStore::open(to.path(), Levels::SUPPORTED, 0).expect("a state");
     apply(&mut target, [founding()]).await;
     let mut rows = state.stream().expect("rows");
     let mut install = store.begin_install().expect("a generation");
@@ -189,7 +189,7 @@ async fn a_copy_is_the_state_at_the_log_id_that_it_names_while_applies_go_on() {
 async fn changes_are_read_without_a_gap_while_applies_go_on() {
     const LAST: u64 = 3000;
     let dir = tempfile::tempdir().expect("a folder");
-    let (mut state, store, _) = StateStore::open(dir.path(), Levels::SUPPORTED).expect("a state");
+    let (mut state, store, _) = StateStore::open(dir.path(), Levels::SUPPORTED, 0).expect("a state");
     apply(&mut state, [founding()]).await;
     let readers: Vec<_> = (0..3)
         .map(|_| {
@@ -228,7 +228,7 @@ async fn a_release_stores_nothing_past_a_level_that_it_does_not_support() {
     };
     let entries = [link(2), raise, link(4)];
     {
-        let (mut state, store, watches) = StateStore::open(dir.path(), former).expect("a state");
+        let (mut state, store, watches) = StateStore::open(dir.path(), former, 0).expect("a state");
         apply(&mut state, [founding(), link(1)]).await;
         let refused = state.apply(stream::iter(entries.clone().map(|entry| Ok((entry, None))))).await;
         assert!(refused.is_err_and(|problem| problem.to_string().contains("state is at level 2")));
@@ -237,12 +237,12 @@ async fn a_release_stores_nothing_past_a_level_that_it_does_not_support() {
         store.flush().expect("flushed");
     }
     {
-        let (mut state, store, watches) = StateStore::open(dir.path(), next).expect("a state");
+        let (mut state, store, watches) = StateStore::open(dir.path(), next, 0).expect("a state");
         assert_eq!(state.applied_state().await.expect("read").0, Some(log_id(1)));
         apply(&mut state, entries).await;
         assert_eq!(watches.progress.borrow().level, 2);
         store.flush().expect("flushed");
     }
-    let refused = StateStore::open(dir.path(), former).err();
+    let refused = StateStore::open(dir.path(), former, 0).err();
     assert!(refused.is_some_and(|problem| problem.to_string().contains("supports levels 1 to 1")));
 }

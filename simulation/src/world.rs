@@ -183,6 +183,7 @@ impl World {
         let address = self.dns.address_of(named_after);
         let options = Options {
             data_dir: name.clone().into(),
+            min_free_bytes: 0,
             node_id: id.0,
             record: NodeRecord { name, peer_address: address.clone(), url: String::new() },
             peers,

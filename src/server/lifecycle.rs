@@ -387,6 +387,7 @@ fn client_certificate(config: &Config, secret: &ClusterSecret) -> anyhow::Result
 fn options(config: &Config, node_id: NodeId, clusters: ClusterIds) -> Options {
     Options {
         data_dir: config.data_dir.clone(),
+        min_free_bytes: config.min_free.as_u64(),
         node_id,
         record: record(config),
         peers: config.peers.clone(),

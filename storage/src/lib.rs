@@ -39,6 +39,7 @@ pub use keyspace::Keyspace;
 pub use latency::Latency;
 pub use log_store::{Done, Log, LogMeta, LogStore};
 pub use metadata_store::{
-    Install, MAX_KEY_BYTES, MAX_VALUE_BYTES, Metadata, MetadataStore, PresentRows, RowStream, Rows, WritePosition,
+    Install, MAX_KEY_BYTES, MAX_VALUE_BYTES, Metadata, MetadataStore, PresentRows, RowStream, Rows, StateDiskUsage,
+    WritePosition, stored_row_bytes,
 };
 pub use self_test::self_test;

@@ -361,6 +361,7 @@ pub(crate) async fn propose_unchecked(cluster: &Cluster, command: flotilla_raft:
     node.stop().await?;
     let options = flotilla_raft::Options {
         data_dir: node.data_dir.clone(),
+        min_free_bytes: 0,
         node_id: u64::from_str_radix(fs::read_to_string(node.data_dir.join("node.id"))?.trim(), 16)?,
         record: NodeRecord { name: node.name.clone(), peer_address: node.peer_address.clone(), url: node.url.clone() },
         peers: Vec::new(),

@@ -1,5 +1,7 @@
 //! The same crashes for Flotilla and another registry: how many acknowledged pushes are lost?
 
+mod rewrite;
+
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -58,7 +60,9 @@ impl Victim {
 }
 
 /// Kills Flotilla this many times during pushes, and cuts the power as often. With `other`, the path of distribution's
-/// program, the same happens to that. Only for [`enclosed`](super::enclosed) processes, which can mount disks.
+/// program, the same happens to that. Then a single node crashes while it rewrites its state.
+///
+/// Only for [`enclosed`](super::enclosed) processes, which can mount disks.
 pub async fn crash(times: u32, other: Option<PathBuf>, seed: u64) -> anyhow::Result<()> {
     let cluster = Cluster::start(Options::default()).await?;
     let folders: Vec<PathBuf> = cluster.nodes().iter().map(|node| node.data_dir.clone()).collect();
@@ -70,7 +74,7 @@ pub async fn crash(times: u32, other: Option<PathBuf>, seed: u64) -> anyhow::Res
         crashes(&program.display().to_string(), registry, &[data], times, seed).await?;
     }
     ensure!(lost == 0, "Flotilla lost {lost} acknowledged pushes");
-    Ok(())
+    rewrite::crash_during_rewrites(times, seed).await
 }
 
 /// Returns how many acknowledged pushes were lost.

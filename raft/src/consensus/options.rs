@@ -23,6 +23,8 @@ const QUORUM_PROBE_MIN_MS: u64 = 2000;
 pub struct Options {
     /// The directory with the log and the state.
     pub data_dir: PathBuf,
+    /// The disk space that must stay free while the state is rewritten, in bytes.
+    pub min_free_bytes: u64,
     /// This node's id.
     pub node_id: NodeId,
     /// This node's name and addresses.

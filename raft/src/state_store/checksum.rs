@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use flotilla_storage::{Keyspace, StorageError};
+use flotilla_storage::{Install, Keyspace, PresentRows, StorageError, stored_row_bytes};
 use parking_lot::Mutex;
 
 use super::{Applied, stored_level};
@@ -32,6 +32,16 @@ pub(crate) type Checksums = Arc<Mutex<VecDeque<(u64, u64)>>>;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Checksum(u64);
 
+/// What reading all rows has found.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct RowTotals {
+    checksum: Checksum,
+    /// The checksum of the rows that the state store keeps for itself. They differ between nodes, but a copy needs them.
+    own_rows: Checksum,
+    /// The sum of the [`stored_row_bytes`] of all rows.
+    pub(super) bytes: u64,
+}
+
 impl Checksum {
     /// The checksum of a stored state that has applied the log up to `index`. Reads all rows if a release with
     /// other checksums, or without any, wrote it.
@@ -46,19 +56,19 @@ impl Checksum {
     ///
     /// When sled opens a database and finds damage in what was written since the last start, it skips that part without
     /// an error. Rows are then missing, or have earlier values.
-    pub(crate) fn verify(store: &StateRows) -> Result<(), StorageError> {
-        let found = Self::of(store)?;
+    pub(crate) fn verify(store: &StateRows) -> Result<RowTotals, StorageError> {
+        let found = RowTotals::of_state(store)?;
         let expected = match Applied::load(|key| store.get(key))?.log_id {
             Some(last) => Self::stored(store, last.index)?,
             // Before the first entry, there are no rows.
             None => Some(Self::default()),
         };
-        if expected.is_some_and(|expected| expected != found) {
+        if expected.is_some_and(|expected| expected != found.checksum) {
             return Err(StorageError::corrupt(
                 "rows of the state are missing, or are not the last ones that were written",
             ));
         }
-        Ok(())
+        Ok(found)
     }
 
     /// The stored checksum; `None` if another release wrote the state, or `cluster recover` changed it.
@@ -76,35 +86,7 @@ impl Checksum {
 
     /// The checksum of all rows.
     pub(crate) fn of(store: &StateRows) -> Result<Self, StorageError> {
-        // Pages are scattered over the file, so a single reader would mostly wait for the disk.
-        let parts = map_at_once(&Keyspace::ALL, |space| Self::of_keyspace(store, *space));
-        let mut sum = 0_u64;
-        for part in parts {
-            // The reader that finds damage closes the store. The others only get `Closed`, which hides the reason.
-            let Self(part) = part.map_err(|problem| store.busy_for().err().unwrap_or(problem))?;
-            sum = sum.wrapping_add(part);
-        }
-        Ok(Self(sum))
-    }
-
-    /// The checksum of the rows of one keyspace, without the rows that the state store keeps for itself.
-    fn of_keyspace(store: &StateRows, space: Keyspace) -> Result<Self, StorageError> {
-        let excluded_keys = [keys::applied(), keys::checksum(), keys::snapshot_marker()];
-        let excluded_prefix = long_rows::parts_of(&keys::applied());
-        let counts = |key: &Vec<u8>| !excluded_keys.contains(key) && !key.starts_with(&excluded_prefix);
-
-        let mut checksum = Self::default();
-        let mut after = None::<Vec<u8>>;
-        loop {
-            let rows = store.scan(&[space.prefix()], after.as_deref(), PAGE_ROWS)?;
-            for (key, value) in rows.iter().filter(|(key, _)| counts(key)) {
-                checksum.replace(key, None, Some(value));
-            }
-            match rows.into_iter().last() {
-                Some((last, _)) => after = Some(last),
-                None => return Ok(checksum),
-            }
-        }
+        Ok(RowTotals::of_state(store)?.checksum)
     }
 
     /// Updates the checksum for a row whose value changes from `former` to `value`. `None` stands for a missing row.
@@ -127,6 +109,63 @@ impl Checksum {
         known.push_back((index, self.0));
         if known.len() > CHECKSUMS_KEPT {
             known.pop_front();
+        }
+    }
+}
+
+impl RowTotals {
+    /// Reads all rows of a state.
+    pub(super) fn of_state(store: &StateRows) -> Result<Self, StorageError> {
+        let totals = Self::of_pages(|prefix, after| store.scan(prefix, after, PAGE_ROWS));
+        // The reader that finds damage closes the store. The others only get `Closed`, which hides the reason.
+        totals.map_err(|problem| store.busy_for().err().unwrap_or(problem))
+    }
+
+    /// Reads all rows of a generation that is not in use yet.
+    pub(super) fn of_copy(copy: &dyn Install) -> Result<Self, StorageError> {
+        Self::of_pages(|prefix, after| copy.scan(prefix, after, PAGE_ROWS))
+    }
+
+    /// `page` returns the next rows that have a prefix and come after a key.
+    fn of_pages(
+        page: impl Fn(&[u8], Option<&[u8]>) -> Result<PresentRows, StorageError> + Sync,
+    ) -> Result<Self, StorageError> {
+        // Pages are scattered over the file, so a single reader would mostly wait for the disk.
+        let parts = map_at_once(&Keyspace::ALL, |space| Self::of_keyspace(&page, *space));
+        let mut totals = Self::default();
+        for part in parts {
+            let part = part?;
+            totals.checksum.0 = totals.checksum.0.wrapping_add(part.checksum.0);
+            totals.own_rows.0 = totals.own_rows.0.wrapping_add(part.own_rows.0);
+            totals.bytes += part.bytes;
+        }
+        Ok(totals)
+    }
+
+    fn of_keyspace(
+        page: &impl Fn(&[u8], Option<&[u8]>) -> Result<PresentRows, StorageError>,
+        space: Keyspace,
+    ) -> Result<Self, StorageError> {
+        let own_keys = [keys::applied(), keys::checksum(), keys::snapshot_marker()];
+        let own_prefix = long_rows::parts_of(&keys::applied());
+
+        let mut totals = Self::default();
+        let mut after = None::<Vec<u8>>;
+        loop {
+            let rows = page(&[space.prefix()], after.as_deref())?;
+            for (key, value) in &rows {
+                let value = Some(value.as_slice());
+                if own_keys.contains(key) || key.starts_with(&own_prefix) {
+                    totals.own_rows.replace(key, None, value);
+                } else {
+                    totals.checksum.replace(key, None, value);
+                }
+                totals.bytes += stored_row_bytes(key, value);
+            }
+            match rows.into_iter().last() {
+                Some((last, _)) => after = Some(last),
+                None => return Ok(totals),
+            }
         }
     }
 }

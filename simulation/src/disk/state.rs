@@ -4,7 +4,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_storage::{Install, Metadata, PresentRows, RowStream, Rows, StorageError, WritePosition};
+use flotilla_storage::{
+    Install, Metadata, PresentRows, RowStream, Rows, StateDiskUsage, StorageError, WritePosition, stored_row_bytes,
+};
 use parking_lot::Mutex;
 
 use super::{Disk, Table, put_rows};
@@ -53,11 +55,9 @@ impl Metadata for OpenState {
     }
 
     fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<PresentRows, StorageError> {
-        let start = after.filter(|after| *after >= prefix).map_or(Bound::Included(prefix), Bound::Excluded);
         let rows = self.rows();
         let rows = rows.lock();
-        let found = rows.range::<[u8], _>((start, Bound::Unbounded)).take_while(|(key, _)| key.starts_with(prefix));
-        Ok(found.take(limit).map(|(key, value)| (key.clone(), value.clone())).collect())
+        Ok(scan_table(&rows, prefix, after, limit))
     }
 
     fn write(&self, rows: &Rows) -> Result<(), StorageError> {
@@ -106,6 +106,17 @@ impl Metadata for OpenState {
     fn generation(&self) -> u64 {
         self.current.lock().number
     }
+
+    /// These rows have no files that could grow, so they are never rewritten.
+    fn disk_usage(&self) -> Result<StateDiskUsage, StorageError> {
+        Ok(StateDiskUsage::default())
+    }
+}
+
+fn scan_table(rows: &Table, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> PresentRows {
+    let start = after.filter(|after| *after >= prefix).map_or(Bound::Included(prefix), Bound::Excluded);
+    let found = rows.range::<[u8], _>((start, Bound::Unbounded)).take_while(|(key, _)| key.starts_with(prefix));
+    found.take(limit).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 /// Returns the rows that differ from those sent so far, until they fit into one chunk. So the reader gets the state at
@@ -150,6 +161,18 @@ impl Install for IncomingRows {
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
         Ok(self.rows.get(key).cloned())
+    }
+
+    fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<PresentRows, StorageError> {
+        Ok(scan_table(&self.rows, prefix, after, limit))
+    }
+
+    fn rows_bytes(&self) -> u64 {
+        self.rows.iter().map(|(key, value)| stored_row_bytes(key, Some(value.as_slice()))).sum()
+    }
+
+    fn flush(&self) -> Result<(), StorageError> {
+        Ok(())
     }
 
     fn finish(self: Box<Self>) -> Result<(), StorageError> {

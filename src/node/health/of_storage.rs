@@ -1,6 +1,7 @@
-//! Problems with the room for this node's blobs.
+//! Problems with the room for this node's blobs and state.
 
 use bytesize::ByteSize;
+use flotilla_raft::StateSpace;
 
 use crate::node::Node;
 use crate::process::problems::{Problem, ProblemKind, disk_errors};
@@ -35,6 +36,9 @@ pub(super) fn of_storage(node: &Node) -> Vec<Problem> {
     found.extend(disk(name, ByteSize(free), ByteSize(store.used_bytes()), node.config.min_free));
     if let (Some(_), Some(disk)) = (size.volume, size.shared_disk) {
         found.extend(shared_disk(name, disk, free));
+    }
+    if let Ok(space) = node.consensus.state_space() {
+        found.extend(oversized_state(name, &space, node.config.min_free));
     }
     found
 }
@@ -82,6 +86,33 @@ fn shared_disk(name: &str, disk: SharedDisk, free: u64) -> Option<Problem> {
     })
 }
 
+fn oversized_state(name: &str, space: &StateSpace, min_free: ByteSize) -> Option<Problem> {
+    if !space.is_worth_a_restart() {
+        return None;
+    }
+    let mut message = format!(
+        "the state uses {} of disk space for {} of data; rewriting it would free about {}",
+        ByteSize(space.disk_bytes),
+        ByteSize(space.rows_bytes),
+        ByteSize(space.wasted_bytes())
+    );
+    let missing_bytes = space.missing_bytes(min_free.as_u64());
+    let remedy = if missing_bytes > 0 {
+        format!(
+            "There is too little room for a copy of the state. Free {} more, or lower `min_free` by as much, and then \
+             restart this node",
+            ByteSize(missing_bytes)
+        )
+    } else if let Some(failure) = &space.rewrite_failure {
+        message = format!("{message}, but that failed at the last start: {failure}");
+        "A restart only helps once the cause is fixed. In a cluster, you can also rebuild this node (docs/recovery.md)"
+            .to_owned()
+    } else {
+        "Restart this node: it rewrites its state when it starts. Restart only one node at a time".to_owned()
+    };
+    Some(Problem::new(ProblemKind::StateOversized, name, message, remedy))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -90,6 +121,22 @@ mod tests {
     fn deleting_images_is_only_advised_if_it_can_help() {
         let remedy = |used| disk("n1", ByteSize::gib(1), ByteSize::gib(used), ByteSize::gib(5)).unwrap().remedy;
         assert!(remedy(10).contains("delete images") && remedy(3).starts_with("Lower `min_free`"));
+    }
+
+    #[test]
+    fn a_restart_is_only_advised_if_it_would_free_much_space() {
+        let problem = |space: &StateSpace| oversized_state("n1", space, ByteSize::mib(512));
+        let space =
+            StateSpace { disk_bytes: 456 << 20, rows_bytes: 10 << 20, free_bytes: 1 << 30, rewrite_failure: None };
+        let advice = problem(&space).unwrap();
+        assert!(advice.remedy.starts_with("Restart this node") && !advice.degrades, "{advice:?}");
+        assert_eq!(problem(&StateSpace { disk_bytes: 100 << 20, ..space.clone() }), None);
+
+        let full = problem(&StateSpace { free_bytes: 520 << 20, ..space.clone() }).unwrap();
+        assert!(full.remedy.contains(&format!("Free {} more", ByteSize::mib(26))), "{full:?}");
+
+        let failed = problem(&StateSpace { rewrite_failure: Some("too slow".to_owned()), ..space }).unwrap();
+        assert!(failed.message.ends_with("too slow") && failed.remedy.contains("rebuild"), "{failed:?}");
     }
 
     #[test]

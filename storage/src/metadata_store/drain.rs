@@ -15,7 +15,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
 use super::gathered::GatheredRows;
 use super::memtable::{Memtable, Table};
-use super::{Rows, check_size};
+use super::{Rows, check_size, stored_row_bytes};
 use crate::database::Database;
 use crate::error::StorageError;
 use crate::pulse::Pulse;
@@ -118,22 +118,26 @@ impl BufferedDatabase {
         Ok(())
     }
 
-    /// Writes rows directly into sled, for a generation that is not in use yet.
+    /// Writes rows directly into sled, for a generation that is not in use yet. Returns by how much the
+    /// [`stored_row_bytes`] of all rows have changed.
     ///
     /// The rows are inserted one by one. sled frees replaced pages during later writes, a few for each, and a batch
     /// counts as one write. With batches of thousands of rows, sled would use several times as much memory as all the
     /// rows that are loaded.
-    pub(super) fn load(&self, rows: &Rows) -> Result<(), StorageError> {
+    pub(super) fn load(&self, rows: &Rows) -> Result<i64, StorageError> {
         let bytes = check_sizes(rows)?;
         self.unflushed_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.database.run("loading rows", |db| {
+            let mut change_bytes = 0_i64;
             for (key, value) in rows {
-                match value {
+                let former = match value {
                     Some(value) => db.insert(key, value.as_slice())?,
                     None => db.remove(key)?,
                 };
+                change_bytes += stored_row_bytes(key, value.as_deref()) as i64;
+                change_bytes -= stored_row_bytes(key, former.as_deref()) as i64;
             }
-            Ok(())
+            Ok(change_bytes)
         })
     }
 

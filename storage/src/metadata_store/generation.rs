@@ -122,6 +122,19 @@ impl Generation {
         self.number
     }
 
+    /// The size of the files in the directory. sled's subdirectory is left out: no value is large enough to end up there.
+    pub(super) fn file_bytes(&self) -> Result<u64, StorageError> {
+        let failed = |error| StorageError::io(&self.folder, error);
+        let mut bytes = 0;
+        for entry in std::fs::read_dir(&self.folder).map_err(failed)? {
+            let file = entry.map_err(failed)?.metadata().map_err(failed)?;
+            if file.is_file() {
+                bytes += file.len();
+            }
+        }
+        Ok(bytes)
+    }
+
     pub(super) fn busy_for(&self) -> Result<Duration, StorageError> {
         let buffered = self.buffered()?;
         buffered.database.failure()?;
@@ -171,7 +184,7 @@ impl Generation {
         self.buffered()?.write(rows)
     }
 
-    pub(super) fn load(&self, rows: &Rows) -> Result<(), StorageError> {
+    pub(super) fn load(&self, rows: &Rows) -> Result<i64, StorageError> {
         self.buffered()?.load(rows)
     }
 

@@ -1,7 +1,7 @@
 //! Fills a new generation while the current one is in use, and then switches to it.
 
 use super::generation::Generation;
-use super::{MetadataStore, Rows};
+use super::{MetadataStore, PresentRows, Rows};
 use crate::error::StorageError;
 
 /// A new generation is flushed after this many bytes, so that the last flush is short and memory use is limited.
@@ -22,6 +22,15 @@ pub trait Install: Send + Sync {
     /// The value of a row that was added.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError>;
 
+    /// Reads the rows that were added, like [`Metadata::scan`](super::Metadata::scan).
+    fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<PresentRows, StorageError>;
+
+    /// The sum of the [`stored_row_bytes`](super::stored_row_bytes) of all rows. Reads none of them.
+    fn rows_bytes(&self) -> u64;
+
+    /// Writes the rows to the disk. Unlike an error of [`Self::finish`], an error here has no effect on the store.
+    fn flush(&self) -> Result<(), StorageError>;
+
     /// Makes the rows durable, marks the generation as complete, and switches all clones of the store to it.
     ///
     /// The directory of the previous generation is deleted immediately, or after the last stream that reads it. There
@@ -37,12 +46,13 @@ pub(super) struct NewGeneration {
     store: MetadataStore,
     // `None` only after `finish` has taken it.
     generation: Option<Generation>,
+    rows_bytes: u64,
 }
 
 impl NewGeneration {
     pub(super) fn begin(store: MetadataStore, number: u64) -> Result<Self, StorageError> {
         let generation = Generation::open(store.dir(), number)?;
-        Ok(Self { store, generation: Some(generation) })
+        Ok(Self { store, generation: Some(generation), rows_bytes: 0 })
     }
 }
 
@@ -53,7 +63,7 @@ impl Install for NewGeneration {
 
     fn put(&mut self, rows: &Rows) -> Result<(), StorageError> {
         let generation = self.generation.as_ref().ok_or(StorageError::Closed)?;
-        generation.load(rows)?;
+        self.rows_bytes = self.rows_bytes.saturating_add_signed(generation.load(rows)?);
         if generation.unflushed_bytes() >= FLUSH_BYTES {
             generation.flush()?;
         }
@@ -62,6 +72,18 @@ impl Install for NewGeneration {
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
         self.generation.as_ref().ok_or(StorageError::Closed)?.get(key)
+    }
+
+    fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<PresentRows, StorageError> {
+        self.generation.as_ref().ok_or(StorageError::Closed)?.scan(prefix, after, limit)
+    }
+
+    fn rows_bytes(&self) -> u64 {
+        self.rows_bytes
+    }
+
+    fn flush(&self) -> Result<(), StorageError> {
+        self.generation.as_ref().ok_or(StorageError::Closed)?.flush()
     }
 
     fn finish(mut self: Box<Self>) -> Result<(), StorageError> {

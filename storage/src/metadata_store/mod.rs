@@ -1,7 +1,8 @@
 //! The rows of the registry's state: ordered, written in atomic batches, read by many threads.
 //!
 //! The rows are stored in a sled database `state-<generation>`. A snapshot from another node is installed as a new
-//! generation while the current one is in use. This also frees disk space, because sled never shrinks its files.
+//! generation while the current one is in use. sled reuses the space of deleted rows, but does not give it back, so a
+//! new generation is also the only way to free disk space.
 //!
 //! Writes first go to a memtable, and some hundred milliseconds later to sled, many at a time. sled syncs for each
 //! batch, but no row needs to be durable before the next flush, since the Raft log is replayed after a crash.
@@ -22,6 +23,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::database;
 use crate::error::StorageError;
+use crate::reserve;
 use drain::BufferedDatabase;
 use generation::Generation;
 pub use install::Install;
@@ -41,6 +43,23 @@ pub const MAX_VALUE_BYTES: usize = database::MAX_VALUE_BYTES;
 
 /// The longest key in bytes.
 pub const MAX_KEY_BYTES: usize = 2048;
+
+/// About how many bytes sled stores with each row, besides its key and value.
+const STORED_ROW_OVERHEAD_BYTES: u64 = 32;
+
+/// About how many bytes sled needs to store a row once; 0 if there is no such row.
+pub fn stored_row_bytes(key: &[u8], value: Option<&[u8]>) -> u64 {
+    value.map_or(0, |value| (key.len() + value.len()) as u64 + STORED_ROW_OVERHEAD_BYTES)
+}
+
+/// The disk space of a store.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct StateDiskUsage {
+    /// The size of the files of the current generation.
+    pub used_bytes: u64,
+    /// The free space of their disk.
+    pub free_bytes: u64,
+}
 
 /// How far a store has been written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,6 +122,9 @@ pub trait Metadata: Send + Sync {
 
     /// The number of the current generation.
     fn generation(&self) -> u64;
+
+    /// The disk space that the store uses, and how much is free. Reads no rows.
+    fn disk_usage(&self) -> Result<StateDiskUsage, StorageError>;
 }
 
 /// The state of one node. Clones share the store.
@@ -219,6 +241,12 @@ impl Metadata for MetadataStore {
 
     fn generation(&self) -> u64 {
         self.current().number()
+    }
+
+    fn disk_usage(&self) -> Result<StateDiskUsage, StorageError> {
+        let used_bytes = self.current().file_bytes()?;
+        let free_bytes = reserve::free_bytes(self.dir())?;
+        Ok(StateDiskUsage { used_bytes, free_bytes })
     }
 }
 

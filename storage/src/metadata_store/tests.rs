@@ -193,6 +193,17 @@ fn an_install_switches_all_clones_and_the_old_folder_goes() {
 }
 
 #[test]
+fn an_install_counts_and_returns_only_the_last_value_of_each_row() {
+    let (_dir, store) = store();
+    store.write(&vec![row("old", "1")]).unwrap();
+    let mut install = store.begin_install().unwrap();
+    install.put(&vec![row("a", "replaced later"), row("b", "deleted later")]).unwrap();
+    install.put(&vec![row("a", "2"), (b"b".to_vec(), None), (b"c".to_vec(), None)]).unwrap();
+    assert_eq!(install.scan(b"", None, 10).unwrap(), [(b"a".to_vec(), b"2".to_vec())]);
+    assert_eq!(install.rows_bytes(), stored_row_bytes(b"a", Some(b"2".as_slice())));
+}
+
+#[test]
 fn a_stream_outlives_an_install() {
     let (dir, store) = store();
     store.write(&vec![row("old", "1")]).unwrap();

@@ -57,7 +57,7 @@ async fn with_any_flipped_byte_a_state_is_refused_or_has_every_row() {
     let dir = tempfile::tempdir().expect("a folder");
     // At its second start, sled reads where the pages of the first one are, and adds what was written since.
     for (from, to) in [(0, 300), (300, 600)] {
-        let (mut state, store, _) = StateStore::open(dir.path(), Levels::SUPPORTED).expect("a state");
+        let (mut state, store, _) = StateStore::open(dir.path(), Levels::SUPPORTED, 0).expect("a state");
         apply(&mut state, entries(from).take((to - from) as usize)).await;
         store.flush().expect("flushed");
     }
@@ -73,7 +73,7 @@ async fn with_any_flipped_byte_a_state_is_refused_or_has_every_row() {
             let at = number * size / FLIPS.min(size) + number % 7;
             let place = format!("byte {at} of {}", file.display());
             let Some(at) = Some(at).filter(|at| *at < size) else { continue };
-            let opened = StateStore::open(flipped(dir.path(), &file, at).path(), Levels::SUPPORTED);
+            let opened = StateStore::open(flipped(dir.path(), &file, at).path(), Levels::SUPPORTED, 0);
             let checked =
                 open_state(flipped(dir.path(), &file, at).path()).and_then(|store| Registry::new(store).verify());
             assert_eq!(opened.is_err(), checked.is_err(), "{place}: fsck finds {checked:?}");
