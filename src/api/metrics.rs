@@ -124,11 +124,11 @@ fn gauges_of_parts(node: &Node, mut gauge: impl FnMut(&str, &str, u64)) {
     let help = "When the next robot's token expires, in seconds since the Unix epoch; 0 if none does";
     gauge("access_next_expiry_timestamp_seconds", help, node.guard.access().next_expiry());
     if let Some(certificate) = &node.certificates.clients {
-        let help = "When the client port's certificate expires, in seconds since the Unix epoch";
-        gauge("tls_certificate_ends_timestamp_seconds", help, certificate.ends_at());
+        let help = "The earliest expiry in the client port's certificate chain, in seconds since the Unix epoch";
+        gauge("tls_certificate_ends_timestamp_seconds", help, certificate.chain_ends_at());
     }
     if let Some(certificate) = &node.certificates.webhooks {
-        let help = "When the webhooks' certificate expires, in seconds since the Unix epoch";
-        gauge("admission_certificate_ends_timestamp_seconds", help, certificate.ends_at());
+        let help = "The earliest expiry in the webhooks' certificate chain, in seconds since the Unix epoch";
+        gauge("admission_certificate_ends_timestamp_seconds", help, certificate.chain_ends_at());
     }
 }

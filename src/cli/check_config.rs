@@ -5,9 +5,8 @@ mod warnings;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use flotilla_storage::data_dir;
 use rustix::fs::{Access, access};
 use serde_json::{Map, json};
@@ -15,10 +14,10 @@ use serde_json::{Map, json};
 use super::input;
 use super::output::{Format, complain, say_document};
 use crate::documents;
-use crate::http::certificate::{CertificateSource, PortCertificate};
+use crate::http::certificate::{CertificateSource, ChainRole, PortCertificate};
 use crate::peers::secret::ClusterSecret;
 use crate::process::config::{Config, Flags, Loaded, TlsFiles};
-use crate::values::timestamp::{expiry, now};
+use crate::values::timestamp::expiry;
 
 /// Check a configuration and print it as TOML, with the source of each value.
 ///
@@ -70,7 +69,7 @@ fn problems(config: &Config) -> Vec<(&'static str, anyhow::Error)> {
     let checks = [
         ("data_dir", check_data_dir(&config.data_dir)),
         ("kubeconfig", config.kubeconfig.as_deref().map_or(Ok(()), readable)),
-        ("secret_file", ClusterSecret::check(config)),
+        ("secret_file", ClusterSecret::check(config).and_then(|()| check_authority(config))),
         ("admission.tls_cert", config.admission.tls().map_or(Ok(()), check_certificate)),
         ("tls.cert", config.tls.files().map_or(Ok(()), check_certificate)),
         ("admission.policies", config.admission.policies.as_deref().map_or(Ok(()), check_policies)),
@@ -78,10 +77,23 @@ fn problems(config: &Config) -> Vec<(&'static str, anyhow::Error)> {
     checks.into_iter().filter_map(|(key, checked)| Some((key, checked.err()?))).collect()
 }
 
-/// Checks that the files can be loaded, and have not expired.
+/// Checks that the files can be loaded, and that the server's certificate has not expired.
 fn check_certificate(files: TlsFiles) -> anyhow::Result<()> {
-    let ends = Duration::from_secs(PortCertificate::load(CertificateSource::Files(files))?.ends_at());
-    ensure!(ends.is_zero() || ends > now(), "the certificate {}: replace its files", expiry(ends));
+    for end in PortCertificate::load(CertificateSource::Files(files))?.chain_ends() {
+        ensure!(!end.breaks_chain(), "the certificate {}: replace its files", expiry(end.at));
+    }
+    Ok(())
+}
+
+/// Checks that the authority in the cluster secret has not expired, if a port uses it.
+fn check_authority(config: &Config) -> anyhow::Result<()> {
+    for (_, certificate) in warnings::port_certificates(config) {
+        for end in certificate.chain_ends() {
+            if end.role == ChainRole::Authority && end.breaks_chain() {
+                bail!("the certificate authority {}: replace it (docs/cluster-secret.md)", expiry(end.at));
+            }
+        }
+    }
     Ok(())
 }
 

@@ -26,7 +26,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use crate::peers::secret::{ClusterSecret, crypto_provider};
 use crate::process::blocking::blocking;
 use crate::process::config::TlsFiles;
-use crate::values::pem;
+use crate::values::pem::{self, Pem};
 use crate::values::timestamp::{now, rfc3339};
 
 /// How often to check the files for changes. Kubernetes replaces symbolic links, which file events do not report.
@@ -42,6 +42,34 @@ pub(crate) enum CertificateSource {
     /// The authority in the cluster secret issues the certificate for these names and addresses. A certificate for the
     /// name of a Service in Kubernetes is also valid for its address, because machines cannot resolve the name.
     Authority(ClusterSecret, Vec<String>),
+}
+
+/// When one certificate of a chain expires.
+#[derive(Debug)]
+pub(crate) struct CertificateEnd {
+    pub(crate) role: ChainRole,
+    /// The time since the Unix epoch.
+    pub(crate) at: Duration,
+}
+
+/// What a certificate is in the chain of a port.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ChainRole {
+    /// The server's certificate, the first in the operator's file.
+    Server,
+    /// A later certificate in that file, where the first has the number 1. Only the clients know whether they need it.
+    Further { number: usize, subject: String },
+    /// The server's certificate, which the node has issued.
+    Issued,
+    /// The authority in the cluster secret.
+    Authority,
+}
+
+impl CertificateEnd {
+    /// Whether the certificate has expired, and clients cannot do without it.
+    pub(crate) fn breaks_chain(&self) -> bool {
+        self.at <= now() && !matches!(self.role, ChainRole::Further { .. })
+    }
 }
 
 /// The certificates in use. Open connections are not affected by a reload.
@@ -231,14 +259,43 @@ impl PortCertificate {
         certificate.zip(name).is_some_and(|(certificate, name)| verify_server_name(&certificate, &name).is_ok())
     }
 
-    /// When the certificate expires, in seconds since the Unix epoch; 0 if that is unknown.
-    pub(crate) fn ends_at(&self) -> u64 {
+    /// When the server's own certificate expires, in seconds since the Unix epoch; 0 if that is unknown. Only this end
+    /// can be moved by a renewal.
+    fn ends_at(&self) -> u64 {
         let current = self.current.read().certificate.clone();
-        let ends = current.cert.first().and_then(|first| {
-            let (_, certificate) = X509Certificate::from_der(first).ok()?;
-            u64::try_from(certificate.validity().not_after.timestamp()).ok()
-        });
-        ends.unwrap_or_default()
+        let at = current.cert.first().and_then(|first| end_of(&X509Certificate::from_der(first).ok()?.1));
+        at.map_or(0, |at| at.as_secs())
+    }
+
+    /// When the first of the [`Self::chain_ends`] comes, in seconds since the Unix epoch; 0 if that is unknown.
+    pub(crate) fn chain_ends_at(&self) -> u64 {
+        self.chain_ends().first().map_or(0, |end| end.at.as_secs())
+    }
+
+    /// When the certificates of the chain expire, earliest first. The chain of an issued certificate includes the
+    /// authority, although it is not sent. Certificates that cannot be parsed are left out.
+    pub(crate) fn chain_ends(&self) -> Vec<CertificateEnd> {
+        let is_issued = matches!(self.source, CertificateSource::Authority(..));
+        let current = self.current.read();
+        let mut chain = current.certificate.cert.clone();
+        if is_issued {
+            chain.extend(Pem::parse(current.issuer.as_bytes()).and_then(|pem| pem.certificates()).unwrap_or_default());
+        }
+
+        let mut ends = Vec::new();
+        for (position, encoded) in chain.iter().enumerate() {
+            let Ok((_, certificate)) = X509Certificate::from_der(encoded) else { continue };
+            let Some(at) = end_of(&certificate) else { continue };
+            let role = match (is_issued, position) {
+                (true, 0) => ChainRole::Issued,
+                (true, _) => ChainRole::Authority,
+                (false, 0) => ChainRole::Server,
+                (false, _) => ChainRole::Further { number: position + 1, subject: certificate.subject().to_string() },
+            };
+            ends.push(CertificateEnd { role, at });
+        }
+        ends.sort_by_key(|end| end.at);
+        ends
     }
 
     /// Reloads the files when they change, or renews the certificate, in a task with this name.
@@ -263,6 +320,11 @@ impl PortCertificate {
     }
 }
 
+/// When a certificate expires, as the time since the Unix epoch.
+fn end_of(certificate: &X509Certificate<'_>) -> Option<Duration> {
+    u64::try_from(certificate.validity().not_after.timestamp()).ok().map(Duration::from_secs)
+}
+
 /// Reads the certificate and its key. If the cryptography provider refuses the key, its error is left out, so that
 /// the message cannot reveal anything about a key.
 fn certified_key(files: &TlsFiles) -> anyhow::Result<CertifiedKey> {
@@ -284,5 +346,48 @@ fn certified_key(files: &TlsFiles) -> anyhow::Result<CertifiedKey> {
             "{cert} and {key} do not match: the first certificate in {cert} must be the one for this key"
         )),
         Err(error) => Err(error).with_context(|| format!("{cert}: the first certificate is damaged")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+
+    use super::*;
+    use crate::peers::secret::generate;
+
+    const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+    /// The certificate and the key of an authority that ends in five days.
+    fn ending_authority() -> String {
+        let key = KeyPair::generate().unwrap();
+        let mut authority = CertificateParams::default();
+        authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        authority.not_after = (SystemTime::now() + 5 * DAY).into();
+        authority.self_signed(&key).unwrap().pem() + &key.serialize_pem()
+    }
+
+    fn issued_by(secret: &str) -> PortCertificate {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), secret).unwrap();
+        let secret = ClusterSecret::read(file.path()).unwrap();
+        PortCertificate::load(CertificateSource::Authority(secret, vec!["localhost".to_owned()])).unwrap()
+    }
+
+    #[test]
+    fn an_authority_that_ends_soon_ends_the_chain_but_causes_no_renewal() {
+        let secret = generate(&[]).unwrap();
+        let certificate = issued_by(&format!("{}\n{}", secret.lines().next().unwrap(), ending_authority()));
+        assert_eq!(certificate.chain_ends()[0].role, ChainRole::Authority);
+        assert!(certificate.chain_ends_at() <= (now() + 5 * DAY).as_secs());
+        assert!(!certificate.may_have_changed(&BTreeSet::new()));
+    }
+
+    #[test]
+    fn an_authority_that_is_not_used_does_not_count() {
+        let secret = generate(&[]).unwrap() + &ending_authority();
+        assert!(issued_by(&secret).chain_ends_at() > (now() + 300 * DAY).as_secs());
     }
 }

@@ -30,6 +30,50 @@ fn issue(folder: &Path, name: &str, key: &KeyPair, ends: SystemTime) -> Result<(
     Ok(fs::write(folder.join(format!("{name}.pem")), [own, chain].concat())?)
 }
 
+/// The certificate and the key of an authority.
+fn authority(ends: SystemTime) -> Result<[String; 2]> {
+    let key = KeyPair::generate()?;
+    let mut authority = CertificateParams::default();
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    authority.distinguished_name.push(DnType::CommonName, "Root");
+    authority.not_after = ends.into();
+    Ok([authority.self_signed(&key)?.pem(), key.serialize_pem()])
+}
+
+#[test]
+fn every_certificate_of_a_chain_is_reported_before_it_ends() -> Result<()> {
+    let temporary = tempfile::tempdir()?;
+    let folder = temporary.path();
+    let day = Duration::from_secs(24 * 60 * 60);
+    let secret = new_secret(&binary()?)?;
+    let line = secret.lines().next().unwrap_or_default();
+    for (name, ends) in [("ending", SystemTime::now() + 60 * day), ("ended", SystemTime::now() - day)] {
+        fs::write(folder.join(name), format!("{line}\n{}", authority(ends)?.concat()))?;
+    }
+    let key = KeyPair::generate()?;
+    fs::write(folder.join("key"), key.serialize_pem())?;
+    issue(folder, "good", &key, SystemTime::now() + 60 * day)?;
+    let [extra, _] = authority(SystemTime::now() - day)?;
+    fs::write(folder.join("extra.pem"), fs::read_to_string(folder.join("good.pem"))? + &extra)?;
+
+    let files = "--tls-enabled true --tls-key key --tls-cert";
+    for flags in ["--secret-file ended".to_owned(), format!("--secret-file ended {files} good.pem")] {
+        let (status, said) = check(folder, "", &flags)?;
+        ensure!(status == Some(0) && !said.contains("expire"), "{flags}: {status:?} {said}");
+    }
+    let ending = "the certificate authority in the cluster secret expires at";
+    for (flags, expected_status, words) in [
+        ("--secret-file ending --tls-enabled true".to_owned(), 0, ending),
+        ("--secret-file ending --admission-listen 127.0.0.1:8443".to_owned(), 0, ending),
+        ("--secret-file ended --tls-enabled true".to_owned(), 2, "the certificate authority expired at"),
+        (format!("{files} extra.pem"), 0, "certificate 3 of the chain in `tls.cert`, \"CN=Root\", expired at"),
+    ] {
+        let (status, said) = check(folder, "", &flags)?;
+        ensure!(status == Some(expected_status) && said.contains(words), "{flags}: {status:?} {said}");
+    }
+    Ok(())
+}
+
 #[test]
 fn certificates_names_limits_and_settings_without_effect_are_reported() -> Result<()> {
     let temporary = tempfile::tempdir()?;

@@ -9,10 +9,10 @@ use bytesize::ByteSize;
 use rustix::process::{Resource, getrlimit};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::http::certificate::{CertificateSource, PortCertificate};
-use crate::node::health::of_node::certificate_name;
+use crate::http::certificate::{CertificateEnd, CertificateSource, PortCertificate};
+use crate::node::health::of_node::{certificate_expiry, certificate_name};
 use crate::peers::secret::ClusterSecret;
-use crate::process::config::{Auth, Config, LEFT_OUT, Loaded, ValueOrigin};
+use crate::process::config::{Auth, Config, LEFT_OUT, Loaded, TlsFiles, ValueOrigin};
 use crate::values::pem;
 
 /// With fewer open files, a node accepts less than a thousand connections.
@@ -35,6 +35,7 @@ pub(super) fn of_settings(loaded: &Loaded) -> Vec<Warning> {
     found.extend(without_effect(loaded));
     found.extend(free_space(config));
     found.extend(missing_names(config));
+    found.extend(expiring_certificates(config));
     for (key, files) in [("tls.cert", config.tls.files()), ("admission.tls_cert", config.admission.tls())] {
         found.extend(files.and_then(|files| broken_chain(&files.cert)).map(|reason| (key, reason)));
     }
@@ -153,18 +154,57 @@ fn free_space(config: &Config) -> Option<Warning> {
         .then(|| ("min_free", format!("only {free} are free in `data_dir`, so pushes would be refused")))
 }
 
-/// Loads or issues the certificate of the client port as a start would. Files that cannot be read are reported elsewhere.
-fn missing_names(config: &Config) -> Option<Warning> {
-    let (key, source) = match config.tls.files() {
-        _ if !config.tls.enabled => return None,
-        Some(files) => ("tls.cert", CertificateSource::Files(files)),
-        None => {
-            let secret = ClusterSecret::read(&config.secret_file).ok()?;
-            ("tls.names", CertificateSource::Authority(secret, config.tls.names.clone()))
-        }
+/// Loads or issues the certificate of a port as a start would. Files that cannot be read are reported elsewhere.
+fn port_certificate(config: &Config, files: Option<TlsFiles>) -> Option<PortCertificate> {
+    let source = match files {
+        Some(files) => CertificateSource::Files(files),
+        None => CertificateSource::Authority(ClusterSecret::read(&config.secret_file).ok()?, config.tls.names.clone()),
     };
-    let problem = certificate_name(config, &PortCertificate::load(source).ok()?)?;
+    PortCertificate::load(source).ok()
+}
+
+/// The certificates of the ports that serve HTTPS, each with the key of the setting that it comes from.
+pub(super) fn port_certificates(config: &Config) -> Vec<(&'static str, PortCertificate)> {
+    let mut ports = Vec::new();
+    if config.tls.enabled {
+        ports.push(("tls.cert", config.tls.files()));
+    }
+    if config.admission.listen.is_some() {
+        ports.push(("admission.tls_cert", config.admission.tls()));
+    }
+    let mut found = Vec::new();
+    for (key, files) in ports {
+        let key = if files.is_some() { key } else { "secret_file" };
+        if let Some(certificate) = port_certificate(config, files) {
+            found.push((key, certificate));
+        }
+    }
+    // Both ports may have the same authority.
+    found.dedup_by_key(|(key, _)| *key);
+    found
+}
+
+fn missing_names(config: &Config) -> Option<Warning> {
+    if !config.tls.enabled {
+        return None;
+    }
+    let files = config.tls.files();
+    let key = if files.is_some() { "tls.cert" } else { "tls.names" };
+    let problem = certificate_name(config, &port_certificate(config, files)?)?;
     Some((key, format!("{}. {}", problem.message, problem.remedy)))
+}
+
+fn expiring_certificates(config: &Config) -> Vec<Warning> {
+    let mut found = Vec::new();
+    for (key, certificate) in port_certificates(config) {
+        // A broken chain is reported as an error.
+        if !certificate.chain_ends().iter().any(CertificateEnd::breaks_chain)
+            && let Some(problem) = certificate_expiry(key, &certificate)
+        {
+            found.push((key, format!("{}. {}", problem.message, problem.remedy)));
+        }
+    }
+    found
 }
 
 /// Why clients may be unable to verify the certificate in this file.

@@ -9,7 +9,7 @@ use super::of_speed::of_speed;
 use super::of_storage::of_storage;
 use super::{EXPIRES_SOON, tasks};
 use crate::access::audit::AuditLog;
-use crate::http::certificate::PortCertificate;
+use crate::http::certificate::{CertificateEnd, ChainRole, PortCertificate};
 use crate::node::Node;
 use crate::process::config::Config;
 use crate::process::problems::{Problem, ProblemKind};
@@ -18,6 +18,9 @@ use crate::values::timestamp::{expiry, now};
 
 /// How long DNS may take to learn the new IP address of a node. The caches in Kubernetes need up to a minute.
 const DNS_FOLLOWS_WITHIN: Duration = Duration::from_secs(120);
+
+/// How long before its end the cluster's authority is a problem. Every client must be given the next one first.
+const AUTHORITY_EXPIRES_SOON: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
 /// The problems of this node. Does blocking I/O.
 pub(super) fn of_node(node: &Node) -> Vec<Problem> {
@@ -33,11 +36,7 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     found.extend(node.workloads.problems());
     found
         .extend(node.certificates.clients.as_ref().and_then(|certificate| certificate_name(&node.config, certificate)));
-    for (setting, certificate) in
-        [("tls.cert", &node.certificates.clients), ("admission.tls_cert", &node.certificates.webhooks)]
-    {
-        found.extend(certificate.as_ref().and_then(|certificate| certificate_expiry(setting, certificate)));
-    }
+    found.extend(expiring_certificates(node));
     found.extend(node.guard.access().refusals().problems());
     found.extend(node.guard.pools().problems().chain(node.uploads.shortage().problems()));
     found.extend(node.audit.iter().flat_map(|audit| audit.shortage().problems()));
@@ -252,11 +251,49 @@ fn damage(node: &Node) -> Option<Problem> {
     Some(Problem::new(ProblemKind::DamageFound, &node.config.name, message, remedy))
 }
 
-fn certificate_expiry(setting: &str, certificate: &PortCertificate) -> Option<Problem> {
-    let ends = Duration::from_secs(certificate.ends_at());
-    (!ends.is_zero() && ends < now() + EXPIRES_SOON).then(|| {
-        let message = format!("the certificate in `{setting}` {}", expiry(ends));
-        Problem::new(ProblemKind::CertificateExpiring, setting, message, "Replace its files. The node needs no restart")
+/// Nodes do not use the authority with each other, so it only matters if it has issued the certificate of a port.
+fn expiring_certificates(node: &Node) -> Vec<Problem> {
+    let ports = [("tls.cert", &node.certificates.clients), ("admission.tls_cert", &node.certificates.webhooks)];
+    let mut found: Vec<Problem> = Vec::new();
+    for (setting, certificate) in ports {
+        found.extend(certificate.as_ref().and_then(|certificate| certificate_expiry(setting, certificate)));
+    }
+    // Both ports may have the same authority.
+    found.dedup_by_key(|problem| problem.key());
+    found
+}
+
+/// The problem of the first certificate in a port's chain that expires soon. `setting` names the port's own file.
+pub(crate) fn certificate_expiry(setting: &str, certificate: &PortCertificate) -> Option<Problem> {
+    let is_soon = |end: &CertificateEnd| {
+        let notice = if end.role == ChainRole::Authority { AUTHORITY_EXPIRES_SOON } else { EXPIRES_SOON };
+        end.at < now() + notice
+    };
+    let end = certificate.chain_ends().into_iter().find(is_soon)?;
+    let problem = |subject: &str, which: &str, remedy: &str| {
+        Problem::new(ProblemKind::CertificateExpiring, subject, format!("{which} {}", expiry(end.at)), remedy)
+    };
+    Some(match &end.role {
+        ChainRole::Server => {
+            problem(setting, &format!("the certificate in `{setting}`"), "Replace its files. The node needs no restart")
+        }
+        ChainRole::Further { number, subject } => problem(
+            setting,
+            &format!("certificate {number} of the chain in `{setting}`, \"{subject}\","),
+            "Get the current chain from your issuer, or remove this certificate from the file if clients do not need \
+             it. The node needs no restart",
+        ),
+        ChainRole::Issued => problem(
+            "secret_file",
+            "the certificate that the node has issued for itself",
+            "The node renews it within seconds. If it does not, its log says why",
+        ),
+        ChainRole::Authority => problem(
+            "secret_file",
+            "the certificate authority in the cluster secret",
+            "Clients refuse all nodes once it has expired. Create a new authority, let the clients trust it, and then \
+             give it to the nodes (docs/cluster-secret.md)",
+        ),
     })
 }
 
