@@ -75,8 +75,8 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two attempts to reach the leader.
 const RETRY_EVERY: Duration = Duration::from_millis(25);
 
-/// How often to check whether openraft has stopped.
-const STOP_CHECKED_EVERY: Duration = Duration::from_millis(100);
+/// How often to check whether openraft has stopped without closing its channels.
+const STOP_CHECKED_EVERY: Duration = Duration::from_secs(5);
 
 /// How long a stopping node waits for its last sync.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -518,13 +518,19 @@ impl Consensus {
 
     async fn raft_stopped(&self) -> String {
         let metrics = self.inner.raft.metrics();
-        // Polled, because the metrics change several times with each entry and would wake this task as often.
-        let mut ticks = tokio::time::interval(STOP_CHECKED_EVERY);
+        // The metrics change several times with each entry, and would wake this task as often. The vote rarely changes,
+        // and its channel closes when openraft ends.
+        let mut votes = self.inner.raft.watch_vote_progress();
+        let mut is_closed = false;
         loop {
-            ticks.tick().await;
             if let Err(fatal) = &metrics.borrow_watched().running_state {
                 return fatal.to_string();
             }
+            if is_closed {
+                return "the consensus has crashed: report this as a bug".to_owned();
+            }
+            let changed = tokio::time::timeout(STOP_CHECKED_EVERY, votes.changed()).await;
+            is_closed = matches!(changed, Ok(Err(_)));
         }
     }
 

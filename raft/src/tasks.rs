@@ -17,11 +17,15 @@ pub const SHORT_ROUND: Duration = Duration::from_secs(60);
 /// How long a round may take if the task may work through all blobs or repositories.
 pub const LONG_ROUND: Duration = Duration::from_secs(60 * 60);
 
+/// Rounds begin at multiples of this, so that tasks wake up together. Waking a thread costs more than most rounds do.
+const ROUNDS_BEGIN_EVERY: Duration = Duration::from_millis(250);
+
 /// Background tasks that stop together. Cheap to clone.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Tasks {
     records: Arc<Mutex<BTreeMap<&'static str, TaskRecord>>>,
     stopped: watch::Sender<bool>,
+    created: Instant,
 }
 
 /// A round of a task that has failed.
@@ -71,6 +75,12 @@ pub struct Task {
     tasks: Tasks,
 }
 
+impl Default for Tasks {
+    fn default() -> Self {
+        Self { records: Arc::default(), stopped: watch::Sender::new(false), created: Instant::now() }
+    }
+}
+
 impl Tasks {
     /// Runs a task that has a loop of its own. [`Tasks::stop`] drops it wherever it waits.
     pub fn spawn<F: Future<Output = ()> + Send + 'static>(&self, name: &'static str, run: impl FnOnce(Task) -> F) {
@@ -100,8 +110,8 @@ impl Tasks {
         self.every_within(name, pause, SHORT_ROUND.max(10 * pause), part, round);
     }
 
-    /// Runs `round` on a part of the node now, and again after each `pause`. A round hangs if it takes longer than
-    /// `limit`.
+    /// Runs `round` on a part of the node now, and again after each `pause`, or up to 250 ms sooner. A round hangs if it
+    /// takes longer than `limit`.
     pub fn every_within<P, F, E>(
         &self,
         name: &'static str,
@@ -120,9 +130,20 @@ impl Tasks {
                 task.begin(limit);
                 let round = round(part.clone());
                 task.report(round.await);
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(task.tasks.aligned(pause)).await;
             }
         });
+    }
+
+    /// Shortens a pause that begins now, so that it ends at a multiple of [`ROUNDS_BEGIN_EVERY`]. A pause that could
+    /// lose more than half of its length stays as it is.
+    fn aligned(&self, pause: Duration) -> Duration {
+        if pause < 2 * ROUNDS_BEGIN_EVERY {
+            return pause;
+        }
+        let end = self.created.elapsed().saturating_add(pause);
+        let excess_ns = end.as_nanos() % ROUNDS_BEGIN_EVERY.as_nanos();
+        pause - Duration::from_nanos(excess_ns as u64)
     }
 
     /// Stops all tasks, including those that are spawned later.
@@ -196,6 +217,17 @@ mod tests {
         assert_eq!(tasks.records()["stuck"].hangs_for(), None);
         tokio::time::sleep(LONG_ROUND).await;
         assert!(tasks.records()["stuck"].hangs_for().is_some() && tasks.records()["rare"].hangs_for().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_pauses_end_together_and_never_later_than_asked() {
+        let tasks = Tasks::default();
+        let ms = Duration::from_millis;
+        assert_eq!(tasks.aligned(ms(1000)), ms(1000));
+        tokio::time::advance(ms(30)).await;
+        assert_eq!(tasks.aligned(ms(1000)), ms(970));
+        assert_eq!(tasks.aligned(ms(1100)), ms(970));
+        assert_eq!(tasks.aligned(ms(250)), ms(250));
     }
 
     #[tokio::test]

@@ -29,7 +29,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_raft::{Consensus, Tasks, WholeState as _};
+use flotilla_raft::{Consensus, SHORT_ROUND, Task, Tasks, WholeState as _};
 use parking_lot::Mutex;
 
 use crate::cache::Fetcher;
@@ -43,8 +43,10 @@ use crate::registry::oci::Oci;
 /// The maximum size of all request bodies in memory together, in bytes.
 const BODIES_MAX: usize = 64 << 20;
 
-/// How often to look for changed documents. A review that arrives sooner compiles them itself.
-const PREPARED_EVERY: Duration = Duration::from_millis(250);
+/// A node looks for changed documents after each log entry: at most and at least this often. A review that arrives sooner
+/// compiles them itself.
+const PREPARED_EVERY_MIN: Duration = Duration::from_millis(250);
+const PREPARED_EVERY_MAX: Duration = Duration::from_secs(5);
 
 /// The state that the handlers of all workers share.
 pub(crate) struct Admission {
@@ -105,12 +107,20 @@ impl Admission {
 
     /// Starts the task that compiles the rules: now, and after each change.
     pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
-        tasks.every("rules", PREPARED_EVERY, self, |admission| async move {
-            blocking(move || {
-                let Self { documents, consensus, .. } = &*admission;
-                documents.prepare(consensus.registry(), consensus.applied_index())
-            })
-            .await?
-        });
+        tasks.spawn("rules", |task| self.clone().keep_prepared(task));
+    }
+
+    async fn keep_prepared(self: Arc<Self>, task: Task) {
+        loop {
+            task.begin(SHORT_ROUND);
+            let applied = self.consensus.applied_index();
+            let this = self.clone();
+            let prepared = blocking(move || this.documents.prepare(this.consensus.registry(), applied)).await;
+            task.report(prepared.flatten());
+
+            let earliest = tokio::time::Instant::now() + PREPARED_EVERY_MIN;
+            self.consensus.wait_applied(applied + 1, PREPARED_EVERY_MAX).await;
+            tokio::time::sleep_until(earliest).await;
+        }
     }
 }

@@ -13,6 +13,9 @@ use crate::process::problems::Problems;
 /// How often to look.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
+/// The shortest pause between two checks whether this node has become the leader.
+const LEADER_CHECKED_EVERY: Duration = Duration::from_millis(100);
+
 /// The most Events that wait for the API server. Later ones are dropped.
 const PENDING_MAX: usize = 100;
 
@@ -67,9 +70,16 @@ impl<Authority: Fn() -> String> Controller<Authority> {
             self.consensus.leader() == Some(self.consensus.node_id()) && self.consensus.identity().cluster_id.is_some()
         };
         let began = Instant::now();
-        let could_lead = can_lead();
-        while began.elapsed() < LOOK_EVERY && (could_lead || !can_lead()) {
-            tokio::time::sleep(LOOK_EVERY / 50).await;
+        let mut applied = self.consensus.applied_index();
+        if can_lead() {
+            tokio::time::sleep(LOOK_EVERY).await;
+            return;
+        }
+        while began.elapsed() < LOOK_EVERY && !can_lead() {
+            tokio::time::sleep(LEADER_CHECKED_EVERY).await;
+            // Every leader begins its term with a log entry, and another entry names the cluster.
+            self.consensus.wait_applied(applied + 1, LOOK_EVERY.saturating_sub(began.elapsed())).await;
+            applied = self.consensus.applied_index();
         }
     }
 

@@ -9,14 +9,15 @@ use anyhow::Context as _;
 use flotilla_raft::{Consensus, Task};
 use futures::future::{join, try_join_all};
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 
 use super::outages::{Outages, Pods};
 use super::pods::{PodReadiness, PodState};
 use super::{ANSWER_TIMEOUT, Installation, Notice};
 
-/// How often to look for nodes that do not answer.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// How often to look for nodes that do not answer: while one is late with its answer, and while none is.
+const LOOK_EVERY_MIN: Duration = Duration::from_millis(100);
+const LOOK_EVERY_MAX: Duration = Duration::from_secs(2);
 
 /// A node that has just started may not have found the others yet.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
@@ -92,7 +93,12 @@ impl Failover {
             }
             self.obstacles.0.lock().undone = outages.undone();
             task.succeeded();
-            sleep(LOOK_EVERY).await;
+
+            let earliest = tokio::time::Instant::now() + LOOK_EVERY_MIN;
+            if silent.is_empty() {
+                self.consensus.wait_while_all_answer(LOOK_EVERY_MAX).await;
+            }
+            sleep_until(earliest).await;
         }
     }
 

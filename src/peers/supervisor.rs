@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::peers::client::{PeerClient, PeerError};
 use crate::process::blocking::blocking;
@@ -138,8 +138,9 @@ impl Supervisor {
                 running.clear();
                 task.succeeded();
             }
-            sleep(LOOK_EVERY_MIN).await;
+            let earliest = Instant::now() + LOOK_EVERY_MIN;
             self.consensus.wait_applied(applied + 1, LOOK_EVERY_MAX).await;
+            sleep_until(earliest).await;
         }
     }
 

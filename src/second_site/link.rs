@@ -15,6 +15,7 @@ use reqwest::header::{ACCEPT, RANGE};
 use reqwest::redirect::Policy;
 use reqwest::{ClientBuilder, Method, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
+use tokio::sync::Notify;
 use uuid::Uuid;
 
 use super::error::FollowError;
@@ -50,7 +51,7 @@ struct FollowerProgress {
 }
 
 /// The source's latest request for reports from its followers.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReportRequest {
     /// The id of the source's cluster.
     pub(super) cluster: Uuid,
@@ -77,6 +78,7 @@ pub(super) struct SiteLink {
     known: Mutex<Option<HistoryMark>>,
     /// The request for reports in the last answer, if it had one.
     report_request: Mutex<Option<ReportRequest>>,
+    report_request_changed: Notify,
     progress: Mutex<FollowerProgress>,
     /// The file with the login.
     credentials: Option<PathBuf>,
@@ -108,6 +110,7 @@ impl SiteLink {
             source: None,
             known: Mutex::default(),
             report_request: Mutex::default(),
+            report_request_changed: Notify::new(),
             progress: Mutex::default(),
             credentials,
             http,
@@ -129,6 +132,11 @@ impl SiteLink {
     /// The source's latest request for reports; `None` if the source is not known to accept any.
     pub(super) fn report_request(&self) -> Option<ReportRequest> {
         *self.report_request.lock()
+    }
+
+    /// Waits until [`Self::report_request`] has changed since the last call, but at most for `limit`.
+    pub(super) async fn wait_for_report_request(&self, limit: Duration) {
+        let _ = tokio::time::timeout(limit, self.report_request_changed.notified()).await;
     }
 
     /// Makes the next requests say that the source's blocks have been copied up to this revision.
@@ -232,7 +240,11 @@ impl SiteLink {
 
     /// Keeps the request for reports and the history mark from an answer.
     fn remember_terms(&self, cluster: Uuid, terms: Option<&SiteTerms>) {
-        *self.report_request.lock() = terms.map(|terms| ReportRequest { cluster, revision: terms.asked });
+        let request = terms.map(|terms| ReportRequest { cluster, revision: terms.asked });
+        let former = std::mem::replace(&mut *self.report_request.lock(), request);
+        if request != former {
+            self.report_request_changed.notify_one();
+        }
         self.remember_mark(terms.map(|terms| terms.mark));
     }
 

@@ -16,8 +16,8 @@ use crate::process::blocking::blocking;
 use crate::registry::other_clusters::followers::{FollowerPull, FollowerReport};
 use crate::registry::other_clusters::protocol::ENTRIES_MAX;
 
-/// How often to check whether a report is due.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// How often to check whether a report is due, unless the source asks for one.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// The pause after a report has failed.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
@@ -49,11 +49,14 @@ impl SecondSites {
         let mut last: Option<SentReport> = None;
         let mut last_error = String::new();
         loop {
-            sleep(LOOK_EVERY).await;
-            let Some(ReportRequest { cluster: source, revision: asked }) = link.report_request() else { continue };
-            if last.is_some_and(|last| last.asked == asked && last.at.elapsed() < REPORT_EVERY) {
+            let is_due = |request: &ReportRequest| {
+                last.is_none_or(|last| last.asked != request.revision || last.at.elapsed() >= REPORT_EVERY)
+            };
+            let request = link.report_request().filter(is_due);
+            let Some(ReportRequest { cluster: source, revision: asked }) = request else {
+                link.wait_for_report_request(LOOK_EVERY).await;
                 continue;
-            }
+            };
             if last.is_some_and(|last| last.asked != asked) {
                 // A cluster that does not answer in time still has its last report.
                 let _ = self.maintenance.renew_cluster_reports(CLUSTERS_WITHIN).await;

@@ -10,6 +10,7 @@ use flotilla_raft::{
     Consensus, DocumentKind, Levels, NodeId, NodeRecord, Options, StartError, Stopped, Task, WholeState as _,
 };
 use flotilla_storage::{BlobStore, StorageError, data_dir, durable_file, reserve, self_test};
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
@@ -46,8 +47,11 @@ const CLUSTER_CHECKED_EVERY: Duration = Duration::from_secs(2);
 /// How long Kubernetes may take to mount a Secret that exists. It only mounts a new one when it starts a container.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often to check whether the log and the state still work. If not, every request fails.
-const STORAGE_CHECKED_EVERY: Duration = Duration::from_millis(100);
+/// How often to check whether the log or the state has failed without calling the hook.
+const STORAGE_CHECKED_EVERY: Duration = Duration::from_secs(5);
+
+/// How long a node runs on after its log or state has failed, so that the requests that failed get their responses.
+const LAST_RESPONSES_WITHIN: Duration = Duration::from_millis(50);
 
 /// How often to check whether something else fills the disk.
 const RESERVE_CHECKED_EVERY: Duration = Duration::from_secs(1);
@@ -494,26 +498,29 @@ async fn wait_until_able_to_serve(node: &Node) {
 
 /// Waits for the first error of the log or the state: a failed read or write, or a damaged row.
 async fn storage_failed(consensus: &Consensus) -> StorageError {
-    let mut ticks = tokio::time::interval(STORAGE_CHECKED_EVERY);
+    static FAILED: Notify = Notify::const_new();
+    flotilla_storage::set_failure_hook(|| FAILED.notify_one());
     loop {
-        ticks.tick().await;
         if let Err(error) = consensus.storage_busy_for() {
             return error;
         }
+        let _ = tokio::time::timeout(STORAGE_CHECKED_EVERY, FAILED.notified()).await;
     }
 }
 
 /// Waits for a signal, or for the node to stop by itself.
 async fn wait(consensus: &Consensus, stop_request: &CancellationToken) -> anyhow::Result<()> {
-    tokio::select! {
-        () = stop_request.cancelled() => Ok(()),
-        error = storage_failed(consensus) => Err(error.into()),
-        reason = consensus.stopped() => {
-            // Prefer the storage error, if there is one, because openraft only reports it as text.
-            consensus.storage_busy_for()?;
-            Err(anyhow::Error::new(reason).context("the node cannot continue"))
-        }
-    }
+    let storage_error = tokio::select! {
+        () = stop_request.cancelled() => return Ok(()),
+        error = storage_failed(consensus) => error,
+        // Prefer the storage error, if there is one, because openraft only reports it as text.
+        reason = consensus.stopped() => match consensus.storage_busy_for() {
+            Ok(_) => return Err(anyhow::Error::new(reason).context("the node cannot continue")),
+            Err(error) => error,
+        },
+    };
+    tokio::time::sleep(LAST_RESPONSES_WITHIN).await;
+    Err(storage_error.into())
 }
 
 /// Whether the node is still starting, and has found no quorum. Then no client and no other node depends on it.

@@ -29,6 +29,15 @@ const REMOVE_RETRIES: usize = 50;
 /// The pause before another attempt to open a database or to delete its directory.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
+/// The function from [`set_failure_hook`].
+static FAILURE_HOOK: OnceLock<fn()> = OnceLock::new();
+
+/// Makes every log and state in this process call `hook` at its first error, so that nobody has to poll them. The hook
+/// must not block or use a store. Only the first call has an effect.
+pub fn set_failure_hook(hook: fn()) {
+    FAILURE_HOOK.get_or_init(|| hook);
+}
+
 pub(crate) struct Options {
     /// The size of sled's page cache.
     pub(crate) cache_bytes: u64,
@@ -106,7 +115,10 @@ impl Database {
 
     /// Closes the database permanently. If it is already closed, the first reason is kept.
     pub(crate) fn close(&self, reason: StorageError) {
-        let _ = self.failure.set(reason);
+        let is_first = self.failure.set(reason).is_ok();
+        if is_first && let Some(hook) = FAILURE_HOOK.get() {
+            hook();
+        }
     }
 
     /// Fails with the original reason if the database is closed.
@@ -197,6 +209,20 @@ mod tests {
         std::fs::write(dir.path().join("snap.FFFFFFFFFFFFFFF0.generating"), [7; 100]).unwrap();
         let value = open().unwrap().run("reading", |db| db.get("key")).unwrap();
         assert_eq!(value.as_deref(), Some(&b"value"[..]));
+    }
+
+    #[test]
+    fn the_first_error_calls_the_hook() {
+        thread_local! {
+            // Other tests close their databases on other threads.
+            static CALLS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
+        }
+        set_failure_hook(|| CALLS.set(CALLS.get() + 1));
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(dir.path(), Options { cache_bytes: 1 << 20 }).unwrap();
+        database.close(StorageError::Panicked);
+        database.close(StorageError::Closed);
+        assert_eq!(CALLS.get(), 1);
     }
 
     #[test]

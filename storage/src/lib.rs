@@ -32,6 +32,7 @@ pub use blob_store::{
     BlobFile, BlobStore, PassingFile, PassingWriter, SUMMED_BYTES, SealError, StagedDigests, Staging, Summing, Sums,
 };
 pub use data_dir::DATA_FORMAT;
+pub use database::set_failure_hook;
 pub use digest::{Algorithm, Digest, Hasher, ParseDigestError};
 pub use durable_file::{Lock, create_dir_durably, lock_folder, sync_folder, write_atomically};
 pub use error::StorageError;

@@ -48,6 +48,12 @@ impl Consensus {
         silent
     }
 
+    /// Waits while all members answer their pings in time, but at most for `limit`. This returns no later than a member
+    /// that stops answering appears in [`Self::silent_addresses`].
+    pub async fn wait_while_all_answer(&self, limit: Duration) {
+        let _ = tokio::time::timeout(limit, self.inner.liveness.member_late()).await;
+    }
+
     /// Suggests the IP address of the node that advertises `address`, from a source that is as trustworthy as DNS. The
     /// suggestion is used if the node answers there, but neither under its name nor at its current hint.
     pub async fn suggest_ip(&self, address: &str, ip: IpAddr) {

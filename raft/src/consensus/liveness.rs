@@ -33,6 +33,10 @@ const PING_EVERY: Duration = Duration::from_millis(250);
 /// enough time to refuse a write within 2 s, and for a busy node to answer.
 const SILENCE_MAX: Duration = Duration::from_millis(1250);
 
+/// A member that has not answered for this long is late. That is noticed with the next pings, well before the member
+/// counts as unreachable.
+const LATE_AFTER: Duration = Duration::from_millis(500);
+
 /// A paused process cannot hear the others, so its pauses do not count as their silence, up to this total since a
 /// member's last answer.
 const OWN_PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -63,6 +67,8 @@ struct LivenessState {
     quorum: watch::Sender<bool>,
     /// When a majority last answered.
     quorum_at: Mutex<Instant>,
+    /// Whether this node is a member, and no other member is late.
+    all_answer: watch::Sender<bool>,
     /// Why this node must stop, once there is a reason.
     dismissed: watch::Sender<Option<String>>,
     was_removed: AtomicBool,
@@ -130,6 +136,7 @@ impl Liveness {
                 pings_due: Mutex::new(Instant::now()),
                 quorum: watch::channel(false).0,
                 quorum_at: Mutex::new(Instant::now()),
+                all_answer: watch::Sender::new(false),
                 dismissed: watch::Sender::new(None),
                 was_removed: AtomicBool::new(false),
             }),
@@ -150,6 +157,12 @@ impl Liveness {
     pub(crate) async fn quorum_lost(&self) {
         // The sender lives as long as `self`.
         let _ = self.shared.quorum.subscribe().wait_for(|quorum| !quorum).await;
+    }
+
+    /// Returns once a member is late or refuses connections, or this node is not a member.
+    pub(super) async fn member_late(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.shared.all_answer.subscribe().wait_for(|all_answer| !all_answer).await;
     }
 
     /// Stops this node, for the given reason.
@@ -378,6 +391,13 @@ impl Liveness {
         }
     }
 
+    /// Determines whether any member is late, and publishes the result.
+    fn update_lateness(&self, members: &[Member]) {
+        let is_member = members.iter().any(|member| member.id == self.shared.own_id);
+        let all_answer = is_member && members.iter().all(|member| self.answered_within(member.id, LATE_AFTER));
+        self.shared.all_answer.send_if_modified(|former| std::mem::replace(former, all_answer) != all_answer);
+    }
+
     /// Pings the members until the node stops, which closes `progress`. This node advertises `own_address`.
     pub(crate) async fn run(
         self,
@@ -429,9 +449,11 @@ impl Liveness {
                     }
                     in_flight.lock().remove(&member.id);
                     liveness.update_quorum(&members);
+                    liveness.update_lateness(&members);
                 });
             }
             self.update_quorum(&members);
+            self.update_lateness(&members);
         }
     }
 }
@@ -488,6 +510,29 @@ mod tests {
             liveness.record_pings_sent();
         }
         assert!(!liveness.reachable(2), "the pauses are too long together");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_is_late_before_it_is_unreachable_and_as_soon_as_it_refuses_connections() {
+        let member = |id| Member { id, record: NodeRecord::default(), voter: true, seat: Seat::default() };
+        let members = [member(1), member(2)];
+        let liveness = Liveness::new(1, Confirmed::default());
+        let is_late = || {
+            liveness.update_lateness(&members);
+            futures::FutureExt::now_or_never(liveness.member_late()).is_some()
+        };
+        liveness.record_answer(2, Ok(Pong::default()), 1);
+        assert!(!is_late());
+        for _ in 0..3 {
+            tokio::time::advance(PING_EVERY).await;
+            liveness.record_pings_sent();
+        }
+        assert!(is_late() && liveness.reachable(2));
+
+        liveness.record_answer(2, Ok(Pong::default()), 1);
+        assert!(!is_late());
+        liveness.record_answer(2, Err(CallError::Unreachable("refused".into())), 1);
+        assert!(is_late());
     }
 
     #[test]

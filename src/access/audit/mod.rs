@@ -22,12 +22,12 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytesize::ByteSize;
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 
 use crate::access::fairness::{Holder, Pool, PoolUsage, Shortage};
 use crate::process::config::AuditConfig;
 use crate::values::timestamp::{now, rfc3339};
-use pruning::{CURRENT, FILES, Pruner, files};
+use pruning::{CURRENT, ExpiryTime, FILES, Pruner, distance, files};
 use record::Lines;
 pub(crate) use record::{AuditRecord, abbreviated};
 pub(crate) use search::{Action, AuditFilter, FOUND_MAX, SearchError, newest};
@@ -44,8 +44,11 @@ const BEHIND_SHARE: usize = 256 << 10;
 /// How long a request waits at most when its client is slowed down.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// How often the thread writes what is waiting.
+/// How often the thread writes while records keep arriving.
 const WRITE_EVERY: Duration = Duration::from_millis(100);
+
+/// How often a thread that has nothing to do checks whether its file is old.
+const IDLE_CHECKED_EVERY: Duration = Duration::from_secs(10);
 
 /// How often the file is synced. A power cut loses the records of this time.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
@@ -77,6 +80,10 @@ struct AuditState {
     /// The name of this node.
     node: String,
     waiting: Mutex<Lines>,
+    /// Wakes an idle writer. It is only notified while `waiting` is locked, so that the writer cannot miss it.
+    work_arrived: Condvar,
+    /// If both are needed, `waiting` is locked first.
+    expiry: Mutex<ExpiryTime>,
     /// The bytes that each client has added since the writer fell behind, and whether it has.
     behind: Mutex<PoolUsage>,
     is_behind: AtomicBool,
@@ -134,6 +141,14 @@ impl AuditLog {
         self.0.known.is_broken()
     }
 
+    /// Sets the time against which `audit.max_age` is measured. Until the first call, no record is deleted for its age.
+    /// Old files are deleted soon after the first call, and whenever the time has moved by more than an hour. Never waits
+    /// for the disk.
+    pub(crate) fn expire_as_of(&self, time: SystemTime) {
+        self.0.known.expire_as_of(time);
+        self.0.anonymous.expire_as_of(time);
+    }
+
     /// Writes and syncs the remaining records. Does blocking I/O.
     pub(crate) fn close(&self) {
         self.0.known.close();
@@ -169,6 +184,8 @@ impl Log {
             dir,
             node: node.to_owned(),
             waiting: Mutex::default(),
+            work_arrived: Condvar::new(),
+            expiry: Mutex::default(),
             behind: Mutex::default(),
             is_behind: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
@@ -186,11 +203,38 @@ impl Log {
             return;
         }
         waiting.push(record);
+        if before == 0 {
+            self.0.work_arrived.notify_one();
+        }
         if before >= BEHIND_FROM
             && let Some(holder) = pruning::sender(&record.who, record.authenticated_by.is_some(), &record.address)
         {
             self.0.behind.lock().add(&holder, waiting.text.len() - before);
             self.0.is_behind.store(true, Ordering::Relaxed);
+        }
+    }
+
+    fn expire_as_of(&self, time: SystemTime) {
+        self.0.expiry.lock().given = Some(time);
+        if self.is_expiry_due() {
+            self.wake_writer();
+        }
+    }
+
+    fn is_expiry_due(&self) -> bool {
+        self.0.expiry.lock().is_due()
+    }
+
+    fn wake_writer(&self) {
+        let _waiting = self.0.waiting.lock();
+        self.0.work_arrived.notify_one();
+    }
+
+    /// Waits until there are records to write or old files to look for, or the log is closed, but at most for `limit`.
+    fn wait_for_work(&self, limit: Duration) {
+        let mut waiting = self.0.waiting.lock();
+        if waiting.number == 0 && !self.is_expiry_due() && !self.0.is_closed.load(Ordering::Relaxed) {
+            self.0.work_arrived.wait_for(&mut waiting, limit);
         }
     }
 
@@ -218,6 +262,7 @@ impl Log {
 
     fn close(&self) {
         self.0.is_closed.store(true, Ordering::Relaxed);
+        self.wake_writer();
         let writer = self.0.writer.lock().take();
         if let Some(writer) = writer {
             writer.thread().unpark();
@@ -296,8 +341,13 @@ impl AuditWriter {
             }
             self.prune();
             std::thread::park_timeout(WRITE_EVERY);
-            let is_old = began.elapsed().is_ok_and(|age| age >= FILE_LIFETIME);
-            if synced.elapsed() < SYNC_EVERY || (self.unsynced == 0 && self.file.is_some() && !is_old) {
+            // A file that was begun with a date in the future must not stay the current one until then.
+            let is_old = distance(began, SystemTime::now()) >= FILE_LIFETIME;
+            let must_sync = self.unsynced > 0 || self.file.is_none() || is_old;
+            if !must_sync && !self.must_prune {
+                self.log.wait_for_work(IDLE_CHECKED_EVERY);
+            }
+            if !must_sync || synced.elapsed() < SYNC_EVERY {
                 continue;
             }
             synced = Instant::now();
@@ -401,17 +451,20 @@ impl AuditWriter {
         self.reopen()
     }
 
-    /// Deletes old files if a new one was begun. In another thread, because it may read them, and records must not wait.
+    /// Deletes old files if a new one was begun, or enough time has passed. In another thread, because it may read them,
+    /// and records must not wait.
     fn prune(&mut self) {
-        if !self.must_prune || self.pruning.as_ref().is_some_and(|thread| !thread.is_finished()) {
+        let is_due = self.must_prune || self.log.is_expiry_due();
+        if !is_due || self.pruning.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return;
         }
+        let as_of = self.shared().expiry.lock().begin_pruning();
         let dir = self.shared().dir.clone();
         let config = self.config.clone();
         let shortage = self.shortage.clone();
         let pruner = self.pruner.clone();
         let prune = move || {
-            if let Err(error) = pruner.lock().prune(&dir, &config, &shortage) {
+            if let Err(error) = pruner.lock().prune(&dir, &config, as_of, &shortage) {
                 tracing::warn!(%error, dir = %dir.display(), "cannot delete old audit files");
             }
         };
@@ -508,6 +561,48 @@ pub(super) mod tests {
         assert_eq!(slowed(), [true, false]);
         assert_eq!(log.0.known.take().number, 3);
         assert_eq!(slowed(), [false, false]);
+    }
+
+    #[test]
+    fn a_writer_only_waits_while_it_has_no_work() {
+        let causes: [fn(&Log); 3] = [|log| log.add(&record(1)), |log| log.expire_as_of(SystemTime::now()), Log::close];
+        for cause in causes {
+            let log = Log::new("unused".into(), "n1");
+            let (done, woken) = sync_channel(1);
+            let writer = log.clone();
+            std::thread::spawn(move || {
+                writer.wait_for_work(FILE_LIFETIME);
+                done.send(())
+            });
+            assert!(woken.recv_timeout(Duration::from_millis(20)).is_err(), "it has no work yet");
+            cause(&log);
+            woken.recv_timeout(Duration::from_secs(60)).expect("woken");
+        }
+    }
+
+    #[test]
+    fn files_only_expire_by_the_time_that_was_given() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let log = Log::new(folder.path().to_owned(), "n1");
+        let mut writer = AuditWriter::new(log.clone(), config(1 << 20));
+        let old = folder.path().join("audit-1.jsonl");
+        let written = SystemTime::now() - 100 * FILE_LIFETIME;
+        File::create(&old).expect("created").set_modified(written).expect("dated");
+
+        writer.rotate().expect("rotated");
+        let mut prunes = || {
+            writer.prune();
+            writer.pruning.take().is_some_and(|thread| thread.join().is_ok())
+        };
+        assert!(prunes() && old.exists(), "no time was given");
+        let minute = Duration::from_secs(60);
+        let expires = written + FILE_LIFETIME;
+        log.expire_as_of(expires - minute);
+        assert!(prunes() && old.exists(), "it is too young");
+        log.expire_as_of(expires + minute);
+        assert!(!prunes(), "the time has hardly moved");
+        log.expire_as_of(expires + 60 * minute);
+        assert!(prunes() && !old.exists());
     }
 
     #[test]

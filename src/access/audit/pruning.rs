@@ -9,7 +9,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
 
@@ -25,6 +25,41 @@ pub(super) const FILES: u64 = 10;
 
 /// How the names of files begin from which the records of a client were removed.
 const KEPT: &str = "kept-";
+
+/// How far the time has to move before old files are looked for again.
+const EXPIRED_EVERY: Duration = Duration::from_secs(60 * 60);
+
+/// The time against which the age of files is measured. It is not the machine's clock, because one start with a date in
+/// the future would then delete the whole log.
+#[derive(Default)]
+pub(super) struct ExpiryTime {
+    /// The last time that was given. While there is none, no file is too old.
+    pub(super) given: Option<SystemTime>,
+    /// The time that the last pruning has used.
+    used: Option<SystemTime>,
+}
+
+impl ExpiryTime {
+    /// Whether the time has moved far enough for another pruning.
+    pub(super) fn is_due(&self) -> bool {
+        match (self.given, self.used) {
+            (None, _) => false,
+            (Some(_), None) => true,
+            (Some(given), Some(used)) => distance(given, used) > EXPIRED_EVERY,
+        }
+    }
+
+    /// Records that a pruning begins, and returns the time for it.
+    pub(super) fn begin_pruning(&mut self) -> Option<SystemTime> {
+        self.used = self.given;
+        self.given
+    }
+}
+
+/// How far two times are apart, whichever is later.
+pub(super) fn distance(one: SystemTime, other: SystemTime) -> Duration {
+    one.duration_since(other).unwrap_or_else(|error| error.duration())
+}
 
 /// All files with the time of their last change, the oldest first.
 pub(super) fn files(dir: &Path) -> io::Result<Vec<(SystemTime, PathBuf)>> {
@@ -48,10 +83,18 @@ pub(super) struct Pruner {
 }
 
 impl Pruner {
-    /// Deletes what is too old or too much, and reports the clients whose records were deleted first. Does blocking I/O.
-    pub(super) fn prune(&mut self, dir: &Path, config: &AuditConfig, shortage: &Shortage) -> io::Result<()> {
+    /// Deletes what is too much, or too old at the time `as_of`, and reports the clients whose records were deleted first.
+    /// Does blocking I/O.
+    pub(super) fn prune(
+        &mut self,
+        dir: &Path,
+        config: &AuditConfig,
+        as_of: Option<SystemTime>,
+        shortage: &Shortage,
+    ) -> io::Result<()> {
         for (modified, path) in files(dir)? {
-            if modified.elapsed().is_ok_and(|age| age > config.max_age) && !begins_with(&path, CURRENT) {
+            let age = as_of.and_then(|as_of| as_of.duration_since(modified).ok());
+            if age.is_some_and(|age| age > config.max_age) && !begins_with(&path, CURRENT) {
                 fs::remove_file(path)?;
             }
         }
@@ -181,8 +224,6 @@ pub(super) fn sender(who: &str, has_login: bool, address: &str) -> Option<Holder
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use bytesize::ByteSize;
 
     use super::*;
@@ -207,7 +248,7 @@ mod tests {
                 writeln!(file, "{record}").expect("written");
             }
             file.set_modified(began + Duration::from_secs(number)).expect("dated");
-            pruner.prune(folder.path(), &config, &shortage).expect("pruned");
+            pruner.prune(folder.path(), &config, None, &shortage).expect("pruned");
         }
         let files = files(folder.path()).expect("listed");
         let text: String = files.iter().map(|(_, path)| fs::read_to_string(path).expect("read")).collect();
@@ -231,7 +272,7 @@ mod tests {
         let older = folder.path().join("audit-1.jsonl");
         fs::write(&older, record("user:alice")).expect("written");
         fs::write(folder.path().join(CURRENT), record("robot:ci").repeat(1000)).expect("written");
-        Pruner::default().prune(folder.path(), &config, &shortage).expect("pruned");
+        Pruner::default().prune(folder.path(), &config, None, &shortage).expect("pruned");
         assert!(older.exists() && shortage.problems().is_empty());
     }
 

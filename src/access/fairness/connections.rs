@@ -10,11 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use flotilla_raft::Tasks;
+use flotilla_raft::{SHORT_ROUND, Task, Tasks};
 use flotilla_storage::StorageError;
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 
 use super::crowding::{self, Holding};
 use super::holder::{Holder, PoolUsage};
@@ -25,8 +26,11 @@ use crate::process::blocking::blocking;
 /// The most client connections at a time, without the reserve.
 const CONNECTIONS_MAX: usize = 50_000;
 
-/// How often to check whether there are too many.
-const CHECKED_EVERY: Duration = Duration::from_millis(100);
+/// How often to close connections while there are too many.
+const CLOSED_EVERY: Duration = Duration::from_millis(100);
+
+/// How often to check whether there are too many, although no new connection has reported it.
+const CHECKED_EVERY: Duration = Duration::from_secs(5);
 
 /// A connection that was opened or used more recently than this is probably about to carry a request.
 const IDLE_MIN: Duration = Duration::from_millis(250);
@@ -45,6 +49,8 @@ struct ConnectionPool {
     open: AtomicUsize,
     /// How many carry a request.
     busy: AtomicUsize,
+    /// Notified by each new connection beyond the limit.
+    crowded: Notify,
     shortage: Shortage,
 }
 
@@ -92,8 +98,14 @@ impl Connections {
     }
 
     fn up_to(limit: usize) -> Self {
-        let (table, open, busy) = Default::default();
-        Self(Arc::new(ConnectionPool { limit, table, open, busy, shortage: Shortage::of(Pool::Connections) }))
+        Self(Arc::new(ConnectionPool {
+            limit,
+            table: Mutex::default(),
+            open: AtomicUsize::new(0),
+            busy: AtomicUsize::new(0),
+            crowded: Notify::new(),
+            shortage: Shortage::of(Pool::Connections),
+        }))
     }
 
     /// How many connections one client may have.
@@ -127,19 +139,33 @@ impl Connections {
         table.next += 1;
         table.seats.insert(number, state.clone());
         self.0.open.store(table.seats.len(), Ordering::Relaxed);
+        if self.0.is_crowded() {
+            self.0.crowded.notify_one();
+        }
         ConnectionSlot { pool: self.0.clone(), number, state }
     }
 
     /// Starts the task that keeps the reserve free.
     pub(crate) fn start(&self, tasks: &Tasks) {
-        tasks.every("surplus connections", CHECKED_EVERY, self, |connections| async move {
-            if connections.0.is_crowded() {
-                let close =
-                    move || connections.surplus(Instant::now()).iter().for_each(|(seat, seen)| seat.close(seen));
-                blocking(close).await?;
+        tasks.spawn("surplus connections", |task| self.clone().keep_reserve_free(task));
+    }
+
+    async fn keep_reserve_free(self, task: Task) {
+        loop {
+            if self.0.is_crowded() {
+                task.begin(SHORT_ROUND);
+                task.report(self.close_surplus().await);
+                tokio::time::sleep(CLOSED_EVERY).await;
+            } else {
+                task.succeeded();
+                let _ = tokio::time::timeout(CHECKED_EVERY, self.0.crowded.notified()).await;
             }
-            Ok::<_, StorageError>(())
-        });
+        }
+    }
+
+    async fn close_surplus(&self) -> Result<(), StorageError> {
+        let this = self.clone();
+        blocking(move || this.surplus(Instant::now()).iter().for_each(|(seat, seen)| seat.close(seen))).await
     }
 
     /// The connections to close, and how they were used when they were chosen.
@@ -275,6 +301,16 @@ mod tests {
         let (other, served) = connect(&pool, "alice", 2, 1);
         assert!(served.len() == 1 && !other[0].must_close());
         assert_eq!(pool.shortage().problems()[0].subject, "ci (connections)");
+    }
+
+    #[test]
+    fn only_a_connection_beyond_the_limit_wakes_the_task() {
+        let pool = Connections::up_to(32);
+        let is_woken = || futures::FutureExt::now_or_never(pool.0.crowded.notified()).is_some();
+        let _held = connect(&pool, "ci", 1, 32);
+        assert!(!is_woken());
+        let _more = connect(&pool, "ci", 1, 1);
+        assert!(is_woken());
     }
 
     #[test]

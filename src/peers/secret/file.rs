@@ -82,6 +82,8 @@ pub(crate) struct Secret {
     /// The authority's certificate (PEM), for clients to trust.
     pub(crate) authority: String,
     authority_key: KeyPair,
+    /// The SHA-256 of the whole text.
+    text_hash: [u8; 32],
 }
 
 impl Secret {
@@ -121,7 +123,14 @@ impl Secret {
             .ok()
             .context("the certificate and the private key of the certificate authority do not match")?;
         let authority = pem::write(&[certificate]).trim_end().to_owned();
-        Ok(Self { signing, peers, authority, authority_key })
+        let text_hash = Sha256::digest(text.as_ref()).into();
+        Ok(Self { signing, peers, authority, authority_key, text_hash })
+    }
+
+    /// Whether this secret was parsed from exactly this text.
+    pub(super) fn is_parsed_from(&self, text: &[u8]) -> bool {
+        let text_hash: [u8; 32] = Sha256::digest(text).into();
+        text_hash == self.text_hash
     }
 
     /// Issues a server certificate for these names and addresses. Names that the authority is not valid for are left

@@ -139,8 +139,18 @@ impl ClusterSecret {
     }
 
     fn reload(&self) -> anyhow::Result<()> {
+        let text = read_text(&self.file)?;
+        // Deriving and checking the keys takes more than a millisecond.
+        if !self.keys.get().is_parsed_from(&text) {
+            self.replace(parse(&self.file, &text)?)?;
+        }
+        // A handshake that was under way during the last change may have used a deleted line.
+        self.close_deleted();
+        Ok(())
+    }
+
+    fn replace(&self, new: Secret) -> anyhow::Result<()> {
         let former = self.keys.get();
-        let new = read(&self.file)?;
         // Without a common line, this node would lose the connections to all others at once.
         ensure!(
             new.peers.iter().any(|key| former.accepts(&key.cert[0])),
@@ -151,16 +161,24 @@ impl ClusterSecret {
             tracing::info!(lines = new.peers.len(), "reloaded the cluster secret");
         }
         self.keys.replace(new);
-        self.close_deleted();
         Ok(())
     }
 }
 
 /// Reads a secret file. Does blocking I/O.
 pub(crate) fn read(file: &Path) -> anyhow::Result<Secret> {
+    parse(file, &read_text(file)?)
+}
+
+fn read_text(file: &Path) -> anyhow::Result<Vec<u8>> {
     let mut text = Vec::new();
     let read = std::fs::File::open(file).and_then(|opened| opened.take(FILE_MAX).read_to_end(&mut text));
-    read.map_err(anyhow::Error::from).and_then(|_| Secret::parse(&text)).with_context(|| file.display().to_string())
+    read.with_context(|| file.display().to_string())?;
+    Ok(text)
+}
+
+fn parse(file: &Path, text: &[u8]) -> anyhow::Result<Secret> {
+    Secret::parse(text).with_context(|| file.display().to_string())
 }
 
 /// A connection to the peer port.

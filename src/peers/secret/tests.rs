@@ -72,4 +72,8 @@ fn a_changed_file_is_used_only_if_it_is_valid_and_has_a_line_in_common() {
     assert_eq!(secret.keys.get().fingerprint(), keys(&[old]).get().fingerprint());
     assert_eq!(reload(&joined(&[old, new])), Ok(2));
     assert_eq!(reload(new), Ok(1));
+
+    let parsed = secret.get();
+    assert_eq!(reload(new), Ok(1));
+    assert!(Arc::ptr_eq(&parsed, &secret.get()), "an unchanged file is not parsed again");
 }

@@ -75,6 +75,8 @@ pub(super) struct Pending {
     truncations: VecDeque<QueuedTruncation>,
     /// The number of truncations and purges, so that a reader notices if entries were removed during its read.
     pub(super) removals: u64,
+    /// Whether there has been a flush since the sentinel's thread last looked.
+    pub(super) has_new_flush: bool,
 }
 
 impl Pending {
@@ -92,6 +94,7 @@ impl Pending {
             written_end: contents.bounds.map_or(0, LogBounds::end),
             truncations: VecDeque::new(),
             removals: 0,
+            has_new_flush: false,
         }
     }
 

@@ -43,8 +43,10 @@ pub(super) struct Shared {
     work_queued: Condvar,
     /// Wakes the callers that wait for room in the queue.
     room: Condvar,
-    /// Wakes the sentinel's thread when the store closes.
+    /// Ends the pause of the sentinel's thread when the store closes.
     closing: Condvar,
+    /// Wakes the sentinel's thread if it waits for a flush.
+    flushed: Condvar,
 }
 
 impl Shared {
@@ -63,6 +65,7 @@ impl Shared {
             work_queued: Condvar::new(),
             room: Condvar::new(),
             closing: Condvar::new(),
+            flushed: Condvar::new(),
         }
     }
 
@@ -149,7 +152,10 @@ impl Shared {
 
     /// Records that all work up to `sequence` is in sled, and that the log in sled ends before the index `end`.
     pub(super) fn settle(&self, sequence: u64, end: u64) {
-        self.state.lock().settle(sequence, end);
+        let mut state = self.state.lock();
+        state.settle(sequence, end);
+        state.has_new_flush = true;
+        self.flushed.notify_one();
     }
 
     /// Closes the store permanently, and reports the error to all waiting callers.
@@ -169,6 +175,7 @@ impl Shared {
         self.work_queued.notify_all();
         self.room.notify_all();
         self.closing.notify_all();
+        self.flushed.notify_all();
         for done in abandoned.into_iter().filter_map(|queued| queued.done) {
             done(Err(error.clone()));
         }
@@ -179,14 +186,20 @@ impl Shared {
         self.state.lock().closing = true;
         self.work_queued.notify_all();
         self.closing.notify_all();
+        self.flushed.notify_all();
     }
 
-    /// Waits up to `timeout`. Returns `true` once the store is closing or closed.
-    pub(super) fn wait_for_close(&self, timeout: Duration) -> bool {
+    /// Waits for `pause`, and then until there has been a flush since the last call. Returns `true` as soon as the store
+    /// is closing or closed.
+    pub(super) fn wait_for_flush(&self, pause: Duration) -> bool {
         let mut state = self.state.lock();
         if !state.closing && !state.closed {
-            self.closing.wait_for(&mut state, timeout);
+            self.closing.wait_for(&mut state, pause);
         }
+        while !state.closing && !state.closed && !state.has_new_flush {
+            self.flushed.wait(&mut state);
+        }
+        state.has_new_flush = false;
         state.closing || state.closed
     }
 

@@ -25,7 +25,7 @@ const SLOT_STRIDE: usize = 4096;
 const PAYLOAD_BYTES: usize = 28;
 /// The sequence number in a new file. Even numbers use the first slot, so the next write uses the second.
 const FIRST_SEQUENCE: u64 = 2;
-/// How often the file is updated.
+/// The shortest time between two updates of the file.
 pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 
 /// A position in the log.

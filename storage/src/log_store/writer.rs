@@ -225,7 +225,7 @@ impl Writer<'_> {
 /// The loop of the thread that updates the sentinel. It has its own thread, so that no append waits for it.
 pub(super) fn update_sentinel(shared: &Shared) {
     loop {
-        let closing = shared.wait_for_close(sentinel::INTERVAL);
+        let closing = shared.wait_for_flush(sentinel::INTERVAL);
         if let Err(error) = shared.sentinel.catch_up() {
             shared.fail(error);
             return;
