@@ -56,6 +56,9 @@ const LAST_RESPONSES_WITHIN: Duration = Duration::from_millis(50);
 /// How often to check whether something else fills the disk.
 const RESERVE_CHECKED_EVERY: Duration = Duration::from_secs(1);
 
+/// How often the audit log is told the time by which its records expire.
+const AUDIT_EXPIRED_EVERY: Duration = Duration::from_secs(10);
+
 /// The contents of an opened data directory.
 struct OpenedDataDir {
     /// Keeps other processes from using the directory.
@@ -258,12 +261,24 @@ async fn join_at_next_start(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Lets audit records expire, but not by a date to which the clocks have just jumped.
+async fn expire_audit_records(node: web::Data<Node>) -> anyhow::Result<()> {
+    let trusted_ms = node.consensus.timeline()?.trusted_ms();
+    if let Some(audit) = &node.audit {
+        audit.expire_as_of(std::time::UNIX_EPOCH + Duration::from_millis(trusted_ms));
+    }
+    Ok(())
+}
+
 /// Starts the tasks that do not need a cluster, and the task that finds the cluster and then starts the other tasks.
 fn start_tasks(node: &web::Data<Node>) {
     let Node { tasks, config, consensus, certificates, .. } = node.get_ref();
     tasks.every("disk reserve", RESERVE_CHECKED_EVERY, config, |config| async move {
         blocking(move || reserve::hold(&config.data_dir).map(drop)).await?
     });
+    if node.audit.is_some() {
+        tasks.every("audit expiry", AUDIT_EXPIRED_EVERY, node, expire_audit_records);
+    }
     health::watch(node);
     node.guard.pools().connections.start(tasks);
     node.admission.start(tasks);
