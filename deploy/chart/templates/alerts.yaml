@@ -108,7 +108,7 @@ spec:
             summary: "The registry has less redundancy than it should: {{ $problem }}."
             description: "`{{ $run }} status` says what is wrong, and what to do."
         - alert: FlotillaNeedsAttention
-          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"state_oversized|damage_found|disk_failing|files_vanished|disk_slow|link_slow|upstream_failing|upstream_limiting|hook_failing|hook_gap|follow_behind|follow_stopped|logins_refused|client_over_share|robot_expiring|secret_reused|attestation_expiring|exception_ending|exception_unused|root_outdated|certificate_name|quota_nearly_full|documents_nearly_full|document_ineffective|documents_refused|document_differs|setting_ineffective|running_images_unprotected|running_images_unknown|cluster_silent|failover_slow|pod_cut_off|name_outdated|clock_differs|deletions_paused|time_ahead|secrets_differ|settings_differ|zones_waiting|panicked|task_failing"}) > 0
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"damage_found|disk_failing|files_vanished|disk_slow|link_slow|upstream_failing|upstream_limiting|hook_failing|hook_gap|follow_behind|follow_stopped|logins_refused|client_over_share|robot_expiring|secret_reused|attestation_expiring|exception_ending|exception_unused|root_outdated|certificate_name|quota_nearly_full|documents_nearly_full|document_ineffective|documents_refused|document_differs|setting_ineffective|running_images_unprotected|running_images_unknown|cluster_silent|failover_slow|pod_cut_off|name_outdated|clock_differs|deletions_paused|time_ahead|secrets_differ|settings_differ|zones_waiting|panicked|task_failing"}) > 0
           for: 15m
           labels: {severity: warning, namespace: {{ .Release.Namespace }}}
           annotations:
@@ -121,6 +121,13 @@ spec:
           annotations:
             summary: "An upgrade of the registry is not complete: {{ $problem }}."
             description: "`{{ $run }} status` says what is wrong, and what to do."
+        - alert: FlotillaRestartFreesSpace
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"state_oversized"}) > 0
+          for: 1d
+          labels: {severity: info, namespace: {{ .Release.Namespace }}}
+          annotations:
+            summary: "A restart of a node would free disk space: {{ $problem }}."
+            description: "`{{ $run }} status` says which node, and how much."
         {{- if .Values.backup.enabled }}
         {{- $job := printf "{namespace=%q, cronjob=%q}" .Release.Namespace (printf "%s-backup" $name) }}
         - alert: FlotillaBackupFailing

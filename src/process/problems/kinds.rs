@@ -92,7 +92,7 @@ kinds! {
     ExceptionUnused = "exception_unused",
     /// The trusted root of a keyless signer may lack the certificate authority that is in use, or will be within a week.
     RootOutdated = "root_outdated",
-    /// A certificate has expired, or expires within a week.
+    /// A certificate of a chain has expired or expires within a week, or the cluster's authority within 90 days.
     CertificateExpiring = "certificate_expiring",
     /// The certificate of a node is not valid for a name that it was configured with.
     CertificateName = "certificate_name",
