@@ -171,6 +171,12 @@ enum Scenario {
         #[arg(long, default_value_t = 10_000)]
         pushes: usize,
     },
+    /// Ages a node and its follower under a steady load: threads, open files, memory and disk level off.
+    Age {
+        /// At least 5m. Below 30m, the nodes have not levelled off yet, so their growth is only shown.
+        #[arg(long, default_value = "30m")]
+        duration: humantime::Duration,
+    },
     /// A robot harms many tags while others push and the leader is killed: one undo takes it all back.
     Incident {
         #[arg(long, default_value_t = 3_000)]
@@ -317,6 +323,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Peers => scenarios::peers::peers().await,
         Scenario::Placement => scenarios::placement::placement().await,
         Scenario::CiPushes { pushes } => scenarios::ci_pushes(pushes, seed).await,
+        Scenario::Age { duration } => scenarios::age(duration.into(), seed).await,
         Scenario::Incident { tags } => scenarios::incident(tags, seed).await,
         Scenario::SecondSite { duration } => scenarios::second_site(duration.into(), seed).await,
         Scenario::SiteLoss => scenarios::site_loss().await,

@@ -2,6 +2,7 @@
 //! and its error says which promise was broken.
 
 mod admission;
+mod age;
 mod backup;
 mod big_blob;
 mod big_model;
@@ -43,6 +44,7 @@ mod upstreams;
 mod watch;
 
 pub use admission::{Size as AdmissionSize, admission};
+pub use age::age;
 pub use backup::backup;
 pub use big_blob::big_blob;
 pub use big_model::big_model;
