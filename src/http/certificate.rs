@@ -366,7 +366,7 @@ mod tests {
         let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         authority.not_after = (SystemTime::now() + 5 * DAY).into();
-        authority.self_signed(&key).unwrap().pem() + &key.serialize_pem()
+        authority.self_signed(&key).unwrap().pem() + key.serialize_pem().as_str()
     }
 
     fn issued_by(secret: &str) -> PortCertificate {
@@ -387,7 +387,7 @@ mod tests {
 
     #[test]
     fn an_authority_that_is_not_used_does_not_count() {
-        let secret = generate(&[]).unwrap() + &ending_authority();
+        let secret = generate(&[]).unwrap() + ending_authority().as_str();
         assert!(issued_by(&secret).chain_ends_at() > (now() + 300 * DAY).as_secs());
     }
 }

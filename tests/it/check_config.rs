@@ -54,7 +54,7 @@ fn every_certificate_of_a_chain_is_reported_before_it_ends() -> Result<()> {
     fs::write(folder.join("key"), key.serialize_pem())?;
     issue(folder, "good", &key, SystemTime::now() + 60 * day)?;
     let [extra, _] = authority(SystemTime::now() - day)?;
-    fs::write(folder.join("extra.pem"), fs::read_to_string(folder.join("good.pem"))? + &extra)?;
+    fs::write(folder.join("extra.pem"), fs::read_to_string(folder.join("good.pem"))? + extra.as_str())?;
 
     let files = "--tls-enabled true --tls-key key --tls-cert";
     for flags in ["--secret-file ended".to_owned(), format!("--secret-file ended {files} good.pem")] {

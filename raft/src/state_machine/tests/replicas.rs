@@ -29,7 +29,7 @@ struct AppliedLog {
 impl AppliedLog {
     async fn new() -> Self {
         let dir = tempfile::tempdir().expect("a folder");
-        let (mut state, store, watches) = StateStore::open(dir.path(), Levels::SUPPORTED).expect("a state");
+        let (mut state, store, watches) = StateStore::open(dir.path(), Levels::SUPPORTED, 0).expect("a state");
         apply(&mut state, [founding()]).await;
         let mut log = Self { state, registry: Registry::new(store), watches, index: 0, _dir: dir };
         log.play("level 7").await;
