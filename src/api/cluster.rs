@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use actix_web::{HttpRequest, HttpResponse, get, post, web};
-use flotilla_raft::{DocumentKind, WholeState as _};
+use flotilla_raft::WholeState as _;
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -132,9 +132,7 @@ pub(crate) async fn status(node: &web::Data<Node>) -> Result<ClusterStatus, Http
             Sort::Growth,
         )?;
         most.retain(|one| u64::try_from(one.growth_bytes).is_ok_and(|growth| growth >= enough));
-        let had_accounts =
-            registry.kind_revision(DocumentKind::User)?.max(registry.kind_revision(DocumentKind::Robot)?) > 0;
-        let is_empty = !had_accounts && registry.repositories(None, 1)?.is_empty();
+        let is_empty = health::of_emptiness::is_empty(registry)?;
         Ok::<_, StorageError>((rfc3339(registry.last_change_ms()?), most, is_empty))
     })
     .await?;

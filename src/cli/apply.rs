@@ -15,6 +15,7 @@ use super::output::{Format, complain, say, say_lines};
 use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without};
 use super::{confirm, input, retention};
 use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentVersions};
+use crate::api::secret_files::SecretFiles;
 use crate::documents::account::is_account;
 use crate::documents::source::{DocumentSource, is_empty_list, without_source};
 use crate::documents::{Document, files, join, parse_stored, removals};
@@ -62,9 +63,13 @@ pub(super) struct Apply {
     #[arg(long, conflicts_with = "if_match")]
     prune: bool,
 
-    /// Any name for the source of the documents, for --prune; default: the absolute path of --file
+    /// A name for the source of the documents, for --prune. Each pipeline needs its own; default: the absolute path of --file
     #[arg(long, value_name = "NAME", requires = "prune")]
     source: Option<String>,
+
+    /// Let --prune delete the default settings, access rules or retention rules, or replace all documents of the source
+    #[arg(long, requires = "prune")]
+    force_prune: bool,
 
     /// Also apply passwords and tokens that have ended. Without this, they are left out with a warning
     #[arg(long, conflicts_with = "prune")]
@@ -92,6 +97,12 @@ impl Apply {
         }
         if let Some(flaw) = documents.iter().find_map(|document| document.flaw.as_ref()) {
             bail!("{flaw}");
+        }
+        // Only a node can tell whether there is a file with such a name.
+        for document in &documents {
+            for named in document.references.files.iter().filter(|named| named.may_be_secret()) {
+                complain(format_args!("warning: {}: {}", document.name, named.secret_refusal()));
+            }
         }
         documents.iter().for_each(|document| say(format_args!("{} is valid", document.name)));
         self.format.report(&json!({ "valid": Vec::from_iter(documents.iter().map(|document| &document.name)) }))
@@ -171,6 +182,7 @@ impl Apply {
             if let Some(flaw) = &document.flaw {
                 ensure!(self.was_in_force(document).await?, "{flaw}");
             }
+            self.check_no_secret(document).await?;
         }
 
         let mut is_asked = false;
@@ -256,8 +268,12 @@ impl Apply {
     }
 
     async fn sync(&self, source: &str, body: &str, revision: u64, is_dry_run: bool) -> anyhow::Result<Response> {
-        let query =
-            [("source", source), ("unchanged_since", &revision.to_string()), ("dry_run", &is_dry_run.to_string())];
+        let query = [
+            ("source", source.to_owned()),
+            ("unchanged_since", revision.to_string()),
+            ("dry_run", is_dry_run.to_string()),
+            ("force", self.force_prune.to_string()),
+        ];
         let fill = |request: RequestBuilder| request.body(body.to_owned()).query(&query).timeout(api::RETRY_TIMEOUT);
         let response = self.node.open(Method::POST, "/api/v1/documents/sync", fill).await?;
         // During a rolling upgrade, a later attempt gets a newer node.
@@ -290,6 +306,23 @@ impl Apply {
             complain(format_args!("{name}: if this has a password or token that has ended, that part is left out"));
         }
         self.diff || removals.iter().any(|removal| removal.is_protective)
+    }
+
+    /// Refuses a secret in place of the name of its file. The node would, too, but only after --diff has printed it, and an
+    /// earlier release would store it.
+    async fn check_no_secret(&self, document: &Document) -> anyhow::Result<()> {
+        for named in document.references.files.iter().filter(|named| named.may_be_secret()) {
+            let limited = |request: RequestBuilder| request.timeout(api::RETRY_TIMEOUT);
+            let response = self.node.open(Method::GET, "/api/v1/secret-files", limited).await?;
+            // A release before 0.15 lists no files, and a node may read files in a directory that it cannot list.
+            if matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
+                return Ok(());
+            }
+            let SecretFiles { files } = api::accepted(response).await?.json().await?;
+            let exists = files.contains(&format!("{}/{}", named.folder().unwrap_or_default(), named.name));
+            ensure!(exists || self.was_in_force(document).await?, "{}: {}", document.name, named.secret_refusal());
+        }
+        Ok(())
     }
 
     async fn was_in_force(&self, document: &Document) -> anyhow::Result<bool> {

@@ -29,6 +29,7 @@ use super::delegation::is_retention;
 use super::follow::Follow;
 use super::hook::Hook;
 use super::issuer::Issuer;
+use super::named_files::NamedFile;
 use super::policy::Policy;
 use super::references::{Defined, References};
 use super::retention::RetentionRules;
@@ -239,6 +240,15 @@ impl InForce {
     /// The names of all documents, without the deleted ones.
     pub(crate) fn names(&self, registry: &Registry) -> Result<Vec<DocumentName>, StorageError> {
         Ok(self.reviews(registry)?.into_keys().collect())
+    }
+
+    /// The files that the documents of all kinds name.
+    pub(crate) fn named_files(&self, registry: &Registry) -> Result<Vec<(DocumentName, NamedFile)>, StorageError> {
+        let mut files = Vec::new();
+        for (name, review) in self.reviews(registry)? {
+            files.extend(review.references.files.into_iter().map(|file| (name.clone(), file)));
+        }
+        Ok(files)
     }
 
     /// What all documents define once these have been applied.

@@ -31,6 +31,7 @@ pub(crate) mod initial_policies;
 pub(crate) mod issuer;
 #[cfg(test)]
 mod mistake_tests;
+pub(crate) mod named_files;
 pub(crate) mod naming;
 pub(crate) mod policy;
 mod postponing;
@@ -165,6 +166,7 @@ impl Document {
                 level = settings.upstreams.iter().map(Upstream::level).max().unwrap_or(level);
                 references.define("registry", &settings.registry_names);
                 references.repositories = settings.patterns();
+                references.files = named_files::of_upstreams(&settings.upstreams);
                 (kind.to_string(), Some(Box::new(settings.rules())))
             }
             DocumentKind::Policy => {
@@ -227,12 +229,14 @@ impl Document {
                 level = if issuer.login.is_some() { level::SIGN_ON } else { level };
                 references.define("issuer", [&issuer.name]);
                 references.define("group", issuer.group_names());
+                references.files = named_files::of_issuer(&issuer);
                 (format!("{kind}/{}", issuer.name), None)
             }
             DocumentKind::Hook => {
                 let hook = Hook::parse(padded).map_err(|invalid| at(&invalid))?;
                 level = hook.level();
                 references.repositories = hook.patterns();
+                references.files = named_files::of_hook(&hook);
                 (format!("{kind}/{}", hook.name), None)
             }
             DocumentKind::Cluster => {
@@ -243,6 +247,7 @@ impl Document {
             DocumentKind::Follow => {
                 let follow = Follow::parse(padded).map_err(|invalid| at(&invalid))?;
                 level = level::FOLLOWS;
+                references.files = named_files::of_follow(&follow);
                 (format!("{kind}/{}", follow.name), None)
             }
             DocumentKind::Revocations => {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use flotilla_raft::Registry;
 use flotilla_storage::StorageError;
 
+use super::named_files::NamedFile;
 use crate::values::name::looks_like_host;
 use crate::values::registry_host::host_of;
 
@@ -26,6 +27,8 @@ pub(crate) struct References {
     pub(super) repositories: Vec<(String, String)>,
     /// The full name of the document, if it only has effect within the paths that it is given.
     pub(super) delegated: Option<String>,
+    /// The files that every node needs for it.
+    pub(crate) files: Vec<NamedFile>,
 }
 
 impl References {

@@ -3,6 +3,7 @@
 use flotilla_raft::DocumentKind;
 use serde_json::{Map, Value};
 
+use super::parse_stored;
 use crate::values::tree;
 
 /// How much of an entry is shown, in characters.
@@ -17,6 +18,7 @@ pub(crate) struct Removal {
 }
 
 pub(crate) fn between(old: &str, new: &str) -> Vec<Removal> {
+    let secrets = possible_secrets(old);
     let (Ok(old), Ok(new)) = (tree::fields(old), tree::fields(new)) else {
         if old == new {
             return Vec::new();
@@ -52,12 +54,18 @@ pub(crate) fn between(old: &str, new: &str) -> Vec<Removal> {
             _ if !includes(now, was) && (is_protective || now.is_null() || was.is_object()) => vec![was],
             _ => Vec::new(),
         };
-        removals.extend(
-            lost.into_iter()
-                .map(|lost| Removal { what: format!("{field}: {:.SHOWN_MAX$}", lost.to_string()), is_protective }),
-        );
+        for lost in lost {
+            let shown = secrets.iter().fold(lost.to_string(), |shown, secret| shown.replace(secret.as_str(), "***"));
+            removals.push(Removal { what: format!("{field}: {shown:.SHOWN_MAX$}"), is_protective });
+        }
     }
     removals
+}
+
+/// The names of files that may be secrets. Correcting such a name must not print it into the log of a pipeline.
+fn possible_secrets(text: &str) -> Vec<String> {
+    let files = parse_stored(text).into_iter().flatten().flat_map(|document| document.references.files);
+    files.filter(|file| file.may_be_secret()).map(|file| file.name).collect()
 }
 
 /// A policy can also lose something by a field that is added.

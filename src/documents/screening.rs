@@ -17,6 +17,9 @@ use super::source::keeping_source;
 /// A robot that keeps its tokens may keep one that another document claims, so the rule is applied again, up to this often.
 const ROUNDS_MAX: usize = 10;
 
+/// The other way out if a password has ended. `user import` and `apply --prune` lack this option.
+const REVIVING: &str = "With --revive-secrets, `import`, `apply` and `rollback` bring the former one back";
+
 /// The documents of a change, as they can be applied.
 #[derive(Default)]
 pub(crate) struct Screened {
@@ -103,7 +106,9 @@ impl Screened {
         let mut refused = BTreeMap::<&DocumentName, Vec<AccountSecret>>::new();
         for objection in found {
             refused.entry(&objection.account).or_default().push(objection.secret);
-            self.warn(&objection.account, reason(objection));
+            let current = registry.document_version(&objection.account, None)?;
+            let exists = current.is_some_and(|(_, version)| version.text.is_some());
+            self.warn(&objection.account, reason(objection, exists));
         }
         for document in std::mem::take(&mut self.documents) {
             let Some(secrets) = refused.get(&document.name) else {
@@ -157,7 +162,8 @@ fn noun(account: &DocumentName) -> &'static str {
     if has_tokens(account) { "token" } else { "password" }
 }
 
-fn reason(SecretObjection { account, owner, .. }: &SecretObjection) -> String {
+/// What is left out, and what to do. `exists` says whether the account is in force.
+fn reason(SecretObjection { account, owner, .. }: &SecretObjection, exists: bool) -> String {
     match owner {
         Some(owner) => format!(
             "a token of {owner} is left out, because it can only belong to one robot: declare a new one with \
@@ -166,7 +172,16 @@ fn reason(SecretObjection { account, owner, .. }: &SecretObjection) -> String {
         None if has_tokens(account) => "a revoked token is not restored: declare a new one with \
             `flotilla robot add --print`, or bring it back with --revive-secrets"
             .to_owned(),
-        None => "a former password is not restored: set a new one, or bring it back with --revive-secrets".to_owned(),
+        None if exists => format!(
+            "a former password is not restored: the user keeps the current one, and the rest is applied. If nobody knows \
+             that one, run `flotilla user password {}`. {REVIVING}",
+            account.name()
+        ),
+        None => format!(
+            "a former password is not restored, so the user is left out. Add the user with a new password: \
+             `flotilla user add {}`. {REVIVING}",
+            account.name()
+        ),
     }
 }
 

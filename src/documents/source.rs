@@ -22,6 +22,12 @@ const MARK: &str = "# flotilla: the source of ";
 /// What follows the name of a source in a copy. A source of this site with the same name may have other documents.
 const ELSEWHERE: &str = " at another site";
 
+/// The source of the chart's documents. The nodes and the chart's job share it, so each can prune what the other has applied.
+pub(crate) const CHART_SOURCE: &str = "helm";
+
+/// The most documents that a refusal names.
+const NAMED_MAX: usize = 5;
+
 /// A place where documents are declared.
 #[derive(Debug, Clone)]
 pub(crate) struct DocumentSource(String);
@@ -109,6 +115,67 @@ impl DocumentSource {
         }
         plan.renamed = renamed(registry, &plan)?;
         Ok(plan)
+    }
+
+    /// Refuses deletions that suggest a second pipeline with the same name for its source. Does blocking I/O.
+    pub(crate) fn check_deletions(&self, registry: &Registry, plan: &SyncPlan) -> Result<(), SyncError> {
+        let source = &self.0;
+        // A registry has only one chart, and that has no way to confirm a deletion.
+        if plan.deleted.is_empty() || source == CHART_SOURCE {
+            return Ok(());
+        }
+        let reason = if !self.is_continued_by(registry, plan)? {
+            format!(
+                "the source {source} has had other documents so far, and this would delete {}",
+                listed(&plan.deleted)
+            )
+        } else if let Some(name) = plan.deleted.iter().find(|name| is_default(name)) {
+            format!(
+                "this would delete {name}, which the source {source} has had so far and the whole registry depends on"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(SyncError::Refused(format!(
+            "nothing was changed: {reason}. If another pipeline uses this source, give each a --source of its own. If the \
+             deletion is intended, run this once with --force-prune, or use `flotilla delete` first"
+        )))
+    }
+
+    /// Whether a plan has something in common with the earlier runs of this source.
+    fn is_continued_by(&self, registry: &Registry, plan: &SyncPlan) -> Result<bool, StorageError> {
+        if !plan.renamed.is_empty() {
+            return Ok(true);
+        }
+        let mut keeps_default = false;
+        let mut adds = false;
+        for Document { name, text, .. } in plan.put.iter().filter(|document| has_source(&document.name)) {
+            let current = text_in_force(registry, name)?.unwrap_or_default();
+            if original_source_in(name, &current).is_none_or(|source| source != self.0) {
+                adds = true;
+            } else if is_default(name) && current != *text {
+                // Any pipeline may declare a document with this name.
+                keeps_default = true;
+            } else {
+                return Ok(true);
+            }
+        }
+        Ok(keeps_default && !adds)
+    }
+}
+
+/// Whether it is the document without a name of the settings, the access rules or the retention rules.
+fn is_default(name: &DocumentName) -> bool {
+    let kind = name.kind();
+    matches!(kind, DocumentKind::Settings | DocumentKind::Access | DocumentKind::Retention)
+        && *name == DocumentName::default_of(kind)
+}
+
+fn listed(names: &[DocumentName]) -> String {
+    let first = Vec::from_iter(names.iter().take(NAMED_MAX).map(DocumentName::as_str)).join(", ");
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => first,
+        more => format!("{first} and {more} more"),
     }
 }
 

@@ -30,6 +30,7 @@ use crate::kubernetes::{Declared, Installation, Kubernetes, Obstacles};
 use crate::node::cluster::leaving::Departure;
 use crate::node::cluster::settings::MemberSettings;
 use crate::node::cluster::zones::Zones;
+use crate::node::health::of_files::FileProblems;
 use crate::peers::client::PeerClient;
 use crate::peers::secret::ClusterSecret;
 use crate::process::config::{Auth, Config};
@@ -55,6 +56,8 @@ pub(crate) struct Node {
     /// The background tasks, except those of the Raft group, which stop later.
     pub(crate) tasks: Tasks,
     pub(crate) problems: Problems,
+    /// What is wrong with the files that documents name.
+    pub(crate) file_problems: FileProblems,
     /// What the members are configured with.
     pub(crate) settings: MemberSettings,
     pub(crate) zones: Arc<Zones>,
@@ -149,6 +152,7 @@ impl Node {
             guard: Data::new(guard),
             departure: Departure::default(),
             problems: Problems::default(),
+            file_problems: FileProblems::default(),
             settings: MemberSettings::default(),
             zones: Arc::new(Zones::new(blobs.clone(), maintenance.clone(), readiness.clone(), installation.clone())),
             watches: Watches::start(consensus.clone(), &tasks, readiness.stopping()),

@@ -288,6 +288,16 @@ impl PeerClient {
         self.read(peer, &format!("/health?counts={counts}"), limit).await
     }
 
+    /// The files that documents name and the peer cannot use, once it has applied a revision. Releases before 0.16 answer 404.
+    pub(crate) async fn unusable_files<T: DeserializeOwned>(
+        &self,
+        peer: &Member,
+        revision: u64,
+        limit: Duration,
+    ) -> Result<T, PeerError> {
+        self.read(peer, &format!("/unusable-files/{revision}"), limit).await
+    }
+
     /// Whether the peer is about to stop. Releases before 0.15 answer 404.
     pub(crate) async fn is_leaving(&self, peer: &Member, limit: Duration) -> Result<bool, PeerError> {
         self.read(peer, "/leaving", limit).await

@@ -26,7 +26,7 @@ use crate::documents::follow::Follow;
 use crate::process::blocking::blocking;
 use crate::process::outgoing::{self, NoLinkLocal};
 use crate::registry::other_clusters::followers::FollowerReport;
-use crate::values::{lenient, text};
+use crate::values::{lenient, secret_file, text};
 
 /// How long a connection may take to open.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -322,9 +322,14 @@ impl SiteLink {
     }
 }
 
+/// Checks the file with the login for another site. Does blocking I/O.
+pub(crate) fn check_site_login(file: &Path) -> anyhow::Result<()> {
+    read_login(file).map(drop)
+}
+
 /// Reads a file with the single line `ROBOT:TOKEN`, which may begin with `robot:`. Does blocking I/O.
 fn read_login(file: &Path) -> anyhow::Result<SiteLogin> {
-    let text = text::read(file)?;
+    let text = secret_file::read(file)?;
     let line = text::bare(text.trim());
     // Without a second colon, `robot` is the name itself.
     let line = match line.strip_prefix("robot:") {

@@ -59,6 +59,7 @@ use crate::registry::maintenance::Maintenance;
 use crate::registry::oci::Oci;
 use error::FollowError;
 use link::SiteLink;
+pub(crate) use link::check_site_login;
 use offer::Offer;
 use protocol::SiteTerms;
 pub(crate) use status::{FollowState, FollowStatus};

@@ -41,6 +41,8 @@ pub(crate) enum Stored {
     Helper {
         name: String,
         server: String,
+        /// What `auths` has, in case the helper gives no login.
+        fallback: Option<RemoteLogin>,
     },
 }
 
@@ -84,7 +86,8 @@ impl DockerConfig {
     }
 
     /// The credentials for `REGISTRY/REPOSITORY`. The most specific entry wins; among several spellings of it, a complete
-    /// one, and then the one that `docker login` writes. Without a complete entry, a helper has them.
+    /// one, and then the one that `docker login` writes. As in docker, a helper in `credHelpers` comes first, unless
+    /// the entry is more specific. The one in `credsStore` is only asked without a complete entry.
     pub(crate) fn find(&self, image: &str) -> Result<Stored, NoCredentials> {
         let host = image.split('/').next().unwrap_or_default();
         let image = place(image);
@@ -98,16 +101,21 @@ impl DockerConfig {
             let is_usual = *key == DOCKER_HUB_KEY || key.trim_end_matches('/').ends_with(&format!("//{plain}"));
             (place.len(), RemoteLogin::of_entry(entry).is_some(), *key == plain, is_usual)
         });
-        if let Some(secret) = found.and_then(|(_, entry)| RemoteLogin::of_entry(entry)) {
-            return Ok(Stored::Login(secret));
-        }
+        let login = found.and_then(|(_, entry)| RemoteLogin::of_entry(entry));
         // An empty name in `credHelpers` means the file, whatever `credsStore` says.
         let own = self.entries("credHelpers").filter(|(key, _)| fits(key)).max_by_key(|(key, _)| place(key).len());
+        let entry_length = found.map_or(0, |(key, _)| place(key).len());
+        let is_helper_first =
+            own.is_some_and(|(key, name)| name.as_str() > Some("") && place(key).len() >= entry_length);
+        if !is_helper_first && let Some(login) = login {
+            return Ok(Stored::Login(login));
+        }
         let helper = own.map_or(lenient::field(&self.0, "credsStore"), |(_, name)| name).as_str();
         let is_hub = registry_of(host).is_ok_and(|registry| registry == DOCKER_HUB);
         match helper.filter(|name| !name.is_empty()) {
             Some(name) => {
-                Ok(Stored::Helper { name: name.into(), server: if is_hub { DOCKER_HUB_KEY } else { host }.into() })
+                let server = if is_hub { DOCKER_HUB_KEY } else { host };
+                Ok(Stored::Helper { name: name.into(), server: server.into(), fallback: login })
             }
             None if found.is_some() => Err(NoCredentials::Incomplete),
             None => Err(NoCredentials::NoEntry),
@@ -200,7 +208,7 @@ pub(crate) fn why_unreadable(source: &Path, host: &str) -> Option<anyhow::Error>
         return None;
     }
     let checked = DockerConfig::read(source).and_then(|config| {
-        let Ok(Stored::Helper { name, .. }) = config.find(host) else { return Ok(()) };
+        let Ok(Stored::Helper { name, fallback: None, .. }) = config.find(host) else { return Ok(()) };
         let helper = CredentialHelper::named(&name)?;
         ensure!(helper.is_installed(), "{} names {helper}, which is not on the node's PATH", source.display());
         Ok(())
@@ -221,7 +229,8 @@ mod tests {
             Stored::Login(RemoteLogin::Password(basic)) => String::from_utf8(BASE64.decode(basic).unwrap()).unwrap(),
             Stored::Login(RemoteLogin::RefreshToken(token)) => format!("refresh {token}"),
             Stored::Login(RemoteLogin::AccessToken(token)) => format!("access {token}"),
-            Stored::Helper { name, server } => format!("ask {name} about {server}"),
+            Stored::Helper { name, server, fallback: None } => format!("ask {name} about {server}"),
+            Stored::Helper { name, .. } => format!("ask {name} first"),
         })
     }
 
@@ -291,6 +300,17 @@ mod tests {
         }
         let hub = login(json!({"credsStore": "pass"}), "registry-1.docker.io/library/a");
         assert_eq!(hub, Ok(format!("ask pass about {DOCKER_HUB_KEY}")));
+    }
+
+    #[test]
+    fn the_helper_of_a_registry_comes_before_its_entry_but_not_before_that_of_a_path() {
+        let entry = json!({"username": "me", "password": "old"});
+        for (key, helper, expected) in
+            [("quay.io", "own", "ask own first"), ("quay.io/team", "own", "me:old"), ("quay.io", "", "me:old")]
+        {
+            let config = json!({"auths": {key: entry}, "credHelpers": {"quay.io": helper}, "credsStore": "pass"});
+            assert_eq!(login(config, "quay.io/team/app").as_deref(), Ok(expected), "{key} {helper}");
+        }
     }
 
     #[test]

@@ -22,6 +22,7 @@ pub(crate) mod patterns;
 pub(crate) mod pem;
 pub(crate) mod public_key;
 pub(crate) mod registry_host;
+pub(crate) mod secret_file;
 pub(crate) mod sigstore;
 pub(crate) mod size;
 pub(crate) mod syntax;

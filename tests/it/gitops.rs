@@ -59,7 +59,8 @@ fn a_source_only_deletes_its_own_documents() -> Result<()> {
     on_one_node(async |cluster| {
         let client = cluster.client();
         let [a, b, c, d] = ["a", "b", "c", "d"].map(policy);
-        synced(cluster, "git", &[&a, &b, &c, "kind: settings\nhistory: 1d"]).await?;
+        let settings = "kind: settings\nhistory: 1d";
+        synced(cluster, "git", &[&a, &b, &c, settings]).await?;
         synced(cluster, "other", &[&d]).await?;
         client.apply(&c).await?;
         let copy = client.get("/api/v1/documents/policy/b").await?.text().replace("name: b", "name: copy");
@@ -80,17 +81,44 @@ fn a_source_only_deletes_its_own_documents() -> Result<()> {
         ensure!(!done && said.contains("teams/b"), "{said}");
         ensure!(has(&client, all).await? == before);
 
-        let said = synced(cluster, "git", &[&a, &policy("e")]).await?;
-        let rest = "policy/a policy/c policy/copy policy/d policy/e";
+        let said = synced(cluster, "git", &[&a, &policy("e"), settings]).await?;
+        let rest = "policy/a policy/c policy/copy policy/d policy/e settings/default";
         let revisions = has(&client, rest).await?;
         ensure!(said.contains(&format!("policy/b deleted (revision {})", revisions[4])), "{said}");
-        synced(cluster, "git", &[&a, &policy("e")]).await?;
+        synced(cluster, "git", &[&a, &policy("e"), settings]).await?;
         ensure!(has(&client, rest).await? == revisions, "a second run has changed something");
         synced(cluster, "git", &["[]"]).await?;
         has(&client, "policy/c policy/copy policy/d").await?;
         let said = synced(cluster, "git", &[&d]).await?;
         ensure!(said.contains("it came from the source other before"), "{said}");
         Ok(())
+    })
+}
+
+#[test]
+fn a_second_pipeline_with_the_same_source_deletes_nothing() -> Result<()> {
+    on_one_node(async |cluster| {
+        let client = cluster.client();
+        let [a, b, c] = ["a", "b", "c"].map(policy);
+        let settings = "kind: settings\nhistory: 1d";
+        let other_settings = "kind: settings\nhistory: 2d";
+        synced(cluster, "git", &[&a, &b, settings]).await?;
+        let all = "policy/a policy/b settings/default";
+        let before = has(&client, all).await?;
+        let blocked = block(&[ZEROS]);
+        for second in [vec![c.as_str()], vec![c.as_str(), other_settings], vec![blocked.as_str()], vec![a.as_str()]] {
+            let (done, said) = sync(cluster, "git", &second).await?;
+            ensure!(!done && said.contains("a --source of its own"), "{second:?}: {said}");
+        }
+        ensure!(has(&client, all).await? == before);
+
+        // The first pipeline can replace its policies while the settings stay, and drop them while the settings change.
+        synced(cluster, "git", &[&c, settings]).await?;
+        synced(cluster, "git", &[other_settings]).await?;
+        has(&client, "settings/default").await?;
+        synced(cluster, "helm", &[&a, settings]).await?;
+        synced(cluster, "helm", &[&b]).await?;
+        has(&client, "policy/b").await.map(drop)
     })
 }
 
@@ -107,7 +135,7 @@ fn the_directory_of_a_config_map_is_one_source_and_is_read_once() -> Result<()> 
             fs::write(version.join("a.yaml"), policy(name))?;
             let _ = fs::remove_file(&data);
             symlink(&version, &data)?;
-            succeeds(cluster, &["apply", "-f", path(folder.path())?, "--prune"]).await?;
+            succeeds(cluster, &["apply", "-f", path(folder.path())?, "--prune", "--force-prune"]).await?;
             has(&cluster.client(), &format!("policy/{name}")).await?;
         }
         Ok(())
@@ -265,7 +293,9 @@ fn the_example_of_the_chart_applies_without_a_warning() -> Result<()> {
     let text = rendered.lines().find_map(|line| line.strip_prefix("  documents.yaml: "));
     let text: String =
         serde_json::from_str(text.with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())?)?;
-    on_one_node(async |cluster| {
+    let secrets = chaos_tests::issuer::secrets_dir("secret")?;
+    let options = Options { nodes: 1, ..Options::with_args(["--secrets-dir", path(secrets.path())?]) };
+    on_cluster_with(options, async |cluster| {
         let said = synced(cluster, "helm", &[&text]).await?;
         ensure!(!said.contains("warning"), "{said}");
         let asked = "/api/v1/documents/access/payments";

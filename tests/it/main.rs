@@ -54,6 +54,7 @@ mod members;
 mod memory;
 mod mixed_releases;
 mod moving;
+mod named_files;
 mod node_setup;
 mod object_stores;
 mod oci_pull;

@@ -432,3 +432,16 @@ fn status_waits_for_a_cluster_that_has_not_formed_yet() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn an_empty_registry_is_a_problem_unless_it_is_new() -> Result<()> {
+    crate::fixture::on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let views = Views::of(cluster);
+        views.lose(cluster, "registry_empty").await?;
+        let a_month_ago = SystemTime::now() - Duration::from_secs(30 * 24 * 60 * 60);
+        fs::File::open(cluster.secret_file())?.set_modified(a_month_ago)?;
+        views.show(cluster, "registry_empty", "that its volume is mounted").await?;
+        cluster.client().push("app", "v1", &Image::random(&mut rand::rng(), &[100]), Way::Put).await?;
+        views.lose(cluster, "registry_empty").await
+    })
+}

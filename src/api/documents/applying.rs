@@ -1,6 +1,7 @@
 //! Turns documents into one change: compares them with those in force, and proposes what differs.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use actix_web::ResponseError as _;
 use actix_web::http::StatusCode;
@@ -227,6 +228,9 @@ async fn put_once(
             if document.name.kind() == DocumentKind::Revocations {
                 keep_revocations(&registry, &in_force, &mut document, now_ms)?;
             }
+            if !terms.is_restored {
+                check_no_secret(&registry, &document, &config.secrets_dir)?;
+            }
             let flaw = document
                 .flaw
                 .take()
@@ -304,6 +308,17 @@ fn keep_revocations(
         document.text = text;
     }
     Ok(())
+}
+
+/// Refuses a secret in place of the name of its file, unless the history has this text already. Does blocking I/O.
+fn check_no_secret(registry: &Registry, document: &Document, secrets_dir: &Path) -> Result<(), HttpError> {
+    let Some(file) = document.references.files.iter().find(|file| file.is_pasted_secret(secrets_dir)) else {
+        return Ok(());
+    };
+    if was_in_force(registry, document)? {
+        return Ok(());
+    }
+    Err(refused(format_args!("{}: {}", document.name, file.secret_refusal())))
 }
 
 /// Refuses two documents that would follow the same repository. The second would never take effect. Does blocking I/O.

@@ -11,10 +11,10 @@ use flotilla_raft::{Command, DocumentName, Registry, WholeState as _, actor, lev
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
 use super::sync::{SyncTerms, Synced, sync};
-use super::{ChangedDocument, DocumentChanges, DocumentResult, changed, refused, unavailable};
+use super::{ChangedDocument, DocumentChanges, DocumentResult, refused, unavailable};
 use crate::api::propose;
 use crate::documents::naming::parse_with_names;
-use crate::documents::source::{DocumentSource, SyncWarning, is_empty_list};
+use crate::documents::source::{CHART_SOURCE, DocumentSource, SyncWarning, is_empty_list};
 use crate::documents::{CHANGE_MAX, Document};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::query;
@@ -28,9 +28,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// How often a node begins again because another one has changed the documents in the meantime.
 const ATTEMPTS_MAX: usize = 3;
-
-/// The source of the documents. The chart's job uses the same one, so each can prune what the other has applied.
-const SOURCE: &str = "helm";
 
 /// Starts the task that follows the ConfigMap, if this node belongs to an installation.
 pub(crate) fn start(node: &web::Data<Node>) {
@@ -69,7 +66,7 @@ pub(super) async fn apply_config_map(node: web::Data<Node>, request: HttpRequest
     }
     let revision = node.consensus.applied_index();
     changes.extend(postponed.into_iter().map(|it| ChangedDocument::skipped(it.document, revision, it.reason)));
-    Ok(changed(&node, changes).await)
+    Ok(super::applied(&node, changes).await)
 }
 
 /// Reads the ConfigMap, applies it if it has changed or if that is `forced`, and updates the problems. `None` if no documents are
@@ -120,8 +117,14 @@ async fn apply(
     // With the level, what has waited counts as a change once it can be applied.
     let level = needed.min(node.consensus.level());
     let digest = Digest::of(Algorithm::Sha256, format!("{level}\n{content}").as_bytes());
-    let source = DocumentSource::new(SOURCE).map_err(refused)?;
-    let terms = |is_dry_run| SyncTerms { source: source.clone(), since: Some(since), is_dry_run, postpones: true };
+    let source = DocumentSource::new(CHART_SOURCE).map_err(refused)?;
+    let terms = |is_dry_run| SyncTerms {
+        source: source.clone(),
+        since: Some(since),
+        is_dry_run,
+        postpones: true,
+        is_forced: false,
+    };
     let planned = sync(node, documents.clone(), terms(true)).await?;
     let last = last_applied(node, installation).await?;
     if !forced && last == Some(digest) {

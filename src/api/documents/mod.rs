@@ -3,6 +3,7 @@
 mod applying;
 mod copies;
 pub(crate) mod declared;
+mod file_warnings;
 mod sync;
 
 use std::time::Duration;
@@ -196,7 +197,7 @@ async fn put_documents(
     if is_restored {
         declared::forget(&node).await;
     }
-    Ok(changed(&node, changes).await)
+    Ok(applied(&node, changes).await)
 }
 
 fn revives(request: &HttpRequest) -> bool {
@@ -383,7 +384,13 @@ async fn roll_document_back(
     let (_, text) = text_at(&node, &name, revision).await?.ok_or_else(missing)?;
     let documents = blocking_http(move || parse_stored(&text).map_err(refused)).await?;
     let terms = Terms { expected, revives_secrets: revives(&request), ..Terms::default() };
-    Ok(changed(&node, put_on_terms(&node, documents, Vec::new(), terms).await?).await)
+    Ok(applied(&node, put_on_terms(&node, documents, Vec::new(), terms).await?).await)
+}
+
+/// The response for documents that are in force now. It says which nodes cannot use their files.
+async fn applied(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse {
+    file_warnings::warn_of_files(node, &mut changes).await;
+    changed(node, changes).await
 }
 
 async fn changed(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse {

@@ -18,6 +18,8 @@ use crate::node::Node;
     params(
         ("source" = String, Query, description = "Any name for the place where the documents are declared"),
         ("dry_run" = Option<bool>, Query, description = "Only say what would change"),
+        ("force" = Option<bool>, Query,
+            description = "Also delete default documents, and those of a source that has nothing in common with these"),
         ("unchanged_since" = Option<u64>, Query,
             description = "Only change the documents if none was applied or deleted after this revision"),
     ),
@@ -26,7 +28,7 @@ use crate::node::Node;
     ),
     responses(
         (status = 200, body = DocumentChanges),
-        (status = 400, body = Object, description = "A document is invalid; the message contains the line"),
+        (status = 400, body = Object, description = "A document is invalid, or a deletion needs `force`"),
         (status = 409, body = Object, description = "A document needs an upgrade to be complete"),
         (status = 412, body = Object, description = "A document has changed in the meantime"),
     )
@@ -41,8 +43,13 @@ pub(super) async fn sync_documents(
     let since = unchanged_since(&request)?;
     let is_dry_run = query(&request, "dry_run").is_some_and(|value| value != "false");
     let documents = documents_or_none(&node, &request, payload, true).await?;
-    let terms = SyncTerms { source, since, is_dry_run, postpones: false };
-    Ok(changed(&node, sync(&node, documents, terms).await?.changes).await)
+    let is_forced = query(&request, "force").is_some_and(|value| value == "true");
+    let terms = SyncTerms { source, since, is_dry_run, postpones: false, is_forced };
+    let changes = sync(&node, documents, terms).await?.changes;
+    if is_dry_run {
+        return Ok(changed(&node, changes).await);
+    }
+    Ok(super::applied(&node, changes).await)
 }
 
 /// How the documents of a source are applied.
@@ -53,6 +60,8 @@ pub(super) struct SyncTerms {
     pub(super) is_dry_run: bool,
     /// Whether the rest is applied if some need an upgrade to be complete. Otherwise, nothing is.
     pub(super) postpones: bool,
+    /// Whether it also deletes what looks like the documents of another pipeline.
+    pub(super) is_forced: bool,
 }
 
 /// What was done with the documents of a source, or would be.
@@ -66,7 +75,7 @@ pub(super) struct Synced {
 
 /// Makes the documents of a source equal to these, in one change.
 pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms) -> Result<Synced, HttpError> {
-    let SyncTerms { source, since, is_dry_run, postpones } = terms;
+    let SyncTerms { source, since, is_dry_run, postpones, is_forced } = terms;
     node.consensus.read_barrier().await?;
     let registry = node.consensus.registry().clone();
     let applied = node.consensus.applied_index();
@@ -75,7 +84,12 @@ pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms
     let level = node.consensus.level();
     let plan = move || {
         let copies = follows.copies()?;
+        // `[]` says that everything is to be deleted.
+        let is_intended = is_forced || documents.is_empty();
         let mut plan = source.plan(&registry, documents, |name| copies.contains_key(name))?;
+        if !is_intended {
+            source.check_deletions(&registry, &plan)?;
+        }
         let mut postponed = Vec::new();
         if postpones {
             postponed = plan.postpone(level, |documents| in_force.defined_with(&registry, documents))?;

@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::documents::upstreams::Upstream;
 use crate::values::credential_helper::CredentialHelper;
-use crate::values::credentials::{DockerConfig, NoCredentials, RemoteLogin, Stored};
+use crate::values::credentials::{DockerConfig, NoCredentials, RemoteLogin, Stored, check_source};
 
 /// How long the answer of a helper is used. Helpers do not say when it expires.
 const ANSWER_LASTS: Duration = Duration::from_secs(60);
@@ -75,7 +75,9 @@ impl Keychain {
         let stored = tokio::task::spawn_blocking(move || anyhow::Ok(read(&file, data_dir.as_deref())?.find(&image)));
         Ok(Some(match stored.await?? {
             Ok(Stored::Login(secret)) => Ok(secret),
-            Ok(Stored::Helper { name, server }) => self.ask(upstream.host(), name, server, since).await,
+            Ok(Stored::Helper { name, server, fallback }) => {
+                self.ask(upstream.host(), name, server, since).await.or_else(|reason| fallback.ok_or(reason))
+            }
             Err(reason) => Err(reason),
         }))
     }
@@ -128,7 +130,11 @@ impl Keychain {
 
 /// Reads a file of credentials. Does blocking I/O.
 fn read(file: &Path, data_dir: Option<&Path>) -> anyhow::Result<DockerConfig> {
-    let config = DockerConfig::read(file)?;
+    let config = DockerConfig::read(file).map_err(|error| match check_source(file) {
+        // Earlier releases stored a password that was pasted in place of the path, and the error would repeat it.
+        Err(reason) if data_dir.is_some() => anyhow!("`credentials` of the upstream: {reason}"),
+        _ => error,
+    })?;
     // Otherwise, a document could name a helper through a blob that somebody has pushed.
     if let (Some(Ok(data_dir)), Ok(real)) = (data_dir.map(Path::canonicalize), file.canonicalize()) {
         let is_allowed = !real.starts_with(data_dir) || !config.names_helpers();

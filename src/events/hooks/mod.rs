@@ -32,6 +32,7 @@ use delivery::Delivery;
 use events::{About, HookEvent};
 use formats::Notification;
 use sender::Sender;
+pub(crate) use sender::{header as parse_authorization, signing_key as parse_signing_key};
 pub(crate) use status::HookStatus;
 
 /// The hooks of the cluster, on one node. Cheap to clone.

@@ -22,7 +22,7 @@ use crate::documents::hook::{Destination, Hook};
 use crate::process::blocking::blocking;
 use crate::process::outgoing::{self, NoLinkLocal};
 use crate::values::timestamp::now;
-use crate::values::{text, url};
+use crate::values::{secret_file, url};
 
 /// How long a receiver may take for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -121,7 +121,7 @@ impl Secrets {
     fn read(hook: &Hook, folder: &Path) -> anyhow::Result<Self> {
         fn parsed<T>(folder: &Path, name: &str, parse: fn(&str) -> Result<T, String>) -> anyhow::Result<T> {
             let file = folder.join(name);
-            let content = text::read(&file)?;
+            let content = secret_file::read(&file)?;
             parse(content.trim()).map_err(|reason| anyhow!(reason)).context(file.display().to_string())
         }
         let url = match &hook.destination {
@@ -179,14 +179,16 @@ impl Secrets {
     }
 }
 
-fn header(text: &str) -> Result<String, String> {
+/// Reads the content of an `authorization_file`.
+pub(crate) fn header(text: &str) -> Result<String, String> {
     if text.is_empty() || HeaderValue::from_str(text).is_err() {
         return Err("expected the value of a header, in one line".to_owned());
     }
     Ok(text.to_owned())
 }
 
-fn signing_key(text: &str) -> Result<hmac::Key, String> {
+/// Reads the content of a `signing_key_file`.
+pub(crate) fn signing_key(text: &str) -> Result<hmac::Key, String> {
     let encoded = text.strip_prefix("whsec_").unwrap_or(text);
     let key = STANDARD.decode(encoded).ok().filter(|key| key.len() >= KEY_MIN);
     let key = key.ok_or("expected whsec_ and at least 24 bytes in Base64, as `openssl rand -base64 32` prints them")?;

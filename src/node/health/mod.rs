@@ -2,6 +2,8 @@
 
 pub(crate) mod members;
 mod of_accounts;
+pub(crate) mod of_emptiness;
+pub(crate) mod of_files;
 pub(crate) mod of_members;
 pub(crate) mod of_node;
 mod of_speed;
@@ -58,6 +60,7 @@ pub(crate) fn watch(node: &Data<Node>) {
 /// What only this node knows. With `counts`, it first catches up and counts its blobs, which may take a second.
 pub(crate) async fn own(node: Data<Node>, counts: bool) -> Result<Health, StorageError> {
     let blobs = if counts { own_blobs(&node).await } else { None };
+    node.file_problems.forget();
     blocking(move || {
         let mut problems = of_node::of_node(&node);
         // A caller of release 0.12.1 only reads the problems.
@@ -93,6 +96,7 @@ pub(crate) async fn of_cluster(node: &Data<Node>, nodes: &mut [NodeStatus]) -> R
         }
     }
 
+    node.file_problems.forget();
     let mut problems = node.problems.dated(look(node, nodes).await?);
     let mut tasks = tasks::statuses(node);
     for other in reports {

@@ -1,10 +1,11 @@
 //! Problems that only the affected node knows about.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_raft::WholeState as _;
 
+use super::of_emptiness::of_emptiness;
+use super::of_files::of_files;
 use super::of_speed::of_speed;
 use super::of_storage::of_storage;
 use super::{EXPIRES_SOON, tasks};
@@ -13,7 +14,6 @@ use crate::http::certificate::{CertificateEnd, ChainRole, PortCertificate};
 use crate::node::Node;
 use crate::process::config::Config;
 use crate::process::problems::{Problem, ProblemKind};
-use crate::values::credentials;
 use crate::values::timestamp::{expiry, now};
 
 /// How long DNS may take to learn the new IP address of a node. The caches in Kubernetes need up to a minute.
@@ -48,7 +48,9 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
             .chain(&node.config.doubts)
             .map(|flaw| Problem::new(ProblemKind::SettingIneffective, &flaw.key, flaw, remedy)),
     );
-    found.extend(upstreams(node).chain(upstream_credentials(node)));
+    found.extend(upstreams(node));
+    found.extend(of_files(node));
+    found.extend(of_emptiness(node));
     found.extend(running_images(node));
     found.extend(failover(node));
     found.extend(outdated_names(node));
@@ -223,22 +225,6 @@ fn upstreams(node: &Node) -> impl Iterator<Item = Problem> {
         };
         Problem::new(kind, &registry, error.to_string(), remedy)
     })
-}
-
-/// Pulls only read the credentials when an upstream asks for a login, which may be long after they were set.
-fn upstream_credentials(node: &Node) -> Vec<Problem> {
-    let upstreams = node.documents.upstreams().all(node.consensus.registry()).unwrap_or_default();
-    let reasons = upstreams.iter().filter_map(|upstream| {
-        let source = upstream.credentials.as_ref()?;
-        Some((source, (upstream.registry(), credentials::why_unreadable(source, &upstream.host())?)))
-    });
-    let problems = BTreeMap::from_iter(reasons).into_iter().map(|(source, (registry, reason))| {
-        let message = format!("the credentials for {registry} are unusable: {reason:#}");
-        let remedy = "Provide them on every node, or remove `credentials` from the upstream. Until then, requests that need a \
-                      login or a token fail";
-        Problem::new(ProblemKind::UpstreamFailing, source.display().to_string(), message, remedy)
-    });
-    problems.collect()
 }
 
 fn damage(node: &Node) -> Option<Problem> {

@@ -28,6 +28,8 @@ kinds! {
     NodeAway = "node_away",
     /// A node came back with an empty disk, or with an older copy of it.
     DiskLost = "disk_lost",
+    /// The registry has no images and no accounts, although its cluster secret is more than a week old.
+    RegistryEmpty = "registry_empty",
     /// A node has a new `peer_advertise`, and waits for the leader or for an operator.
     MoveWaiting = "move_waiting",
     /// A voter is more than 1,000 log entries behind.
@@ -102,6 +104,8 @@ kinds! {
     DocumentsNearlyFull = "documents_nearly_full",
     /// A stored document has a part without effect, or cannot be read.
     DocumentIneffective = "document_ineffective",
+    /// A node cannot use a file that an issuer, a hook or a `follow` document names.
+    FileUnusable = "file_unusable",
     /// The ConfigMap with the declared documents has a mistake or cannot be read, so none of its changes is applied.
     DocumentsRefused = "documents_refused",
     /// A declared change waits for the upgrade to be complete.

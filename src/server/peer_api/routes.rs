@@ -61,6 +61,7 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         .route("/peer/v1/pulls", post().to(report_pulls))
         .route("/peer/v1/audit", get().to(audit))
         .route("/peer/v1/health", get().to(own_health))
+        .route("/peer/v1/unusable-files/{revision}", get().to(unusable_files))
         .route("/peer/v1/settings", get().to(settings))
         .route("/peer/v1/reporters", get().to(reporters))
         .route("/peer/v1/contacts", get().to(contacts))
@@ -128,6 +129,10 @@ async fn worker_failures(node: Data<Node>) -> impl Responder {
 
 async fn settings(node: Data<Node>) -> impl Responder {
     Json(cluster::settings::shared(&node.config))
+}
+
+async fn unusable_files(node: Data<Node>, revision: Path<u64>) -> Result<impl Responder, HttpError> {
+    Ok(Json(health::of_files::unusable_files(&node, *revision).await?))
 }
 
 async fn own_health(node: Data<Node>, request: HttpRequest) -> Result<impl Responder, HttpError> {

@@ -141,7 +141,8 @@ fn a_run_from_git_only_prunes_the_copies_that_it_has_declared() -> Result<()> {
         let sync = async |site: &Cluster, documents: &str| {
             let file = site.folder().join("git.yaml");
             std::fs::write(&file, documents)?;
-            succeeds(site, &["apply", "-f", file.to_str().context("a path")?, "--prune", "--source", "git"]).await
+            let file = file.to_str().context("a path")?;
+            succeeds(site, &["apply", "-f", file, "--prune", "--source", "git", "--force-prune"]).await
         };
         let robot = "{kind: robot, name: ci, tokens: []}";
         let other = "{kind: settings}";

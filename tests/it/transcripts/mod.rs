@@ -2,6 +2,7 @@
 //! changed message shows in the diff. `INSTA_UPDATE=always cargo test --test it transcripts::` rewrites them.
 
 mod access;
+mod applying;
 mod backup;
 mod cluster;
 mod documents;

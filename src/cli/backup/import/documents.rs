@@ -37,6 +37,10 @@ impl Import {
         for (_, text) in split(str::from_utf8(&archive.manifest(&entry.digest).await?)?) {
             let block = Block::parse(&text)?;
             if block.digests.iter().any(|digest| digests.contains(digest)) {
+                if self.dry_run {
+                    say(format_args!("{} would be blocked, as it was when it was exported.", block.image));
+                    continue;
+                }
                 let applied = self.apply_block(&block, &text, entry).await;
                 applied.with_context(|| {
                     format!(
@@ -57,6 +61,13 @@ impl Import {
         }
         let text = archive.manifest(&entry.digest).await?;
         let documents = parse_stored(str::from_utf8(&text)?).context("cannot read the documents")?;
+        if self.dry_run {
+            documents.iter().for_each(|document| say(format_args!("{} would be applied.", document.name)));
+            if !self.revive_secrets {
+                say("Other accounts would be deleted if the archive says that their passwords or tokens have ended.");
+            }
+            return Ok(());
+        }
         let (blocks, others): (Vec<_>, Vec<_>) = documents.into_iter().partition(|document| {
             document.name.kind() == DocumentKind::Block && !Bug::ImportReplacesBlocks.is_planted()
         });
@@ -78,9 +89,10 @@ impl Import {
             let fill = |request: RequestBuilder| reviving(request.body(text), self.revive_secrets);
             let put = self.node.send(Method::PUT, "/api/v1/documents?restore=true", fill);
             let DocumentChanges { changes, .. } = put.await.context("cannot apply the documents")?.json().await?;
+            let with_secret_files = [DocumentKind::Follow, DocumentKind::Hook, DocumentKind::Issuer];
             changes
                 .iter()
-                .filter(|change| is_account(&change.document) || change.document.kind() == DocumentKind::Follow)
+                .filter(|change| is_account(&change.document) || with_secret_files.contains(&change.document.kind()))
                 .for_each(tell_warnings);
         }
         // Last, because this user may be among them.
