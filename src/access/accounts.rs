@@ -209,6 +209,33 @@ impl Accounts {
         self.known.get(name)
     }
 
+    /// The revision of the document that a refusal is about: an account, `issuer/NAME`, or the last changed issuer with this URL.
+    pub(super) fn revision_of(&self, subject: &str) -> Option<u64> {
+        if let Some(account) = self.account(subject) {
+            return Some(account.revision);
+        }
+        let name = subject.strip_prefix("issuer/");
+        let issuers = self.issuers.iter().filter(|(_, it)| it.url == subject || name == Some(it.name.as_str()));
+        issuers.map(|(revision, _)| *revision).max()
+    }
+
+    /// The names in the access rules that only differ in capitals from that of an issuer's client. They are other clients, because
+    /// issuers may tell people apart by capitals.
+    pub(super) fn other_spellings(&self, client: &str) -> BTreeSet<&str> {
+        if self.issuer(client).is_some() { self.rules.other_spellings(client) } else { BTreeSet::new() }
+    }
+
+    /// The groups of an issuer whose members may do something.
+    pub(super) fn groups_allowing(
+        &self,
+        issuer: &Issuer,
+        needed: Permission,
+        repository: Option<&RepositoryName>,
+    ) -> Vec<String> {
+        issuer
+            .groups_among(|group| self.reason(&Identity::new("", vec![group.to_owned()]), needed, repository).is_some())
+    }
+
     /// The issuers with this URL. Each may accept another audience.
     pub(super) fn issuers(&self, url: &str) -> impl Iterator<Item = &Issuer> {
         self.issuers.iter().map(|(_, issuer)| &**issuer).filter(move |issuer| issuer.has_url(url))
@@ -322,5 +349,14 @@ rules:
         assert_eq!(accounts.issuer_revision("user:corp/eve"), Some(7));
         assert_eq!(accounts.issuer_revision("user:other/eve"), None);
         assert_eq!(accounts.issuer_revision("user:alice"), None);
+    }
+
+    #[test]
+    fn each_subject_of_a_refusal_has_the_revision_of_its_document() {
+        let accounts = accounts();
+        for subject in ["robot:ci", "issuer/corp", "https://login.example"] {
+            assert_eq!(accounts.revision_of(subject), Some(7), "{subject}");
+        }
+        assert_eq!(accounts.revision_of("https://former.example"), None);
     }
 }

@@ -146,8 +146,21 @@ impl Client {
         accounts.granted(&self.identity).into_iter().map(phrase).collect()
     }
 
-    /// What to add to a refusal if one of its rules is for the repository's folder, but not for what is in it. Otherwise empty.
+    /// The names in the access rules that only differ from its own in capitals, and so do not apply to it.
+    pub(crate) fn other_spellings(&self) -> Vec<&str> {
+        self.accounts.iter().flat_map(|accounts| accounts.other_spellings(self.name())).collect()
+    }
+
+    /// What to add to a refusal if a rule has its name with other capitals, or if one of its rules is for the repository's folder, but
+    /// not for what is in it. Otherwise empty.
     pub(crate) fn near_miss(&self, needed: Permission, repository: Option<&RepositoryName>) -> String {
+        if let Some(accounts) = &self.accounts {
+            for name in accounts.other_spellings(self.name()) {
+                if accounts.reason(&Identity::new(name, Vec::new()), needed, repository).is_some() {
+                    return format!(" (a rule allows it to {name}, but capitals count)");
+                }
+            }
+        }
         let mut granted = self.accounts.iter().flat_map(|accounts| accounts.granted(&self.identity));
         let found = granted.find_map(|(may, pattern)| {
             if !may.includes(needed) {
@@ -226,6 +239,18 @@ mod tests {
         assert_eq!(near_miss(Permission::Push, "shop/a"), " (the pattern shop does not include it, but shop/** would)");
         assert!(near_miss(Permission::Push, "web/a/b").contains("web/* does not include it, but web/** would"));
         assert_eq!([near_miss(Permission::Manage, "shop/a"), near_miss(Permission::Push, "shops/a")], ["", ""]);
+    }
+
+    #[test]
+    fn a_rule_with_other_capitals_grants_nothing_and_is_named() {
+        let client = Client::named("user:corp/Eve", Login::SignOn, Arc::new(accounts()));
+        assert!(!client.may(Permission::Push, None));
+        assert_eq!(client.other_spellings(), ["user:corp/eve"]);
+        assert_eq!(
+            client.near_miss(Permission::Push, None),
+            " (a rule allows it to user:corp/eve, but capitals count)"
+        );
+        assert_eq!(client.near_miss(Permission::Manage, None), "");
     }
 
     #[test]

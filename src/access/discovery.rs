@@ -1,12 +1,14 @@
 //! What an OpenID Connect issuer publishes about itself (<https://openid.net/specs/openid-connect-discovery-1_0.html>).
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use http_body_util::{BodyExt as _, Limited};
 use jsonwebtoken::jwk::JwkSet;
 use reqwest::ClientBuilder;
+use reqwest::header::LOCATION;
 use reqwest::redirect::Policy;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::documents::authorities;
 use crate::documents::issuer::{is_safe, same_url};
@@ -52,9 +54,12 @@ pub(super) async fn discover(url: &str, ca: Option<&str>) -> anyhow::Result<(Jwk
     let http = tokio::task::spawn_blocking(move || outgoing::client(authorities, configure)).await??;
     let address = format!("{}/.well-known/openid-configuration", url.trim_end_matches('/'));
     let found: Discovered = get(&http, &address).await?;
-    ensure!(same_url(&found.issuer, url), "{address} belongs to the issuer {}", found.issuer);
+    ensure!(same_url(&found.issuer, url), "{address} names the issuer {}, but must name {url}", found.issuer);
     ensure!(is_safe(&found.jwks_uri), "its keys are at {}, which is not https", found.jwks_uri);
-    let keys = get(&http, &found.jwks_uri).await?;
+    let keys: Value = get(&http, &found.jwks_uri).await?;
+    // Authentik publishes `{}` until it has one.
+    ensure!(keys.get("keys").is_some(), "{} has no keys; give the issuer a signing key", found.jwks_uri);
+    let keys: JwkSet = serde_json::from_value(keys).with_context(|| format!("cannot read {}", found.jwks_uri))?;
     let methods = found.token_endpoint_auth_methods_supported;
     let server = OpenId {
         http,
@@ -68,7 +73,14 @@ pub(super) async fn discover(url: &str, ca: Option<&str>) -> anyhow::Result<(Jwk
 }
 
 async fn get<T: DeserializeOwned>(http: &reqwest::Client, url: &str) -> anyhow::Result<T> {
-    json(http.get(url).send().await?.error_for_status()?).await.with_context(|| url.to_owned())
+    let response = http.get(url).send().await?.error_for_status()?;
+    if response.status().is_redirection() {
+        let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
+        // The query may hold the state of a proxy's login.
+        let target = location.and_then(|location| location.split('?').next()).unwrap_or("another address");
+        bail!("{url} redirects to {target}, and nodes follow no redirects");
+    }
+    json(response).await.with_context(|| format!("cannot read {url}"))
 }
 
 /// Reads the body of an issuer's response.
@@ -77,5 +89,10 @@ async fn get<T: DeserializeOwned>(http: &reqwest::Client, url: &str) -> anyhow::
 /// It is too large, incomplete, or no `T`.
 pub(super) async fn json<T: DeserializeOwned>(response: reqwest::Response) -> anyhow::Result<T> {
     let body = Limited::new(reqwest::Body::from(response), RESPONSE_MAX).collect().await;
-    Ok(serde_json::from_slice(&body.map_err(|error| anyhow::anyhow!("{error}"))?.to_bytes())?)
+    // The type tells a broken connection from a body that is too large.
+    let body = body.map_err(|error| match error.downcast::<reqwest::Error>() {
+        Ok(error) => anyhow::Error::new(*error),
+        Err(error) => anyhow!("{error}"),
+    })?;
+    serde_json::from_slice(&body.to_bytes()).context("it is not the expected JSON")
 }

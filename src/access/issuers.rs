@@ -8,8 +8,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
-use flotilla_raft::network::ConnectionFailure;
+use anyhow::{Context as _, anyhow};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use jsonwebtoken::errors::{Error as TokenError, ErrorKind};
@@ -25,6 +26,7 @@ use tokio::runtime::Handle;
 use super::LoginError;
 use super::accounts::{Accounts, Identity};
 use super::discovery::{OpenId, discover};
+use super::issuer_failure::IssuerFailure;
 use super::person::{Arrival, Person, SignedToken};
 use crate::documents::issuer::Issuer;
 use crate::kubernetes::{Kubernetes, ServiceAccount};
@@ -35,9 +37,16 @@ pub(crate) const AUDIENCE: &str = "flotilla";
 /// After this time, keys are fetched again, because an issuer may have withdrawn some of them.
 const KEYS_LIFETIME: Duration = Duration::from_secs(60 * 60);
 
+/// After this time without an attempt to fetch them, a login waits for new keys. Otherwise, a withdrawn key would pass once, however
+/// long ago it was withdrawn.
+const KEYS_IDLE_MAX: Duration = Duration::from_secs(2 * 60 * 60);
+
+/// Algorithms that issuers offer, and that our library for cryptography lacks.
+const UNSUPPORTED_ALGORITHMS: [&str; 3] = ["ES512", "ES256K", "Ed448"];
+
 /// The shortest time between two attempts to fetch the keys of an issuer, and after a failure. Anyone can name keys that
 /// do not exist.
-const FETCH_EVERY: Duration = Duration::from_secs(60);
+const FETCH_EVERY: Duration = Duration::from_secs(10);
 const RETRY_EVERY: Duration = Duration::from_secs(5);
 
 /// How long an attempt may take.
@@ -78,6 +87,8 @@ struct PublicKeys {
     known: Mutex<Option<(Published, Instant)>>,
     /// The last attempt. Locked during an attempt.
     tried: tokio::sync::Mutex<Option<Attempt>>,
+    /// When the last attempt ended. It can be read during the next one.
+    tried_at: Mutex<Option<Instant>>,
     /// Where attempts run and wait for each other. On a worker that is busy with clients, they would take too long.
     runtime: Handle,
 }
@@ -92,7 +103,7 @@ struct Published {
 /// An attempt to fetch keys.
 struct Attempt {
     at: Instant,
-    result: Result<(), Unreachable>,
+    result: Result<(), Arc<IssuerFailure>>,
 }
 
 /// Where an issuer publishes its keys.
@@ -114,7 +125,7 @@ impl Issuers {
     /// has this URL.
     ///
     /// # Errors
-    /// The token is refused, or the issuer does not answer.
+    /// The token is refused, or the keys of the issuer cannot be fetched.
     pub(super) async fn identify(
         &self,
         password: &str,
@@ -149,7 +160,8 @@ impl Issuers {
         let keys = self.keys(Some(server.clone()));
         let source = KeySource::OpenId(server);
         let found = keys.look_up(&source, |published| published.server.clone()).await;
-        found.and_then(|found| found.ok_or_else(Unreachable::default)).map_err(|cause| cause.of(&issuer.url))
+        let found = found.map_err(LoginError::Issuer)?;
+        found.ok_or_else(|| LoginError::Issuer(source.failure(&anyhow!("it has no discovery document"))))
     }
 
     fn keys(&self, server: Option<OpenIdServer>) -> Arc<PublicKeys> {
@@ -171,11 +183,12 @@ impl Issuers {
             (None, Some(kubernetes)) => KeySource::Kubernetes(kubernetes.clone()),
             (None, None) => return Err(unknown_issuer()),
         };
-        let header = decode_header(token).map_err(|error| refused(reason(&error, "")))?;
+        let header = decode_header(token)
+            .map_err(|error| refused(unsupported_algorithm(token).unwrap_or_else(|| reason(&error, ""))))?;
         let key = match self.keys(server).find(&source, header.kid.as_deref()).await {
             Ok(None) if issuer.is_none() => return Err(unknown_issuer()),
             Ok(key) => key.ok_or_else(|| refused("its key is unknown"))?,
-            Err(cause) => return Err(cause.of(source.name())),
+            Err(failure) => return Err(LoginError::Issuer(failure)),
         };
 
         let audience = issuer.map_or(AUDIENCE, |issuer| &*issuer.audience);
@@ -209,13 +222,29 @@ fn reason(error: &TokenError, audience: &str) -> String {
     }
 }
 
+/// Why a token is refused, if its header names one of the [`UNSUPPORTED_ALGORITHMS`].
+fn unsupported_algorithm(token: &str) -> Option<String> {
+    let (header, _) = token.split_once('.')?;
+    let header: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header).ok()?).ok()?;
+    let algorithm = header.get("alg")?.as_str()?;
+    if !UNSUPPORTED_ALGORITHMS.contains(&algorithm) {
+        return None;
+    }
+    Some(format!("it is signed with {algorithm}, which is not supported; give the issuer a key for RS256 or ES256"))
+}
+
 impl PublicKeys {
     fn new(runtime: &Handle) -> Arc<Self> {
-        Arc::new(Self { known: Mutex::default(), tried: tokio::sync::Mutex::default(), runtime: runtime.clone() })
+        Arc::new(Self {
+            known: Mutex::default(),
+            tried: tokio::sync::Mutex::default(),
+            tried_at: Mutex::default(),
+            runtime: runtime.clone(),
+        })
     }
 
     /// The key with this id. Tokens need not name it if there is only one.
-    async fn find(self: &Arc<Self>, source: &KeySource, id: Option<&str>) -> Result<Option<Jwk>, Unreachable> {
+    async fn find(self: &Arc<Self>, source: &KeySource, id: Option<&str>) -> Result<Option<Jwk>, Arc<IssuerFailure>> {
         let pick = |Published { keys, .. }: &Published| match (id, &keys.keys[..]) {
             (Some(id), _) => keys.find(id).cloned(),
             (None, [only]) => Some(only.clone()),
@@ -224,30 +253,35 @@ impl PublicKeys {
         self.look_up(source, pick).await
     }
 
-    /// Something that the issuer publishes. It is only waited for if this node does not have it.
+    /// Something that the issuer publishes. It is only waited for if this node does not have it, or has not asked for a long time.
     async fn look_up<T>(
         self: &Arc<Self>,
         source: &KeySource,
         pick: impl Fn(&Published) -> Option<T>,
-    ) -> Result<Option<T>, Unreachable> {
+    ) -> Result<Option<T>, Arc<IssuerFailure>> {
         let find = || {
             let known = self.known.lock();
             let (published, fetched) = known.as_ref()?;
             Some((pick(published)?, fetched.elapsed()))
         };
         let fetch = || self.runtime.spawn(self.clone().fetch(source.clone()));
-        if let Some((key, age)) = find() {
-            if age > KEYS_LIFETIME {
-                drop(fetch());
+        let was_idle = self.tried_at.lock().is_some_and(|at| at.elapsed() > KEYS_IDLE_MAX);
+        match find() {
+            // If that fails, the known keys stay in use: pulls must not depend on the issuer.
+            Some(_) if was_idle => drop(fetch().await),
+            Some((key, age)) => {
+                if age > KEYS_LIFETIME {
+                    drop(fetch());
+                }
+                return Ok(Some(key));
             }
-            return Ok(Some(key));
+            None => fetch().await.unwrap_or_else(|error| Err(source.failure(&error.into())))?,
         }
-        fetch().await.unwrap_or_else(|_| Err(Unreachable::default()))?;
         Ok(find().map(|(key, _)| key))
     }
 
     /// Fetches the keys, unless somebody tried a moment ago.
-    async fn fetch(self: Arc<Self>, source: KeySource) -> Result<(), Unreachable> {
+    async fn fetch(self: Arc<Self>, source: KeySource) -> Result<(), Arc<IssuerFailure>> {
         let mut tried = self.tried.lock().await;
         if let Some(Attempt { at, result }) = &*tried
             && at.elapsed() < if result.is_err() { RETRY_EVERY } else { FETCH_EVERY }
@@ -267,31 +301,12 @@ impl PublicKeys {
                     error = format!("{error:#}"),
                     "cannot fetch the keys of an issuer; its new tokens are refused"
                 );
-                Err(Unreachable::because(&error))
+                Err(source.failure(&error))
             }
         };
         *tried = Some(Attempt { at: Instant::now(), result: result.clone() });
+        *self.tried_at.lock() = Some(Instant::now());
         result
-    }
-}
-
-/// An issuer did not answer.
-#[derive(Clone, Default)]
-struct Unreachable(Option<String>);
-
-impl Unreachable {
-    /// Only names the kind of the failure, because anyone may see it.
-    fn because(error: &anyhow::Error) -> Self {
-        let cause = |error: &reqwest::Error| match error.status() {
-            Some(status) => format!("status {status}"),
-            None => crate::process::outgoing::explain(&ConnectionFailure::of(error)),
-        };
-        Self(error.chain().find_map(|error| error.downcast_ref()).map(cause))
-    }
-
-    fn of(self, issuer: impl std::fmt::Display) -> LoginError {
-        let cause = self.0.map(|cause| format!(" ({cause})")).unwrap_or_default();
-        LoginError::Unavailable(format!("the issuer {issuer}{cause}"))
     }
 }
 
@@ -301,6 +316,13 @@ impl KeySource {
             Self::OpenId(server) => &server.url,
             Self::Kubernetes(_) => "kubernetes",
         }
+    }
+
+    fn failure(&self, error: &anyhow::Error) -> Arc<IssuerFailure> {
+        Arc::new(match self {
+            Self::OpenId(server) => IssuerFailure::of_open_id(&server.url, error),
+            Self::Kubernetes(_) => IssuerFailure::of_kubernetes(error),
+        })
     }
 
     async fn keys(&self) -> anyhow::Result<Published> {
@@ -365,5 +387,79 @@ impl RingVerifier {
         };
         let key = self.key.try_get_as_bytes().map_err(|_| SignatureError::new())?;
         UnparsedPublicKey::new(algorithm, key).verify(message, signature).map_err(|_| SignatureError::new())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    const DISCOVERY: &str = r#"{"issuer": "URL", "jwks_uri": "URL/keys"}"#;
+
+    /// An issuer that sends these statuses and bodies in turn, and then stops. `URL` in a body stands for its own.
+    async fn issuer_with(responses: Vec<(u16, &'static str)>) -> KeySource {
+        let _ = crate::peers::secret::crypto_provider().install_default();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let source = KeySource::OpenId(OpenIdServer { url: url.clone(), ca: None });
+        tokio::spawn(async move {
+            for (status, body) in responses {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut request = BufReader::new(&mut stream).lines();
+                while request.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
+                let body = body.replace("URL", &url);
+                let length = body.len();
+                let response =
+                    format!("HTTP/1.1 {status} X\r\nlocation: /login?a=b\r\ncontent-length: {length}\r\n\r\n{body}");
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        source
+    }
+
+    #[tokio::test]
+    async fn only_a_silent_issuer_is_said_not_to_answer_and_only_operators_get_the_details() {
+        let other = r#"{"issuer": "https://other.example/", "jwks_uri": "URL/keys"}"#;
+        for (responses, verdict, detail) in [
+            (vec![], "does not answer", "/.well-known/openid-configuration"),
+            (vec![(502, "")], "does not answer", "/.well-known/openid-configuration"),
+            (vec![(404, "")], "cannot be used", "/.well-known/openid-configuration"),
+            (vec![(302, "")], "cannot be used", "redirects to /login, and"),
+            (vec![(200, "<html>")], "cannot be used", "not the expected JSON"),
+            (vec![(200, other)], "cannot be used", "names the issuer https://other.example/"),
+            (vec![(200, DISCOVERY), (200, "{}")], "cannot be used", "/keys has no keys"),
+        ] {
+            let source = issuer_with(responses).await;
+            let failure = PublicKeys::new(&Handle::current()).find(&source, None).await.unwrap_err();
+            let public = failure.to_string();
+            assert!(public.contains(verdict) && !public.contains(detail), "{public}");
+            assert!(failure.reason().contains(verdict) && failure.reason().contains(detail), "{}", failure.reason());
+        }
+    }
+
+    #[tokio::test]
+    async fn after_an_idle_time_a_withdrawn_key_does_not_pass_and_a_failing_issuer_stops_nobody() {
+        let one_key = r#"{"keys": [{"kty": "RSA", "kid": "old", "n": "AQAB", "e": "AQAB"}]}"#;
+        let no_key = r#"{"keys": []}"#;
+        let source =
+            issuer_with(vec![(200, DISCOVERY), (200, one_key), (502, ""), (200, DISCOVERY), (200, no_key)]).await;
+        let keys = PublicKeys::new(&Handle::current());
+        for is_found in [true, true, false] {
+            assert_eq!(keys.find(&source, Some("old")).await.unwrap().is_some(), is_found);
+            *keys.tried.lock().await = None;
+            *keys.tried_at.lock() = Instant::now().checked_sub(2 * KEYS_IDLE_MAX);
+        }
+    }
+
+    #[test]
+    fn an_unsupported_algorithm_is_named() {
+        let token = |algorithm: &str| format!("{}.e30.", URL_SAFE_NO_PAD.encode(json!({"alg": algorithm}).to_string()));
+        assert!(decode_header(token("ES512")).is_err());
+        assert!(unsupported_algorithm(&token("ES512")).unwrap().contains("ES512"));
+        assert_eq!(unsupported_algorithm(&token("none")), None);
     }
 }

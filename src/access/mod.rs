@@ -12,7 +12,10 @@ pub(crate) mod audit;
 mod client;
 mod discovery;
 pub(crate) mod fairness;
+mod issuer_failure;
 pub(crate) mod issuers;
+mod login_check;
+mod login_report;
 mod pass;
 mod passes;
 pub(crate) mod passwords;
@@ -49,7 +52,10 @@ use crate::values::timestamp::expiry;
 pub(crate) use accounts::Reason;
 use accounts::{Accounts, Identity, KINDS};
 pub(crate) use client::{Client, Login};
+use issuer_failure::IssuerFailure;
 use issuers::Issuers;
+use login_check::LoginChecks;
+pub(crate) use login_report::{ExplainedLogin, LoginReport, MissedCondition};
 pub(crate) use passes::SESSION_LIFETIME;
 use passwords::Passwords;
 use refusals::LoginRefusals;
@@ -114,6 +120,9 @@ pub(crate) enum LoginError {
     /// Something that this node must ask.
     #[error("{0} does not answer; try again later")]
     Unavailable(String),
+    /// This node cannot get the keys of an issuer.
+    #[error("{0}")]
+    Issuer(Arc<IssuerFailure>),
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
@@ -133,6 +142,7 @@ struct AccessInner {
     /// The senders of `Authorization` headers whose access tokens were verified.
     bearers: Cache<Vec<u8>, Bearer>,
     issuers: Issuers,
+    login_checks: LoginChecks,
     /// Taken while a code of an issuer is redeemed.
     redemptions: Semaphore,
     secrets_dir: PathBuf,
@@ -164,6 +174,8 @@ pub(crate) struct Explained {
     pub(crate) rule: Option<String>,
     /// As [`Client::near_miss`].
     pub(crate) near_miss: String,
+    /// If only its issuer knows its groups: those of the issuer that would allow it.
+    pub(crate) issuer_groups: Option<Vec<String>>,
 }
 
 impl Access {
@@ -183,6 +195,7 @@ impl Access {
             refusals: LoginRefusals::default(),
             bearers: Cache::new(BEARERS_MAX),
             issuers: Issuers::new(kubernetes.clone()),
+            login_checks: LoginChecks::default(),
             redemptions: Semaphore::new(sign_on::REDEMPTIONS_MAX),
             secrets_dir: config.secrets_dir.clone(),
             advertise_url: config.advertise_url.clone(),
@@ -260,8 +273,7 @@ impl Access {
         let read = tokio::task::spawn_blocking(move || Accounts::read(&documents, &registry, changed)).await;
         let read = Arc::new(read.map_err(|error| StorageError::Corrupt { what: format!("accounts: {error}") })??);
         *self.0.accounts.lock() = read.clone();
-        let revision = |accounts: &Accounts, name: &str| accounts.account(name).map(|account| account.revision);
-        self.0.refusals.forget(|subject| revision(&known, subject) != revision(&read, subject));
+        self.0.refusals.forget(|subject| known.revision_of(subject) != read.revision_of(subject));
         // They hold the former accounts.
         self.0.bearers.clear();
         Ok(read)
@@ -318,12 +330,13 @@ impl Access {
             return self.log_in_person(password, accounts);
         }
         if let Some(url) = issuers::named_issuer(password) {
-            let subject = if accounts.issuers(&url).next().is_some() { &url } else { "kubernetes" };
+            // Not the token's URL, to which anyone can add slashes.
+            let subject = accounts.issuers(&url).next().map_or("kubernetes", |issuer| issuer.url.as_str());
             let identity = match self.0.issuers.identify(password, &url, &accounts).await {
                 Ok(identity) => Arc::new(identity),
-                Err(LoginError::Unavailable(what)) => {
-                    self.0.refusals.note_silent_issuer(subject, &what);
-                    return Err(LoginError::Unavailable(what));
+                Err(LoginError::Issuer(failure)) => {
+                    self.0.refusals.note_issuer(subject, &failure);
+                    return Err(LoginError::Issuer(failure));
                 }
                 Err(error) => return failed(error),
             };
@@ -420,7 +433,13 @@ impl Access {
         repository: Option<&RepositoryName>,
     ) -> Result<Explained, LoginError> {
         if !self.0.is_required {
-            return Ok(Explained { reason: Some(Reason::Open), exists: true, rule: None, near_miss: String::new() });
+            return Ok(Explained {
+                reason: Some(Reason::Open),
+                exists: true,
+                rule: None,
+                near_miss: String::new(),
+                issuer_groups: None,
+            });
         }
         let accounts = self.accounts().await?;
         let client = match name.strip_prefix("group:") {
@@ -442,7 +461,13 @@ impl Access {
             Some(Reason::Rule(number)) => accounts.sentence(number),
             _ => None,
         };
-        Ok(Explained { reason, exists, rule, near_miss: client.near_miss(needed, repository) })
+        let issuer_groups = match accounts.issuer_of(name) {
+            Some(issuer) if reason.is_none() && name != &**asking.name() => {
+                Some(accounts.groups_allowing(issuer, needed, repository))
+            }
+            _ => None,
+        };
+        Ok(Explained { reason, exists, rule, near_miss: client.near_miss(needed, repository), issuer_groups })
     }
 }
 

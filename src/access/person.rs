@@ -41,11 +41,12 @@ pub(super) enum Arrival<'a> {
 }
 
 /// The person or CI job that a token stands for.
-#[derive(Debug)]
 pub(super) struct Person {
     pub(super) identity: Identity,
     /// Whether the issuer says that it has left out the groups.
     pub(super) lacks_groups: bool,
+    /// What its name and groups were read from.
+    pub(super) claims: TrustedClaims,
 }
 
 impl Person {
@@ -95,7 +96,8 @@ impl Person {
                 None => {}
             }
         }
-        Ok(Self { identity: Identity::new(&name, issuer.groups(&claims)), lacks_groups: issuer.lacks_groups(&claims) })
+        let identity = Identity::new(&name, issuer.groups(&claims));
+        Ok(Self { identity, lacks_groups: issuer.lacks_groups(&claims), claims })
     }
 }
 

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
+use super::issuer_failure::IssuerFailure;
 use crate::process::problems::{Problem, ProblemKind};
 
 /// How long a refusal counts as a problem, unless the same login succeeds earlier.
@@ -40,10 +41,9 @@ impl LoginRefusals {
         }
     }
 
-    /// Counts a login that was refused because this node cannot reach an issuer.
-    pub(super) fn note_silent_issuer(&self, subject: &str, issuer: &str) {
-        let remedy = "Check that this node can reach it, and `url` and `ca` in `flotilla get issuer`";
-        self.note(subject, format!("{issuer} does not answer"), remedy.to_owned());
+    /// Counts a login that was refused because this node cannot get the keys of an issuer.
+    pub(super) fn note_issuer(&self, subject: &str, failure: &IssuerFailure) {
+        self.note(subject, failure.reason(), failure.remedy().to_owned());
     }
 
     /// Forgets the refusals of the subjects that were fixed.

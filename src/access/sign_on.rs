@@ -16,13 +16,15 @@ use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 
 use super::discovery::{self, OpenId};
+use super::login_check::{self, explanation};
+use super::login_report::LoginReport;
 use super::person::{Arrival, Person, SignedToken};
 use super::{Access, Client, Login, LoginError};
 use crate::documents::claims::TrustedClaims;
 use crate::documents::issuer::{BrowserLogin, Issuer, is_safe};
 use crate::peers::secret::KeyPurpose;
 use crate::process::blocking::blocking;
-use crate::values::text;
+use crate::values::secret_file;
 
 /// How long a person may take at the issuer.
 pub(crate) const SIGN_ON_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -32,9 +34,6 @@ pub(super) const REDEMPTIONS_MAX: usize = 16;
 
 /// How long a login may wait for its turn, and then for each response of the issuer.
 const REDEMPTION_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The most characters of an issuer's explanation that are shown.
-const EXPLANATION_MAX: usize = 400;
 
 /// A login for which the browser was sent to an issuer.
 #[derive(Serialize, Deserialize)]
@@ -47,6 +46,44 @@ pub(crate) struct Begun {
     /// The page to show afterwards.
     next: String,
     expires_ms: u64,
+}
+
+impl Begun {
+    fn new(issuer: &Issuer, registry_url: &str, next: String, expires_ms: u64) -> Self {
+        let random = || URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
+        Self {
+            issuer: issuer.name.clone(),
+            redirect_uri: issuer.redirect_uri(registry_url),
+            state: random(),
+            nonce: random(),
+            verifier: random(),
+            next,
+            expires_ms,
+        }
+    }
+
+    /// The request that asks the issuer for this login. `url` is its authorization endpoint.
+    fn request(&self, mut url: Url, issuer: &Issuer, login: &BrowserLogin) -> Url {
+        url.query_pairs_mut().extend_pairs([
+            ("response_type", "code"),
+            ("client_id", &issuer.audience),
+            ("redirect_uri", &self.redirect_uri),
+            ("scope", &login.scopes.join(" ")),
+            ("state", &self.state),
+            ("nonce", &self.nonce),
+            ("code_challenge", &URL_SAFE_NO_PAD.encode(Sha256::digest(&self.verifier))),
+            ("code_challenge_method", "S256"),
+        ]);
+        url
+    }
+}
+
+/// A login that has succeeded.
+pub(crate) struct SignedOn {
+    pub(crate) client: Arc<Client>,
+    /// The page that the person wanted to see.
+    pub(crate) next: String,
+    pub(crate) report: LoginReport,
 }
 
 /// The query with which an issuer sends the browser back.
@@ -96,29 +133,48 @@ impl Access {
         let (issuer, login) = accounts.logins().find(|(issuer, _)| issuer.name == name).ok_or_else(no_such_issuer)?;
         let server = self.0.issuers.discover(issuer).await.inspect_err(|error| self.note_unavailable(issuer, error))?;
         let url = endpoint(server.authorization_endpoint.as_deref(), "authorization_endpoint");
-        let mut url = url.map_err(|error| self.misconfigured(issuer, &error))?;
-        let random = || URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
-        let begun = Begun {
-            issuer: name.to_owned(),
-            // One for each issuer, so that none can pass its codes off as those of another (RFC 9700, 4.4.2).
-            redirect_uri: format!("{}/login/callback/{name}", self.registry_url(login)),
-            state: random(),
-            nonce: random(),
-            verifier: random(),
-            next,
-            expires_ms: self.0.consensus.now_ms() + SIGN_ON_TIMEOUT.as_millis() as u64,
-        };
-        url.query_pairs_mut().extend_pairs([
-            ("response_type", "code"),
-            ("client_id", &issuer.audience),
-            ("redirect_uri", &begun.redirect_uri),
-            ("scope", &login.scopes.join(" ")),
-            ("state", &begun.state),
-            ("nonce", &begun.nonce),
-            ("code_challenge", &URL_SAFE_NO_PAD.encode(Sha256::digest(&begun.verifier))),
-            ("code_challenge_method", "S256"),
-        ]);
-        Ok((url, self.0.secret.get().seal(KeyPurpose::SignOn, accounts.cluster, &begun)))
+        let url = url.map_err(|error| self.misconfigured(issuer, &error))?;
+        if self.0.login_checks.take_turn(name, accounts.changed) {
+            self.check_login(&server, url.clone(), issuer, login, accounts.changed);
+        }
+        let expires_ms = self.0.consensus.now_ms() + SIGN_ON_TIMEOUT.as_millis() as u64;
+        let begun = Begun::new(issuer, self.registry_url(login), next, expires_ms);
+        Ok((begun.request(url, issuer, login), self.0.secret.get().seal(KeyPurpose::SignOn, accounts.cluster, &begun)))
+    }
+
+    /// Starts a [`login_check`], which no login waits for. `revision` is that of the accounts.
+    fn check_login(&self, server: &OpenId, url: Url, issuer: &Issuer, login: &BrowserLogin, revision: u64) {
+        let trial = Begun::new(issuer, self.registry_url(login), String::new(), 0);
+        let request = trial.request(url, issuer, login);
+        let Begun { issuer: name, redirect_uri, .. } = trial;
+        let remedy = format!(
+            "At the issuer, the client {:?} must exist and allow the redirect URI {redirect_uri} and the scopes {:?}. Correct it \
+             there, or `audience`, `login.registry_url` and `login.scopes` in `flotilla get issuer/{name}`",
+            issuer.audience,
+            login.scopes.join(" ")
+        );
+        let subject = check_subject(issuer);
+        let http = server.http.clone();
+        let access = self.clone();
+        tokio::spawn(async move {
+            let objection = login_check::objection(&http, request, &redirect_uri).await;
+            // The document may have been corrected in the meantime.
+            if !access.changed().is_ok_and(|changed| changed == revision) {
+                return;
+            }
+            match objection {
+                Ok(Some(reason)) => {
+                    access.0.refusals.note(
+                        &subject,
+                        format!("{name} answers requests for a login with {reason}"),
+                        remedy,
+                    );
+                }
+                Ok(None) => access.0.refusals.forget(|refused| refused == subject),
+                // Browsers may reach an endpoint that nodes cannot.
+                Err(_) => {}
+            }
+        });
     }
 
     /// The login in a browser's cookie that a callback from the issuer `name` belongs to.
@@ -136,12 +192,8 @@ impl Access {
         begun.filter(is_this).ok_or_else(|| refused("it did not begin in this window, or took too long"))
     }
 
-    /// Finishes a login. Returns the person, and the page that they wanted to see.
-    pub(crate) async fn finish_sign_on(
-        &self,
-        begun: Begun,
-        callback: Callback,
-    ) -> Result<(Arc<Client>, String), LoginError> {
+    /// Finishes a login.
+    pub(crate) async fn finish_sign_on(&self, begun: Begun, callback: Callback) -> Result<SignedOn, LoginError> {
         let accounts = self.accounts().await?;
         let name = &begun.issuer;
         let (issuer, login) = accounts.logins().find(|(issuer, _)| issuer.name == *name).ok_or_else(no_such_issuer)?;
@@ -153,20 +205,28 @@ impl Access {
         if is_from_another_issuer {
             return Err(refused("the response is from another issuer"));
         }
+        // The visitor may have written this, so it is no problem of the node. `check_login` asks the issuer itself.
         if let Some(error) = &callback.error {
-            return Err(refused(format!("{name} says {}", explanation(error, &callback.error_description))));
+            let step = if error == "invalid_scope" {
+                "; an administrator can correct `login.scopes` of the issuer"
+            } else {
+                ""
+            };
+            return Err(refused(format!("{name} says {}{step}", explanation(error, &callback.error_description))));
         }
         let Answers { id_token, user_info, is_complete } =
             self.ask_issuer(&server, issuer, login, &begun, &callback.code).await?;
-        self.0.refusals.forget(|subject| subject == issuer.url);
+        self.0.refusals.forget(|subject| subject == issuer.url || subject == check_subject(issuer));
         let arrival = Arrival::SignOn { nonce: &begun.nonce, user_info };
         let person = Person::of_token(issuer, id_token, arrival, |name| accounts.revoked_ms(name))
             .map_err(|reason| refused(format!("the token of {name} is refused: {reason}")))?;
+        let revision = accounts.issuer_revision(&person.identity.name).unwrap_or_default();
+        let report = LoginReport::new(issuer, revision, &person.claims);
         let identity = Arc::new(person.identity);
         let credential = Some(issuer.terms(&identity.groups).into_bytes());
         let lacks_groups = !is_complete || person.lacks_groups;
         let client = Client { credential, lacks_groups, ..Client::new(identity, Login::SignOn, accounts.clone()) };
-        Ok((Arc::new(client), begun.next))
+        Ok(SignedOn { client: Arc::new(client), next: begun.next, report })
     }
 
     /// Redeems a code, and asks for the claims that its ID token lacks.
@@ -188,8 +248,18 @@ impl Access {
         };
         let verified = self.0.issuers.verify(&id_token, Some(issuer)).await;
         let id_token = verified.map_err(|error| match error {
-            LoginError::InvalidIdToken(reason) => refused(format!("the token of {} is refused: {reason}", issuer.name)),
-            other => other,
+            // The token came straight from the issuer, so no visitor has caused this.
+            LoginError::InvalidIdToken(reason) => {
+                let reason = format!("the token of {} is refused: {reason}", issuer.name);
+                let remedy =
+                    "Compare `flotilla get issuer` with the client at the issuer, and check its signing key and clock";
+                self.0.refusals.note(&issuer.url, reason.clone(), remedy.to_owned());
+                refused(reason)
+            }
+            other => {
+                self.note_unavailable(issuer, &other);
+                other
+            }
         })?;
         let mut answers = Answers { id_token, user_info: None, is_complete: true };
         // Okta and Authelia, for example, leave most claims out of the ID token.
@@ -214,8 +284,8 @@ impl Access {
     }
 
     fn note_unavailable(&self, issuer: &Issuer, error: &LoginError) {
-        if let LoginError::Unavailable(what) = error {
-            self.0.refusals.note_silent_issuer(&issuer.url, what);
+        if let LoginError::Issuer(failure) = error {
+            self.0.refusals.note_issuer(&issuer.url, failure);
         }
     }
 
@@ -237,9 +307,9 @@ fn no_such_issuer() -> LoginError {
     refused("no issuer with this name offers a login")
 }
 
-fn explanation(error: &str, description: &str) -> String {
-    let text = if description.is_empty() { error.to_owned() } else { format!("{error} ({description})") };
-    text.chars().take(EXPLANATION_MAX).collect()
+/// What a failed check is about. Not the URL, so that a check that passes leaves other refusals alone.
+fn check_subject(issuer: &Issuer) -> String {
+    format!("issuer/{}", issuer.name)
 }
 
 fn endpoint(url: Option<&str>, field: &str) -> anyhow::Result<Url> {
@@ -261,7 +331,7 @@ async fn redeem(
     let secret = match &login.secret {
         Some(name) => {
             let file = secrets_dir.join("issuers").join(name);
-            Some(blocking(move || text::read(&file)).await?.context("cannot read the client secret")?)
+            Some(blocking(move || secret_file::read(&file)).await?.context("cannot read the client secret")?)
         }
         None => None,
     };

@@ -20,13 +20,16 @@ use crate::values::timestamp::{expiry, now};
 pub(crate) struct ExplainedAccess {
     pub(crate) allowed: bool,
     pub(crate) reason: String,
+    /// For a client of an issuer, whose groups are not known here: the groups that would allow it, each as `group:NAME`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) allowed_for: Vec<String>,
 }
 
 /// Explains whether an account may do something. Without the permission `audit`, a client can only ask about itself.
 #[utoipa::path(
     params(
         ("who" = Option<String>, Query,
-            description = "`user:NAME`, `robot:NAME`, `group:NAME`, `serviceaccount:NAMESPACE/NAME` or `anonymous`; default: the client"),
+            description = "`user:NAME`, `user:ISSUER/NAME`, `robot:NAME`, `group:NAME`, `serviceaccount:NAMESPACE/NAME` or `anonymous`; default: the client"),
         ("may" = String, Query, description = "`pull`, `push`, `manage`, `audit` or `admin`"),
         ("repository" = Option<String>, Query),
     ),
@@ -58,11 +61,13 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
         .ok_or_else(|| refused("may must be pull, push, manage, follow, follow-accounts, report, audit or admin"))?;
     let repository = query(request, "repository").filter(|name| !name.is_empty());
     let repository = repository.map(|name| name.parse::<RepositoryName>()).transpose()?;
-    let Explained { reason, exists, rule, near_miss } =
+    let Explained { reason, exists, rule, near_miss, issuer_groups } =
         guard.access().explain(&asking, &who, needed, repository.as_ref()).await?;
     if let Some(ended) = guard.access().robot_expiries().get(&*who).filter(|ends| **ends <= now()) {
-        return Ok(ExplainedAccess { allowed: false, reason: format!("its last token {}", expiry(*ended)) });
+        let reason = format!("its last token {}", expiry(*ended));
+        return Ok(ExplainedAccess { allowed: false, reason, allowed_for: Vec::new() });
     }
+    let allowed_for = Vec::from_iter(issuer_groups.iter().flatten().map(|group| format!("group:{group}")));
     Ok(ExplainedAccess {
         allowed: reason.is_some(),
         reason: match reason {
@@ -74,11 +79,15 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
             Some(Reason::Rule(_)) => rule.unwrap_or_default(),
             Some(Reason::Kubernetes) => "a role in Kubernetes allows it".to_owned(),
             None if !exists => "there is no such account".to_owned(),
-            None if !is_self && who.contains('/') && who.starts_with("user:") => {
-                "no access rule names it. It may still have permissions from the groups in its token".to_owned()
+            None if !allowed_for.is_empty() => {
+                format!("no rule allows it by name{near_miss}, and only the issuer knows its groups")
+            }
+            None if issuer_groups.is_some() => {
+                format!("no rule allows it by name{near_miss}, or to any group of the issuer")
             }
             None => format!("no rule of the document access allows it{near_miss}"),
         },
+        allowed_for,
     })
 }
 
@@ -89,7 +98,9 @@ pub(super) fn full_name(who: &str) -> String {
         OPERATOR => OPERATOR.to_owned(),
         name if name.contains(':') => name.to_owned(),
         // The form of documents, as in `flotilla get user/alice`.
-        name if name.contains('/') => name.replacen('/', ":", 1),
+        name if ["user/", "robot/", "group/", "serviceaccount/"].iter().any(|kind| name.starts_with(kind)) => {
+            name.replacen('/', ":", 1)
+        }
         name => format!("user:{name}"),
     }
 }

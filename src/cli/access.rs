@@ -5,9 +5,11 @@ use std::process::ExitCode;
 use reqwest::Method;
 
 use super::api::{self, Query};
+use super::output::complain;
 use crate::access::OPERATOR;
 use crate::api::access::ExplainedAccess;
 use crate::documents::access::{ANONYMOUS, Permission};
+use crate::documents::issuer::Issuer;
 
 /// Explain who may do what
 #[derive(Debug, clap::Subcommand)]
@@ -18,10 +20,10 @@ pub(super) enum AccessCommand {
 /// Print whether somebody may do something, and which rule allows it.
 ///
 /// Example: `flotilla access can alice push payments/app`. Everyone may ask about themselves, also as `me`. Exit
-/// status: 0 if it is allowed, 1 if not, 4 if there is no answer.
+/// status: 0 if it is allowed, 1 if not or if that depends on groups that only an issuer knows, 4 if there is no answer.
 #[derive(Debug, clap::Args)]
 pub(super) struct Can {
-    /// A user, `me`, robot:NAME, group:NAME, serviceaccount:NAMESPACE/NAME or anonymous
+    /// A user, ISSUER/NAME, `me`, robot:NAME, group:NAME, serviceaccount:NAMESPACE/NAME or anonymous
     who: String,
 
     /// What they want to do
@@ -40,6 +42,15 @@ pub(super) fn full_name(who: &str) -> String {
     if is_full { who.to_owned() } else { format!("user:{who}") }
 }
 
+/// Prints the redirect URI of each issuer with a login among these documents.
+pub(super) fn tell_redirect_uris(texts: &[String]) {
+    for issuer in texts.iter().filter_map(|text| Issuer::parse(text).ok()) {
+        if let Some(note) = issuer.redirect_note(&[]) {
+            complain(format_args!("note: issuer/{}: {note}", issuer.name));
+        }
+    }
+}
+
 impl AccessCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let Self::Can(Can { who, permission, repository, query }) = self;
@@ -49,17 +60,18 @@ impl AccessCommand {
         let who = who.as_deref().unwrap_or("You");
         parameters.extend_pairs(repository.iter().map(|repository| ("repository", repository)));
         let path = format!("/api/v1/access/explain?{}", parameters.finish());
-        let text = |ExplainedAccess { allowed, reason }: &ExplainedAccess| {
-            let may = if *allowed { "may" } else { "may not" };
-            let what = repository.as_deref().unwrap_or("some repositories");
-            match permission {
-                Permission::FollowAccounts | Permission::Audit | Permission::Admin => {
-                    format!("{who} {may} {permission}: {reason}")
-                }
-                Permission::Report => {
-                    format!("{who} {may} report for {}: {reason}", repository.as_deref().unwrap_or("some clusters"))
-                }
-                _ => format!("{who} {may} {permission} {what}: {reason}"),
+        let action = match permission {
+            Permission::FollowAccounts | Permission::Audit | Permission::Admin => permission.to_string(),
+            Permission::Report => format!("report for {}", repository.as_deref().unwrap_or("some clusters")),
+            _ => format!("{permission} {}", repository.as_deref().unwrap_or("some repositories")),
+        };
+        let text = |ExplainedAccess { allowed, reason, allowed_for }: &ExplainedAccess| {
+            if *allowed {
+                format!("{who} may {action}: {reason}")
+            } else if allowed_for.is_empty() {
+                format!("{who} may not {action}: {reason}")
+            } else {
+                format!("{who} may {action} only as a member of {}: {reason}", allowed_for.join(" or "))
             }
         };
         let ExplainedAccess { allowed, .. } = api::run(query.print(Method::GET, &path, text))?;

@@ -243,6 +243,12 @@ impl AccessRules {
         granted
     }
 
+    /// The clients in the rules that only differ from this name in capitals.
+    pub(crate) fn other_spellings(&self, name: &str) -> BTreeSet<&str> {
+        let clients = self.0.iter().flat_map(|rule| &rule.who).map(String::as_str);
+        clients.filter(|client| client.eq_ignore_ascii_case(name) && *client != name).collect()
+    }
+
     /// The number of the first rule that gives one of these subjects a permission. Without a repository, the rule may
     /// be for any.
     pub(crate) fn allowing(

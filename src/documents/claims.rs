@@ -1,5 +1,7 @@
 //! The claims of an issuer from which names and groups may be read.
 
+use flotilla_raft::rules::GlobMatcher;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 /// The claim with an e-mail address.
@@ -15,6 +17,19 @@ pub(crate) struct TrustedClaims {
     claims: Map<String, Value>,
     /// The address that was left out.
     unverified_email: Option<Value>,
+}
+
+/// Why claims do not meet a condition. Cookies hold its position in this list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Mismatch {
+    /// The claim did not arrive.
+    Missing,
+    /// It is an e-mail address that the issuer has not verified.
+    Unverified,
+    /// The pattern is one of its values, apart from capitals or a path such as Keycloak's `/payments`.
+    Spelling,
+    /// None of its values matches.
+    OtherValue,
 }
 
 impl TrustedClaims {
@@ -39,6 +54,41 @@ impl TrustedClaims {
     /// The claim with this name, or else the nested one with this path. The names on a path may contain dots themselves.
     pub(super) fn get(&self, path: &str) -> Option<&Value> {
         find(&self.claims, path)
+    }
+
+    /// All claims, even an unverified address. Only for showing them.
+    pub(crate) fn as_arrived(&self) -> Map<String, Value> {
+        let mut claims = self.claims.clone();
+        if let Some(address) = &self.unverified_email {
+            claims.insert(EMAIL.to_owned(), address.clone());
+        }
+        claims
+    }
+
+    /// Whether a claim matches a pattern. Of a list, one element is enough.
+    pub(super) fn matches(&self, path: &str, pattern: &GlobMatcher) -> bool {
+        match self.get(path) {
+            Some(Value::String(text)) => pattern.is_match(text),
+            Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).any(|text| pattern.is_match(text)),
+            Some(value @ (Value::Bool(_) | Value::Number(_))) => pattern.is_match(value.to_string()),
+            _ => false,
+        }
+    }
+
+    /// Why a claim does not match a pattern, given that it does not.
+    pub(super) fn mismatch(&self, path: &str, pattern: &GlobMatcher) -> Mismatch {
+        let values = match self.get(path) {
+            None if path == EMAIL && self.unverified_email.is_some() => return Mismatch::Unverified,
+            None | Some(Value::Null) => return Mismatch::Missing,
+            Some(Value::Array(values)) => values.as_slice(),
+            Some(value) => std::slice::from_ref(value),
+        };
+        let wanted = pattern.as_str().trim_start_matches('/');
+        let is_near = |sent: &str| {
+            let last = sent.rsplit_once('/').map_or(sent, |(_, last)| last);
+            sent.trim_start_matches('/').eq_ignore_ascii_case(wanted) || last.eq_ignore_ascii_case(wanted)
+        };
+        if values.iter().filter_map(Value::as_str).any(is_near) { Mismatch::Spelling } else { Mismatch::OtherValue }
     }
 }
 

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_raft::rules::GlobMatcher;
+use flotilla_raft::{DocumentKind, Member};
 use reqwest::Url;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::account::is_name;
-use super::claims::{EMAIL, TrustedClaims};
+use super::claims::{EMAIL, Mismatch, TrustedClaims};
 #[cfg(test)]
 use super::stand_ins;
 use super::{InvalidDocument, authorities, yaml};
@@ -135,6 +136,14 @@ pub(crate) struct BrowserLogin {
     pub(crate) token_lifetime: Duration,
 }
 
+/// A group that a client is not in, with the first condition that it does not meet. Both are positions in the document.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct MissedGroup {
+    group: usize,
+    condition: usize,
+    pub(crate) mismatch: Mismatch,
+}
+
 impl Issuer {
     /// Parses the document.
     ///
@@ -175,7 +184,10 @@ impl Issuer {
             "" if claim == EMAIL => {
                 Err("it has no verified e-mail address (`email`, with `email_verified` or `xms_edov` true)".to_owned())
             }
-            "" => Err(format!("it lacks the claim {claim:?}, which names the user")),
+            "" => Err(format!(
+                "it lacks the claim {claim:?}, which names the user; an administrator can make the issuer send it, or choose \
+                 another `username`"
+            )),
             // Stored documents may have names with invisible letters, so `is_username` must allow them.
             name if is_username(name) && !name.contains(INVISIBLE_LETTERS) => Ok(format!("user:{}/{name}", self.name)),
             _ => Err(format!(
@@ -195,14 +207,61 @@ impl Issuer {
 
     /// The groups of a client with these claims.
     pub(crate) fn groups(&self, claims: &TrustedClaims) -> Vec<String> {
-        let matches = |(path, pattern): &(String, GlobMatcher)| match claims.get(path) {
-            Some(Value::String(text)) => pattern.is_match(text),
-            Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).any(|text| pattern.is_match(text)),
-            Some(value @ (Value::Bool(_) | Value::Number(_))) => pattern.is_match(value.to_string()),
-            _ => false,
-        };
+        let matches = |(path, pattern): &(String, GlobMatcher)| claims.matches(path, pattern);
         let groups = self.groups.iter().filter(|(_, conditions)| conditions.iter().all(matches));
         groups.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The groups that a client with these claims is not in.
+    pub(crate) fn missed_groups(&self, claims: &TrustedClaims) -> Vec<MissedGroup> {
+        // A group may be listed several times, with other conditions.
+        let own = self.groups(claims);
+        let mut missed = Vec::new();
+        for (group, (name, conditions)) in self.groups.iter().enumerate() {
+            if !own.contains(name)
+                && let Some(condition) = conditions.iter().position(|(path, pattern)| !claims.matches(path, pattern))
+            {
+                let (path, pattern) = &conditions[condition];
+                missed.push(MissedGroup { group, condition, mismatch: claims.mismatch(path, pattern) });
+            }
+        }
+        missed
+    }
+
+    /// The name of a missed group, and the claim and the pattern of its condition.
+    pub(crate) fn condition(&self, missed: &MissedGroup) -> Option<(&str, &str, &str)> {
+        let (name, conditions) = self.groups.get(missed.group)?;
+        let (claim, pattern) = conditions.get(missed.condition)?;
+        Some((name.as_str(), claim.as_str(), pattern.as_str()))
+    }
+
+    /// Whether a claim decides about the name or a group.
+    pub(crate) fn uses_claim(&self, path: &str) -> bool {
+        self.username == path || self.group_claims().any(|used| used == path)
+    }
+
+    /// Where the issuer sends browsers back to. Each issuer has its own, so that none can pass its codes off as those of another
+    /// (RFC 9700, 4.4.2).
+    pub(crate) fn redirect_uri(&self, registry_url: &str) -> String {
+        format!("{}/login/callback/{}", registry_url.trim_end_matches('/'), self.name)
+    }
+
+    /// Tells an administrator which redirect URIs the nodes send; `None` without `login`. `members` is empty if they are unknown.
+    pub(crate) fn redirect_note(&self, members: &[Member]) -> Option<String> {
+        if let Some(url) = &self.login.as_ref()?.registry_url {
+            return Some(format!("the client at the issuer must allow the redirect URI {}", self.redirect_uri(url)));
+        }
+        let mut uris = Vec::from_iter(members.iter().map(|member| self.redirect_uri(&member.record.url)));
+        if uris.is_empty() {
+            uris.push(self.redirect_uri("ADVERTISE_URL"));
+        }
+        uris.sort();
+        uris.dedup();
+        Some(format!(
+            "the client at the issuer must allow the redirect URI of each node: {}. If browsers use another address, set \
+             `login.registry_url`",
+            uris.join(", ")
+        ))
     }
 
     /// The groups of this issuer that are wanted, each once.
@@ -244,6 +303,14 @@ impl Issuer {
         });
         json!([self.url, self.audience, self.username, groups.collect::<Vec<_>>()]).to_string()
     }
+}
+
+/// The [`Issuer::redirect_note`] for the text of a document; `None` for other kinds.
+pub(crate) fn redirect_note_for(kind: DocumentKind, text: &str, members: &[Member]) -> Option<String> {
+    if kind != DocumentKind::Issuer {
+        return None;
+    }
+    Issuer::parse(text).ok()?.redirect_note(members)
 }
 
 impl WrittenLogin {

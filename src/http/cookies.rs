@@ -22,6 +22,11 @@ impl Cookie {
         Self { name: "flotilla-sign-on", ..Self::session(url) }
     }
 
+    /// The cookie with the claims that the account page shows.
+    pub(crate) fn claims(url: &str) -> Self {
+        Self { name: "flotilla-claims", ..Self::session(url) }
+    }
+
     /// The prefix of the name. With `__Host-`, browsers let neither other hosts of the domain nor plain HTTP set the
     /// cookie.
     fn prefix(self) -> &'static str {

@@ -306,7 +306,7 @@ impl From<LoginError> for HttpError {
                     .header(RETRY_AFTER, decimal(wait.as_secs()))
             }
             LoginError::Busy => Self::busy(message),
-            LoginError::Unavailable(_) | LoginError::NotUpgraded => Self::unavailable(message),
+            LoginError::Unavailable(_) | LoginError::Issuer(_) | LoginError::NotUpgraded => Self::unavailable(message),
             LoginError::Storage(error) => error.into(),
         }
     }

@@ -7,9 +7,10 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use maud::{Markup, html};
 
 use super::login::{check_form, proof_field, see};
-use super::{Live, Page, host, is_plain, public_url};
-use crate::access::{Client, LoginError};
+use super::{Live, Page, claims, host, is_plain, public_url};
+use crate::access::{Client, ExplainedLogin, LoginError};
 use crate::api::account::Profile;
+use crate::http::cookies::Cookie;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::request::client;
@@ -19,7 +20,7 @@ use crate::values::registry_host::host_of;
 use crate::values::timestamp::expiry;
 
 /// `GET /ui/account`
-pub(super) async fn show(request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;
     if client.is_unrestricted() {
         return Ok(see("/").finish());
@@ -34,6 +35,12 @@ pub(super) async fn show(request: HttpRequest) -> Result<HttpResponse, HttpError
             p.notice {
                 "Your identity provider did not send all your groups. Log out and try again. If that does not help, you may be in too "
                 "many: ask an administrator to send only the groups that are assigned to this application, or to use app roles."
+            }
+        }
+        @for other in client.other_spellings() {
+            p.notice {
+                "An access rule names " code { (other) } ", which differs from your name in capitals. If it means you, an administrator "
+                "must write it as below."
             }
         }
         dl {
@@ -62,6 +69,7 @@ pub(super) async fn show(request: HttpRequest) -> Result<HttpResponse, HttpError
             p { "Logging out ends this browser's session. Your tokens keep working." }
             form method="post" action="/logout" { (proof_field(&request)) button { "Log out" } }
         }
+        @if let Some(login) = explained_login(&node, &request, &client) { (claims::explained(&login)) }
     };
     Ok(page("Your account", &client, &content))
 }
@@ -104,6 +112,13 @@ pub(super) async fn authority(node: web::Data<Node>) -> Result<HttpResponse, Htt
         .content_type("application/octet-stream")
         .insert_header((CONTENT_DISPOSITION, "attachment; filename=\"ca.crt\""))
         .body(format!("{}\n", node.secret.get().authority)))
+}
+
+fn explained_login(node: &Node, request: &HttpRequest, client: &Client) -> Option<ExplainedLogin> {
+    let url = public_url(request);
+    let session = Cookie::session(&url).get(request.headers())?;
+    let report = Cookie::claims(&url).get(request.headers())?;
+    node.guard.access().explain_login(client, session, report)
 }
 
 fn page(title: &str, client: &Client, content: &Markup) -> HttpResponse {

@@ -13,7 +13,7 @@ use percent_encoding::utf8_percent_encode;
 use sha2::{Digest as _, Sha256};
 
 use super::{HTML, IN_QUERY, Live, capitalized, layout, public_url};
-use crate::access::{Callback, Client, SESSION_LIFETIME, SIGN_ON_TIMEOUT};
+use crate::access::{Callback, Client, LoginReport, SESSION_LIFETIME, SIGN_ON_TIMEOUT};
 use crate::documents::access::Permission;
 use crate::http::body::read_body;
 use crate::http::cookies::Cookie;
@@ -28,6 +28,10 @@ const FORM_MAX: u64 = 16 << 10;
 
 /// The longest address of a page to return to, in bytes. It has to fit into a cookie.
 const NEXT_MAX: usize = 1500;
+
+/// The most bytes that the cookies and the address of a login's response may have together. With its defaults, nginx answers 502 if all
+/// headers exceed 4 KiB.
+const WELCOME_MAX: usize = 3200;
 
 /// `GET /login`
 pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -62,7 +66,7 @@ pub(super) async fn with_password(
     let login = access.claimed_account(name, password);
     request.extensions_mut().insert(HandlerNotes { login, ..HandlerNotes::default() });
     let logged_in = access.log_in(name, password, connection.address).await.map_err(HttpError::from);
-    match logged_in.and_then(|client| welcome(&node, &request, client, next)) {
+    match logged_in.and_then(|client| welcome(&node, &request, client, next, None)) {
         Ok(mut response) => Ok(response.finish()),
         Err(error) => form(&node, next, name, Some(error)).await,
     }
@@ -102,7 +106,8 @@ pub(super) async fn callback(
         Err(error) => return form(&node, "/", "", Some(error.into())).await,
     };
     let finished = access.finish_sign_on(begun, callback.into_inner()).await.map_err(HttpError::from);
-    let mut response = match finished.and_then(|(client, next)| welcome(&node, &request, client, &next)) {
+    let welcomed = finished.and_then(|done| welcome(&node, &request, done.client, &done.next, Some(&done.report)));
+    let mut response = match welcomed {
         Ok(mut response) => response.finish(),
         Err(error) => form(&node, "/", "", Some(error)).await?,
     };
@@ -121,7 +126,8 @@ pub(super) async fn log_out(
     if client(&request)?.has_session() {
         check_form(&node, &request, payload).await?;
     }
-    Ok(see("/").append_header(Cookie::session(&public_url(&request)).delete()).finish())
+    let url = public_url(&request);
+    Ok(see("/").append_header(Cookie::session(&url).delete()).append_header(Cookie::claims(&url).delete()).finish())
 }
 
 /// The address of the login page that leads to another page afterwards.
@@ -178,18 +184,24 @@ fn next(wanted: Option<&str>) -> &str {
     wanted.filter(|path| path.len() <= NEXT_MAX && is_page(path) && is_plain(path)).unwrap_or("/")
 }
 
-/// Begins a session.
+/// Begins a session. A login at an issuer has a `report`.
 fn welcome(
     node: &Node,
     request: &HttpRequest,
     client: Arc<Client>,
     next: &str,
+    report: Option<&LoginReport>,
 ) -> Result<HttpResponseBuilder, HttpError> {
     let session = node.guard.access().begin_session(&client)?;
     // The start page would only refuse them. This one explains why.
     let is_lost = next == "/" && (client.lacks_groups || !client.may(Permission::Pull, None));
     let mut response = see(if is_lost { "/ui/account" } else { next });
     response.append_header(Cookie::session(&public_url(request)).set(&session, SESSION_LIFETIME));
+    if let Some(report) = report.and_then(|report| node.guard.access().seal_report(&client, &session, report))
+        && session.len() + report.len() + next.len() <= WELCOME_MAX
+    {
+        response.append_header(Cookie::claims(&public_url(request)).set(&report, SESSION_LIFETIME));
+    }
     request.extensions_mut().insert(HandlerNotes { client: Some(client), ..HandlerNotes::default() });
     Ok(response)
 }

@@ -4,6 +4,7 @@
 
 mod account;
 mod audit;
+mod claims;
 mod cluster;
 mod compare;
 mod container;

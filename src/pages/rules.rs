@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
-use flotilla_raft::{DocumentKind, DocumentName, DocumentVersion, Registry, RepositoryName};
+use flotilla_raft::{DocumentKind, DocumentName, DocumentVersion, Member, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
@@ -19,6 +19,7 @@ use crate::api::last_hour;
 use crate::api::repositories::QuotaUse;
 use crate::documents::access::Permission;
 use crate::documents::account::{Robot, is_account};
+use crate::documents::issuer::redirect_note_for;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::guard::Guard;
 use crate::http::request::{client, query};
@@ -72,6 +73,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let hooks = node.hooks.clone();
     let hooks = blocking_http(move || hooks.statuses()).await?;
     let (accounts, documents): (Vec<_>, Vec<_>) = documents.into_iter().partition(|(name, _)| is_account(name));
+    let members = node.consensus.members();
     let content = html! {
         h1 { "Rules" }
         h2 { "May an image run?" }
@@ -95,7 +97,10 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
             button { "Check" }
         }
         @match &access_explained {
-            Some(Ok(ExplainedAccess { allowed, reason })) => p.verdict.(if *allowed { "good" } else { "bad" }) {
+            Some(Ok(ExplainedAccess { reason, allowed_for, .. })) if !allowed_for.is_empty() => p.verdict.warning {
+                "Only as a member of " (allowed_for.join(" or ")) ": " (reason) "."
+            },
+            Some(Ok(ExplainedAccess { allowed, reason, .. })) => p.verdict.(if *allowed { "good" } else { "bad" }) {
                 @if !*allowed { "No: " } @else if is_partial { "Yes, in some repositories: " } @else { "Yes: " } (reason) "."
             },
             Some(Err(error)) => p.verdict.bad { (capitalized(&error.message())) "." },
@@ -116,7 +121,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         @if documents.is_empty() {
             p { "There are none, so the defaults apply. " code { "flotilla apply --file FILE" } " creates them." }
         }
-        @for (name, (revision, version)) in &documents { (document(name, *revision, version, now_ms)) }
+        @for (name, (revision, version)) in &documents { (document(name, *revision, version, &members, now_ms)) }
         @if !accounts.is_empty() {
             h2 { "Accounts" }
             ul { @for (name, (_, version)) in &accounts { li { (account(name, version, now_ms)) } } }
@@ -155,11 +160,13 @@ fn changed(version: &DocumentVersion, now_ms: u64) -> Markup {
     html! { (ago(now_ms, version.time_ms)) @if !version.actor.is_empty() { " by " (version.actor) } }
 }
 
-fn document(name: &DocumentName, revision: u64, version: &DocumentVersion, now_ms: u64) -> Markup {
+fn document(name: &DocumentName, revision: u64, version: &DocumentVersion, members: &[Member], now_ms: u64) -> Markup {
+    let text = version.text.as_deref().unwrap_or_default();
     html! {
         details {
             summary { (name) " " small { "changed " (changed(version, now_ms)) } }
-            pre { code { (version.text.as_deref().unwrap_or_default()) } }
+            pre { code { (text) } }
+            @if let Some(note) = redirect_note_for(name.kind(), text, members) { p { (capitalized(&note)) } }
             p { "This is revision " (revision) ". " a href={ "/ui/rules?document=" (name) } { "Earlier versions" } }
         }
     }

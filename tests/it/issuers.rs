@@ -1,6 +1,7 @@
 //! Logins with tokens of others: a real OpenID Connect issuer, and ServiceAccounts of a real API server.
 
 use std::fs;
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
@@ -146,6 +147,7 @@ async fn refuses_forged_tokens(cluster: &Cluster, issuer: &Issuer, valid: &str) 
         ensure!(refused.text().contains(said), "{said}: {}", refused.text());
     }
     let before = issuer.fetches()?;
+    let began = Instant::now();
     let forged = forged(valid, &header("RS256", "invented"), |_| {})?;
     let mallory: Client = cluster.client().only(1).logged_in("mallory", &forged);
     let tries = futures::stream::iter(0..FORGED).map(|_| mallory.get("/v2/")).buffer_unordered(32);
@@ -154,7 +156,8 @@ async fn refuses_forged_tokens(cluster: &Cluster, issuer: &Issuer, valid: &str) 
         ensure!([401, 429].contains(&status?), "an invented key was accepted");
     }
     let fetches = issuer.fetches()? - before;
-    ensure!(fetches <= 2, "the keys were fetched {fetches} times");
+    // A node fetches them at most every ten seconds.
+    ensure!(fetches as u64 <= 2 + began.elapsed().as_secs() / 10, "the keys were fetched {fetches} times");
     Ok(())
 }
 

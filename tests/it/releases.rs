@@ -243,6 +243,10 @@ async fn meaning(client: &Client) -> Result<BTreeMap<String, String>> {
             // A field that 0.11.0 does not have.
             explanation.retain(|name, _| name != "repository");
         }
+        if let Some(explanation) = body.as_object_mut().filter(|_| path.contains("who=user:gitlab/")) {
+            // Earlier releases do not look at the groups of an issuer.
+            explanation.retain(|name, _| name == "allowed");
+        }
         if let Some(plan) = body.as_object_mut().filter(|_| path.contains("/retention/plan")) {
             // Fields that releases before 0.14 do not have.
             plan.retain(|name, _| !name.contains("scans"));

@@ -20,11 +20,13 @@ use crate::api::{propose, require_level};
 use crate::documents::delegation::is_retention;
 use crate::documents::follow::Follow;
 use crate::documents::in_force::{DocumentError, InForce};
+use crate::documents::issuer::redirect_note_for;
 use crate::documents::retention::RetentionRules;
 use crate::documents::revocations::Revocations;
 use crate::documents::screening::Screened;
 use crate::documents::source::{SyncWarning, keep_declared_secrets};
 use crate::documents::{self, Document, account_changes};
+use crate::events::hooks::receiver_warnings;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::node::Node;
 
@@ -203,6 +205,7 @@ async fn put_once(
     let registry = node.consensus.registry().clone();
     let in_force = node.documents.clone();
     let config = node.config.clone();
+    let members = node.consensus.members();
     let now_ms = node.consensus.now_ms();
     let gone = deleted.clone();
     // Revocations are merged with those in force, so apply must refuse them if another one comes in between.
@@ -246,7 +249,9 @@ async fn put_once(
             let mut change = ChangedDocument::new(document.name.clone(), revision, result);
             change.warnings.extend(warnings.chain(document.references.folders(&registry)?));
             change.warnings.append(&mut document.warnings);
+            change.warnings.extend(receiver_warnings(&document, &config.secrets_dir));
             change.warnings.extend(about_secrets(&document.name));
+            change.notes.extend(redirect_note_for(document.name.kind(), &document.text, &members));
             if terms.is_dry_run && rewritten.contains(&document.name) {
                 change.text = Some(document.text.clone());
             }

@@ -105,6 +105,9 @@ pub(crate) struct ChangedDocument {
     /// The parts of the document that have no effect for now.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
+    /// What else its author needs to know, such as the redirect URI of an issuer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) notes: Vec<String>,
     /// In a dry run: the text that would be stored, if that is not the declared one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) text: Option<String>,
@@ -112,7 +115,7 @@ pub(crate) struct ChangedDocument {
 
 impl ChangedDocument {
     fn new(document: DocumentName, revision: u64, result: DocumentResult) -> Self {
-        Self { document, revision, result, warnings: Vec::new(), text: None }
+        Self { document, revision, result, warnings: Vec::new(), notes: Vec::new(), text: None }
     }
 
     fn skipped(document: DocumentName, revision: u64, reason: String) -> Self {

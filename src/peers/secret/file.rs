@@ -55,10 +55,13 @@ pub(crate) enum KeyPurpose {
     PersonalTokens,
     /// Logins for which a browser is at an issuer.
     SignOn,
+    /// The claims that the account page shows.
+    LoginReports,
 }
 
 impl KeyPurpose {
-    const ALL: [Self; 5] = [Self::Tokens, Self::Operator, Self::Sessions, Self::PersonalTokens, Self::SignOn];
+    const ALL: [Self; 6] =
+        [Self::Tokens, Self::Operator, Self::Sessions, Self::PersonalTokens, Self::SignOn, Self::LoginReports];
 
     fn label(self) -> &'static [u8] {
         match self {
@@ -67,6 +70,7 @@ impl KeyPurpose {
             Self::Sessions => b"sessions",
             Self::PersonalTokens => b"personal tokens",
             Self::SignOn => b"sign-on",
+            Self::LoginReports => b"login reports",
         }
     }
 }

@@ -72,6 +72,8 @@ fn a_login_only_succeeds_in_the_browser_that_began_it() -> Result<()> {
         foreign_responses_are_refused(&setup).await.context("foreign responses")?;
         only_leads_to_our_pages(&setup).await.context("redirects")?;
         missing_groups_are_explained(&setup).await.context("Entra ID")?;
+        people_see_their_own_claims(&setup).await.context("claims")?;
+        only_the_issuer_causes_a_problem(&setup).await.context("the redirect URI")?;
         a_wrong_client_secret_is_a_problem(&setup).await.context("the client secret")
     })
 }
@@ -138,6 +140,46 @@ async fn missing_groups_are_explained(setup: &Setup<'_>) -> Result<()> {
     let back = Visitor::at_issuer(&setup.issuer, &bob.begin(setup.url(0), "/").await?, "bob").await?;
     ensure!(location(&bob.get(setup.url(0), &back).await?)? == "/ui/account");
     says(bob.get(setup.url(1), "/ui/account").await?, 200, "you may be in too many")
+}
+
+async fn people_see_their_own_claims(setup: &Setup<'_>) -> Result<()> {
+    let mut alice = setup.visitor("alice").await?;
+    says(alice.get(setup.url(1), "/ui/account").await?, 200, "<code>realm_access.roles</code></dt><dd><code>payments")?;
+    let mut bob = setup.visitor("bob").await?;
+    let page = bob.get(setup.url(2), "/ui/account").await?.expect(&[200])?.text();
+    ensure!(page.contains("<code>realm_access.roles</code> did not arrive"), "{page}");
+    ensure!(!page.contains("nonce") && !page.contains("graph.example"), "{page}");
+
+    bob.cookies.insert("flotilla-claims".to_owned(), alice.cookies["flotilla-claims"].clone());
+    let page = bob.get(setup.url(2), "/ui/account").await?.expect(&[200])?.text();
+    ensure!(!page.contains("Claims from"), "the claims of another session are shown: {page}");
+    let proof = alice.proof(setup.url(1)).await?;
+    alice.send(Method::POST, setup.url(1), "/logout", &proof).await?.expect(&[303])?;
+    ensure!(alice.cookies.is_empty(), "{:?}", alice.cookies.keys());
+    Ok(())
+}
+
+async fn only_the_issuer_causes_a_problem(setup: &Setup<'_>) -> Result<()> {
+    let node = setup.url(0);
+    let mut visitor = Visitor::default();
+    let request = visitor.begin(node, "/").await?;
+    let (_, state) = request.query_pairs().find(|(name, _)| name == "state").context("a state")?;
+    let invented = format!("/login/callback/corp?state={state}&error=invalid_scope");
+    says(visitor.get(node, &invented).await?, 403, "login.scopes")?;
+    let metrics = setup.root.only(0).get("/metrics").await?.expect(&[200])?.text();
+    ensure!(metrics.contains("flotilla_access_logins_refused_total 0"), "a visitor has caused a problem");
+
+    setup.root.apply(&setup.issuer.documents("https://wrong.example")).await?;
+    Visitor::default().begin(node, "/").await?;
+    let uri = "https://wrong.example/login/callback/corp";
+    until_ok(SOON, "it is reported", async || says(setup.root.get("/api/v1/cluster").await?, 200, uri)).await?;
+    setup.root.apply(&setup.issuer.documents(REGISTRY)).await?;
+    until_ok(SOON, "the correction ends the problem", async || {
+        let status = setup.root.get("/api/v1/cluster").await?.expect(&[200])?.text();
+        ensure!(!status.contains(uri), "{status}");
+        Ok(())
+    })
+    .await
 }
 
 async fn a_wrong_client_secret_is_a_problem(setup: &Setup<'_>) -> Result<()> {

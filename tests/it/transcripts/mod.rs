@@ -12,5 +12,6 @@ mod login;
 mod maintenance;
 mod masks;
 mod nodes;
+mod sign_on;
 mod transcript;
 mod usage;
