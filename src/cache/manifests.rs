@@ -4,6 +4,7 @@ use std::time::{Instant, SystemTime};
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError as _};
+use flotilla_raft::clock::AHEAD_MAX_MS;
 use flotilla_raft::{Condition, ManifestRecord, RepositoryName, Tag, WholeState as _, actor};
 use flotilla_storage::{Algorithm, Digest};
 use quick_cache::sync::Cache;
@@ -272,7 +273,9 @@ impl Fetcher {
 
     /// When this node was last asked for a manifest, in milliseconds since the Unix epoch; 0 if it is not known.
     pub(super) fn used_ms(&self, repository: &RepositoryName, digest: &Digest) -> u64 {
-        self.0.manifests.used.get(&(repository.clone(), *digest)).unwrap_or_default()
+        let used_ms = self.0.manifests.used.get(&(repository.clone(), *digest)).unwrap_or_default();
+        // After a date in the future, the time of the pull in the state counts, which a reset corrects.
+        if used_ms > self.0.consensus.now_ms().saturating_add(AHEAD_MAX_MS) { 0 } else { used_ms }
     }
 
     async fn fetch_or_stale(&self, cached: &Cached, reference: &Reference) -> Result<Fetched, RemoteError> {

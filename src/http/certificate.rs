@@ -95,10 +95,13 @@ struct LoadedCertificate {
     issuer: String,
     /// The addresses of Services that the certificate is valid for.
     services: BTreeSet<String>,
+    /// When the certificate was read or issued, since the Unix epoch.
+    loaded_at: Duration,
 }
 
 impl LoadedCertificate {
     fn read(source: &CertificateSource, services: BTreeSet<String>) -> anyhow::Result<Self> {
+        let loaded_at = now();
         let files = match source {
             CertificateSource::Files(files) => files,
             CertificateSource::Authority(secret, names) => {
@@ -106,7 +109,14 @@ impl LoadedCertificate {
                 let names: Vec<_> = names.iter().chain(&services).cloned().collect();
                 let certificate = Arc::new(secret.issue(&names)?);
                 let issuer = secret.authority.clone();
-                return Ok(Self { certificate, authorities: Vec::new(), client_verifier: None, issuer, services });
+                return Ok(Self {
+                    certificate,
+                    authorities: Vec::new(),
+                    client_verifier: None,
+                    issuer,
+                    services,
+                    loaded_at,
+                });
             }
         };
         let certificate = Arc::new(certified_key(files)?);
@@ -117,6 +127,7 @@ impl LoadedCertificate {
                 client_verifier: None,
                 issuer: String::new(),
                 services,
+                loaded_at,
             });
         };
         let authorities = pem::certificates(file)?;
@@ -127,7 +138,14 @@ impl LoadedCertificate {
         let client_verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), crypto_provider().into()).build();
         let client_verifier = client_verifier.with_context(|| file.display().to_string())?;
-        Ok(Self { certificate, authorities, client_verifier: Some(client_verifier), issuer: String::new(), services })
+        Ok(Self {
+            certificate,
+            authorities,
+            client_verifier: Some(client_verifier),
+            issuer: String::new(),
+            services,
+            loaded_at,
+        })
     }
 
     fn has_same_certificates(&self, other: &Self) -> bool {
@@ -222,10 +240,12 @@ impl PortCertificate {
     }
 
     /// Whether to load the certificate again. Files are always read again. An issued certificate is renewed if it
-    /// expires soon, or if the authority or the addresses of the Services have changed.
+    /// expires soon or was issued at a later date than today, or if the authority or
+    /// the addresses of the Services have changed.
     fn may_have_changed(&self, services: &BTreeSet<String>) -> bool {
         let CertificateSource::Authority(secret, _) = &self.source else { return true };
         now() + RENEWED_BEFORE > Duration::from_secs(self.ends_at())
+            || now() < self.current.read().loaded_at
             || self.current.read().issuer != secret.get().authority
             || self.current.read().services != *services
     }

@@ -14,6 +14,12 @@ use crate::level;
 const SIGN_OF_LIFE_EVERY_MS: u64 = 60 * 60 * 1000;
 
 impl Consensus {
+    /// The time by the clocks of a majority, or by this node's clock if they are not known, in milliseconds since the
+    /// Unix epoch. Use it for whatever decides on a deletion.
+    pub fn agreed_now_ms(&self) -> u64 {
+        self.stamp_ms().unwrap_or_else(|| self.now_ms())
+    }
+
     /// The clock of this node's state, compared with the clocks of the nodes now.
     pub fn timeline(&self) -> Result<Timeline, StorageError> {
         let registry = &self.inner.registry;
@@ -23,8 +29,7 @@ impl Consensus {
         for gap in self.unrecorded_gaps(state_ms) {
             history.add_gap(gap);
         }
-        let now_ms = self.stamp_ms().unwrap_or_else(|| self.now_ms());
-        Ok(Timeline::new(now_ms, state_ms, registry.is_resetting_clock()?, history))
+        Ok(Timeline::new(self.agreed_now_ms(), state_ms, registry.is_resetting_clock()?, history))
     }
 
     /// The gaps that this process has seen below [`level::CLOCKS`], except those that a reset has made void.

@@ -52,6 +52,17 @@ pub(super) fn change(state: &mut State<'_>, action: &ClockAction) -> Applied {
     }
 }
 
+/// Notices that the source of a follower has been reset: it has dated a tag back from the future. The manifests that
+/// were copied from there have such dates as well, so the rows here are corrected, too.
+pub(super) fn tag_dated_back(state: &mut State<'_>, before_ms: u64, after_ms: u64) -> Result<(), StorageError> {
+    let future_ms = state.time_ms().saturating_add(AHEAD_MAX_MS);
+    let has_left_future = before_ms > future_ms && after_ms <= future_ms;
+    if has_left_future && state.level()? >= level::CLOCKS && !state.exists(&keys::redating())? {
+        redating::begin(state, state.time_ms(), 0)?;
+    }
+    Ok(())
+}
+
 fn record_gaps(state: &mut State<'_>, gaps: &[ClockGap]) -> Result<(), StorageError> {
     let mut history = history(state)?;
     // A reset may have overtaken the command, and a gap that ends in the future would pause deletions until then.

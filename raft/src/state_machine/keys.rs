@@ -550,6 +550,15 @@ pub(crate) fn parse_held(key: &[u8]) -> Result<(RepositoryName, Digest), Storage
     parse().ok_or_else(|| StorageError::Corrupt { what: "key of a blob or manifest in a repository".into() })
 }
 
+/// Parses the name of the repository with which a key begins, such as that of a [`version`].
+pub(crate) fn parse_repository_of(key: &[u8]) -> Result<RepositoryName, StorageError> {
+    let parse = || {
+        let (_keyspace, rest) = key.split_first()?;
+        parse_repository(split_name(rest)?.0)
+    };
+    parse().ok_or_else(|| StorageError::Corrupt { what: "key of a repository's row".into() })
+}
+
 /// Parses the key of a [`tag`].
 pub(crate) fn parse_tag(key: &[u8]) -> Result<(RepositoryName, Tag), StorageError> {
     let parse = || {

@@ -9,9 +9,10 @@ use flotilla_storage::{Keyspace, StorageError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, State, documents, history, keys, uses};
+use super::{Applied, State, documents, history, keys, read_only, uses};
 use crate::answer::Outcome;
 use crate::member::SurplusRecords;
+use crate::names::RepositoryName;
 use crate::other_clusters::ReportHead;
 use crate::records::{
     BlobRecord, Candidate, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, RepositoryDeletion,
@@ -108,13 +109,21 @@ impl DatedTable {
 impl Redating {
     /// The new time of a push. Retention keeps the tags that were pushed last, so their order must survive: each minute
     /// between two pushes becomes a millisecond, and revisions decide within a minute.
-    fn pushed_ms(&self, time_ms: u64, now_ms: u64) -> u64 {
+    fn pushed_ms(&self, state: &State<'_>, repository: &RepositoryName, time_ms: u64) -> Result<u64, StorageError> {
+        let now_ms = state.time_ms();
         if time_ms <= now_ms {
-            return time_ms;
+            return Ok(time_ms);
         }
-        let earlier_by_ms = (self.from_ms.saturating_sub(time_ms) / MINUTE_MS).min(PUSHES_SPREAD_MS);
+        if time_ms > self.from_ms {
+            // The clock here never had this time, so the tag is a copy. If this site has taken over since, its own
+            // pushes are newer.
+            let records = read_only::records(state)?;
+            let leading = records.iter().filter(|record| record.role.takes_pushes() && record.covers(repository));
+            return Ok(leading.map(|record| record.since_ms.saturating_sub(1)).fold(now_ms, u64::min));
+        }
+        let earlier_by_ms = ((self.from_ms - time_ms) / MINUTE_MS).min(PUSHES_SPREAD_MS);
         let earliest_ms = self.right_until_ms.saturating_add(1).min(now_ms);
-        now_ms.saturating_sub(earlier_by_ms).max(earliest_ms)
+        Ok(now_ms.saturating_sub(earlier_by_ms).max(earliest_ms))
     }
 }
 
@@ -207,25 +216,25 @@ fn correct_tag(state: &mut State<'_>, redating: &Redating, key: &[u8]) -> Result
     if record.time_ms <= state.time_ms() {
         return Ok(());
     }
-    record.time_ms = redating.pushed_ms(record.time_ms, state.time_ms());
+    let (repository, tag) = keys::parse_tag(key)?;
+    record.time_ms = redating.pushed_ms(state, &repository, record.time_ms)?;
     state.replace(key.to_vec(), &record)?;
     // Followers have copied the time of the push. They copy it again when a tag is renewed.
-    let (repository, tag) = keys::parse_tag(key)?;
     history::tag_renewed(state, &repository, &tag, record.digest)
 }
 
 fn correct_tag_version(state: &mut State<'_>, redating: &Redating, key: &[u8]) -> Result<(), StorageError> {
-    let now_ms = state.time_ms();
     let revision = keys::revision_of_version(key)?;
-    edit(state, key, |version: &mut TagVersion| {
-        let mut push = version.push(revision);
-        push.time_ms = redating.pushed_ms(push.time_ms, now_ms);
-        version.time_ms = version.time_ms.min(now_ms);
-        // An undo gives the tag this place among the others.
-        if version.digest.is_some() && version.push(revision) != push {
-            version.lineage.push = Some(push);
-        }
-    })
+    let Some(before) = state.get::<TagVersion>(key)? else { return Ok(()) };
+    let mut push = before.push(revision);
+    push.time_ms = redating.pushed_ms(state, &keys::parse_repository_of(key)?, push.time_ms)?;
+
+    let mut version = TagVersion { time_ms: before.time_ms.min(state.time_ms()), ..before.clone() };
+    // An undo gives the tag this place among the others.
+    if version.digest.is_some() && version.push(revision) != push {
+        version.lineage.push = Some(push);
+    }
+    if version == before { Ok(()) } else { state.replace(key.to_vec(), &version) }
 }
 
 fn correct_deleted_manifest(state: &mut State<'_>, key: &[u8]) -> Result<(), StorageError> {

@@ -9,8 +9,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, MissedTickBehavior};
 use uuid::Uuid;
 
-use super::in_use::{COMMAND_TIMEOUT, LEADER_TIMEOUT};
-use super::retention::NOTICE;
+use super::retention::{NOTICE, RunBy};
 use super::{CollectError, Maintenance};
 use crate::process::blocking::blocking;
 
@@ -48,7 +47,7 @@ impl Maintenance {
             })
         });
         let (here, elsewhere) = futures::join!(self.collect_orphans(), futures::future::join_all(asked));
-        let untagged = match self.collect_untagged(Duration::ZERO, COMMAND_TIMEOUT).await {
+        let untagged = match self.collect_untagged(RunBy::Person).await {
             // Everything else can still be collected.
             Err(
                 error @ (CollectError::Kubernetes(_)
@@ -191,7 +190,7 @@ impl Maintenance {
             let round = async {
                 if self.may_collect()? {
                     let tags = self.retain().await?;
-                    let untagged = self.collect_untagged(NOTICE, LEADER_TIMEOUT).await?;
+                    let untagged = self.collect_untagged(RunBy::Leader).await?;
                     if tags + untagged > 0 {
                         tracing::info!(tags, untagged, "deleted images that no rule keeps");
                     }

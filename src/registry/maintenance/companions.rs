@@ -55,6 +55,6 @@ impl Maintenance {
         let rules = self.consensus.rules();
         let arrived_ms = moved_ms.saturating_add(rules.garbage_grace_ms());
         let due_ms = rules.untagged_due_ms(repository, moved_ms).map(|due_ms| due_ms.max(arrived_ms));
-        due_ms.is_some_and(|due_ms| due_ms <= self.consensus.now_ms())
+        due_ms.is_some_and(|due_ms| due_ms <= self.consensus.agreed_now_ms())
     }
 }

@@ -57,7 +57,7 @@ impl Pulls {
         }
         let _guard = self.reporting.lock().await;
         let registry = consensus.registry().clone();
-        let now_ms = consensus.now_ms();
+        let now_ms = consensus.agreed_now_ms();
         let noted = self.noted.lock().clone();
         // There may be many pulls, and their rows may have to be read from the disk.
         let unknown = blocking(move || {

@@ -48,6 +48,33 @@ const MEASURED_MAX: usize = 10_000;
 /// The values that the tags of some repositories are about to get; `None` for a tag that will be deleted.
 pub(crate) type PlannedTags = BTreeMap<RepositoryName, BTreeMap<Tag, Option<TagRecord>>>;
 
+/// Who has started a run of the rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RunBy {
+    /// A person, with `retention run` or `gc run`.
+    Person,
+    /// The leader, by itself.
+    Leader,
+}
+
+impl RunBy {
+    /// How long the run waits for the reports of other clusters.
+    pub(super) fn max_wait(self) -> Duration {
+        match self {
+            Self::Person => COMMAND_TIMEOUT,
+            Self::Leader => LEADER_TIMEOUT,
+        }
+    }
+
+    /// How long the rules must have been in force.
+    pub(super) fn notice(self) -> Duration {
+        match self {
+            Self::Person => Duration::ZERO,
+            Self::Leader => NOTICE,
+        }
+    }
+}
+
 /// A tag that no rule keeps.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ExpiredTag {
@@ -123,7 +150,7 @@ impl Maintenance {
             let mut expired = Expired::default();
             let in_force = maintenance.consensus.rules();
             let tried = if are_new {
-                Rules::clone(&in_force).with_space(&rules.space, maintenance.consensus.now_ms()).ok()
+                Rules::clone(&in_force).with_space(&rules.space, maintenance.consensus.agreed_now_ms()).ok()
             } else {
                 None
             };
@@ -160,18 +187,14 @@ impl Maintenance {
     pub(crate) async fn delete_expired_tags(&self) -> Result<u64, CollectError> {
         self.report_pulls().await?;
         let in_force = self.current_rules().await?;
-        self.delete_expired_by(in_force, COMMAND_TIMEOUT).await
+        self.delete_expired_by(in_force, RunBy::Person).await
     }
 
-    async fn delete_expired_by(
-        &self,
-        in_force: Versioned<RetentionRules>,
-        max_wait: Duration,
-    ) -> Result<u64, CollectError> {
+    async fn delete_expired_by(&self, in_force: Versioned<RetentionRules>, by: RunBy) -> Result<u64, CollectError> {
         let mut deleted = 0;
         loop {
             let mut found = self.expired_by(in_force.content.clone(), FOUND_MAX, false).await?;
-            if found.total > 0 && self.renew_reports(max_wait).await? {
+            if found.total > 0 && self.renew_reports(by.max_wait()).await? {
                 let planned = HashSet::<ExpiredTag>::from_iter(found.tags);
                 self.report_pulls().await?;
                 found = self.expired_by(in_force.content.clone(), FOUND_MAX, false).await?;
@@ -180,7 +203,7 @@ impl Maintenance {
             let mut round = 0;
             for tags in found.tags.chunks(ONE_ENTRY) {
                 let changed_at = self.consensus.registry().kind_revision(DocumentKind::Retention)?;
-                if changed_at != in_force.revision {
+                if changed_at != in_force.revision || !self.may_continue(by)? {
                     return Ok(deleted + round);
                 }
                 let began = Instant::now();
@@ -256,8 +279,13 @@ impl Maintenance {
         Ok(changes.len() as u64)
     }
 
+    /// Whether a run may delete what it has found. Finding it may take minutes, in which the time may have jumped.
+    pub(super) fn may_continue(&self, by: RunBy) -> Result<bool, StorageError> {
+        Ok(by == RunBy::Person || self.consensus.timeline()?.allows_deletions())
+    }
+
     pub(super) fn is_in_force_for(&self, rules: &Versioned<RetentionRules>, time: Duration) -> bool {
-        let known_ms = self.consensus.now_ms().saturating_sub(rules.since_ms);
+        let known_ms = self.consensus.agreed_now_ms().saturating_sub(rules.since_ms);
         Duration::from_millis(known_ms) >= time
     }
 
@@ -268,7 +296,7 @@ impl Maintenance {
             return Ok(0);
         }
         self.report_pulls().await?;
-        self.delete_expired_by(in_force, LEADER_TIMEOUT).await
+        self.delete_expired_by(in_force, RunBy::Leader).await
     }
 
     /// Calls `each` for every repository that a retention rule or `collect_untagged` covers, unless it follows another
@@ -302,7 +330,7 @@ impl Maintenance {
     ) -> Result<(), StorageError> {
         let role = |tag: &ExpiredTag| self.role_of(repository, &tag.tag, &tag.digest, in_use);
         // A tag from the future would push out those that are pushed after it. It stays, and takes no place.
-        let future_ms = self.consensus.now_ms().saturating_add(AHEAD_MAX_MS);
+        let future_ms = self.consensus.agreed_now_ms().saturating_add(AHEAD_MAX_MS);
         // For each role, the oldest of the newest tags is on top.
         let mut newest = BTreeMap::<TagRole, BinaryHeap<_>>::new();
         self.each_tag(repository, planned, |tag| {
@@ -349,7 +377,7 @@ impl Maintenance {
             return Ok(true);
         }
         let Some(kept) = kept else { return Ok(false) };
-        let age = Duration::from_millis(self.consensus.now_ms().saturating_sub(*moved_ms));
+        let age = Duration::from_millis(self.consensus.agreed_now_ms().saturating_sub(*moved_ms));
         Ok(kept.includes(tag, age) || self.was_pulled(repository, kept, digest, *moved_ms)?)
     }
 

@@ -151,7 +151,8 @@ impl Scrub {
 
     fn is_due(&self, now_ms: u64) -> bool {
         let pass = self.pass.lock();
-        pass.ended_ms.is_none() || now_ms >= pass.began_ms.saturating_add(self.period.as_millis() as u64)
+        // A pass that is dated in the future must not put off the next one until then.
+        pass.ended_ms.is_none() || now_ms.abs_diff(pass.began_ms) >= self.period.as_millis() as u64
     }
 
     fn checked(&self, digest: &Digest, bytes: u64) {

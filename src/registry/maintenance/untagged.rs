@@ -6,7 +6,7 @@ use std::time::Duration;
 use flotilla_raft::{Command, RepositoryName, actor};
 use flotilla_storage::{Digest, StorageError};
 
-use super::retention::{self, ExpiredTag, FOUND_MAX, RETENTION_ACTOR};
+use super::retention::{self, ExpiredTag, FOUND_MAX, RETENTION_ACTOR, RunBy};
 use super::{CollectError, Maintenance};
 use crate::process::blocking::blocking;
 
@@ -22,18 +22,21 @@ struct DueImages {
 }
 
 impl Maintenance {
-    /// Deletes the untagged images that are due, and returns how many manifests were deleted. Leaves out repositories
-    /// whose retention rules have been in force for less than `notice`. `max_wait` limits the wait for the reports of
-    /// other clusters.
-    pub(super) async fn collect_untagged(&self, notice: Duration, max_wait: Duration) -> Result<u64, CollectError> {
+    /// Deletes the untagged images that are due, and returns how many manifests were deleted. The leader leaves out
+    /// repositories whose retention rules are new.
+    pub(super) async fn collect_untagged(&self, by: RunBy) -> Result<u64, CollectError> {
+        let notice = by.notice();
         let mut count = 0;
         while self.consensus.rules().collects_untagged() {
             let DueImages { mut manifests, mut orphans } = self.due_images(notice).await?;
             let is_all = manifests.len() < FOUND_MAX;
-            if manifests.len() + orphans.len() > 0 && self.renew_reports(max_wait).await? {
+            if manifests.len() + orphans.len() > 0 && self.renew_reports(by.max_wait()).await? {
                 let still_due = self.due_images(notice).await?;
                 manifests = &manifests & &still_due.manifests;
                 orphans = &orphans & &still_due.orphans;
+            }
+            if !self.may_continue(by)? {
+                break;
             }
             for tags in Vec::from_iter(orphans).chunks(retention::ONE_ENTRY) {
                 self.delete_tags(tags.to_vec()).await?;
@@ -56,7 +59,7 @@ impl Maintenance {
         let found = blocking(move || {
             let mut due = DueImages::default();
             let rules = maintenance.consensus.rules();
-            let now_ms = maintenance.consensus.now_ms();
+            let now_ms = maintenance.consensus.agreed_now_ms();
             maintenance.each_repository(&in_force.content, |repository, kept| {
                 if kept.is_none() {
                     maintenance.each_expired(repository, None, &in_use, &BTreeMap::new(), |tag| {

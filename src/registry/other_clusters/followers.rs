@@ -189,7 +189,7 @@ impl Followers {
 
     /// Whether a report is recent enough, and its account may still follow anything. Does blocking I/O.
     fn counts(&self, record: &FollowerRecord) -> Result<bool, StorageError> {
-        let is_recent = self.consensus.now_ms() < record.time_ms.saturating_add(COUNTS_FOR_MS);
+        let is_recent = self.consensus.timeline()?.running_since_ms(record.time_ms) < COUNTS_FOR_MS;
         Ok(is_recent && self.permission_of(&record.follower)?(None))
     }
 
@@ -348,6 +348,8 @@ impl Followers {
     fn plan(&self, follower: &FollowerIdentity, report: FollowerReport) -> Result<ReportPlan, HttpError> {
         let registry = self.consensus.registry();
         let now_ms = self.consensus.now_ms();
+        // No follower could report while this site was off.
+        let timeline = self.consensus.timeline()?;
         let key = Self::key(follower);
         let mut plan = ReportPlan { is_due: true, ..ReportPlan::default() };
         let mut others = Vec::new();
@@ -355,7 +357,7 @@ impl Followers {
             if other_key == key {
                 plan.base = record.revision;
                 plan.is_due = record.follower != *follower || now_ms.abs_diff(record.time_ms) >= RENEWED_EVERY_MS;
-            } else if now_ms >= record.time_ms.saturating_add(COUNTS_FOR_MS) {
+            } else if timeline.running_since_ms(record.time_ms) >= COUNTS_FOR_MS {
                 plan.forgotten.push(other_key);
             } else {
                 others.push(record.follower.account);
