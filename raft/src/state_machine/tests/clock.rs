@@ -6,8 +6,9 @@ use super::memory::Memory;
 use super::scenario::{command, digest};
 use crate::answer::{Collected, Outcome};
 use crate::clock::{ClockAction, ClockGap, ClockHistory, GAP_MIN_MS, GAP_PAUSE_MS};
-use crate::command::Command;
-use crate::records::TagRecord;
+use crate::command::{Command, FollowAction, FollowCommand};
+use crate::records::{TagPush, TagRecord};
+use crate::second_site::{FollowScope, Mirrored, SourcePosition};
 use crate::state_machine::journal::CHANGES;
 use crate::state_machine::keys;
 
@@ -198,4 +199,61 @@ fn a_gap_that_a_reset_has_overtaken_is_not_recorded() {
     let past = ClockGap { from_ms: DAY, until_ms: 5 * DAY };
     change(&mut memory, ClockAction::RecordGaps(vec![past, ClockGap { from_ms: 99 * DAY, until_ms: 500 * DAY }]));
     assert_eq!(gaps(&memory), [past]);
+}
+
+/// A site that follows another one, with one manifest.
+struct Follower {
+    memory: Memory,
+    since: u64,
+    advanced: u64,
+}
+
+impl Follower {
+    fn new() -> Self {
+        let mut memory = started();
+        play(&mut memory, "put app one - -; document follow/a - text");
+        let document = memory.index;
+        let mut follower = Self { memory, since: 0, advanced: 0 };
+        let scope = FollowScope(vec!["**".into()]);
+        follower.since = follower.act(FollowAction::Declare { document, scope, leads: false });
+        follower
+    }
+
+    fn act(&mut self, action: FollowAction) -> u64 {
+        let command = FollowCommand { name: "follow/a".parse().unwrap(), since: self.since, action };
+        let answer = self.memory.one(Command::Follow(Box::new(command)));
+        answer.result.expect("accepted");
+        answer.revision
+    }
+
+    fn copy(&mut self, tag: &str, time_ms: u64, revision: u64) {
+        let push = TagPush { time_ms, revision, actor: String::new() };
+        let changes = vec![("app".parse().unwrap(), Mirrored::Tag(tag.parse().unwrap(), Some((digest("one"), push))))];
+        let position = Some(SourcePosition::default());
+        self.advanced = self.act(FollowAction::Advance { base: self.advanced, changes, postpones: false, position });
+    }
+}
+
+#[test]
+fn copies_from_the_future_stay_older_than_the_pushes_after_a_take_over() {
+    let mut follower = Follower::new();
+    follower.copy("second", FUTURE + 5, 9001);
+    follower.copy("first", FUTURE, 9000);
+    follower.act(FollowAction::Lead);
+    play(&mut follower.memory, "put app one own -");
+    reset(&mut follower.memory);
+    assert_eq!(rows_in_the_future(&follower.memory), [""; 0]);
+    assert_eq!(tags_by_age(&follower.memory, &["own", "second", "first"]), ["first", "second", "own"]);
+}
+
+#[test]
+fn a_follower_corrects_its_rows_when_its_source_dates_a_tag_back() {
+    let mut follower = Follower::new();
+    follower.copy("v1", FUTURE, 9000);
+    follower.copy("v1", FUTURE + MINUTE, 9000);
+    assert!(!follower.memory.rows.contains_key(&keys::redating()));
+    follower.copy("v1", follower.memory.time_ms, 9000);
+    assert_ne!(rows_in_the_future(&follower.memory), [""; 0]);
+    assert_eq!(change(&mut follower.memory, ClockAction::Resume), Outcome::Done);
+    assert_eq!(rows_in_the_future(&follower.memory), [""; 0]);
 }
