@@ -1,4 +1,4 @@
-# An example of the webhook configurations. `flotilla policy webhooks --ca FILE` prints them for your cluster, with your
+# An example of the webhook configurations. `flotilla policy webhooks --webhook-ca FILE` prints them for your cluster, with your
 # certificate authority, Service and `workloads`. To use this file instead, put the authority that signed the nodes'
 # certificate into both caBundle fields (base64 of the PEM file).
 #

@@ -132,13 +132,14 @@ pub(crate) struct ResolvedImage {
 /// Finds the digest of an image. This does not count as a pull, and asks no upstream.
 #[utoipa::path(
     params(("image" = String, Query, description = "`REPOSITORY:TAG` or `REPOSITORY@DIGEST`. The first 12 digits of a digest are enough")),
-    responses((status = 200, body = ResolvedImage), (status = 404, body = Object, description = "There is no such image")),
+    responses((status = 200, body = ResolvedImage), (status = 404, body = Object, description = "There is no such image; `detail.repository` is the repository that the name stands for")),
 )]
 #[get("/api/v1/resolve")]
 pub(super) async fn resolve_image(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     let image = NamedImage::in_query(&node, &request).await?;
-    let digest = image.digest().await.map_err(|error| freshness.missing(error))?;
+    let detail = serde_json::json!({ "repository": image.name.path });
+    let digest = image.digest().await.map_err(|error| freshness.missing(error).detail(detail))?;
     let resolved = ResolvedImage { repository: image.name.path, digest };
     Ok(at_revision(node.consensus.applied_index(), freshness, &resolved))
 }

@@ -10,7 +10,7 @@ use actix_web::{HttpRequest, HttpResponse, delete, get, web};
 use bytesize::ByteSize;
 use clap::ValueEnum;
 use flotilla_raft::paging;
-use flotilla_raft::rules::Quota;
+use flotilla_raft::rules::{GlobMatcher, Quota};
 use flotilla_raft::{Registry, RepositoryName, RepositorySize, TotalSize, level};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,7 @@ use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::registry::view::{Repository, View};
+use crate::values::patterns;
 use crate::values::timestamp::rfc3339;
 
 /// The maximum number of repositories in a list.
@@ -39,7 +40,7 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 pub(crate) struct Repositories {
     /// Up to 1,000 repositories. Set `after` for the next ones, if the order is by name.
     pub(crate) repositories: Vec<SizedRepository>,
-    /// The number of all repositories.
+    /// The number of all repositories, or of those that match `repository`.
     pub(crate) total: u64,
     /// The size of everything that repositories hold, in bytes. What several of them hold counts once.
     pub(crate) bytes: u64,
@@ -183,6 +184,7 @@ pub(crate) fn first_by(
     params(
         ("sort" = Option<String>, Query, description = "`name` (the default), `size`, `growth` or `pushed`; largest or newest first"),
         ("after" = Option<String>, Query, description = "Only repositories whose names come after this one"),
+        ("repository" = Option<String>, Query, description = "Only repositories that match this glob, such as `team/**`"),
     ),
     responses((status = 200, body = Repositories)),
 )]
@@ -190,14 +192,17 @@ pub(crate) fn first_by(
 async fn list_repositories(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let sort = Sort::of(&request)?;
     let after = query(&request, "after").map(|name| name.parse::<RepositoryName>()).transpose()?;
+    let wanted = patterns::filter(&query(&request, "repository").unwrap_or("**".into()))
+        .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("repository: {error}")))?;
     let freshness = node.catch_up().await?;
     let consensus = node.consensus.clone();
     let revision = node.consensus.applied_index();
     let view = View::of(&request)?;
     let list = blocking_http(move || {
-        let Ok(registry) = view.everything() else { return pullable(&view, consensus.now_ms(), after, sort) };
+        let Ok(registry) = view.everything() else { return pullable(&view, consensus.now_ms(), after, &wanted, sort) };
         let sizes = |after: Option<&RepositoryName>, count| registry.repository_sizes(after, count);
-        let (repositories, total) = first_by(sizes, consensus.now_ms(), after, LIST_MAX, |_| true, sort)?;
+        let (repositories, total) =
+            first_by(sizes, consensus.now_ms(), after, LIST_MAX, |name| wanted.is_match(name.as_str()), sort)?;
         let TotalSize { bytes, shared_bytes } = registry.total_size()?;
         let is_complete = registry.is_measured()?;
         let quotas = QuotaUse::of(&registry, consensus.rules().all_quotas())?;
@@ -207,7 +212,13 @@ async fn list_repositories(node: web::Data<Node>, request: HttpRequest) -> Resul
 }
 
 /// The list for a client that may not audit. What is shared would tell it about other repositories.
-fn pullable(view: &View, now_ms: u64, after: Option<RepositoryName>, sort: Sort) -> Result<Repositories, StorageError> {
+fn pullable(
+    view: &View,
+    now_ms: u64,
+    after: Option<RepositoryName>,
+    wanted: &GlobMatcher,
+    sort: Sort,
+) -> Result<Repositories, StorageError> {
     let bytes = Cell::new(0);
     let sizes = |after: Option<&RepositoryName>, count| {
         let mut page = view.repository_sizes(after, count)?;
@@ -217,7 +228,7 @@ fn pullable(view: &View, now_ms: u64, after: Option<RepositoryName>, sort: Sort)
         }
         Ok(page)
     };
-    let (repositories, total) = first_by(sizes, now_ms, after, LIST_MAX, |_| true, sort)?;
+    let (repositories, total) = first_by(sizes, now_ms, after, LIST_MAX, |name| wanted.is_match(name.as_str()), sort)?;
     Ok(Repositories { repositories, total, bytes: bytes.get(), shared_bytes: 0, is_complete: true, quotas: Vec::new() })
 }
 

@@ -5,16 +5,17 @@ use std::collections::BTreeSet;
 use actix_web::http::StatusCode;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, post, web};
 use flotilla_raft::json::{Object, objects};
-use flotilla_raft::{Command, Condition, TagChange, actor};
+use flotilla_raft::{Command, Condition, Refusal, TagChange, actor};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::image_names::denied;
 use super::propose;
 use crate::cache::RESTORING_ACTOR;
 use crate::documents::access::Permission;
 use crate::http::body::read_body;
-use crate::http::error::{Code, HttpError};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::record::HandlerNotes;
 use crate::http::request::client;
@@ -22,6 +23,7 @@ use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::registry::oci::condition;
 use crate::registry::oci::restore::Restore;
+use crate::registry::view::View;
 
 /// The maximum number of changes in a transaction, which is stored in one log entry.
 const CHANGES_MAX: usize = 1000;
@@ -36,6 +38,9 @@ pub(crate) struct Transaction {
     /// 1 to 1,000 changes, each to a different tag.
     #[serde(deserialize_with = "objects")]
     pub(crate) changes: Vec<Change>,
+    /// Only check the changes. Earlier releases refuse this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) dry_run: bool,
 }
 
 /// A change to a tag. The conditions have the same form as the HTTP headers with these names.
@@ -53,8 +58,11 @@ pub(crate) struct Change {
 /// The result of a transaction.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct TagsChanged {
-    /// The revision of the changes.
+    /// The revision of the changes; after a dry run, the current one.
     pub(crate) revision: u64,
+    /// Whether nothing was changed, because this was a dry run; missing otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) dry_run: bool,
 }
 
 /// Changes several tags at once: all of them or none.
@@ -103,10 +111,51 @@ pub(super) async fn transact(
             node.fetcher.check_push(repository).map_err(|error| error.in_change(number as u32))?;
         }
     }
+    if transaction.dry_run {
+        node.consensus.read_barrier().await?;
+        let revision = node.consensus.applied_index();
+        let view = View::of(&request)?;
+        blocking_http(move || check_all(&node, &view, &changes)).await?;
+        // The audit log must not name tags that have not changed.
+        request.extensions_mut().remove::<HandlerNotes>();
+        return Ok(at_revision(revision, Freshness::Current, &TagsChanged { revision, dry_run: true }));
+    }
     let is_fetched = restore.is_some_and(|restore| restore.is_fetched);
     let actor = if is_fetched { RESTORING_ACTOR.into() } else { actor::current() };
     let revision = actor::on_behalf_of(actor, propose(&node, Command::MoveTags(changes))).await?;
-    Ok(at_revision(revision, Freshness::Current, &TagsChanged { revision }))
+    Ok(at_revision(revision, Freshness::Current, &TagsChanged { revision, dry_run: false }))
+}
+
+/// Refuses what apply would refuse in the current state. Does blocking I/O.
+fn check_all(node: &Node, view: &View, changes: &[TagChange]) -> Result<(), HttpError> {
+    for (number, change) in (0..).zip(changes) {
+        check_one(node, view, change).map_err(|error| error.in_change(number))?;
+    }
+    Ok(())
+}
+
+fn check_one(node: &Node, view: &View, change: &TagChange) -> Result<(), HttpError> {
+    let name = change.repository.clone();
+    let tag = change.tag.clone();
+    let repository = view.repository(name.clone()).ok_or_else(|| denied(view, "pull", name.as_str()))?;
+    node.second_sites.check_change(&name)?;
+
+    let current = repository.tag(&tag)?.map(|record| record.digest);
+    if change.condition.is_some_and(|condition| !condition.is_met_by(current)) {
+        return Err(Refusal::ConditionFailed { repository: name, tag, current }.into());
+    }
+    let rules = node.consensus.rules();
+    let rule = if change.digest.is_some() { rules.forbids_move(&name, &tag) } else { rules.immutable(&name, &tag) };
+    let leaves_manifest = current.is_some() && current != change.digest;
+    if leaves_manifest && let Some(rule) = rule {
+        return Err(Refusal::TagImmutable { repository: name, tag, rule: rule.to_owned() }.into());
+    }
+    match change.digest {
+        _ if !repository.exists()? => Err(Refusal::RepositoryUnknown.into()),
+        Some(digest) if repository.manifest(&digest)?.is_none() => Err(Refusal::ManifestUnknown.into()),
+        None if current.is_none() => Err(Refusal::TagUnknown.into()),
+        _ => Ok(()),
+    }
 }
 
 fn checked(changes: Vec<Change>) -> Result<Vec<TagChange>, HttpError> {

@@ -16,18 +16,23 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::api::{self, Node, Query};
+use super::confirm::NoQuestion;
 use super::documents::{reviving, tell_warnings, texts};
-use super::output::{Table, complain, table};
+use super::output::{complain, say_empty, table, time};
 use super::password::ask;
 use crate::access::passwords::hashed;
 use crate::access::token::new_robot_token;
 use crate::access::{ADMINS, Login};
 use crate::api::account::{AccountChanged, PasswordChange, Profile, Revocation};
+use crate::api::audit::AuditRecords;
 use crate::api::documents::DocumentChanges;
 use crate::documents::account::{Robot, RobotToken, TOKENS_MAX, User, is_name};
 use crate::documents::source::keeping_source;
 use crate::values::timestamp::{now, rfc3339};
 use crate::values::{password, text};
+
+/// How far back the audit log is searched for a user of an issuer.
+const SEARCHED_DAYS: u32 = 30;
 
 /// Manage users, their passwords, groups and tokens
 ///
@@ -92,16 +97,22 @@ pub(super) struct Groups {
     #[arg(value_parser = local_user)]
     name: String,
 
-    /// Groups to add the user to, separated by commas
-    #[arg(long, value_name = "GROUP,…", value_delimiter = ',', value_parser = name)]
-    add: Vec<String>,
-
-    /// Groups to remove the user from, separated by commas
-    #[arg(long, value_name = "GROUP,…", value_delimiter = ',', value_parser = name)]
-    remove: Vec<String>,
+    #[command(flatten)]
+    change: GroupChange,
 
     #[command(flatten)]
     query: Query,
+}
+
+#[derive(Debug, clap::Args)]
+struct GroupChange {
+    /// Groups to add the account to, separated by commas
+    #[arg(long, value_name = "GROUP,…", value_delimiter = ',', value_parser = name)]
+    add: Vec<String>,
+
+    /// Groups to remove the account from, separated by commas
+    #[arg(long, value_name = "GROUP,…", value_delimiter = ',', value_parser = name)]
+    remove: Vec<String>,
 }
 
 /// End all personal tokens and browser sessions of a user.
@@ -111,6 +122,9 @@ pub(super) struct Groups {
 pub(super) struct Revoke {
     /// NAME, or ISSUER/NAME for a user of single sign-on, exactly as the audit log writes it
     name: String,
+
+    #[command(flatten)]
+    _yes: NoQuestion,
 
     #[command(flatten)]
     query: Query,
@@ -123,7 +137,7 @@ struct NewPassword {
     password_stdin: bool,
 }
 
-/// Create and list robots, and renew their tokens
+/// Manage robots, their groups and tokens
 ///
 /// A robot is an account for a program. `flotilla delete robot/NAME` deletes one.
 #[derive(Debug, clap::Subcommand)]
@@ -132,6 +146,7 @@ pub(super) enum RobotCommand {
     /// Print the robots, their groups, and when their tokens expire
     List(Query),
     Token(Token),
+    Groups(RobotGroups),
 }
 
 /// Create a robot and print its token.
@@ -156,15 +171,38 @@ pub(super) struct AddRobot {
     query: Query,
 }
 
-/// Print a new token for a robot. The current token keeps working until you run this command again.
+/// Print or change the groups of a robot.
+///
+/// Example: `flotilla robot groups ci --add builders`
+#[derive(Debug, clap::Args)]
+pub(super) struct RobotGroups {
+    /// The name of the robot
+    #[arg(value_parser = name)]
+    name: String,
+
+    #[command(flatten)]
+    change: GroupChange,
+
+    #[command(flatten)]
+    query: Query,
+}
+
+/// Print a new token for a robot. Without --revoke, the current token keeps working until you run this command again.
 #[derive(Debug, clap::Args)]
 pub(super) struct Token {
     /// The name of the robot
     #[arg(value_parser = name)]
     name: String,
 
+    /// End all earlier tokens of the robot at once, for example because one has leaked
+    #[arg(long)]
+    revoke: bool,
+
     #[command(flatten)]
     lifetime: Lifetime,
+
+    #[command(flatten)]
+    _yes: NoQuestion,
 
     #[command(flatten)]
     query: Query,
@@ -256,39 +294,68 @@ impl Password {
 
 impl Groups {
     async fn change(self) -> anyhow::Result<()> {
-        let Self { name, add, remove, query } = self;
+        let Self { name, change, query } = self;
         let (text, revision) = current(&query.node, "user", &name).await?;
         let mut user = User::parse(&text)?;
-        let before = user.groups.clone();
-        for group in remove.iter().filter(|group| !before.contains(group)) {
-            complain(format_args!("warning: {name} is not in the group {group}"));
-        }
-        user.groups.retain(|group| !remove.contains(group));
-        for group in add {
-            if !user.groups.contains(&group) {
-                user.groups.push(group);
-            }
-        }
-        if user.groups != before {
+        if change.apply(&name, &mut user.groups) {
             replace(&query.node, &user, &text, revision).await?;
         }
-        query.show(&json!({ "name": name, "groups": user.groups }), |_| match &user.groups[..] {
-            [] => format!("{name} is in no group"),
-            groups => format!("{name} is in {}", groups.join(", ")),
-        })
+        show_groups(&query, &name, &user.groups)
     }
+}
+
+impl RobotGroups {
+    async fn change(self) -> anyhow::Result<()> {
+        let Self { name, change, query } = self;
+        let (text, revision) = current(&query.node, "robot", &name).await?;
+        let mut robot = Robot::parse(&text)?;
+        if change.apply(&name, &mut robot.groups) {
+            replace(&query.node, &robot, &text, revision).await?;
+        }
+        show_groups(&query, &name, &robot.groups)
+    }
+}
+
+impl GroupChange {
+    /// Returns whether the groups of the account with this name have changed.
+    fn apply(self, name: &str, groups: &mut Vec<String>) -> bool {
+        let before = groups.clone();
+        for group in self.remove.iter().filter(|group| !before.contains(group)) {
+            complain(format_args!("warning: {name} is not in the group {group}"));
+        }
+        groups.retain(|group| !self.remove.contains(group));
+        for group in self.add {
+            if !groups.contains(&group) {
+                groups.push(group);
+            }
+        }
+        *groups != before
+    }
+}
+
+fn show_groups(query: &Query, name: &str, groups: &[String]) -> anyhow::Result<()> {
+    query.show(&json!({ "name": name, "groups": groups }), |_| match groups {
+        [] => format!("{name} is in no group"),
+        groups => format!("{name} is in {}", groups.join(", ")),
+    })
 }
 
 impl Revoke {
     async fn run(self) -> anyhow::Result<()> {
-        let Self { name, query } = self;
+        let Self { name, query, .. } = self;
         let revocation = Revocation { user: name.clone() };
         let response =
             query.node.send(Method::POST, "/api/v1/revocations", |request| request.json(&revocation)).await?;
         let changed: AccountChanged = response.json().await?;
-        query.show(&changed, |_| format!("ended all tokens and sessions of {name}"))?;
-        if name.contains('/') {
-            complain("note: the users of an issuer are not known here, so compare the name with `flotilla audit`");
+        // The node refuses an unknown local user, but has no list of the users of an issuer.
+        if !name.contains('/') || is_in_audit_log(&query.node, &name).await {
+            query.show(&changed, |_| format!("ended all tokens and sessions of {name}"))?;
+        } else {
+            query.show(&changed, |_| format!("revoked the name {name}, which may belong to nobody"))?;
+            complain(format_args!(
+                "warning: no request of {name} was found in the audit log of the last {SEARCHED_DAYS} days. If the name is \
+                 misspelled, no token has ended: look it up with `flotilla audit --since {SEARCHED_DAYS}d`"
+            ));
         }
         if !changed.unconfirmed.is_empty() {
             let nodes = changed.unconfirmed.join(", ");
@@ -296,6 +363,14 @@ impl Revoke {
         }
         Ok(())
     }
+}
+
+/// Whether a user has made a request recently; `false` if the audit log cannot be searched.
+async fn is_in_audit_log(node: &Node, user: &str) -> bool {
+    let who = format!("user:{}", user.trim_start_matches("user:"));
+    let who: String = form_urlencoded::byte_serialize(who.as_bytes()).collect();
+    let found = node.get::<AuditRecords>(&format!("/api/v1/audit?who={who}&since={SEARCHED_DAYS}d")).await;
+    found.is_ok_and(|(found, _)| !found.records.is_empty())
 }
 
 impl NewPassword {
@@ -341,16 +416,21 @@ impl RobotCommand {
                     query.show(&created, |_| format!("created robot {name}\ntoken: {token}"))
                 }
                 Self::List(query) => list_robots(&query).await,
-                Self::Token(Token { name, lifetime, query }) => {
+                Self::Groups(groups) => groups.change().await,
+                Self::Token(Token { name, revoke, lifetime, query, .. }) => {
                     let (text, revision) = current(&query.node, "robot", &name).await?;
                     let mut robot = Robot::parse(&text)?;
                     let (token, stored) = lifetime.new_token();
                     let created = json!({ "name": name, "token": token, "expires": stored.expires });
+                    if revoke {
+                        robot.tokens.clear();
+                    }
                     robot.tokens.push(stored);
                     let excess = robot.tokens.len().saturating_sub(TOKENS_MAX);
                     robot.tokens.drain(..excess);
                     replace(&query.node, &robot, &text, revision).await?;
-                    query.show(&created, |_| format!("token: {token}"))
+                    let ended = if revoke { format!("ended all earlier tokens of {name}\n") } else { String::new() };
+                    query.show(&created, |_| format!("{ended}token: {token}"))
                 }
             }
         })?;
@@ -369,37 +449,54 @@ impl Lifetime {
 async fn list_users(query: &Query) -> anyhow::Result<()> {
     let mut table = table(["user", "groups"]);
     let mut users = Vec::new();
-    for text in texts(&query.node, Some("user"), None).await? {
+    for text in texts(&query.node, Some("user"), None).await.map_err(if_not_admin)? {
         let User { name, groups, .. } = User::parse(&text)?;
         table.add_row([&name, &groups.join(", ")]);
         users.push(json!({ "name": name, "groups": groups }));
     }
-    query.show(&json!({ "users": users }), |_| listed(&table, "user"))
+    let answer = json!({ "users": users });
+    if table.is_empty() {
+        let reason = "there are no users; those of single sign-on are not listed. `flotilla user add NAME` creates one";
+        return say_empty(&answer, query.json, reason);
+    }
+    query.show(&answer, |_| table.trim_fmt())
 }
 
 async fn list_robots(query: &Query) -> anyhow::Result<()> {
     let mut table = table(["robot", "groups", "newest token", "previous token"]);
     let mut robots = Vec::new();
-    for text in texts(&query.node, Some("robot"), None).await? {
+    for text in texts(&query.node, Some("robot"), None).await.map_err(if_not_admin)? {
         let Robot { name, groups, tokens, .. } = Robot::parse(&text)?;
-        let expiries = tokens.iter().rev().map(|token| token.expiry(now()));
+        let expiries = tokens.iter().rev().map(expiry);
         table.add_row([name.clone(), groups.join(", ")].into_iter().chain(expiries));
         let tokens: Vec<_> = tokens.iter().map(|token| json!({ "expires": token.expires })).collect();
         robots.push(json!({ "name": name, "groups": groups, "tokens": tokens }));
     }
-    query.show(&json!({ "robots": robots }), |_| listed(&table, "robot"))
+    let answer = json!({ "robots": robots });
+    if table.is_empty() {
+        return say_empty(&answer, query.json, "there are no robots. `flotilla robot add NAME` creates one");
+    }
+    query.show(&answer, |_| table.trim_fmt())
 }
 
-fn listed(accounts: &Table, kind: &str) -> String {
-    match accounts.is_empty() {
-        true => format!("There are no {kind}s. `flotilla {kind} add NAME` creates one."),
-        false => accounts.trim_fmt(),
+fn expiry(token: &RobotToken) -> String {
+    let Some(end) = token.expires_at() else { return "never expires".to_owned() };
+    let verb = if end <= now() { "expired" } else { "expires" };
+    format!("{verb} {}", time(&rfc3339(end.as_millis() as u64)))
+}
+
+/// Corrects a refusal: `audit` is enough for the routes of documents, but not for accounts.
+fn if_not_admin(error: anyhow::Error) -> anyhow::Error {
+    match error.to_string().split_once("the permission audit") {
+        Some((before, after)) => anyhow::anyhow!("{before}the permission admin{after}"),
+        None => error,
     }
 }
 
 /// The text and the revision of an account.
 async fn current(node: &Node, kind: &str, name: &str) -> anyhow::Result<(String, String)> {
-    let answer = node.send(Method::GET, &format!("/api/v1/documents/{kind}/{name}"), |request| request).await?;
+    let answer = node.send(Method::GET, &format!("/api/v1/documents/{kind}/{name}"), |request| request).await;
+    let answer = answer.map_err(if_not_admin)?;
     let revision = answer.headers().get(ETAG).and_then(|etag| etag.to_str().ok()).context("no ETag")?.to_owned();
     Ok((answer.text().await?, revision))
 }

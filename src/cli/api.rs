@@ -67,7 +67,7 @@ pub(super) struct Node {
 
     /// Certificate authority of the nodes (PEM), in addition to those of this machine; default: the one in the cluster
     /// secret, if this machine has it, or else that of `flotilla login`
-    #[arg(long, env = "FLOTILLA_CA", value_name = "FILE")]
+    #[arg(long, alias = "ca", env = "FLOTILLA_CA", value_name = "FILE")]
     #[arg(help_heading = HEADING, value_parser = path::option())]
     node_ca: Option<PathBuf>,
 
@@ -356,7 +356,7 @@ impl Node {
                     return Ok(answer);
                 }
                 Err(error) => {
-                    silent.push(format!("{} ({})", url.as_str().trim_end_matches('/'), self.cause(&error)));
+                    silent.push(format!("{} ({})", url.as_str().trim_end_matches('/'), self.cause(url, &error)));
                     is_listening |= ConnectionFailure::of(&error).is_from_a_server();
                     // Changes are only sent again if they did not reach a node.
                     if !is_read && !error.is_connect() && ConnectionFailure::of(&error) != ConnectionFailure::NotHttp {
@@ -377,18 +377,29 @@ impl Node {
         bail!(NoAnswer(format!("No answer from {}{advice}", silent.join(" or "))))
     }
 
-    fn cause(&self, error: &reqwest::Error) -> String {
-        if self.node_ca.is_none()
-            && let Some(file) = self.secret_file()
-            && ConnectionFailure::of(error) == ConnectionFailure::UnknownAuthority
-        {
-            return format!(
-                "its certificate is not from the authority in {}: use the secret of this cluster, or name the authority with \
-                 --node-ca or FLOTILLA_CA",
-                file.display()
-            );
-        }
-        cause(error)
+    /// Why a request to this URL failed. The advice for an unknown certificate depends on the authority that was used.
+    fn cause(&self, url: &Url, error: &reqwest::Error) -> String {
+        let failure = ConnectionFailure::of(error);
+        let authority = match (&self.node_ca, self.secret_file()) {
+            _ if failure != ConnectionFailure::UnknownAuthority => return cause(error),
+            _ if self.declared_ca.is_some() => "the authority of the `follow` document".to_owned(),
+            (Some(file), _) => format!("the authority in {}", file.display()),
+            (None, Some(file)) => {
+                return format!(
+                    "its certificate is not from the authority in {}: use the secret of this cluster, or name the authority \
+                     with --node-ca or FLOTILLA_CA",
+                    file.display()
+                );
+            }
+            (None, None) if self.remembered(url).is_some_and(|registry| registry.ca.is_some()) => {
+                "the authority that `flotilla login` got with --node-ca".to_owned()
+            }
+            (None, None) => return cause(error),
+        };
+        format!(
+            "{failure}. Either {authority} is the wrong one, or `tls.cert` on the node lacks the intermediate certificates: \
+             `flotilla check-config` there shows that"
+        )
     }
 
     /// Prints the warning of a node without a quorum, once.

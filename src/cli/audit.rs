@@ -18,12 +18,12 @@ use crate::values::name;
 
 /// Search the audit logs of all nodes, and print the newest 1,000 matching requests.
 ///
-/// Example: `flotilla audit --repository 'payments/**' --who robot:ci --since 1h`
+/// Example: `flotilla audit --repository 'payments/**' --by robot:ci --since 1h`
 #[derive(Debug, clap::Args)]
 pub(super) struct Audit {
-    /// Only requests of this client, and failed logins under its name: a user, user:ISSUER/NAME, robot:NAME, serviceaccount:NAMESPACE/NAME, operator or
+    /// Only requests of this account, and failed logins under its name: a user, user:ISSUER/NAME, robot:NAME, serviceaccount:NAMESPACE/NAME, operator or
     /// anonymous
-    #[arg(long, value_name = "CLIENT")]
+    #[arg(long = "by", alias = "who", value_name = "ACCOUNT")]
     who: Option<String>,
 
     /// Only requests for repositories that match this glob
@@ -71,7 +71,12 @@ impl Audit {
             self.query.print(Method::GET, &path, |found: &AuditRecords| table(found)).await
         })?;
         if answer.records.is_empty() {
-            complain("no records match; nodes with auth = off keep none");
+            if self.query.node.has_login() {
+                let since = output::time(&self.since);
+                complain(format_args!("no records match since {since}; --since goes further back, as in --since 30d"));
+            } else {
+                complain("no records match: this cluster did not ask for a login, and with auth = off it keeps none");
+            }
             // A name of a repository may look like that of a host, too, so this is only a hint.
             let first = self.repository.as_deref().and_then(|pattern| pattern.split_once('/'));
             if let Some((host, path)) = first.filter(|(host, _)| name::looks_like_host(host)) {
@@ -83,8 +88,9 @@ impl Audit {
         }
         if answer.is_cut {
             let newest = answer.records.len();
+            let oldest = answer.records.iter().map(|record| &*record.time).min().unwrap_or_default();
             complain(format_args!(
-                "warning: only the newest {newest} records are shown; use --until to see those before"
+                "warning: only the newest {newest} records are shown; use --until {oldest} to see those before"
             ));
         }
         for name in answer.unreachable {

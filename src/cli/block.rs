@@ -10,7 +10,7 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::json;
 
 use super::api::{self, Failure, Node};
-use super::confirm;
+use super::confirm::{self, Consent, NoQuestion};
 use super::documents::{tell_changes, texts};
 use super::image_names;
 use super::output::{Format, complain, counted, say};
@@ -37,7 +37,9 @@ const ATTEMPTS: usize = 10;
 /// Stop an image everywhere: no pulls, no new pods, and it is not fetched again.
 ///
 /// Blocks all manifests that the tag has had, with all platforms, under every name. They are kept as evidence. The command
-/// shows what it would stop, and asks. The exit status is 1 if a node has not confirmed the block, or if it is incomplete: the
+/// shows what it would stop, and asks. With --yes, it blocks what is stored here at once, and then looks for more.
+///
+/// The exit status is 1 if a node has not confirmed the block, or if it is incomplete: the
 /// current digest of the tag is unknown, or pods could still be created with the image. `flotilla get block` prints all blocks.
 ///
 /// Example: `flotilla block docker.io/aquasec/trivy:0.69.4 --reason CVE-2026-33634`
@@ -63,12 +65,11 @@ pub(super) struct BlockCommand {
     #[arg(long, value_name = "OS/ARCH")]
     platform: Vec<Platform>,
 
-    /// Do not ask for confirmation: block what is stored here at once, and then look for more
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 
     /// Only show what would be stopped
-    #[arg(long, conflicts_with = "yes")]
+    #[arg(long)]
     dry_run: bool,
 
     #[command(flatten)]
@@ -83,6 +84,9 @@ pub(super) struct BlockCommand {
 pub(super) struct Unblock {
     /// The image as it was blocked, or the name of the block, as in a refusal
     image: String,
+
+    #[command(flatten)]
+    _yes: NoQuestion,
 
     #[command(flatten)]
     format: Format,
@@ -149,8 +153,9 @@ impl BlockCommand {
     }
 
     async fn block(&self) -> anyhow::Result<ExitCode> {
+        let is_agreed = self.consent.yes && !self.dry_run;
         // The upstream, Kubernetes and the audit log can take long. If this plan fails, the full one says why.
-        let first = if self.yes { self.plan(true).await.ok() } else { None };
+        let first = if is_agreed { self.plan(true).await.ok() } else { None };
         let mut written = match &first {
             Some(first) => Some(self.write(first).await?),
             None => None,
@@ -164,7 +169,7 @@ impl BlockCommand {
                 && first.former_tags.is_superset(&plan.former_tags)
                 && first.unresolved == plan.unresolved
         };
-        if self.yes && !first.as_ref().is_some_and(is_same) {
+        if is_agreed && !first.as_ref().is_some_and(is_same) {
             written = Some(self.write(&plan).await?);
         }
         self.show(&plan).await;
@@ -172,7 +177,7 @@ impl BlockCommand {
             self.format.report(&json!({ "blocked": false, "plan": plan }))?;
             return Ok(ExitCode::SUCCESS);
         }
-        if !self.yes {
+        if !is_agreed {
             let answer = confirm::ask("Block it?", false).await?;
             ensure!(answer.context("Nothing was blocked: add --yes to block this")?, "Nothing was blocked");
             written = Some(self.write(&plan).await?);
@@ -253,6 +258,7 @@ impl BlockCommand {
         plan.used_by.iter().for_each(|user| say(format_args!("  used by    {user}")));
         plan.pods.iter().for_each(|pod| say(format_args!("  used by    Pod {pod}")));
         match self.pulls(&plan.digests).await {
+            Ok(pulls) if pulls.is_empty() && self.node.has_login() => say("  No pulls are recorded."),
             Ok(pulls) if pulls.is_empty() => {
                 say("  No pulls are recorded. (Only nodes with logins keep an audit log.)")
             }
@@ -260,7 +266,7 @@ impl BlockCommand {
             Err(error) => complain(format_args!("warning: cannot read the audit log: {error:#}")),
         }
         // With --yes, the error says it a moment later.
-        if !self.yes {
+        if self.dry_run || !self.consent.yes {
             plan.incomplete.iter().for_each(|reason| complain(format_args!("warning: {reason}")));
         }
         plan.warnings.iter().for_each(|reason| complain(format_args!("warning: {reason}")));

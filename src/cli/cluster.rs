@@ -8,6 +8,7 @@ use anyhow::{Context as _, ensure};
 use reqwest::Method;
 
 use super::api::{self, Node, Query};
+use super::confirm::NoQuestion;
 use super::data_dir::AtNextStart;
 use super::node::Decommission;
 use super::output::say;
@@ -31,12 +32,24 @@ pub(super) enum Cluster {
     Status(Status),
     Resize(Resize),
     /// Complete the upgrade to a new release now instead of after a day. After that, no node can go back to the previous release
-    Upgrade(Node),
+    Upgrade {
+        #[command(flatten)]
+        _yes: NoQuestion,
+
+        #[command(flatten)]
+        node: Node,
+    },
     /// Confirm that half of the nodes or more have moved to new peer addresses, so that no leader can vouch for them.
     ///
     /// Run this once, with the URL of any node. Make sure first that nothing runs at the old addresses, or can start there again,
     /// or there will be two clusters. The command can only check the old addresses that the nodes still reach.
-    ConfirmMove(Query),
+    ConfirmMove {
+        #[command(flatten)]
+        _yes: NoQuestion,
+
+        #[command(flatten)]
+        query: Query,
+    },
     ResetTime(ResetTime),
     Recover(Recover),
 }
@@ -49,14 +62,14 @@ impl Cluster {
                 api::run(resize.run())?;
                 Ok(ExitCode::SUCCESS)
             }
-            Self::Upgrade(node) => {
+            Self::Upgrade { node, .. } => {
                 api::run(async {
                     node.send(Method::POST, "/api/v1/cluster/upgrade", |request| request).await.map(drop)
                 })?;
                 say(format_args!("The upgrade is complete."));
                 Ok(ExitCode::SUCCESS)
             }
-            Self::ConfirmMove(query) => {
+            Self::ConfirmMove { query, .. } => {
                 api::run(confirm_move(query))?;
                 Ok(ExitCode::SUCCESS)
             }
@@ -180,6 +193,9 @@ pub(super) struct Resize {
     #[arg(long, value_name = "FILE", env = "FLOTILLA_KUBECONFIG")]
     #[arg(value_parser = crate::values::path::option())]
     kubeconfig: Option<PathBuf>,
+
+    #[command(flatten)]
+    _yes: NoQuestion,
 
     #[command(flatten)]
     node: Node,

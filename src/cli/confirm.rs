@@ -5,6 +5,22 @@ use std::io::{BufRead as _, BufReader, IsTerminal as _};
 
 use super::output::prompt;
 
+/// The option of a command that asks.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(super) struct Consent {
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub(super) yes: bool,
+}
+
+/// The same option, hidden and without effect, for a destructive command that does not ask. Nobody has to know which ones do.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub(super) struct NoQuestion {
+    /// Has no effect, because this command does not ask
+    #[arg(id = "yes", short = 'y', long = "yes", hide = true)]
+    _yes: bool,
+}
+
 /// Asks a question. `None` if nobody can answer. If `is_piped`, standard input had other data.
 pub(super) async fn ask(question: &'static str, is_piped: bool) -> anyhow::Result<Option<bool>> {
     let is_watched = std::io::stderr().is_terminal() && (is_piped || std::io::stdin().is_terminal());

@@ -18,7 +18,7 @@ pub(super) struct AtNextStart {
     data_dir: PathBuf,
 
     /// Go ahead. Without this flag, the command only says what would happen
-    #[arg(long)]
+    #[arg(short, long)]
     yes: bool,
 }
 

@@ -4,7 +4,7 @@ use reqwest::{Method, RequestBuilder};
 
 use super::api::{self, Query};
 use super::image_names::accepted;
-use super::inspect::age;
+use super::inspect::made;
 use super::output::table;
 use crate::admission::workloads::{ExposedImage, Exposure};
 use crate::registry::image::ShortDigest;
@@ -46,7 +46,7 @@ fn affected(found: &Exposure) -> Option<String> {
             format!("{} {}", found.package, found.version),
             found.severity.map_or("-".to_owned(), |severity| severity.to_string()),
             if found.fixed.is_empty() { "-".to_owned() } else { found.fixed.clone() },
-            format!("{}, {by}", age(&found.time, found.is_undated)),
+            format!("{}, {by}", made(&found.time, found.is_undated)),
             one.used_by.join(", "),
         ]);
     }

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 
 use super::output::complain;
@@ -50,13 +49,6 @@ pub(super) fn end(text: &str) -> Result<String, &'static str> {
     time(&values::duration::end_of_date(text))
 }
 
-/// Parses the name of a repository, also after a prefix such as `docker://`. What follows that usually begins with a
-/// registry, and then the error says to leave it out.
-pub(super) fn repository(text: &str) -> Result<RepositoryName, String> {
-    let text = values::text::bare(text);
-    values::name::repository(if values::name::without_registry(text).is_some() { text } else { without_scheme(text) })
-}
-
 /// Parses a digest, also at the end of the name of an image, as in the status of a pod.
 pub(super) fn digest(text: &str) -> Result<Digest, String> {
     let text = without_scheme(values::text::bare(text));
@@ -86,11 +78,9 @@ mod tests {
     }
 
     #[test]
-    fn the_prefixes_of_other_tools_are_dropped_or_explained() {
+    fn the_prefixes_of_other_tools_are_dropped() {
         let zeros = format!("sha256:{}", "0".repeat(64));
         for scheme in ["docker://", "docker-pullable://", "oci://"] {
-            assert_eq!(repository(&format!("{scheme}team/app")).unwrap().as_str(), "team/app");
-            assert!(repository(&format!("{scheme}reg.example/team/app")).unwrap_err().ends_with("write team/app"));
             assert_eq!(digest(&format!("{scheme}reg.example/app@{zeros}")).unwrap().to_string(), zeros);
         }
     }

@@ -7,7 +7,7 @@ use reqwest::{Method, RequestBuilder};
 
 use super::api::{self, Query};
 use super::image_names::{self, accepted};
-use super::output::{complain, counted, table};
+use super::output::{self, complain, counted, table};
 use crate::registry::image::{ImageName, ShortDigest};
 use crate::trust::inspection::{Fact, Inspection};
 use crate::values::timestamp::ago;
@@ -90,7 +90,7 @@ fn attachments(found: &Inspection) -> Option<String> {
         let place = if one.repository == found.repository { String::new() } else { format!("{}@", one.repository) };
         let author = one.objection.as_ref().map_or_else(|| one.author(), |reason| format!("does not count: {reason}"));
         let manifest = format!("{place}{}", ShortDigest::text_of(&one.manifest));
-        let made = age(&one.time, one.is_undated);
+        let made = made(&one.time, one.is_undated);
         table.add_row([&one.title, &one.about, &made, &ByteSize(one.bytes).to_string(), &manifest, &author]);
     }
     let older =
@@ -99,8 +99,13 @@ fn attachments(found: &Inspection) -> Option<String> {
 }
 
 /// How old a report is, or when it was attached if it does not say.
-pub(super) fn age(time: &str, is_undated: bool) -> String {
+fn age(time: &str, is_undated: bool) -> String {
     if is_undated { format!("attached {}", ago(time)) } else { ago(time) }
+}
+
+/// For a table: when a report was made, or when it was attached if it does not say.
+pub(super) fn made(time: &str, is_undated: bool) -> String {
+    if is_undated { format!("attached {}", output::time(time)) } else { output::time(time) }
 }
 
 fn report(is_verified: bool) -> &'static str {

@@ -8,6 +8,7 @@ use reqwest::Method;
 use serde::{Deserialize, Serialize};
 
 use super::api::{self, Node};
+use super::confirm::NoQuestion;
 use super::data_dir::AtNextStart;
 use super::output::{Format, say, table};
 use crate::api::nodes::Removed;
@@ -78,6 +79,9 @@ pub(super) struct Decommission {
     member: String,
 
     #[command(flatten)]
+    _yes: NoQuestion,
+
+    #[command(flatten)]
     node: Node,
 }
 
@@ -89,6 +93,9 @@ pub(super) struct Decommission {
 pub(super) struct Replace {
     /// The name of the node
     member: String,
+
+    #[command(flatten)]
+    _yes: NoQuestion,
 
     #[command(flatten)]
     node: Node,
@@ -106,6 +113,9 @@ pub(super) struct Remove {
     /// Remove it even if blobs may be lost
     #[arg(long)]
     force: bool,
+
+    #[command(flatten)]
+    _yes: NoQuestion,
 
     #[command(flatten)]
     format: Format,
@@ -227,7 +237,7 @@ impl Drain {
 
 impl Decommission {
     pub(super) fn of(member: String, node: Node) -> Self {
-        Self { member, node }
+        Self { member, _yes: NoQuestion::default(), node }
     }
 
     async fn run(self) -> anyhow::Result<()> {

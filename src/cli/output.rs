@@ -13,8 +13,8 @@ use serde::de::DeserializeOwned;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
-use crate::values::escape;
 use crate::values::url::without_logins;
+use crate::values::{escape, timestamp};
 
 /// Whether standard output is reserved for JSON.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
@@ -63,6 +63,12 @@ pub(super) fn counted<N: Display + PartialEq + From<u8>>(count: N, what: &str) -
     format!("{count} {what}{}", if count == N::from(1) { "" } else { "s" })
 }
 
+/// A time in RFC 3339 format as tables show it: in UTC and to the second, so that it is one word and options accept it. Any other
+/// text stays as it is.
+pub(super) fn time(text: &str) -> String {
+    if timestamp::parse(text).is_some() { format!("{text:.19}Z") } else { text.to_owned() }
+}
+
 /// A table without lines between its cells.
 pub(super) fn table<const N: usize>(heads: [&str; N]) -> Table {
     let mut table = comfy_table::Table::new();
@@ -71,12 +77,12 @@ pub(super) fn table<const N: usize>(heads: [&str; N]) -> Table {
     Table(table)
 }
 
-/// A table in which each row is one line.
+/// A table in which each row is one line. A cell that is a time gets the format of [`time`].
 pub(super) struct Table(comfy_table::Table);
 
 impl Table {
     pub(super) fn add_row(&mut self, cells: impl IntoIterator<Item: Display>) {
-        self.0.add_row(cells.into_iter().map(|cell| escape::line(&cell.to_string()).into_owned()));
+        self.0.add_row(cells.into_iter().map(|cell| escape::line(&time(&cell.to_string())).into_owned()));
     }
 
     pub(super) fn add_rows(&mut self, rows: impl Iterator<Item: IntoIterator<Item: Display>>) {
@@ -125,6 +131,12 @@ pub(super) fn say_answer<T: Serialize + DeserializeOwned>(
     }
     say_lines(text(escape::fields(answer)?.as_ref().unwrap_or(answer)));
     Ok(())
+}
+
+/// Says why a list is empty. That goes to standard error, because a script would take it for an entry.
+pub(super) fn say_empty(answer: &impl Serialize, as_json: bool, reason: impl Display) -> anyhow::Result<()> {
+    complain(reason);
+    if as_json { say_json(answer) } else { Ok(()) }
 }
 
 /// Prints a value as one line of JSON.

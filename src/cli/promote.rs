@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use reqwest::Method;
 
 use super::api::{self, Query};
+use super::confirm::NoQuestion;
 use super::image_names::{self, accepted};
 use super::input::EXIT_USAGE;
 use super::output::{complain, counted};
@@ -29,6 +30,13 @@ pub(super) struct Promote {
     #[arg(long, value_name = "NAMESPACE", value_parser = |text: &str| name::check_namespace(text).map(|()| text.to_owned()))]
     admitted_in: Vec<String>,
 
+    /// Only check the promotion, except against quotas, and show what would change
+    #[arg(long)]
+    dry_run: bool,
+
+    #[command(flatten)]
+    _yes: NoQuestion,
+
     #[command(flatten)]
     query: Query,
 }
@@ -42,7 +50,8 @@ impl Promote {
         }
         let images =
             pairs.iter().map(|[source, target]| Promotion { source: source.to_string(), target: target.to_string() });
-        let body = Promotions { images: images.collect(), admitted_in: self.admitted_in };
+        // All releases refuse a field that they do not know, so none can take a dry run for a promotion.
+        let body = Promotions { images: images.collect(), admitted_in: self.admitted_in, dry_run: self.dry_run };
         let done: Promoted = api::run(async {
             // There is no time limit, because the layers of a cached image may have to be fetched.
             let response =
@@ -65,11 +74,11 @@ impl Promote {
                     .map(|it| format!(" instead of {}", ShortDigest::text_of(&it)));
                 let digest = ShortDigest::text_of(digest);
                 let attachments = counted(*attachments, "attachment");
-                format!(
-                    "{target} now points at {digest}{}, with {attachments} (revision {})",
-                    before.unwrap_or_default(),
-                    done.revision
-                )
+                let before = before.unwrap_or_default();
+                if done.dry_run {
+                    return format!("{target} would point at {digest}{before}, with {attachments}");
+                }
+                format!("{target} now points at {digest}{before}, with {attachments} (revision {})", done.revision)
             };
             Vec::from_iter(done.images.iter().map(line)).join("\n")
         })?;

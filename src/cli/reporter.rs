@@ -10,7 +10,7 @@ use reqwest::{Method, RequestBuilder};
 
 use super::api::{self, Node, Query};
 use super::image_names::if_earlier_release;
-use super::output::{complain, progress, table};
+use super::output::{complain, progress, say_empty, table};
 use crate::documents::account::is_name;
 use crate::kubernetes::{ClusterListing, Kubernetes};
 use crate::process::backoff::Backoff;
@@ -19,7 +19,6 @@ use crate::registry::other_clusters::ReportingClusters;
 use crate::registry::other_clusters::protocol::{ClusterReport, ReportReceipt, ReportTicket, ReportTurn, UsedImage};
 use crate::values::path;
 use crate::values::text::bare;
-use crate::values::timestamp::ago;
 
 /// The longest pause after a failure. Retention waits for half a minute.
 const PAUSE_MAX: Duration = Duration::from_secs(16);
@@ -66,7 +65,7 @@ impl ReporterCommand {
         let done = api::run(async {
             match self {
                 Self::Run(reporter) => reporter.run().await,
-                Self::List(query) => query.print(Method::GET, "/api/v1/clusters", list).await.map(drop),
+                Self::List(query) => list(&query).await,
             }
         });
         done.map(|()| ExitCode::SUCCESS).map_err(if_earlier_release)
@@ -144,20 +143,24 @@ impl RunReporter {
     }
 }
 
-fn list(all: &ReportingClusters) -> String {
+async fn list(query: &Query) -> anyhow::Result<()> {
+    let (all, _): (ReportingClusters, _) = query.node.get("/api/v1/clusters").await?;
+    if all.clusters.is_empty() {
+        return say_empty(&all, query.json, "no cluster is expected to report: apply a document with `kind: cluster`");
+    }
+    query.show(&all, clusters)
+}
+
+fn clusters(all: &ReportingClusters) -> String {
     let mut table = table(["cluster", "images", "last report", "state"]);
     for one in &all.clusters {
-        let last = one.reported_at.as_deref().map_or("never".to_owned(), ago);
+        let last = one.reported_at.as_deref().unwrap_or("never");
         table.add_row([
             one.name.as_str(),
             &one.images.to_string(),
-            &last,
+            last,
             if one.silent { "silent: retention is paused" } else { "reporting" },
         ]);
     }
-    if table.is_empty() {
-        "No cluster is expected to report: apply a document with `kind: cluster`.".to_owned()
-    } else {
-        table.trim_fmt()
-    }
+    table.trim_fmt()
 }

@@ -6,16 +6,23 @@ use std::process::ExitCode;
 use anyhow::ensure;
 use bytesize::ByteSize;
 use flotilla_raft::RepositoryName;
+use flotilla_raft::rules::{GlobMatcher, glob};
 use reqwest::Method;
+use serde_json::json;
 
-use super::api::{self, Query};
+use super::api::{self, Node, Query};
+use super::confirm::Consent;
 use super::documents::texts;
-use super::image_names::if_earlier_release;
-use super::output::{complain, prompt, table};
-use super::{input, undo};
+use super::image_names::{self, if_earlier_release};
+use super::output::{complain, counted, prompt, say_answer, say_empty, table, time};
+use super::{input, tag, undo};
 use crate::api::repositories::{Repositories, RepositoryDeleted, Sort};
 use crate::api::undo::DeletedRepositories;
 use crate::documents::signer::Signer;
+use crate::registry::image::ImageName;
+use crate::values;
+
+const DELETED: &str = "/api/v1/deleted-repositories";
 
 /// List repositories with their sizes, delete and restore them
 #[derive(Debug, clap::Subcommand)]
@@ -31,6 +38,10 @@ pub(super) enum RepositoryCommand {
 /// hold as well, `growth` is since the beginning of yesterday (UTC).
 #[derive(Debug, clap::Args)]
 pub(super) struct List {
+    /// Only repositories that match this glob, such as 'team/**'
+    #[arg(value_name = "GLOB", value_parser = input::repositories)]
+    pattern: Option<String>,
+
     /// The order of the list
     #[arg(long, value_enum, default_value_t = Sort::Name)]
     sort: Sort,
@@ -49,16 +60,20 @@ pub(super) struct List {
 #[derive(Debug, clap::Args)]
 pub(super) struct Delete {
     /// The repository
-    #[arg(value_parser = input::repository)]
-    repository: RepositoryName,
+    #[arg(value_parser = image_names::whole_repository)]
+    repository: ImageName,
 
-    /// Also delete its history, to free the space sooner. This cannot be undone, and needs the permission `admin`
+    /// Also delete its history, to free the space sooner. This cannot be undone, and needs the permission `admin` and a name
+    /// without the registry
     #[arg(long)]
     erase: bool,
 
-    /// Do not ask for confirmation
+    /// Only show what would be deleted
     #[arg(long)]
-    yes: bool,
+    dry_run: bool,
+
+    #[command(flatten)]
+    consent: Consent,
 
     #[command(flatten)]
     query: Query,
@@ -68,8 +83,8 @@ pub(super) struct Delete {
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreRepository {
     /// The repository
-    #[arg(value_parser = input::repository)]
-    repository: RepositoryName,
+    #[arg(value_parser = image_names::whole_repository)]
+    repository: ImageName,
 
     #[command(flatten)]
     query: Query,
@@ -79,15 +94,10 @@ impl RepositoryCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(async {
             match self {
-                Self::List(List { deleted: true, query, .. }) => query
-                    .print(Method::GET, "/api/v1/deleted-repositories", deleted)
-                    .await
-                    .map(drop)
-                    .map_err(if_earlier_release),
-                Self::Restore(RestoreRepository { repository, query }) => undo::restore(&query, &repository).await,
-                Self::List(List { sort, query, .. }) => {
-                    let path = format!("/api/v1/repositories?sort={}", format!("{sort:?}").to_lowercase());
-                    query.print(Method::GET, &path, list).await.map(drop)
+                Self::List(list) if list.deleted => list.print_deleted().await.map_err(if_earlier_release),
+                Self::List(list) => list.print().await,
+                Self::Restore(RestoreRepository { repository, query }) => {
+                    undo::restore(&query, &existing_or_deleted(&query.node, &repository).await?).await
                 }
                 Self::Delete(delete) => delete.run().await,
             }
@@ -96,9 +106,89 @@ impl RepositoryCommand {
     }
 }
 
+impl List {
+    async fn print(&self) -> anyhow::Result<()> {
+        let mut parameters = form_urlencoded::Serializer::new(String::new());
+        parameters.append_pair("sort", &format!("{:?}", self.sort).to_lowercase());
+        parameters.extend_pairs(self.pattern.iter().map(|pattern| ("repository", pattern)));
+        let path = format!("/api/v1/repositories?{}", parameters.finish());
+        let (mut all, _): (Repositories, _) = self.query.node.get(&path).await?;
+
+        // Earlier releases ignore the pattern.
+        let wanted = self.wanted()?;
+        let received = all.repositories.len();
+        all.repositories.retain(|one| wanted.is_match(&one.repository));
+        if all.repositories.len() < received {
+            if all.total > received as u64 {
+                complain(format_args!("warning: this node runs an earlier release, so only {received} were searched"));
+            }
+            all.total = all.repositories.len() as u64;
+        }
+
+        if all.total > 0 {
+            return self.query.show(&all, |all| list(all, self.pattern.is_some()));
+        }
+        if !all.quotas.is_empty() && !self.query.json {
+            say_answer(&all, false, quotas)?;
+        }
+        let reason = match &self.pattern {
+            Some(pattern) => {
+                format!(
+                    "no repository that you may pull matches {pattern}. `team` is one repository, `team/**` all below it"
+                )
+            }
+            None if self.query.node.has_login() => {
+                "there is no repository that you may pull. `flotilla whoami` says what \
+                 you may do, and --deleted lists those that can be restored"
+                    .to_owned()
+            }
+            None => "there are no repositories. A push creates one, and --deleted lists those that can be restored"
+                .to_owned(),
+        };
+        say_empty(&all, self.query.json, reason)
+    }
+
+    async fn print_deleted(&self) -> anyhow::Result<()> {
+        let (mut all, _): (DeletedRepositories, _) = self.query.node.get(DELETED).await?;
+        let wanted = self.wanted()?;
+        all.repositories.retain(|one| wanted.is_match(&one.repository));
+        if all.repositories.is_empty() && !all.more {
+            let such = if self.pattern.is_some() { " with such a name" } else { "" };
+            let reason =
+                format!("there is no deleted repository{such} that you can restore. They are kept for `history`");
+            return say_empty(&all, self.query.json, reason);
+        }
+        self.query.show(&all, deleted)
+    }
+
+    fn wanted(&self) -> anyhow::Result<GlobMatcher> {
+        Ok(glob(self.pattern.as_deref().unwrap_or("**"))?)
+    }
+}
+
+/// The repository of a name. A deleted one that is called exactly so comes first: a repeated deletion must not hit another.
+async fn existing_or_deleted(node: &Node, name: &ImageName) -> anyhow::Result<RepositoryName> {
+    if image_names::has_host(name) {
+        let (deleted, _): (DeletedRepositories, _) = node.get(DELETED).await.map_err(if_earlier_release)?;
+        if deleted.repositories.iter().any(|one| one.repository == name.path) {
+            return Ok(name.path.parse()?);
+        }
+    }
+    image_names::repository(node, name).await
+}
+
 impl Delete {
     async fn run(self) -> anyhow::Result<()> {
-        let name = &self.repository;
+        // An erased repository leaves no trace, so the same command could otherwise erase another one the next time.
+        let name = if self.erase {
+            values::name::repository(&self.repository.path).map_err(anyhow::Error::msg)?
+        } else {
+            existing_or_deleted(&self.query.node, &self.repository).await?
+        };
+        self.delete(&name).await.map_err(|error| image_names::if_unknown_host(error, &name))
+    }
+
+    async fn delete(&self, name: &RepositoryName) -> anyhow::Result<()> {
         // Whoever may delete a repository need not be allowed to read the signers.
         for text in texts(&self.query.node, Some("signer"), None).await.unwrap_or_default() {
             if let Some(signer) = Signer::parse(&text).ok().filter(|signer| signer.repository.as_ref() == Some(name)) {
@@ -108,24 +198,47 @@ impl Delete {
                 ));
             }
         }
-        if !self.yes {
-            let deleted = self.query.node.get::<DeletedRepositories>("/api/v1/deleted-repositories").await;
+        if self.dry_run {
+            return self.show_plan(name).await;
+        }
+        if !self.consent.yes {
+            let deleted = self.query.node.get::<DeletedRepositories>(DELETED).await;
             let is_kept = !self.erase && deleted.is_ok_and(|(it, _)| !it.erases);
             ensure!(is_confirmed(name, !is_kept)?, "Nothing was deleted");
         }
         // With slashes, some names would be those of other routes.
         let path = format!("/api/v1/repositories/{}?erase={}", name.as_str().replace('/', "%2F"), self.erase);
         let text = |done: &RepositoryDeleted| match &done.restorable_until {
-            Some(time) => format!(
-                "Deleted {name}. Until {} UTC, `flotilla repository restore {name}` brings it back.",
-                minute(time)
-            ),
+            Some(until) => {
+                format!("Deleted {name}. Until {}, `flotilla repository restore {name}` brings it back.", time(until))
+            }
             None if done.only_history => {
                 format!("Erased what the other site has deleted from {name}. The images that it still has stay.")
             }
             None => format!("Deleted {name}. It cannot be restored."),
         };
         self.query.print(Method::DELETE, &path, text).await.map(drop)
+    }
+
+    /// Never sends the deletion itself: earlier releases would ignore a parameter for a dry run.
+    async fn show_plan(&self, name: &RepositoryName) -> anyhow::Result<()> {
+        let node = &self.query.node;
+        let (deleted, _): (DeletedRepositories, _) = node.get(DELETED).await.map_err(if_earlier_release)?;
+        let erases_deleted = self.erase && deleted.repositories.iter().any(|one| one.repository == name.as_str());
+        if !erases_deleted {
+            // This fails if the repository does not exist.
+            node.send(Method::GET, &format!("/v2/{name}/tags/list?stored=true&n=1"), |request| request).await?;
+        }
+        let tags = tag::tags_in(node, name, None).await?;
+        // At a follower, whose tags cannot be deleted, --erase still drops the history.
+        if !self.erase {
+            tag::check_deletion(node, name, &tags).await?;
+        }
+        let erases = self.erase || deleted.erases;
+        let fate = if erases { "It could not be restored" } else { "It could be restored within `history`" };
+        let plan = json!({ "repository": name, "tags": tags, "erases": erases, "dry_run": true });
+        let count = counted(tags.len(), "tag");
+        self.query.show(&plan, |_| format!("This would delete {name} with all its images and {count}. {fate}."))
     }
 }
 
@@ -138,41 +251,30 @@ fn is_confirmed(name: &RepositoryName, erases: bool) -> anyhow::Result<bool> {
     Ok(typed.trim() == name.as_str())
 }
 
-fn minute(time: &str) -> String {
-    format!("{time:.16}").replace('T', " ")
-}
-
 fn deleted(all: &DeletedRepositories) -> String {
     let mut table = table(["repository", "size", "deleted", "by", "kept until"]);
     for one in &all.repositories {
         let size = ByteSize(one.bytes).to_string();
-        table.add_row([
-            &one.repository,
-            &size,
-            &minute(&one.deleted_at),
-            &one.deleted_by,
-            &minute(&one.restorable_until),
-        ]);
+        table.add_row([&one.repository, &size, &one.deleted_at, &one.deleted_by, &one.restorable_until]);
     }
     let more = if all.more { "\n… and more" } else { "" };
-    if table.is_empty() { "No deleted repository can be restored.".to_owned() } else { table.trim_fmt() + more }
+    table.trim_fmt() + more
 }
 
-fn list(all: &Repositories) -> String {
-    if all.quotas.is_empty() {
-        return sizes(all);
-    }
+fn list(all: &Repositories, is_filtered: bool) -> String {
+    let sizes = sizes(all, is_filtered);
+    if all.quotas.is_empty() { sizes } else { format!("{sizes}\n\n{}", quotas(all)) }
+}
+
+fn quotas(all: &Repositories) -> String {
     let mut table = table(["quota", "used"]);
     for quota in &all.quotas {
         table.add_row([&quota.repositories, &quota.to_string()]);
     }
-    format!("{}\n\n{}", sizes(all), table.trim_fmt())
+    table.trim_fmt()
 }
 
-fn sizes(all: &Repositories) -> String {
-    if all.total == 0 {
-        return "There are no repositories. `--deleted` lists those that can be restored.".to_owned();
-    }
+fn sizes(all: &Repositories, is_filtered: bool) -> String {
     let mut table = table(["repository", "size", "shared", "growth", "last push"]);
     for one in &all.repositories {
         table.add_row([
@@ -180,13 +282,15 @@ fn sizes(all: &Repositories) -> String {
             ByteSize(one.bytes).to_string(),
             ByteSize(one.shared_bytes).to_string(),
             growth(one.growth_bytes),
-            one.pushed.as_deref().map_or("", |time| &time[..16]).replace('T', " "),
+            one.pushed.clone().unwrap_or_default(),
         ]);
     }
     let more = if all.total > all.repositories.len() as u64 { "\n… and more" } else { "" };
     let partial = if all.is_complete { "" } else { " The sizes are still being added up after an upgrade." };
     let count = if all.total == 1 { "1 repository".to_owned() } else { format!("{} repositories", all.total) };
-    format!("{}{more}\n{count}, {} in total.{partial}", table.trim_fmt(), ByteSize(all.bytes))
+    // The total is that of all repositories.
+    let total = if is_filtered { String::new() } else { format!(", {} in total", ByteSize(all.bytes)) };
+    format!("{}{more}\n{count}{total}.{partial}", table.trim_fmt())
 }
 
 /// A change of a size, such as `+1.5 GiB`.

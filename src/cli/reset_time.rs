@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 use reqwest::Method;
 
 use super::api::{LONG_TIMEOUT, Query};
-use super::confirm;
+use super::confirm::{self, Consent};
 use super::output::complain;
 use crate::api::time::TimeReset;
 use crate::values::timestamp::{now, rfc3339};
@@ -21,9 +21,8 @@ pub(super) struct ResetTime {
     #[arg(long)]
     dry_run: bool,
 
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 
     #[command(flatten)]
     query: Query,
@@ -34,7 +33,7 @@ impl ResetTime {
         if self.dry_run {
             return self.query.show(&self.send(true).await?, describe);
         }
-        if !self.yes {
+        if !self.consent.yes {
             complain(format_args!("{}", describe(&self.send(true).await?)));
             let answer = confirm::ask("Is the date of the nodes right?", false).await?;
             let is_confirmed = answer.context("Nothing was changed: add --yes if the date of the nodes is right")?;

@@ -68,6 +68,12 @@ impl RunningCommand {
                 }
             }
             found.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
+            if found.images.is_empty() {
+                complain(
+                    "no pod or workload was found, neither in the nodes' own Kubernetes cluster nor in a report; `flotilla \
+                     reporter list` shows which clusters report",
+                );
+            }
             self.query.show(&found, text)?;
             Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         })

@@ -46,6 +46,12 @@ impl SecretCommand {
 
 impl Ca {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        anyhow::ensure!(
+            self.secret_file.try_exists().unwrap_or(true),
+            "there is no cluster secret at {}. On a node, use --secret-file with the file of its setting `secret_file`. \
+             Elsewhere, download the certificate from the registry's page /ui/ca.crt, or ask an administrator for it",
+            self.secret_file.display()
+        );
         say_lines(secret::read(&self.secret_file)?.authority);
         Ok(ExitCode::SUCCESS)
     }

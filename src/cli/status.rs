@@ -29,7 +29,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 pub(super) struct Status {
     /// Wait up to this long for the cluster to become healthy, and for new nodes to get their votes, such as 10m. Other sites
     /// do not count then
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, alias = "timeout", value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
 
     /// Only succeed if at least this many nodes vote. Use it with --wait while nodes join: the cluster does not know of them yet
@@ -135,7 +135,7 @@ fn render(status: &ClusterStatus) -> String {
     } else {
         format!("\n{}\n\n", super::follow::overview(&status.follows))
     };
-    let empty = "The registry is empty. If you expected images, check `data_dir` on the node that had them.\n";
+    let empty = "The registry is empty: it has no images and no accounts yet.\n";
     format!(
         "cluster {}  leader {leader}  term {}  commit index {}{level}\n{}\n{}{follows}{}{}{}",
         status.cluster_id,

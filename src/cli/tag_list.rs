@@ -8,22 +8,20 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::api::Node;
-use super::output::{Format, say, table};
-use super::{image_names, input};
+use super::image_names;
+use super::output::{Format, say, say_empty, table};
 use crate::api::inspection::{DescribedTag, DescribedTags};
-use crate::registry::image::ShortDigest;
-use crate::values::name;
-use crate::values::timestamp::ago;
+use crate::registry::image::{ImageName, ShortDigest};
 use crate::values::version::Version;
 
 /// Print the tags of a repository, one per line
 #[derive(Debug, clap::Args)]
 pub(super) struct List {
-    /// The repository
-    #[arg(value_parser = input::repository)]
-    repository: RepositoryName,
+    /// The repository, or one of its images
+    #[arg(value_parser = image_names::local)]
+    repository: ImageName,
 
-    /// Also print the digest, size, age, pusher and signature of each image, newest first. Leaves out the tags of signatures
+    /// Also print the digest, size, time, pusher and signature of each image, newest first. Leaves out the tags of signatures
     #[arg(short, long)]
     long: bool,
 
@@ -56,16 +54,22 @@ struct TagPage {
 impl List {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let order = self.sort.unwrap_or(if self.long { TagOrder::Pushed } else { TagOrder::Name });
-        let listed =
-            if self.long || order == TagOrder::Pushed { self.describe(order).await } else { self.name(order).await };
-        listed.map_err(|error| with_advice(error, &self.repository))
+        let repository = image_names::repository(&self.node, &self.repository).await?;
+        let listed = if self.long || order == TagOrder::Pushed {
+            self.describe(&repository, order).await
+        } else {
+            self.name(&repository, order).await
+        };
+        listed.map_err(|error| image_names::if_unknown_host(error, &repository))
     }
 
-    async fn name(&self, order: TagOrder) -> anyhow::Result<()> {
-        let mut next = Some(format!("/v2/{}/tags/list?stored=true", self.repository));
+    async fn name(&self, repository: &RepositoryName, order: TagOrder) -> anyhow::Result<()> {
+        let mut next = Some(format!("/v2/{repository}/tags/list?stored=true"));
         let mut tags = Vec::new();
+        let mut is_empty = true;
         while let Some(path) = next {
             let (page, after): (TagPage, _) = self.node.get(&path).await?;
+            is_empty &= page.tags.is_empty();
             if self.format.is_json() || order == TagOrder::Version {
                 tags.extend(page.tags);
             } else {
@@ -73,21 +77,32 @@ impl List {
             }
             next = after;
         }
+        if is_empty {
+            return self.explain_none(repository);
+        }
         if order == TagOrder::Version {
             tags.sort_by_cached_key(|tag| Reverse(Version::of(tag)));
         }
-        self.print_names(&tags)
+        self.print_names(repository, &tags)
     }
 
-    fn print_names(&self, tags: &[String]) -> anyhow::Result<()> {
+    fn explain_none(&self, repository: &RepositoryName) -> anyhow::Result<()> {
+        let reason = format!(
+            "{repository} has no tagged image: its images were pushed or cached by digest, or their tags were deleted. \
+             `flotilla tag rollback {repository}:TAG` restores a tag"
+        );
+        say_empty(&json!({ "repository": repository, "tags": [] }), self.format.is_json(), reason)
+    }
+
+    fn print_names(&self, repository: &RepositoryName, tags: &[String]) -> anyhow::Result<()> {
         if !self.format.is_json() {
             tags.iter().for_each(say);
         }
-        self.format.report(&json!({ "repository": self.repository, "tags": tags }))
+        self.format.report(&json!({ "repository": repository, "tags": tags }))
     }
 
-    async fn describe(&self, order: TagOrder) -> anyhow::Result<()> {
-        let mut next = Some(format!("/api/v1/tags/{}", self.repository));
+    async fn describe(&self, repository: &RepositoryName, order: TagOrder) -> anyhow::Result<()> {
+        let mut next = Some(format!("/api/v1/tags/{repository}"));
         let mut tags = Vec::new();
         while let Some(path) = next {
             let (page, after): (DescribedTags, _) =
@@ -95,31 +110,26 @@ impl List {
             tags.extend(page.tags);
             next = after;
         }
+        if tags.is_empty() {
+            return self.explain_none(repository);
+        }
         match order {
             TagOrder::Name => {}
             TagOrder::Pushed => tags.sort_by(|one, other| other.pushed.cmp(&one.pushed)),
             TagOrder::Version => tags.sort_by_cached_key(|one| Reverse(Version::of(&one.tag))),
         }
         if !self.long {
-            return self.print_names(&Vec::from_iter(tags.into_iter().map(|one| one.tag)));
+            return self.print_names(repository, &Vec::from_iter(tags.into_iter().map(|one| one.tag)));
         }
-        self.format.show(&DescribedTags { repository: self.repository.to_string(), tags }, |all| {
+        self.format.show(&DescribedTags { repository: repository.to_string(), tags }, |all| {
             let mut table = table(["tag", "digest", "size", "pushed", "by", "signature", ""]);
             for DescribedTag { tag, digest, bytes, pushed, pushed_by, signature, is_blocked, .. } in &all.tags {
                 let size = bytes.map_or("-".to_owned(), |bytes| ByteSize(bytes).to_string());
                 let by = if pushed_by.is_empty() { "-" } else { pushed_by };
                 let note = if *is_blocked { "blocked" } else { "" };
-                table.add_row([&**tag, &ShortDigest::text_of(digest), &size, &ago(pushed), by, signature, note]);
+                table.add_row([&**tag, &ShortDigest::text_of(digest), &size, pushed, by, signature, note]);
             }
             table.trim_fmt()
         })
-    }
-}
-
-/// A name that begins with a registry is valid, so the mistake only shows when the repository does not exist.
-fn with_advice(error: anyhow::Error, repository: &RepositoryName) -> anyhow::Error {
-    match name::without_registry(repository.as_str()) {
-        Some(advice) if error.to_string().contains("NAME_UNKNOWN") => anyhow::anyhow!("{error}; {advice}"),
-        _ => error,
     }
 }

@@ -135,6 +135,7 @@ async fn logs_in(cluster: &Cluster) -> Result<()> {
     alice.sees(&format!("$F user list {renamed}"), 4, "not from a known authority").await?;
 
     uses_a_helper(host, &secret, &token).await?;
+    finds_the_keychain_and_the_variable(host, &secret, &token).await?;
     uses_what_docker_has_stored(&alice, host).await
 }
 
@@ -152,6 +153,28 @@ async fn uses_a_helper(host: &str, secret: &str, token: &str) -> Result<()> {
     robot.sees("$F logout", 0, "Logged out").await?;
     ensure!(!robot.path("keychain").exists() && robot.json("registry list").await? == json!({"registries": []}));
     Ok(())
+}
+
+async fn finds_the_keychain_and_the_variable(host: &str, secret: &str, token: &str) -> Result<()> {
+    let robot = Person::new()?;
+    robot
+        .run(&format!("$F ca {secret} >ca.crt; $F secret new >other; $F ca --secret-file other >other.crt"), 0)
+        .await?;
+    robot.sees(&format!("$F whoami --url https://{host} --node-ca other.crt"), 4, "intermediate certificates").await?;
+
+    let config = json!({"auths": {host: {"username": "ci", "password": token}}});
+    let whoami = format!("DOCKER_AUTH_CONFIG='{config}' $F whoami --url https://{host} --ca ca.crt");
+    robot.sees(&whoami, 0, "robot:ci").await?;
+
+    // Which of them is the default depends on the programs of this machine.
+    for helper in ["docker-credential-pass", "docker-credential-secretservice"] {
+        robot.write(helper, HELPER)?;
+        fs::set_permissions(robot.path(helper), fs::Permissions::from_mode(0o700))?;
+    }
+    robot.run(&format!("echo {token} | $F login {host} --node-ca ca.crt --password-stdin"), 0).await?;
+    ensure!(fs::read_to_string(robot.path("keychain"))?.contains(token));
+    ensure!(!fs::read_to_string(robot.path(".docker/config.json"))?.contains("\"auth\""));
+    robot.sees("$F whoami", 0, "robot:ci").await
 }
 
 async fn uses_what_docker_has_stored(alice: &Person, host: &str) -> Result<()> {

@@ -49,6 +49,9 @@ pub(crate) struct Promotions {
     /// Refuse unless new pods in each of these namespaces could run the promoted images.
     #[serde(default)]
     pub(crate) admitted_in: Vec<String>,
+    /// Only check the promotion, except against quotas. Nothing is fetched or copied. Earlier releases refuse this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) dry_run: bool,
 }
 
 /// An image, and where to copy it.
@@ -64,12 +67,15 @@ pub(crate) struct Promotion {
 /// The result of a promotion.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Promoted {
-    /// The revision at which all tags moved.
+    /// The revision at which all tags moved; after a dry run, the current one.
     pub(crate) revision: u64,
     /// In the order of the request.
     pub(crate) images: Vec<PromotedImage>,
     /// What was left out, or could not be checked.
     pub(crate) warnings: Vec<String>,
+    /// Whether nothing was changed, because this was a dry run; missing otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) dry_run: bool,
 }
 
 /// An image in its new place.
@@ -106,7 +112,7 @@ pub(super) async fn promote(
 ) -> Result<HttpResponse, HttpError> {
     let mut memory = node.oci.bodies.share();
     let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
-    let Object(Promotions { images, admitted_in }) = serde_json::from_slice(&body).map_err(refused)?;
+    let Object(Promotions { images, admitted_in, dry_run }) = serde_json::from_slice(&body).map_err(refused)?;
     if images.is_empty() || images.len() > IMAGES_MAX || admitted_in.len() > NAMESPACES_MAX {
         return Err(refused(format_args!(
             "a promotion has 1 to {IMAGES_MAX} images, and up to {NAMESPACES_MAX} namespaces"
@@ -128,9 +134,17 @@ pub(super) async fn promote(
     let mut plans = Vec::new();
     let mut warnings = Vec::new();
     for route in routes {
-        let plan = PromotionPlan::of(&node, route, &mut warnings).await?;
+        let plan = PromotionPlan::of(&node, route, dry_run, &mut warnings).await?;
         plan.check_admitted(&node, &request, &admitted_in, &mut warnings).await?;
         plans.push(plan);
+    }
+    if dry_run {
+        // The audit log must not name images that were not promoted.
+        request.extensions_mut().remove::<HandlerNotes>();
+        let images = plans.iter().map(PromotionPlan::result).collect::<Result<_, _>>()?;
+        let revision = node.consensus.applied_index();
+        warnings.dedup();
+        return Ok(at_revision(revision, Freshness::Current, &Promoted { revision, images, warnings, dry_run }));
     }
     let also = plans.iter().flat_map(|plan| [plan.route.to_string(), plan.route.source.name.to_string()]).collect();
     request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
@@ -144,7 +158,7 @@ pub(super) async fn promote(
     let images = plans.iter().map(PromotionPlan::result).collect::<Result<_, _>>()?;
     let revision = move_tags(&node, &plans, &mut warnings).await?;
     warnings.dedup();
-    Ok(at_revision(revision, Freshness::Current, &Promoted { revision, images, warnings }))
+    Ok(at_revision(revision, Freshness::Current, &Promoted { revision, images, warnings, dry_run }))
 }
 
 /// Returns the revision.
@@ -184,7 +198,7 @@ async fn move_tags(node: &Node, plans: &[PromotionPlan], warnings: &mut Vec<Stri
 impl PromotionPlan {
     fn result(&self) -> Result<PromotedImage, HttpError> {
         let previous = self.route.target.tag(&self.route.tag)?.map(|record| record.digest);
-        let attachments = (self.manifests.len() - self.parts.len()) as u64;
+        let attachments = self.manifests.iter().filter(|(digest, _)| !self.parts.contains(digest)).count() as u64;
         Ok(PromotedImage { target: self.route.to_string(), digest: self.digest, previous, attachments })
     }
 }

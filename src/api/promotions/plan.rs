@@ -66,7 +66,7 @@ impl fmt::Display for PromotionRoute {
     }
 }
 
-/// An image whose parts are all here.
+/// An image whose parts are all here. Only in a dry run may a cached image lack some.
 pub(super) struct PromotionPlan {
     pub(super) route: PromotionRoute,
     pub(super) digest: Digest,
@@ -80,7 +80,12 @@ pub(super) struct PromotionPlan {
 }
 
 impl PromotionPlan {
-    pub(super) async fn of(node: &Node, route: PromotionRoute, warnings: &mut Vec<String>) -> Result<Self, HttpError> {
+    pub(super) async fn of(
+        node: &Node,
+        route: PromotionRoute,
+        is_dry_run: bool,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self, HttpError> {
         let source = route.source.repository.clone();
         let name = route.source.name.clone();
         let reference = match route.source.pointer() {
@@ -88,7 +93,11 @@ impl PromotionPlan {
             Pointer::Digest(digest) => Reference::Digest(digest),
             Pointer::Short(_) => Reference::Digest(route.source.digest().await?),
         };
-        let fetched = node.fetcher.store_whole(source.name(), &reference).await?;
+        let skips_fetch = is_dry_run && node.fetcher.is_cached(source.name())?;
+        if skips_fetch {
+            warnings.push(format!("a dry run only checks what the cache has of {name}, and asks no upstream"));
+        }
+        let fetched = if is_dry_run { None } else { node.fetcher.store_whole(source.name(), &reference).await? };
         let digest = match &fetched {
             Some((digest, _)) => *digest,
             None => route.source.digest().await?,
@@ -119,6 +128,7 @@ impl PromotionPlan {
                 None => Some(format!("the manifest {part} is not stored here")),
             };
             match (lack, record) {
+                (Some(_), _) if skips_fetch && plan.parts.contains(&part) => {}
                 (Some(lack), _) if plan.parts.contains(&part) => {
                     return Err(HttpError::conflict(format!("{name} is incomplete: {lack}. Push all of it first")));
                 }

@@ -7,7 +7,7 @@ use anyhow::ensure;
 use flotilla_raft::DocumentKind;
 use serde_json::json;
 
-use super::{name, send_accounts};
+use super::{if_not_admin, name, send_accounts};
 use crate::api::documents::{DocumentChanges, DocumentResult, DocumentVersions};
 use crate::cli::api::Query;
 use crate::cli::documents::tell_warnings;
@@ -34,26 +34,30 @@ pub(in crate::cli) struct Import {
     #[arg(long)]
     revive_secrets: bool,
 
+    /// Only check the file, and show which users are new
+    #[arg(long)]
+    dry_run: bool,
+
     #[command(flatten)]
     query: Query,
 }
 
 impl Import {
     pub(super) async fn run(self) -> anyhow::Result<()> {
-        let Self { file, groups, revive_secrets, query } = self;
+        let Self { file, groups, revive_secrets, dry_run, query } = self;
         let text = if file.as_os_str() == "-" { text::read_stdin()? } else { text::read(&file)? };
         let (users, flaws) = parse(&text, &groups);
         flaws.iter().for_each(complain);
         ensure!(flaws.is_empty(), "no user was created: correct or remove these lines, and run this again");
         ensure!(!users.is_empty(), "{} contains no users", file.display());
-        let (known, _) = query.node.get::<DocumentVersions>("/api/v1/documents").await?;
+        let (known, _) = query.node.get::<DocumentVersions>("/api/v1/documents").await.map_err(if_not_admin)?;
         let known =
             known.versions.iter().map(|version| &version.document).filter(|name| name.kind() == DocumentKind::User);
         let known: BTreeSet<&str> = known.map(|document| document.name()).collect();
         let (kept, mut created): (Vec<User>, Vec<User>) =
             users.into_iter().partition(|user| known.contains(&*user.name));
         let mut skipped = Vec::new();
-        if !created.is_empty() {
+        if !created.is_empty() && !dry_run {
             let texts = created.iter().map(serde_saphyr::to_string).collect::<Result<Vec<_>, _>>()?;
             let response = send_accounts(&query.node, join(texts), None, revive_secrets).await?;
             for change in response.json::<DocumentChanges>().await?.changes {
@@ -65,9 +69,10 @@ impl Import {
             created.retain(|user| !skipped.contains(&user.name));
         }
         let [created, kept] = [created, kept].map(|users| Vec::from_iter(users.into_iter().map(|user| user.name)));
-        query.show(&json!({ "created": created, "kept": kept, "skipped": skipped }), |_| {
-            let created = created.iter().map(|name| format!("created user {name}"));
-            let kept = kept.iter().map(|name| format!("kept the existing user {name}"));
+        query.show(&json!({ "created": created, "kept": kept, "skipped": skipped, "dry_run": dry_run }), |_| {
+            let [create, keep] = if dry_run { ["would create", "would keep"] } else { ["created", "kept"] };
+            let created = created.iter().map(|name| format!("{create} user {name}"));
+            let kept = kept.iter().map(|name| format!("{keep} the existing user {name}"));
             let skipped = skipped.iter().map(|name| format!("skipped user {name}"));
             Vec::from_iter(created.chain(kept).chain(skipped)).join("\n")
         })

@@ -113,7 +113,7 @@ impl Node {
             return None;
         }
         let read = || {
-            DockerStore::open().and_then(|store| store.get(url)).unwrap_or_else(|error| {
+            DockerStore::open().and_then(|store| store.login_for(url)).unwrap_or_else(|error| {
                 complain(format_args!("warning: cannot look for a stored login: {error:#}"));
                 None
             })

@@ -63,7 +63,7 @@ pub(in crate::cli) struct Export {
     archive: Option<String>,
 
     /// Leave out blobs and manifests that already existed at this revision, for a site that has them
-    #[arg(long, value_name = "REVISION", value_parser = input::revision)]
+    #[arg(long = "after", alias = "since", value_name = "REVISION", value_parser = input::revision)]
     since: Option<u64>,
 
     /// Only include repositories that match this glob, such as team/**
@@ -175,7 +175,7 @@ impl Export {
         }
         ensure!(
             self.since.is_none() || has_images_elsewhere(archive).await?,
-            "{archive} has exports already: run this without --since, which only writes what is new, too"
+            "{archive} has exports already: run this without --after, which only writes what is new, too"
         );
         let part = index.annotations.get(PART).filter(|part| ![ELSEWHERE, &self.repository].contains(&part.as_str()));
         if let Some(part) = part {
@@ -329,7 +329,7 @@ impl Export {
             ByteSize(size_bytes)
         ));
         let pruned = match self.keep {
-            Some(keep) => Some(prune(archive, keep).await?),
+            Some(keep) => Some(prune(archive, keep, false).await?),
             None => None,
         };
         self.format.report(&serde_json::json!({
@@ -393,7 +393,7 @@ async fn put_index(archive: &Archive, listing: Listing, part: &str, cluster: &st
     archive.put(INDEX, &index).await
 }
 
-/// Whether the archive was begun with --since, so that it only lists some images.
+/// Whether the archive was begun with --after, so that it only lists some images.
 async fn has_images_elsewhere(archive: &Archive) -> anyhow::Result<bool> {
     for export in archive.list(EXPORTS).await? {
         let index: Index = archive.get(export.location.as_ref()).await?;

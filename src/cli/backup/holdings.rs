@@ -102,7 +102,7 @@ impl<'a> Holdings<'a> {
     }
 }
 
-/// What exports with `--since` have left out, because the site has it.
+/// What exports with `--after` have left out, because the site has it.
 pub(super) async fn elsewhere(archive: &Archive) -> anyhow::Result<HashSet<Digest>> {
     let mut elsewhere = HashSet::new();
     for export in archive.list(EXPORTS).await? {

@@ -8,6 +8,7 @@ mod tags;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -31,11 +32,13 @@ use super::other_registry::{OtherRegistry, REFERRERS_MAX};
 use super::store::Archive;
 use crate::cache::client::RemoteReferrer;
 use crate::cli::api::{self, Failure, GaveUp};
+use crate::cli::image_names;
 use crate::cli::output::{complain, counted, say};
 use crate::cli::progress::{Amount, ProgressBar};
 use crate::registry::image::{Descent, Manifest, is_index};
 use crate::registry::oci::manifest_document::ManifestDocument;
 use crate::registry::oci::restore::Restore;
+use crate::values::url::without_login;
 use present::Present;
 use provider::Provider;
 use tags::Changed;
@@ -57,7 +60,7 @@ struct ImportSource {
 /// An export that is restored.
 struct RestoredExport {
     inventory: Inventory,
-    /// What it left out because of `--since`, if that is needed to infer its gaps.
+    /// What it left out because of `--after`, if that is needed to infer its gaps.
     elsewhere: HashSet<Digest>,
     /// The manifests that the registry had lost.
     lost: Vec<ImageKey>,
@@ -134,22 +137,30 @@ impl Import {
         api::run(self.import())
     }
 
-    async fn import(self) -> anyhow::Result<ExitCode> {
+    async fn import(mut self) -> anyhow::Result<ExitCode> {
+        if let Some(name) = &self.into_name {
+            self.into = Some(image_names::repository(&self.node, name).await?);
+        }
         let missing = Missing::default();
         let done = self.import_all(&missing).await;
         missing.print();
         let (manifests, Changed { count, conflicts }) = done?;
         conflicts.iter().for_each(complain);
         if !conflicts.is_empty() {
-            let were = if conflicts.len() == 1 { "was" } else { "were" };
+            let were_not = match conflicts.len() {
+                _ if self.dry_run => "would not be",
+                1 => "was not",
+                _ => "were not",
+            };
             let conflicts = counted(conflicts.len(), "tag");
-            complain(format_args!("{conflicts} {were} not changed. Use --overwrite to change such tags"));
+            complain(format_args!("{conflicts} {were_not} changed. Use --overwrite to change such tags"));
         }
         self.format.report(&serde_json::json!({
             "manifests": manifests,
             "changed_tags": count,
             "conflicts": conflicts,
             "complete": missing.is_empty(),
+            "dry_run": self.dry_run,
         }))?;
         Ok(if conflicts.is_empty() && missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
@@ -168,6 +179,11 @@ impl Import {
                 (Provider::Registry(Box::new(other)), Vec::new())
             }
             false => {
+                ensure!(
+                    self.archive.contains("://") || Path::new(&self.archive).is_dir(),
+                    "there is no directory {}. For a registry, use a URL that begins with https://",
+                    without_login(&self.archive)
+                );
                 let archive = Archive::open(&self.archive)?;
                 let index = self.index(&archive).await?;
                 if index.revision().is_some() && self.into.is_none() {
@@ -228,7 +244,15 @@ impl Import {
         let imported = registry.imported.lock().len();
         let fetched = source.export.is_some().then(|| registry.fetched.into_inner());
         let changed = self.change_tags(&source.provider, images, fetched).await?;
-        say(format_args!("Imported {}; changed {}.", counted(imported, "manifest"), counted(changed.count, "tag")));
+        let manifests = counted(imported, "manifest");
+        let tags = counted(changed.count, "tag");
+        if self.dry_run {
+            // The platforms and signatures in another registry are only found while they are copied.
+            let least = if is_registry { "at least " } else { "" };
+            say(format_args!("This would import {least}{manifests}, and change {tags}."));
+        } else {
+            say(format_args!("Imported {manifests}; changed {tags}."));
+        }
         for document in documents {
             if let Provider::Archive(archive, _) = &source.provider {
                 self.apply_documents(archive, &document).await?;
@@ -295,6 +319,13 @@ impl Import {
         digest: Digest,
         name: &str,
     ) -> anyhow::Result<()> {
+        if self.dry_run {
+            let key = (repository.clone(), digest);
+            if !registry.lists(&key) {
+                registry.imported.lock().insert(key);
+            }
+            return Ok(());
+        }
         let push = async |digest| {
             let pushed = self.push(source, registry, repository.clone(), digest).await;
             match pushed {

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::layout::{CREATED, DOCUMENTS, Destination, EXPORTS, Index, LOST, PART};
 use super::store::Archive;
-use crate::cli::output::{Format, table};
+use crate::cli::output::{Format, say_empty, table};
 
 /// Print the exports in an archive, newest first. `flotilla import --revision` restores one of them.
 #[derive(Debug, clap::Args)]
@@ -41,17 +41,21 @@ impl ListExports {
         for file in archive.list(EXPORTS).await? {
             exports.extend(ListedExport::of(&archive.get(file.location.as_ref()).await?));
         }
+        if exports.is_empty() {
+            let reason = format!("{archive} has no exports: name exactly the place that `flotilla export` was given");
+            return say_empty(&ListedExports { exports }, self.format.is_json(), reason);
+        }
         exports.sort_by(|one, other| other.time.cmp(&one.time));
         self.format.show(&ListedExports { exports }, |ListedExports { exports }| {
             let mut table = table(["time", "revision", "repositories", "tags", "everything", "lost blobs"]);
             table.add_rows(exports.iter().map(ListedExport::row));
-            if table.is_empty() { format!("{archive} has no exports.") } else { table.trim_fmt() }
+            table.trim_fmt()
         })
     }
 }
 
 impl ListedExport {
-    /// `None` if the index only lists what `--since` has left out.
+    /// `None` if the index only lists what `--after` has left out.
     fn of(index: &Index) -> Option<Self> {
         if index.is_elsewhere() {
             return None;

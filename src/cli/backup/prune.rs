@@ -9,6 +9,7 @@ use bytesize::ByteSize;
 use super::holdings::Holdings;
 use super::layout::{EXPORTS, INDEX, Index, PART};
 use super::store::Archive;
+use crate::cli::confirm::NoQuestion;
 use crate::cli::output::{Format, counted, say};
 use crate::values::timestamp::now;
 
@@ -27,6 +28,13 @@ pub(super) struct Prune {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     keep: u32,
 
+    /// Only show what would be deleted
+    #[arg(long)]
+    dry_run: bool,
+
+    #[command(flatten)]
+    _yes: NoQuestion,
+
     #[command(flatten)]
     format: Format,
 }
@@ -37,6 +45,8 @@ pub(super) struct Pruned {
     exports: usize,
     blobs: u64,
     freed_bytes: u64,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
 }
 
 /// How many exports of the same repositories have been found, from the newest on.
@@ -48,12 +58,12 @@ struct Newer {
 
 impl Prune {
     pub(super) async fn run(&self) -> anyhow::Result<()> {
-        self.format.report(&prune(&Archive::open(&self.archive)?, self.keep).await?)
+        self.format.report(&prune(&Archive::open(&self.archive)?, self.keep, self.dry_run).await?)
     }
 }
 
-/// Deletes all but the newest `keep` exports, and says so.
-pub(super) async fn prune(archive: &Archive, keep: u32) -> anyhow::Result<Pruned> {
+/// Deletes all but the newest `keep` exports, and says so. A dry run only says it.
+pub(super) async fn prune(archive: &Archive, keep: u32, dry_run: bool) -> anyhow::Result<Pruned> {
     let mut exports = archive.list(EXPORTS).await?;
     ensure!(!exports.is_empty(), "{archive} has no exports, so nothing was deleted");
     exports.sort_by(|one, other| other.location.cmp(&one.location));
@@ -88,27 +98,34 @@ pub(super) async fn prune(archive: &Archive, keep: u32) -> anyhow::Result<Pruned
         }
     }
 
-    for export in &old {
-        archive.delete(&export.location).await?;
-    }
-    let mut blobs = 0;
-    let mut bytes = 0;
+    let mut unused = Vec::new();
     for (digest, object) in present {
         let age_ms = now().as_millis() as i64 - object.last_modified.timestamp_millis();
         if !used.contains(&digest) && age_ms > BLOB_AGE_MS {
-            archive.delete(&object.location).await?;
-            blobs += 1;
-            bytes += object.size;
+            unused.push(object);
         }
     }
-    archive.remove_unfinished(Duration::from_millis(BLOB_AGE_MS as u64))?;
+    if !dry_run {
+        // The exports first, so that none is left without its blobs.
+        for object in old.iter().chain(&unused) {
+            archive.delete(&object.location).await?;
+        }
+        archive.remove_unfinished(Duration::from_millis(BLOB_AGE_MS as u64))?;
+    }
 
-    let pruned = Pruned { exports: old.len(), blobs, freed_bytes: bytes };
+    let blobs = unused.len() as u64;
+    let bytes: u64 = unused.iter().map(|object| object.size).sum();
+    let pruned = Pruned { exports: old.len(), blobs, freed_bytes: bytes, dry_run };
     let exports = counted(old.len(), "export");
     let blobs = counted(blobs, "blob");
-    say(format_args!("Deleted {exports} and {blobs}; freed {}.", ByteSize(bytes)));
+    if dry_run {
+        say(format_args!("This would delete {exports} and {blobs}, and free {}.", ByteSize(bytes)));
+    } else {
+        say(format_args!("Deleted {exports} and {blobs}; freed {}.", ByteSize(bytes)));
+    }
     if spared > 0 {
-        say(format_args!("Kept {}, because newer ones are incomplete.", counted(spared, "older export")));
+        let kept = if dry_run { "It would keep" } else { "Kept" };
+        say(format_args!("{kept} {}, because newer ones are incomplete.", counted(spared, "older export")));
     }
     Ok(pruned)
 }

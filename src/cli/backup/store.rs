@@ -108,7 +108,7 @@ impl Archive {
             None => {
                 ensure!(
                     FilePath::new(name).is_dir(),
-                    "there is no directory {}. For a registry, use a URL that begins with https://",
+                    "there is no directory {}: name the directory or s3://BUCKET/PREFIX that `flotilla export` has written",
                     url::without_login(name)
                 );
                 let files = Arc::new(LocalFileSystem::new_with_prefix(name)?.with_fsync(true));

@@ -88,7 +88,7 @@ struct NodeCommand {
     name: String,
 
     /// Undo the action after this time, such as 5s; only for stop, kill and pause
-    #[arg(long = "for", value_name = "TIME", value_parser = away)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = away)]
     undo_after: Option<Duration>,
 
     #[command(flatten)]

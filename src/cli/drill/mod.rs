@@ -61,7 +61,7 @@ pub(super) struct Drill {
     through_url: bool,
 
     /// How long to run the load before the command, and again after the cluster has recovered: 1s to 5m
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     duration: Duration,
 
     /// An upper limit, such as push-gap=5s. push-gap, pull-gap, push-p99 and pull-p99 take a duration; lost, stale and

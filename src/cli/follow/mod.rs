@@ -10,9 +10,10 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use reqwest::Method;
 
 use super::api::{self, Failure, Query};
+use super::confirm::{self, Consent, NoQuestion};
 use super::image_names::if_earlier_release;
+use super::input;
 use super::output::{say, say_answer};
-use super::{confirm, input};
 use crate::api::follows::FollowList;
 use crate::second_site::{FollowState, FollowStatus, OnlyHere};
 use check::CheckSites;
@@ -32,7 +33,13 @@ pub(super) enum SiteCommand {
     Check(CheckSites),
     Wait(WaitForRevision),
     /// Swap roles with the site that follows this one. Pushes pause briefly, and nothing is lost
-    HandOver(OtherSite),
+    HandOver {
+        #[command(flatten)]
+        site: OtherSite,
+
+        #[command(flatten)]
+        _yes: NoQuestion,
+    },
     TakeOver(TakeOver),
     Resume(Resume),
 }
@@ -55,8 +62,8 @@ pub(super) struct WaitForRevision {
     revision: Option<u64>,
 
     /// How long to wait
-    #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "10m")]
-    timeout: Duration,
+    #[arg(long, alias = "timeout", value_name = "DURATION", value_parser = input::duration, default_value = "10m")]
+    wait: Duration,
 
     #[command(flatten)]
     site: OtherSite,
@@ -66,9 +73,8 @@ pub(super) struct WaitForRevision {
 /// missing
 #[derive(Debug, clap::Args)]
 pub(super) struct TakeOver {
-    /// Do not ask for confirmation
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 
     #[command(flatten)]
     site: OtherSite,
@@ -78,12 +84,11 @@ pub(super) struct TakeOver {
 /// in its history
 #[derive(Debug, clap::Args)]
 pub(super) struct Resume {
-    /// Do not ask for confirmation
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 
     /// Only name what this site would lose
-    #[arg(long, conflicts_with = "yes")]
+    #[arg(long)]
     dry_run: bool,
 
     /// Follow even if this site has led later than the other one
@@ -101,7 +106,7 @@ impl SiteCommand {
                 Self::Status(query) => query.print(Method::GET, PATH, sites).await.map(drop),
                 Self::Check(check) => return check.run().await,
                 Self::Wait(wait) => wait.run().await,
-                Self::HandOver(site) => {
+                Self::HandOver { site, .. } => {
                     let path = format!("{PATH}/{}/hand-over", site.current().await?.name);
                     let text = |status: &FollowStatus| {
                         format!("{} takes pushes now, and this site follows it. Nothing was lost.", status.name)
@@ -170,7 +175,7 @@ impl WaitForRevision {
                 Err(Failure::Final(error)) => return Err(error),
                 Err(Failure::Temporary(error)) => error,
             };
-            if began.elapsed() >= self.timeout {
+            if began.elapsed() >= self.wait {
                 return Err(reason.context("the time has run out"));
             }
             tokio::time::sleep(LOOK_EVERY).await;
@@ -186,7 +191,7 @@ impl TakeOver {
                 "The other site answered a moment ago. If it still works, `flotilla follow hand-over` there loses nothing.",
             );
         }
-        if !self.yes && before.state != FollowState::Leading {
+        if !self.consent.yes && before.state != FollowState::Leading {
             say_answer(&before, false, what_is_here)?;
             confirmed("Stop following, and take pushes here?").await?;
         }
@@ -209,7 +214,7 @@ impl Resume {
             return query.print(Method::POST, &path(true), losses).await.map(drop);
         }
         let mut shown = String::new();
-        if !self.yes {
+        if !self.consent.yes {
             let plan = query
                 .node
                 .send(Method::POST, &path(true), |request| request.timeout(api::LONG_TIMEOUT))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::api::follows::FollowList;
-use crate::cli::output::{counted, table};
+use crate::cli::output::{counted, table, time};
 use crate::registry::image::ShortDigest;
 use crate::registry::other_clusters::followers::FollowerStatus;
 use crate::second_site::{FollowState, FollowStatus, OnlyHere};
@@ -52,7 +52,7 @@ fn followers(followers: &[FollowerStatus]) -> String {
     for follower in followers {
         let lag = duration(Duration::from_secs(follower.lag_seconds));
         let note = match follower {
-            FollowerStatus { silent: true, last_contact, .. } => format!("silent since {last_contact}"),
+            FollowerStatus { silent: true, last_contact, .. } => format!("silent since {}", time(last_contact)),
             FollowerStatus { upgrade_pending: true, .. } => {
                 "by the rules of release 0.14, it reports nothing".to_owned()
             }

@@ -45,7 +45,7 @@ use version::KubeletVersion;
 /// containerd then tries each node until one answers. Its files are never changed unless this command wrote them. Works
 /// with k3s and RKE2, too. The Helm chart runs this command on every machine of a cluster.
 ///
-/// Example: `flotilla node-setup --registry registry.example.com:5000 --ca ca.crt --mirror https://n1.example:5000
+/// Example: `flotilla node-setup --registry registry.example.com:5000 --node-ca ca.crt --mirror https://n1.example:5000
 /// --mirror https://n2.example:5000`
 #[derive(Debug, clap::Args)]
 pub(super) struct NodeSetup {
@@ -67,7 +67,7 @@ pub(super) struct NodeSetup {
     any_zone: bool,
 
     /// The CA certificate of the nodes, as `flotilla ca` prints it; default: the system's authorities
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "node-ca", alias = "ca", value_name = "FILE")]
     ca: Option<PathBuf>,
 
     /// Never ask a mirrored registry itself. Blocked images then stay out, but nothing can be pulled while no node answers

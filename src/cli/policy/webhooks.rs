@@ -19,9 +19,11 @@ use crate::values::pem;
 /// that the registry needs to start, such as those of network and storage drivers. Otherwise the cluster may deadlock
 /// after all machines were down.
 #[derive(Debug, clap::Args)]
+// Here, scripts use --ca for the authority of the webhooks.
+#[command(mut_arg("node_ca", |option| option.alias(None::<&str>)))]
 pub(in crate::cli) struct Webhooks {
     /// The certificate authority of the webhooks' certificates (PEM)
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "webhook-ca", alias = "ca", value_name = "FILE")]
     ca: PathBuf,
 
     /// The namespace of the registry. It is always excluded, like kube-system

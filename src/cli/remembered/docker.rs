@@ -1,6 +1,7 @@
 //! docker's store of credentials: its `config.json`, or the helpers that this file names. crane, helm and oras read it,
 //! too. No error repeats a part of the file.
 
+use std::env;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow};
@@ -9,6 +10,7 @@ use reqwest::Url;
 use serde_json::{Map, Value};
 
 use super::Credentials;
+use crate::cli::output::complain;
 use crate::values::credential_helper::CredentialHelper;
 use crate::values::pem::BASE64;
 
@@ -43,9 +45,20 @@ impl DockerStore {
         if let Some(helper) = self.helper(url)? {
             return Ok(helper.get(url.authority())?.map(|(name, password)| Credentials { name, password }));
         }
-        let entries = self.config.get("auths").and_then(Value::as_object).into_iter().flatten();
-        let found = entries.filter(|(key, _)| is_for(key, url)).filter_map(|(key, entry)| Some((key, login(entry)?)));
-        Ok(found.max_by_key(|(key, _)| *key == url.authority()).map(|(_, credentials)| credentials))
+        Ok(in_auths(&self.config, url))
+    }
+
+    /// As [`Self::get`], or else from `DOCKER_AUTH_CONFIG`. docker prefers the variable, but GitLab sets it for its own
+    /// pulls, and it must not override the login of a job.
+    pub(in crate::cli) fn login_for(&self, url: &Url) -> anyhow::Result<Option<Credentials>> {
+        let stored = self.get(url)?;
+        let text = env::var("DOCKER_AUTH_CONFIG").unwrap_or_default();
+        if stored.is_some() || text.trim().is_empty() {
+            return Ok(stored);
+        }
+        let config: Map<String, Value> = serde_json::from_str(&text)
+            .map_err(|_| anyhow!("DOCKER_AUTH_CONFIG must be a JSON object like docker's config.json"))?;
+        Ok(in_auths(&config, url))
     }
 
     /// Stores the credentials for a host. Returns the file if it has them now, and not a helper.
@@ -53,21 +66,48 @@ impl DockerStore {
     /// # Errors
     /// The helper failed, or the file cannot be written.
     pub(in crate::cli) fn put(&mut self, url: &Url, credentials: &Credentials) -> anyhow::Result<Option<PathBuf>> {
-        let helper = self.helper(url)?;
-        if let Some(helper) = &helper {
-            helper.store(url.authority(), &credentials.name, &credentials.password)?;
-        }
+        let is_in_helper = match self.helper(url)? {
+            Some(helper) => {
+                helper.store(url.authority(), &credentials.name, &credentials.password)?;
+                true
+            }
+            None => self.put_into_keychain(url, credentials)?,
+        };
         let auths = object_at(&mut self.config, "auths");
         // Other spellings would keep the former password.
         auths.retain(|key, _| key == url.authority() || !is_for(key, url));
         // With a helper, docker leaves an empty entry, by which it knows the host.
         let entry = object_at(auths, url.authority());
         entry.retain(|field, _| !LOGIN_FIELDS.contains(&field.as_str()));
-        if helper.is_none() {
+        if !is_in_helper {
             entry.insert("auth".into(), credentials.encoded().into());
         }
         self.save()?;
-        if helper.is_none() { Ok(self.file.clone()) } else { Ok(None) }
+        if is_in_helper { Ok(None) } else { Ok(self.file.clone()) }
+    }
+
+    /// As docker does, chooses the keychain of this machine while the file has no login or helper. A first login in the file
+    /// would keep docker from ever doing so. Returns whether the keychain has the credentials now.
+    fn put_into_keychain(&mut self, url: &Url, credentials: &Credentials) -> anyhow::Result<bool> {
+        let has_entries =
+            |field: &str| self.config.get(field).and_then(Value::as_object).is_some_and(|entries| !entries.is_empty());
+        if has_entries("auths") || has_entries("credHelpers") {
+            return Ok(false);
+        }
+        let path = env::var_os("PATH").unwrap_or_default();
+        let has_pass = env::split_paths(&path).any(|folder| folder.join("pass").is_file());
+        let name = if has_pass { "pass" } else { "secretservice" };
+        let helper = CredentialHelper::named(name)?;
+        if !helper.is_installed() {
+            return Ok(false);
+        }
+        // Nobody has asked for this helper, and it may be installed without a keychain, as on a server.
+        if let Err(error) = helper.store(url.authority(), &credentials.name, &credentials.password) {
+            complain(format_args!("warning: cannot use the keychain: {error:#}"));
+            return Ok(false);
+        }
+        self.config.insert("credsStore".into(), name.into());
+        Ok(true)
     }
 
     /// Deletes the credentials for a host. Returns whether there were any.
@@ -101,6 +141,12 @@ impl DockerStore {
         let file = self.file.as_ref().context("there is no place to store the login: set HOME or DOCKER_CONFIG")?;
         super::write(file, &(serde_json::to_string_pretty(&self.config)? + "\n"))
     }
+}
+
+fn in_auths(config: &Map<String, Value>, url: &Url) -> Option<Credentials> {
+    let entries = config.get("auths").and_then(Value::as_object).into_iter().flatten();
+    let found = entries.filter(|(key, _)| is_for(key, url)).filter_map(|(key, entry)| Some((key, login(entry)?)));
+    found.max_by_key(|(key, _)| *key == url.authority()).map(|(_, credentials)| credentials)
 }
 
 /// Whether a key of `auths` stands for the whole host of a URL. podman also writes keys for parts of a registry.

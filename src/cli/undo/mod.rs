@@ -11,10 +11,11 @@ use flotilla_storage::Digest;
 use reqwest::{Method, RequestBuilder};
 
 use super::api::{self, Failure, Node, Query};
+use super::confirm::{self, Consent};
 use super::documents::tell_changes;
 use super::image_names::if_earlier_release;
 use super::output::{Format, complain, counted, say, say_answer};
-use super::{block, confirm, input};
+use super::{block, input};
 use crate::api::undo::UndoRequest;
 use crate::documents::block::{Block, DIGESTS_MAX};
 use crate::registry::undo::{PushedKind, Reversal, UndoReport};
@@ -29,7 +30,7 @@ use crate::values::escape;
 #[derive(Debug, clap::Args)]
 pub(super) struct Undo {
     /// The account, such as alice or robot:ci; anonymous for clients without a login, or retention for the rules
-    #[arg(long, value_name = "ACCOUNT")]
+    #[arg(long, alias = "who", value_name = "ACCOUNT")]
     by: String,
 
     /// Changes from this date or time (UTC) on, or within a duration such as 2h
@@ -41,19 +42,18 @@ pub(super) struct Undo {
     until: Option<String>,
 
     /// Only changes in these repositories, such as 'shop/**'. May be repeated
-    #[arg(long, value_name = "PATTERN", value_parser = input::repositories)]
+    #[arg(long, value_name = "GLOB", value_parser = input::repositories)]
     repository: Vec<String>,
 
     /// Also block the images that the account has pushed, except those that it only copied
     #[arg(long)]
     block: bool,
 
-    /// Do not ask for confirmation
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 
     /// Only show the plan
-    #[arg(long, conflicts_with = "yes")]
+    #[arg(long)]
     dry_run: bool,
 
     #[command(flatten)]
@@ -76,7 +76,7 @@ impl Undo {
             self.format.report(&report)?;
             return report.refusal.map_or(Ok(()), |refusal| bail!("Nothing can be undone yet, because {refusal}"));
         }
-        if !self.yes && (self.block || !report.is_empty()) {
+        if !self.consent.yes && (self.block || !report.is_empty()) {
             let answer =
                 confirm::ask(if self.block { "Undo this, and block the images?" } else { "Undo this?" }, false).await?;
             ensure!(answer.context("Nothing was changed: add --yes to undo this")?, "Nothing was changed");
@@ -141,7 +141,8 @@ impl Undo {
             return Ok(());
         }
         if !self.block
-            && (self.yes || confirm::ask("Block the images that the account has pushed?", false).await? != Some(true))
+            && (self.consent.yes
+                || confirm::ask("Block the images that the account has pushed?", false).await? != Some(true))
         {
             say("The images that the account has pushed stay. To block them, run this again with --block.");
             return Ok(());

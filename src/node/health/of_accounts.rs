@@ -33,7 +33,7 @@ pub(super) fn reused_secrets(node: &Node) -> Result<Vec<Problem>, StorageError> 
             } else {
                 continue;
             };
-            let remedy = format!("Give {whose} a new one: run `flotilla robot token NAME` twice");
+            let remedy = format!("Give {whose} a new one: run `flotilla robot token NAME --revoke`");
             let subject = format!("robot:{}", robot.name);
             found.insert(subject.clone(), Problem::new(ProblemKind::SecretReused, subject, message, remedy));
         }

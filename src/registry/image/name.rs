@@ -113,7 +113,10 @@ impl FromStr for ImageName {
             Some((path, tag)) if !tag.contains('/') => (path, Some(tag)),
             _ => (name, None),
         };
-        if path.is_empty() || path == "sha256" || path.ends_with(":sha256") || path.ends_with("/sha256") {
+        // A repository may be called sha256, too.
+        let has_digits = tag.is_some_and(|tag| tag.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        let is_digest = has_digits && (path == "sha256" || path.ends_with("/sha256"));
+        if path.is_empty() || path.ends_with(":sha256") || is_digest {
             return Err("write a digest after its repository, as in team/app@sha256:0123456789ab".to_owned());
         }
         let tag = tag.map(str::parse).transpose().map_err(|invalid: InvalidName| invalid.to_string())?;

@@ -6,6 +6,7 @@ use regex_lite::Regex;
 /// Regular expressions, and what replaces their matches, in the order in which they are applied.
 const MASKS: &[(&str, &str)] = &[
     (r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z", "YYYY-MM-DDThh:mm:ss.sssZ"),
+    (r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ", "YYYY-MM-DDThh:mm:ssZ"),
     (r"\d{4}-\d\d-\d\d \d\d:\d\d", "YYYY-MM-DD hh:mm"),
     (r"127\.0\.0\.1:\d+", "127.0.0.1:PPPPP"),
     (r"password: [\w-]{20}", "password: [password]"),
@@ -17,9 +18,8 @@ const MASKS: &[(&str, &str)] = &[
     (r"(?m)^ n1    [0-9a-f]{12}", " n1    [id]        "),
     (r"(?m)^ \d+ +sha256:", " [n]       sha256:"),
     (r"  \d+ +YYYY", "  [n]       YYYY"),
-    (r"sssZ  \d+ +", "sssZ  [n]       "),
+    (r"ssZ  \d+ +", "ssZ  [n]       "),
     (r"\d+[sm] ago *", "[age]   "),
-    (r"pushed +by", "pushed  by"),
     (r"(?m) +$", ""),
 ];
 

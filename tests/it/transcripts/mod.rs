@@ -12,6 +12,7 @@ mod login;
 mod maintenance;
 mod masks;
 mod nodes;
+mod options;
 mod sign_on;
 mod transcript;
 mod usage;

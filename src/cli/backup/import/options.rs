@@ -5,9 +5,11 @@ use std::path::PathBuf;
 use flotilla_raft::RepositoryName;
 
 use crate::cli::api::Node;
-use crate::cli::input;
+use crate::cli::confirm::NoQuestion;
 use crate::cli::output::Format;
+use crate::cli::{image_names, input};
 use crate::documents::image_reference::without_scheme;
+use crate::registry::image::ImageName;
 
 /// Push the images of an archive, of any other OCI image layout, or of another registry.
 ///
@@ -33,7 +35,11 @@ pub(in crate::cli) struct Import {
     pub(super) revision: Option<u64>,
 
     /// Import into this repository. Required if the names in the archive are only tags
-    #[arg(long, value_name = "REPOSITORY", value_parser = input::repository)]
+    #[arg(id = "into", long = "into", value_name = "REPOSITORY", value_parser = image_names::whole_repository)]
+    pub(super) into_name: Option<ImageName>,
+
+    /// The repository that `into_name` stands for.
+    #[arg(skip)]
     pub(super) into: Option<RepositoryName>,
 
     /// Also change tags that point at other images
@@ -51,6 +57,13 @@ pub(in crate::cli) struct Import {
     /// Also apply passwords and tokens that have ended. Without this, they are left out with a warning
     #[arg(long, requires = "everything")]
     pub(super) revive_secrets: bool,
+
+    /// Only show what would be imported, and which tags would change. This reads no layers, and checks no permission or rule
+    #[arg(long)]
+    pub(super) dry_run: bool,
+
+    #[command(flatten)]
+    _yes: NoQuestion,
 
     #[command(flatten)]
     pub(super) format: Format,

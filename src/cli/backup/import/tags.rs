@@ -23,7 +23,7 @@ use crate::cli::backup::inventory::ImageKey;
 use crate::cli::backup::layout::{Descriptor, Destination, EXPORTS, Index, PUSHED, REVISION};
 use crate::cli::backup::listing::list_images;
 use crate::cli::backup::store::Archive;
-use crate::cli::output::complain;
+use crate::cli::output::{complain, say};
 use crate::http::DOCKER_CONTENT_DIGEST;
 use crate::registry::oci::restore::Restore;
 
@@ -137,7 +137,7 @@ impl Import {
             (repository, in_order(puts))
         });
         let mut is_guessed = false;
-        let in_order = in_order
+        let in_order: Vec<(RepositoryName, Vec<TagPut>)> = in_order
             .inspect(|(_, puts)| is_guessed |= puts.len() > 1 && puts.iter().any(|put| put.pushed.is_none()))
             .collect();
         if is_guessed {
@@ -145,6 +145,15 @@ impl Import {
                 "warning: the source does not say when its tags were pushed, so higher numbers count as newer. If you use \
                  keep_newest, check `flotilla retention plan`",
             );
+        }
+        if self.dry_run {
+            for (repository, puts) in &in_order {
+                for TagPut { tag, digest, .. } in puts.iter().filter(|put| !put.is_again()) {
+                    say(format_args!("{repository}:{tag} would point at {digest}"));
+                    changed.count += 1;
+                }
+            }
+            return Ok(changed);
         }
         let cached = fetched.map(|fetched| fetched.into_iter().map(|(repository, _)| repository).collect());
         self.put_all(in_order, cached, &mut changed).await?;
@@ -275,7 +284,8 @@ impl Import {
     async fn put(&self, path: &str, puts: &[(&RepositoryName, &TagPut)], changed: &mut Changed) -> anyhow::Result<()> {
         let mut batches = vec![puts];
         while let Some(batch) = batches.pop() {
-            let body = Transaction { changes: batch.iter().map(|(repository, put)| put.change(repository)).collect() };
+            let changes = batch.iter().map(|(repository, put)| put.change(repository)).collect();
+            let body = Transaction { changes, dry_run: false };
             let refusal = api::with_retries(async || {
                 let post = self.node.open(Method::POST, path, |request| request.json(&body));
                 match api::succeeded(post.await.map_err(Failure::Temporary)?).await {

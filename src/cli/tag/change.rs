@@ -1,0 +1,167 @@
+//! `flotilla tag move`, and the transactions that change tags.
+
+use std::str::FromStr;
+
+use anyhow::{Context as _, ensure};
+use flotilla_storage::Digest;
+use reqwest::Method;
+
+use super::name::{TagArgument, TagName};
+use crate::api::transaction::{Change as TagChange, TagsChanged, Transaction};
+use crate::cli::api::Node;
+use crate::cli::confirm::NoQuestion;
+use crate::cli::image_names::{self, has_host, if_earlier_release};
+use crate::cli::input;
+use crate::cli::output::Format;
+use crate::registry::image::{ImageName, Pointer};
+use crate::values::name::without_registry;
+
+/// Change several tags at once: all of them or none
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Move {
+    /// A tag and its new image in the same repository: another tag, or a digest of at least 12 digits. `-` deletes the tag
+    #[arg(value_name = "REPOSITORY:TAG=IMAGE", required = true)]
+    changes: Vec<Change>,
+
+    /// Only check the changes, and show them
+    #[arg(long)]
+    dry_run: bool,
+
+    #[command(flatten)]
+    _yes: NoQuestion,
+
+    #[command(flatten)]
+    format: Format,
+
+    #[command(flatten)]
+    node: Node,
+}
+
+/// `repository:tag=image`
+#[derive(Debug, Clone)]
+pub(super) struct Change {
+    pub(super) tag: TagArgument,
+    /// `None` deletes the tag.
+    pub(super) image: Option<ImageName>,
+}
+
+impl FromStr for Change {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (tag, image) = text.split_once('=').ok_or("must have the form repository:tag=image")?;
+        let tag: TagArgument = tag.parse()?;
+        let path = tag.image.path.clone();
+        let is_digest = image.starts_with("sha256:") || image.starts_with("sha512:");
+        let image = match input::digest(image) {
+            _ if image == "-" => return Ok(Self { tag, image: None }),
+            Ok(digest) => ImageName { path, tag: None, digest: Some(Pointer::Digest(digest)) },
+            Err(_) if is_digest || !image.contains([':', '@', '/']) => match image.parse::<Pointer>()? {
+                Pointer::Tag(other) => ImageName { path, tag: Some(other), digest: None },
+                digest => ImageName { path, tag: None, digest: Some(digest) },
+            },
+            Err(_) => image_names::local(image)?,
+        };
+        let may_be_beside = image.path == tag.image.path || has_host(&image) || has_host(&tag.image);
+        if !may_be_beside || image.pointer().is_none() {
+            return Err(elsewhere(&image, &tag.image));
+        }
+        Ok(Self { tag, image: Some(image) })
+    }
+}
+
+fn elsewhere(image: &ImageName, tag: &ImageName) -> String {
+    format!("{image} is not an image of {}: use `flotilla promote {image} {tag}`", tag.path)
+}
+
+impl Change {
+    /// The new manifest of the tag, whose repository `name` has.
+    async fn digest(&self, node: &Node, name: &TagName) -> anyhow::Result<Option<Digest>> {
+        let Some(image) = &self.image else { return Ok(None) };
+        if let Some(Pointer::Digest(digest)) = image.digest {
+            return Ok(Some(digest));
+        }
+        let found = image_names::resolve(node, image).await?;
+        ensure!(found.repository == name.repository.as_str(), "{}", elsewhere(image, &self.tag.image));
+        Ok(Some(found.digest))
+    }
+}
+
+impl Move {
+    pub(super) async fn run(self) -> anyhow::Result<()> {
+        change_all(&self.node, &self.changes, self.dry_run, self.format).await
+    }
+}
+
+/// Changes tags together, and prints that.
+pub(super) async fn change_all(node: &Node, changes: &[Change], dry_run: bool, format: Format) -> anyhow::Result<()> {
+    let mut body = Transaction { changes: Vec::new(), dry_run };
+    for change in changes {
+        let name = change.tag.resolve(node).await.context("No tag was changed")?;
+        let digest = change.digest(node, &name).await.context("No tag was changed")?;
+        body.changes.push(TagChange {
+            repository: name.repository.to_string(),
+            tag: name.tag.to_string(),
+            digest: digest.map(|digest| digest.to_string()),
+            if_match: name.expected.map(|digest| format!("\"{digest}\"")),
+            if_none_match: None,
+        });
+    }
+    format.show(&send(node, &body).await?, |TagsChanged { revision, .. }| {
+        let line = |TagChange { repository, tag, digest, .. }: &TagChange| match digest {
+            Some(digest) if dry_run => format!("{repository}:{tag} would point at {digest}"),
+            Some(digest) => format!("{repository}:{tag} now points at {digest} (revision {revision})"),
+            None if dry_run => format!("{repository}:{tag} would be deleted"),
+            None => format!("{repository}:{tag} was deleted (revision {revision})"),
+        };
+        Vec::from_iter(body.changes.iter().map(line)).join("\n")
+    })
+}
+
+/// Sends a transaction. All releases refuse a field that they do not know, so none can take a dry run for a change.
+pub(super) async fn send(node: &Node, body: &Transaction) -> anyhow::Result<TagsChanged> {
+    match node.send(Method::POST, "/api/v1/transactions", |request| request.json(body)).await {
+        Ok(response) => Ok(response.json().await?),
+        Err(error) => match explained(body, &error.to_string()) {
+            Some(reason) => Err(anyhow::Error::msg(reason)),
+            None => Err(if_earlier_release(error)),
+        },
+    }
+}
+
+/// Names the tag in a refusal that only has its position.
+fn explained(body: &Transaction, refusal: &str) -> Option<String> {
+    let (number, reason) = refusal.strip_prefix("changes[")?.split_once("]: ")?;
+    let TagChange { repository, tag, digest, .. } = body.changes.get(number.parse::<usize>().ok()?)?;
+    let advice = match without_registry(repository) {
+        Some(advice) if reason.ends_with("(NAME_UNKNOWN)") => format!("; {advice}"),
+        _ if digest.is_some() && reason.ends_with("(MANIFEST_UNKNOWN)") => {
+            format!("; push the image to {repository} first")
+        }
+        _ => String::new(),
+    };
+    Some(format!("{repository}:{tag}: {reason}{advice}. No tag was changed"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_names_a_tag_and_an_image_in_its_repository() {
+        let digest = format!("sha256:{}", "a".repeat(64));
+        assert_eq!("a:b=-".parse::<Change>().unwrap().image, None);
+        for (text, image) in [
+            ("v2", "a:v2".to_owned()),
+            ("a:v2", "a:v2".to_owned()),
+            ("reg.example/a:v2", "reg.example/a:v2".to_owned()),
+            (digest.as_str(), format!("a@{digest}")),
+            (&digest[..19], format!("a@{}", &digest[..19])),
+        ] {
+            assert_eq!(format!("a:b={text}").parse::<Change>().unwrap().image.unwrap().to_string(), image);
+        }
+        for odd in ["a:b", "a=b", "A:b=-", "a:b=sha256:1", "a:b=", "a:b=other:v2", "a:b=team/app"] {
+            assert!(odd.parse::<Change>().is_err(), "{odd}");
+        }
+    }
+}

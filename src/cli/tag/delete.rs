@@ -1,0 +1,172 @@
+//! `flotilla tag delete`: deletes tags, or images with all their tags.
+
+use anyhow::{Context as _, ensure};
+use flotilla_raft::RepositoryName;
+use flotilla_storage::Digest;
+use reqwest::Method;
+use serde::Serialize;
+use serde_json::json;
+
+use super::change::{self, Change};
+use super::name::TagArgument;
+use crate::api::images::{Images, ListedContent, TagOfImage};
+use crate::api::transaction::{Change as TagChange, Transaction};
+use crate::cli::api::{LONG_TIMEOUT, Node};
+use crate::cli::confirm::{self, Consent};
+use crate::cli::image_names;
+use crate::cli::output::{Format, counted, say};
+use crate::registry::image::ImageName;
+
+/// How many tags one dry run checks.
+const CHECKED_TOGETHER: usize = 500;
+
+/// How many tags of an image are named. The JSON output has all.
+const NAMED_MAX: usize = 20;
+
+/// Delete tags, or images with all their tags. `flotilla tag rollback` restores a tag with its image
+///
+/// Tags are deleted together or not at all, and their images stay available by digest. Images are deleted one after the other.
+/// If one of them has tags, the command names these and asks.
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct DeleteTags {
+    /// Tags as REPOSITORY:TAG, or images as REPOSITORY@DIGEST with at least 12 digits
+    #[arg(value_name = "IMAGE", required = true, value_parser = tag_or_image)]
+    names: Vec<ImageName>,
+
+    /// Only show what would be deleted
+    #[arg(long)]
+    dry_run: bool,
+
+    #[command(flatten)]
+    consent: Consent,
+
+    #[command(flatten)]
+    format: Format,
+
+    #[command(flatten)]
+    node: Node,
+}
+
+/// An image, and the tags that are deleted with it.
+#[derive(Serialize)]
+struct ImageDeletion {
+    repository: RepositoryName,
+    digest: Digest,
+    tags: Vec<String>,
+}
+
+fn tag_or_image(text: &str) -> Result<ImageName, String> {
+    let name = image_names::local(text)?;
+    if name.pointer().is_none() {
+        return Err(format!("add :TAG or @DIGEST; `flotilla tag list --long {name}` lists both"));
+    }
+    Ok(name)
+}
+
+impl DeleteTags {
+    pub(super) async fn run(self) -> anyhow::Result<()> {
+        let tags = self.names.iter().cloned().filter_map(TagArgument::of);
+        let changes = Vec::from_iter(tags.map(|tag| Change { tag, image: None }));
+        if changes.is_empty() {
+            return self.delete_images().await;
+        }
+        ensure!(changes.len() == self.names.len(), "Nothing was deleted: name either tags or digests, but not both");
+        change::change_all(&self.node, &changes, self.dry_run, self.format).await
+    }
+
+    async fn delete_images(&self) -> anyhow::Result<()> {
+        let images = self.find_images().await.context("Nothing was deleted")?;
+        let is_asked = !self.consent.yes && images.iter().any(|image| !image.tags.is_empty());
+        if self.dry_run {
+            for image in &images {
+                check_deletion(&self.node, &image.repository, &image.tags).await?;
+            }
+        }
+        if self.dry_run || is_asked {
+            images.iter().for_each(|image| say(format_args!("This would delete {}.", image.described())));
+        }
+        if self.dry_run {
+            return self.format.report(&json!({ "images": images, "dry_run": true }));
+        }
+        if is_asked {
+            let answer = confirm::ask("Delete the tags, too?", false).await?;
+            ensure!(answer.context("Nothing was deleted: add --yes to delete the tags, too")?, "Nothing was deleted");
+        }
+
+        for image in &images {
+            let ImageDeletion { repository, digest, tags } = image;
+            let path = format!("/v2/{repository}/manifests/{digest}");
+            let response = self.node.send(Method::DELETE, &path, |request| request.timeout(LONG_TIMEOUT)).await;
+            response.with_context(|| format!("cannot delete {repository}@{digest}"))?;
+            say(format_args!("Deleted {}.", image.described()));
+            match tags.first() {
+                Some(tag) => say(format_args!(
+                    "Within `history`, a rollback restores a tag with the image: `flotilla tag rollback {repository}:{tag}`"
+                )),
+                None => say("Within `history`, an administrator can restore it with `flotilla undo`."),
+            }
+        }
+        self.format.report(&json!({ "images": images }))
+    }
+
+    async fn find_images(&self) -> anyhow::Result<Vec<ImageDeletion>> {
+        let mut images = Vec::<ImageDeletion>::new();
+        for name in &self.names {
+            let found = image_names::resolve(&self.node, name).await?;
+            let repository: RepositoryName = found.repository.parse()?;
+            if images.iter().any(|image| image.repository == repository && image.digest == found.digest) {
+                continue;
+            }
+            let tags = tags_in(&self.node, &repository, Some(found.digest)).await?;
+            images.push(ImageDeletion { repository, digest: found.digest, tags });
+        }
+        Ok(images)
+    }
+}
+
+impl ImageDeletion {
+    fn described(&self) -> String {
+        let Self { repository, digest, tags } = self;
+        if tags.is_empty() {
+            return format!("{repository}@{digest}, which has no tag");
+        }
+        let named = tags[..tags.len().min(NAMED_MAX)].join(", ");
+        let more = if tags.len() > NAMED_MAX { ", …" } else { "" };
+        format!("{repository}@{digest} with {} ({named}{more})", counted(tags.len(), "tag"))
+    }
+}
+
+/// The tags of a repository, or only those that point at a manifest.
+pub(in crate::cli) async fn tags_in(
+    node: &Node,
+    repository: &RepositoryName,
+    manifest: Option<Digest>,
+) -> anyhow::Result<Vec<String>> {
+    let mut tags = Vec::new();
+    let mut next = Some(format!("/api/v1/images?repository={repository}{}", ListedContent::Tags.parameter()));
+    while let Some(path) = next {
+        let (page, after): (Images, _) = node.get(&path).await?;
+        for TagOfImage { tag, digest, .. } in page.tags {
+            if manifest.is_none_or(|manifest| manifest == digest) {
+                tags.push(tag.to_string());
+            }
+        }
+        next = after;
+    }
+    Ok(tags)
+}
+
+/// Checks that these tags could be deleted, and changes nothing.
+pub(in crate::cli) async fn check_deletion(
+    node: &Node,
+    repository: &RepositoryName,
+    tags: &[String],
+) -> anyhow::Result<()> {
+    let deletion =
+        |tag: &String| TagChange { repository: repository.to_string(), tag: tag.clone(), ..TagChange::default() };
+    for some in tags.chunks(CHECKED_TOGETHER) {
+        let body = Transaction { changes: some.iter().map(deletion).collect(), dry_run: true };
+        change::send(node, &body).await?;
+    }
+    Ok(())
+}
