@@ -15,6 +15,7 @@ mod changes;
 mod chart;
 mod check_config;
 mod clients;
+mod clocks;
 mod cluster;
 mod command_line;
 mod commands;

@@ -13,6 +13,9 @@ use super::operation::{Actor, Operation, RemoteState, Scope};
 
 const STEPS: usize = 50;
 
+/// How far a wrong date is in the future: further than any rule keeps something.
+const WRONG_BY_DAYS: u32 = 30;
+
 /// Adds one or more steps.
 type Move = fn(&mut Generator);
 
@@ -63,6 +66,11 @@ pub(super) fn generate(seed: u64) -> Vec<Operation> {
     if generator.chance(0.3) {
         // Only undo counts steps, and it is right for any number.
         generator.steps.insert(generator.random.random_range(0..STEPS / 2), Operation::Follow);
+    }
+    // These come last, so that they do not change which other steps a seed has.
+    generator.add_outages();
+    if generator.chance(0.3) {
+        generator.add_wrong_date();
     }
     generator.steps
 }
@@ -307,6 +315,25 @@ impl Generator {
             let state = self.one_of(&[RemoteState::Off, RemoteState::Off, RemoteState::Retired]);
             self.steps.push(Operation::Remote(state));
         }
+    }
+
+    /// Lets some of the days pass without power.
+    fn add_outages(&mut self) {
+        for step in &mut self.steps {
+            if let Operation::Wait(days) = *step
+                && self.random.random_bool(0.25)
+            {
+                *step = Operation::Outage(days);
+            }
+        }
+    }
+
+    /// Gives some steps a date in the future.
+    fn add_wrong_date(&mut self) {
+        let start = self.random.random_range(1..self.steps.len());
+        let count = self.steps[start..].iter().take_while(|step| step.allows_reset()).count();
+        self.steps.insert(start + count, Operation::ResetTime);
+        self.steps.insert(start, Operation::Outage(WRONG_BY_DAYS));
     }
 
     /// A name for something that was pushed, in any of the three forms.

@@ -51,6 +51,17 @@ impl Journal {
         self.steps.len().saturating_sub(1)
     }
 
+    /// The days of the outage that the current step can take back, if there is one.
+    pub(super) fn resettable_days(&self) -> Option<u32> {
+        let last = self.steps[..self.current()].iter().rfind(|step| !step.operation.allows_reset())?;
+        if let Operation::Outage(days) = last.operation { Some(days) } else { None }
+    }
+
+    /// The first step after the last reset of the time. The times of earlier steps may no longer be the recorded ones.
+    pub(super) fn first_after_reset(&self) -> usize {
+        self.steps.iter().rposition(|step| step.operation == Operation::ResetTime).map_or(0, |reset| reset + 1)
+    }
+
     pub(super) fn deletions_of(&self, repository: Repository) -> impl Iterator<Item = usize> {
         self.deletions.iter().filter(move |(of, _)| *of == repository).map(|(_, step)| *step)
     }

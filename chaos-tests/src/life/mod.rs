@@ -122,7 +122,10 @@ pub async fn seeds_in_real_time(seeds: &[u64]) -> Result<()> {
 }
 
 fn moves_clocks(operation: &Operation) -> bool {
-    matches!(operation, Operation::Wait(_) | Operation::Import | Operation::Remote(_))
+    matches!(
+        operation,
+        Operation::Wait(_) | Operation::Outage(_) | Operation::ResetTime | Operation::Import | Operation::Remote(_)
+    )
 }
 
 fn generated(seed: u64) -> (String, Vec<Operation>) {

@@ -4,6 +4,7 @@
 //! more. It records the facts from which the rules derive what must stay and what must be gone.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::documents::{Clause, Documents, Hours, KEEP};
 use super::inventory::{Inventory, Place};
@@ -48,6 +49,8 @@ pub(super) struct Past {
     pub(super) pulled: BTreeMap<Place, Hours>,
     /// Also pulls that were refused, which may or may not count.
     pub(super) requested: BTreeMap<Place, Hours>,
+    /// The hours without power, the oldest first.
+    pub(super) outages: Vec<Range<Hours>>,
     pub(super) journal: Journal,
     /// The step of the last undo that changed something, and how to undo it.
     pub(super) last_undo: Option<(usize, Reversal)>,
@@ -81,6 +84,28 @@ pub(super) struct Pod {
     pub(super) runs: Option<Manifest>,
     /// It is in the second cluster.
     pub(super) is_remote: bool,
+}
+
+impl Past {
+    /// Gives this hour to everything that has a later one.
+    fn redate(&mut self, now: Hours) {
+        let mut times = vec![&mut self.rules_changed];
+        times.extend(self.first_retention.as_mut());
+        times.extend(self.moved.values_mut());
+        times.extend(self.push_hours.values_mut());
+        times.extend(self.blob_needed.values_mut());
+        for record in [&mut self.arrived, &mut self.tagged, &mut self.needed, &mut self.pulled, &mut self.requested] {
+            times.extend(record.values_mut());
+        }
+        for version in self.versions.values_mut().flatten() {
+            times.push(&mut version.since);
+            times.push(&mut version.until);
+        }
+        times.extend(self.journal.steps.iter_mut().map(|step| &mut step.hour));
+        for time in times {
+            *time = now.min(*time);
+        }
+    }
 }
 
 impl Upstream {
@@ -121,6 +146,28 @@ impl Model {
     /// Records that a step begins.
     pub(super) fn begin(&mut self, operation: &Operation, began_ms: u64) {
         self.past.journal.steps.push(JournalStep { operation: operation.clone(), hour: self.now, began_ms });
+    }
+
+    /// Records that days have passed.
+    pub(super) fn pass(&mut self, days: u32) {
+        self.now += 24 * days;
+        // What garbage collection has deleted meanwhile may have needed its parts until a moment ago.
+        self.observe(self.held.clone());
+    }
+
+    /// Records that days have passed without power.
+    pub(super) fn pass_without_power(&mut self, days: u32) {
+        let start = self.now;
+        self.pass(days);
+        self.past.outages.push(start..self.now);
+    }
+
+    /// Records that the last outage was a wrong date, and that the time was reset.
+    pub(super) fn reset_time(&mut self) {
+        if let Some(outage) = self.past.outages.pop() {
+            self.now = outage.start;
+            self.past.redate(self.now);
+        }
     }
 
     /// Whether retention must wait for the second cluster.
@@ -181,7 +228,16 @@ impl Model {
 
     /// Whether something happened less than `limit` ago.
     pub(super) fn is_within(&self, time: Option<&Hours>, limit: Hours) -> bool {
-        time.is_some_and(|time| self.now - time < limit)
+        // The model from before a reset has later times.
+        time.is_some_and(|time| self.now.saturating_sub(*time) < limit)
+    }
+
+    /// Whether something happened within the time of `keep_pulled`, which does not count outages.
+    pub(super) fn is_within_keep_pulled(&self, time: Option<&Hours>) -> bool {
+        let Some(&since) = time else { return false };
+        let later = self.past.outages.iter().filter(|outage| outage.start >= since);
+        let without_power: Hours = later.map(|outage| outage.end - outage.start).sum();
+        self.is_within(time, KEEP + without_power)
     }
 
     /// The manifests that pods run or name.
@@ -196,18 +252,19 @@ impl Model {
     /// Whether `keep_pulled` keeps a manifest, by one of the records of pulls.
     pub(super) fn was_pulled(&self, record: &BTreeMap<Place, Hours>, place: Place) -> bool {
         self.documents.has(Clause::Pulled)
-            && self.held.tree(place).into_iter().any(|part| self.is_within(record.get(&(place.0, part)), KEEP))
+            && self.held.tree(place).into_iter().any(|part| self.is_within_keep_pulled(record.get(&(place.0, part))))
     }
 
     /// Whether a tag is immutable, or the retention rule keeps it for its name, its age or its rank.
     pub(super) fn rule_keeps(&self, repository: Repository, tag: Tag) -> bool {
         let documents = &self.documents;
         let newest = documents.retention.as_ref().map_or(usize::MAX, |rule| rule.newest);
-        let is_recent = self.is_within(self.past.moved.get(&(repository, tag)), KEEP);
+        let moved = self.past.moved.get(&(repository, tag));
         documents.is_immutable(tag)
             || self.held.releases(repository).into_iter().take(newest).any(|one| one == tag)
             || (documents.has(Clause::V1) && tag == Tag::Release("v1"))
-            || (is_recent && (documents.has(Clause::For) || documents.has(Clause::Pulled)))
+            || (documents.has(Clause::For) && self.is_within(moved, KEEP))
+            || (documents.has(Clause::Pulled) && self.is_within_keep_pulled(moved))
     }
 
     /// The versions of a tag that its history still has.

@@ -81,8 +81,13 @@ pub(super) enum Operation {
     Collect,
     /// `evict`: the cache needs all the room that it can make.
     Evict,
-    /// `wait 2d`
+    /// `wait 2d`: the registry runs for these days.
     Wait(u32),
+    /// `outage 2d`: the clocks jump, which the registry cannot tell from days without power.
+    Outage(u32),
+    /// `reset-time`: the last outage was a wrong date. Sets the clocks back, and resets the registry's time. It only applies
+    /// if all steps since the outage [allow that](Operation::allows_reset).
+    ResetTime,
     /// `export`
     Export,
     /// `import`: the last export, into the registry as it is now.
@@ -117,6 +122,26 @@ impl Operation {
         matches!(self, Self::Undo { .. } | Self::Reverse | Self::RestoreRepository(_))
     }
 
+    /// Whether the model can forget that this step had a wrong date. Other steps delete by age for good, or leave that date
+    /// where no reset corrects it, as in a backup.
+    pub(super) fn allows_reset(&self) -> bool {
+        matches!(
+            self,
+            Self::Push(..)
+                | Self::Untag(..)
+                | Self::Delete(..)
+                | Self::Rollback(..)
+                | Self::Promote(..)
+                | Self::Pull(..)
+                | Self::Upstream(_)
+                | Self::Start(_)
+                | Self::Stop(_)
+                | Self::Set(..)
+                | Self::Policy(_)
+                | Self::Retention(_)
+        )
+    }
+
     /// The repository that it deletes or erases.
     pub(super) fn deleted_repository(&self) -> Option<Repository> {
         match *self {
@@ -135,6 +160,10 @@ pub(super) fn parse(text: &str) -> Result<Vec<Operation>> {
 /// The text that [`parse`] reads.
 pub(super) fn print(operations: &[Operation]) -> String {
     operations.iter().map(|operation| format!("{operation}\n")).collect()
+}
+
+fn parse_days(text: &str) -> Result<u32> {
+    Ok(text.strip_suffix('d').context("expected days, such as 2d")?.parse()?)
 }
 
 impl fmt::Display for Operation {
@@ -166,6 +195,8 @@ impl fmt::Display for Operation {
             Self::Collect => "gc".to_owned(),
             Self::Evict => "evict".to_owned(),
             Self::Wait(days) => format!("wait {days}d"),
+            Self::Outage(days) => format!("outage {days}d"),
+            Self::ResetTime => "reset-time".to_owned(),
             Self::Export => "export".to_owned(),
             Self::Import => "import".to_owned(),
             Self::Restore => "restore".to_owned(),
@@ -221,7 +252,9 @@ impl FromStr for Operation {
             ["retain"] => Self::Retain,
             ["gc"] => Self::Collect,
             ["evict"] => Self::Evict,
-            ["wait", days] => Self::Wait(days.strip_suffix('d').context("expected days, such as 2d")?.parse()?),
+            ["wait", days] => Self::Wait(parse_days(days)?),
+            ["outage", days] => Self::Outage(parse_days(days)?),
+            ["reset-time"] => Self::ResetTime,
             ["export"] => Self::Export,
             ["import"] => Self::Import,
             ["restore"] => Self::Restore,

@@ -12,14 +12,12 @@ use super::model::{Model, Past, Pod};
 use super::names::{Architecture, Manifest, Reference, Repository, Tag};
 use super::observed::Life;
 use super::operation::{Actor, Operation, Scope};
-use super::probes::{blocked, forecasts, promoted, served, undo, withheld};
+use super::probes::{blocked, clocks, forecasts, promoted, served, undo, withheld};
 use super::rules::{self, Rule, restored};
 use super::stand_ins::FILLER;
 use super::world::{Review, World};
 use crate::fixture::SOON;
 use crate::wait::until_ok;
-
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Life {
     pub(super) async fn start(nodes: usize, clocks: bool) -> Result<Self> {
@@ -131,10 +129,9 @@ impl Life {
                 forecasts::collection(self).await
             }
             Operation::Evict => self.evict().await,
-            Operation::Wait(days) => {
-                self.model.now += 24 * days;
-                self.world.pass(DAY * days).await
-            }
+            Operation::Wait(days) => clocks::wait(self, days).await,
+            Operation::Outage(days) => clocks::outage(self, days).await,
+            Operation::ResetTime => clocks::reset(self).await.context(Rule::Dated),
             // An export refuses to replace a backup of images with an empty one.
             Operation::Export | Operation::Restore if self.is_emptied() => Ok(()),
             Operation::Export => self.export().await.map(drop).context(Rule::Restored),

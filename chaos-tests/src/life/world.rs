@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
+use reqwest::Method;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
@@ -28,6 +30,9 @@ use crate::webhooks::{ApiServer, Hook, pod};
 const FRESH_FOR: Duration = Duration::from_millis(1100);
 
 const CLOCKS_AGREE_MS: u64 = 5000;
+
+/// Nodes take more than a day between two log entries for a time without power.
+const RUNNING_STEP_MAX: Duration = Duration::from_secs(20 * 60 * 60);
 
 const COMMAND_LIMIT: Duration = Duration::from_secs(90);
 
@@ -86,6 +91,11 @@ pub(super) struct Pull {
     pub(super) failure: Option<String>,
 }
 
+/// Formats a time as the nodes do, so that the texts can be compared.
+pub(super) fn rfc3339(time_ms: u64) -> String {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time_ms)).to_string()
+}
+
 impl World {
     pub(super) async fn start(nodes: usize, clocks: bool) -> Result<Self> {
         let upstream = StandIn::upstream().await?;
@@ -121,12 +131,30 @@ impl World {
         Ok(registry)
     }
 
-    /// Lets time pass, at once.
+    /// Lets time pass while the registry runs.
     pub(super) async fn pass(&mut self, time: Duration) -> Result<()> {
+        self.move_clocks(self.ahead + time, RUNNING_STEP_MAX).await
+    }
+
+    /// Sets the clocks forward in one jump.
+    pub(super) async fn jump(&mut self, time: Duration) -> Result<()> {
+        self.move_clocks(self.ahead + time, time).await
+    }
+
+    /// Sets the clocks back.
+    pub(super) async fn jump_back(&mut self, time: Duration) -> Result<()> {
+        self.move_clocks(self.ahead - time, Duration::ZERO).await
+    }
+
+    /// Moves the clocks forward in steps, or back at once. A log entry follows each step.
+    async fn move_clocks(&mut self, ahead: Duration, step_max: Duration) -> Result<()> {
         // A pull is recorded with the time of the next report, which must not be days later.
         self.registry.plan_retention().await?;
-        self.ahead += time;
-        self.registry.set_clocks(self.ahead).await?;
+        while self.ahead != ahead {
+            self.ahead = ahead.min(self.ahead + step_max);
+            self.registry.set_clocks(self.ahead).await?;
+            self.registry.write_entry().await?;
+        }
         self.report().await
     }
 
@@ -213,14 +241,26 @@ impl Registry {
     async fn set_clocks(&self, ahead: Duration) -> Result<()> {
         let ahead_s = ahead.as_secs().try_into()?;
         self.cluster.nodes().iter().try_for_each(|node| node.set_clock(ahead_s))?;
-        // Until its pings show that the other clocks have jumped as well, the leader gives entries the old time.
-        until_ok(SOON, "the leader trusts its clock", async || {
-            let members = self.cluster.status(self.cluster.leader().await?).await?.nodes;
-            let mut differences = members.iter().filter_map(|member| member.clock_off_ms);
-            ensure!(differences.all(|off_ms| off_ms < CLOCKS_AGREE_MS), "{members:?}");
-            Ok(())
-        })
-        .await
+        // Until its pings show that the other clocks have jumped as well, a node uses the old time for entries and for
+        // `keep_pulled`.
+        for node in self.cluster.nodes() {
+            until_ok(SOON, "the node trusts its clock", async || {
+                let members = self.cluster.status(node).await?.nodes;
+                let mut differences = members.iter().filter_map(|member| member.clock_off_ms);
+                ensure!(differences.all(|off_ms| off_ms < CLOCKS_AGREE_MS), "{members:?}");
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Writes a log entry that only advances the registry's time. An idle leader would do that within ten seconds.
+    async fn write_entry(&self) -> Result<()> {
+        // A transaction is only refused when its entry is applied.
+        let body = json!({"changes": [{"repository": "unknown", "tag": "unknown"}]}).to_string();
+        self.client.send(Method::POST, "/api/v1/transactions", &[], body.into()).await?.expect(&[404])?;
+        Ok(())
     }
 
     /// Asks every node for the plan, for which it lists the pods and reports its pulls. It would otherwise use its last list for

@@ -1,7 +1,6 @@
 //! Runs `flotilla undo` and `flotilla repository restore`. Their plans must come true.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 
@@ -13,22 +12,22 @@ use crate::life::observed::Life;
 use crate::life::operation::Actor;
 use crate::life::rules::Rule;
 use crate::life::rules::undone::{self, Incident, Remarks};
-use crate::life::world::Ended;
+use crate::life::world::{Ended, rfc3339};
 use crate::undo::{Reversal, UndoOutput, UndoneTag};
 
 const NOT_CACHED: [&str; 4] = ["--repository", "team/**", "--repository", "signatures"];
 
-/// Undoes what an account did in the last `steps` steps, except in the last `spared` of them.
+/// Undoes what an account did in the last `steps` steps, except in the last `spared` of them, and before a reset of the time.
 pub(in crate::life) async fn recent(life: &mut Life, by: Actor, steps: usize, spared: usize) -> Result<()> {
     let journal = &life.model.past.journal;
-    let steps = journal.current().saturating_sub(steps)..journal.current().saturating_sub(spared);
+    let first = journal.current().saturating_sub(steps).max(journal.first_after_reset());
+    let steps = first..journal.current().saturating_sub(spared);
     if steps.is_empty() {
         return Ok(());
     }
-    let text = |time_ms| humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time_ms)).to_string();
     let account = by.to_string();
-    let since = text(journal.steps[steps.start].began_ms);
-    let until = text(journal.steps[steps.end].began_ms - 1);
+    let since = rfc3339(journal.steps[steps.start].began_ms);
+    let until = rfc3339(journal.steps[steps.end].began_ms - 1);
     let mut options = vec!["--by", &account, "--since", &since];
     if spared > 0 {
         options.extend(["--until", &until]);

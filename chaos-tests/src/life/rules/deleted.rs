@@ -5,7 +5,7 @@
 
 use anyhow::{Result, ensure};
 
-use crate::life::documents::{Clause, GRACE, Hours, KEEP};
+use crate::life::documents::{Clause, GRACE, Hours};
 use crate::life::inventory::Place;
 use crate::life::model::Model;
 use crate::life::names::{Reference, Repository, Tag};
@@ -50,8 +50,8 @@ fn check_manifests(before: &Model, after: &Model) -> Result<()> {
     for &place @ (repository, manifest) in before.held.manifests.intersection(&after.held.manifests) {
         let needed = before.past.needed.get(&place);
         let is_due = before.documents.untagged_for().is_some_and(|limit| is_over(before, needed, limit));
-        let is_pulled =
-            may_be_pulled(before, place) || (before.documents.has(Clause::Pulled) && before.is_within(needed, KEEP));
+        let is_pulled = may_be_pulled(before, place)
+            || (before.documents.has(Clause::Pulled) && before.is_within_keep_pulled(needed));
         let is_kept = before.is_paused() || is_pulled || may_be_used(before, place) || may_have_image(before, place);
         ensure!(is_kept || !is_due, "{repository}@{manifest:?} has no tag and nothing keeps it, but it is still there");
     }
@@ -105,9 +105,9 @@ fn may_be_used(model: &Model, (repository, manifest): Place) -> bool {
 }
 
 fn may_be_pulled(model: &Model, place: Place) -> bool {
-    let has_record = model.past.first_retention.is_some_and(|since| !model.is_within(Some(&since), KEEP));
+    let has_record = model.past.first_retention.is_some_and(|since| !model.is_within_keep_pulled(Some(&since)));
     let is_requested =
-        place.1.tree().into_iter().any(|part| model.is_within(model.past.requested.get(&(place.0, part)), KEEP));
+        place.1.tree().into_iter().any(|part| model.is_within_keep_pulled(model.past.requested.get(&(place.0, part))));
     model.documents.has(Clause::Pulled) && (!has_record || is_requested)
 }
 

@@ -32,6 +32,7 @@ pub(super) enum Rule {
     Withheld,
     Paused,
     Followed,
+    Dated,
 }
 
 impl fmt::Display for Rule {
@@ -48,6 +49,7 @@ impl fmt::Display for Rule {
             Self::Undone => "an undo must take back the changes of one account, and no others",
             Self::Withheld => "a deleted repository must not be served",
             Self::Followed => "a second site must have what the first has",
+            Self::Dated => "a jump of the clocks must be noticed, and a reset must correct its dates",
             Self::Paused => "retention must wait for a silent cluster",
         })
     }

@@ -1,7 +1,7 @@
 //! Each rule must reject a state that breaks it.
 
 use super::*;
-use crate::life::documents::{Policy, Retention};
+use crate::life::documents::{Clause, Policy, Retention};
 use crate::life::inventory::{Inventory, Tagged};
 use crate::life::names::Reference;
 use crate::life::operation::Actor;
@@ -85,6 +85,37 @@ fn retention_must_delete_nothing_while_a_cluster_is_silent() {
     before.documents.expects_remote = true;
     assert_eq!(broken(&before, "retain", &both), None);
     assert_eq!(broken(&before, "retain", &["team/app@amd1", "team/app:v2@amd2"]), Some(Rule::Paused));
+}
+
+#[test]
+fn keep_pulled_must_not_count_days_without_power_and_keep_for_must() {
+    let both = ["team/app:v1@amd1", "team/app:v2@amd2"];
+    let newest = ["team/app@amd1", "team/app:v2@amd2"];
+    let after_an_outage = |clause| {
+        let mut model = Model::new();
+        model.documents.retention = Some(Retention { newest: 1, clauses: vec![clause] });
+        model.past.first_retention = Some(0);
+        model.observe(holding(&both));
+        model.pass_without_power(40);
+        model
+    };
+    assert_eq!(broken(&after_an_outage(Clause::For), "retain", &both), Some(Rule::Deleted));
+    let mut before = after_an_outage(Clause::Pulled);
+    assert_eq!(broken(&before, "retain", &newest), Some(Rule::Protected));
+    before.pass(3);
+    assert_eq!(broken(&before, "retain", &both), Some(Rule::Deleted));
+}
+
+#[test]
+fn an_image_from_the_future_must_be_kept_for_its_time_after_a_reset_and_no_longer() {
+    let all = ["team/app:v1@amd1", "team/app@amd2"];
+    let mut before = model(&all[..1]);
+    before.pass_without_power(30);
+    before.observe(holding(&all));
+    before.reset_time();
+    assert_eq!(broken(&before, "gc", &all[..1]), Some(Rule::Protected));
+    before.pass(1);
+    assert_eq!(broken(&before, "gc", &all), Some(Rule::Deleted));
 }
 
 #[test]
