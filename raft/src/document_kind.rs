@@ -40,7 +40,8 @@ pub enum DocumentKind {
 }
 
 impl DocumentKind {
-    const KNOWN: [Self; 13] = [
+    /// All kinds of this release.
+    pub const KNOWN: [Self; 13] = [
         Self::Settings,
         Self::Policy,
         Self::Access,
@@ -82,7 +83,7 @@ impl DocumentKind {
     }
 
     /// Whether the kind alone is a name, which stands for `KIND/default`.
-    pub(crate) fn has_default(self) -> bool {
+    pub fn has_default(self) -> bool {
         matches!(self, Self::Settings | Self::Access | Self::Retention | Self::Revocations)
     }
 }

@@ -27,7 +27,7 @@ use crate::values::text;
 /// Each replaces the whole document with its name; other documents only change with --prune. In a terminal, the command asks before
 /// it removes immutable tags, quotas, retention rules, access rules, or parts of an enforced policy, before it
 /// stops images that run in Kubernetes from starting again, and before it applies retention rules that delete something.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(super) struct Apply {
     /// A YAML or JSON file, a directory of such files (without subdirectories), or - for standard input. `---`
     /// separates several documents in a file
@@ -51,7 +51,7 @@ pub(super) struct Apply {
     diff: bool,
 
     /// Do not ask for confirmation
-    #[arg(long)]
+    #[arg(short, long)]
     yes: bool,
 
     /// Only apply them if each document still has this revision
@@ -87,6 +87,11 @@ pub(super) struct Apply {
 }
 
 impl Apply {
+    /// Applies a file if its documents still have this revision; 0 if they must not exist.
+    pub(super) fn of_file(file: PathBuf, revision: u64, yes: bool, node: Node) -> Self {
+        Self { file: Some(file), if_match: Some(revision), yes, node, ..Self::default() }
+    }
+
     pub(super) fn run(self) -> anyhow::Result<()> {
         let Some(file) = &self.file else { return api::run(self.in_time(async || self.apply_config_map().await)) };
         // The node checks them again, but only this check can name the file in its errors.

@@ -1,26 +1,99 @@
-//! `flotilla completions`: lets a shell complete commands and options.
+//! `flotilla completions`: lets a shell complete commands, options and kinds of documents, and writes the man pages.
 
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::Context as _;
+use clap::builder::PossibleValuesParser;
+use clap::{Arg, Command};
 use clap_complete::Shell;
+use flotilla_raft::DocumentKind;
 
 use super::output::say_lines;
+use crate::values::path;
 
-/// Print a script with which a shell completes commands and options.
+/// Print a script with which a shell completes commands and options, or write the man pages.
 ///
 /// Example: `source <(flotilla completions bash)`
 #[derive(Debug, clap::Args)]
 pub(super) struct Completions {
     /// The shell
-    shell: Shell,
+    #[arg(required_unless_present = "man_pages")]
+    shell: Option<Shell>,
+
+    /// Instead of a script: write a man page for each command into this directory, such as /usr/local/share/man/man1
+    #[arg(long, value_name = "DIR", conflicts_with = "shell", value_parser = path::option())]
+    man_pages: Option<PathBuf>,
 }
 
 impl Completions {
-    pub(super) fn run(self, mut program: clap::Command) -> anyhow::Result<ExitCode> {
-        // The generator would panic if standard output were closed.
-        let mut script = Vec::new();
-        clap_complete::generate(self.shell, &mut program, "flotilla", &mut script);
-        say_lines(String::from_utf8(script)?.trim_end());
+    pub(super) fn run(self, program: Command) -> anyhow::Result<ExitCode> {
+        if let Some(directory) = &self.man_pages {
+            write_man_pages(program, directory)?;
+        } else if let Some(shell) = self.shell {
+            say_lines(script(program, shell)?.trim_end());
+        }
         Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn write_man_pages(program: Command, directory: &Path) -> anyhow::Result<()> {
+    let written = std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(program, directory));
+    written.with_context(|| format!("cannot write into {}", directory.display()))
+}
+
+fn script(program: Command, shell: Shell) -> anyhow::Result<String> {
+    let kinds = DocumentKind::KNOWN.map(DocumentKind::as_str);
+    // Only for the script: the real arguments also accept KIND/NAME.
+    let offer_kinds = |argument: Arg| {
+        if takes_kind(&argument) { argument.value_parser(PossibleValuesParser::new(kinds)) } else { argument }
+    };
+    let mut program = program.mut_subcommands(|command| command.mut_args(offer_kinds));
+
+    // The generator would panic if standard output were closed.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut program, "flotilla", &mut script);
+    let mut script = String::from_utf8(script)?;
+    // For fish, the generator only completes options.
+    if shell == Shell::Fish {
+        for command in program.get_subcommands().filter(|command| command.get_positionals().any(takes_kind)) {
+            let condition = format!("__fish_flotilla_using_subcommand {}", command.get_name());
+            script += &format!("complete -c flotilla -n \"{condition}\" -f -a \"{}\"\n", kinds.join(" "));
+        }
+    }
+    Ok(script)
+}
+
+fn takes_kind(argument: &Arg) -> bool {
+    let names = argument.get_value_names().unwrap_or_default();
+    names.iter().any(|name| name.starts_with("KIND"))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+    use crate::cli::Cli;
+
+    #[test]
+    fn shells_complete_the_kinds_of_documents() {
+        let kinds = DocumentKind::KNOWN.map(DocumentKind::as_str).join(" ");
+        for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
+            let script = script(Cli::command(), shell).unwrap();
+            // After get, edit, history, rollback and delete.
+            assert!(script.matches(&kinds).count() >= 5, "{shell}");
+        }
+    }
+
+    #[test]
+    fn each_visible_command_has_a_man_page() {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = folder.path().join("man1");
+        write_man_pages(Cli::command(), &directory).unwrap();
+        let page = |name: &str| std::fs::read_to_string(directory.join(name));
+        assert!(page("flotilla.1").unwrap().contains("flotilla\\-edit(1)"));
+        assert!(page("flotilla-tag-list.1").unwrap().contains("FLOTILLA_URL"));
+        assert!(page("flotilla-settings.1").is_err());
     }
 }

@@ -2,17 +2,16 @@
 
 use std::process::ExitCode;
 
-use anyhow::ensure;
-use flotilla_raft::{DocumentKind, DocumentName, InvalidName};
+use anyhow::{bail, ensure};
+use flotilla_raft::{DocumentKind, DocumentName};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 
 use super::api::{self, Node};
-use super::confirm;
-use super::input;
-use super::output::{Format, complain, say, say_document, table};
+use super::output::{Format, complain, say, say_document, say_empty, table};
 use super::retention::show_deletions;
 use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without};
+use super::{confirm, input, kinds};
 use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentRollback, DocumentVersions};
 use crate::documents::{join, removals, yaml};
 
@@ -38,9 +37,11 @@ impl DocumentsCommand {
 }
 
 /// Print documents as they were written.
+///
+/// Example: `flotilla get policy/production`
 #[derive(Debug, clap::Args)]
 pub(super) struct Get {
-    /// What to print, such as settings, policy or policy/production; default: all documents
+    /// What to print, such as settings, policies or policy/production; default: all documents
     #[arg(value_name = "KIND[/NAME]")]
     what: Option<String>,
 
@@ -56,11 +57,17 @@ pub(super) struct Get {
 }
 
 /// List the versions of a document, newest first. Without a name, list all current documents.
+///
+/// Example: `flotilla history policy/production`
 #[derive(Debug, clap::Args)]
 pub(super) struct History {
     /// The document, such as settings, access, policy/production or user/alice
     #[arg(value_name = "KIND/NAME", value_parser = |text: &str| document("history", text))]
     document: Option<DocumentName>,
+
+    /// Only list the current documents of this kind, as `flotilla signer list` does
+    #[arg(long, value_name = "KIND", value_parser = kinds::kind, conflicts_with = "document")]
+    kind: Option<DocumentKind>,
 
     #[command(flatten)]
     format: Format,
@@ -70,6 +77,8 @@ pub(super) struct History {
 }
 
 /// Restore an earlier version of a document.
+///
+/// Example: `flotilla rollback policy/production --to 12`
 #[derive(Debug, clap::Args)]
 pub(super) struct Rollback {
     /// The document, such as settings, access, policy/production or user/alice
@@ -85,8 +94,12 @@ pub(super) struct Rollback {
     revive_secrets: bool,
 
     /// Do not ask, even if rules disappear or images that are in use could not start again
-    #[arg(long)]
+    #[arg(short, long)]
     yes: bool,
+
+    /// Only show which rules would disappear, and which images would be deleted or stopped
+    #[arg(long)]
+    dry_run: bool,
 
     #[command(flatten)]
     format: Format,
@@ -98,6 +111,8 @@ pub(super) struct Rollback {
 /// Delete a document, such as a policy or a user. Deleted settings return to their defaults.
 ///
 /// In a terminal, the command asks in the same cases as `flotilla apply`.
+///
+/// Example: `flotilla delete hook/chat`
 #[derive(Debug, clap::Args)]
 pub(super) struct Delete {
     /// The document, such as settings, access, policy/production or user/alice
@@ -105,8 +120,12 @@ pub(super) struct Delete {
     document: DocumentName,
 
     /// Do not ask, even if rules disappear or images that are in use could not start again
-    #[arg(long)]
+    #[arg(short, long)]
     yes: bool,
+
+    /// Only show which rules would disappear, and which images would be deleted or stopped
+    #[arg(long)]
+    dry_run: bool,
 
     #[command(flatten)]
     format: Format,
@@ -117,22 +136,33 @@ pub(super) struct Delete {
 
 /// Parses the argument of a command that `flotilla tag` has as well.
 fn document(command: &str, text: &str) -> Result<DocumentName, String> {
-    match text.contains(':') {
-        true => Err(format!("this is a tag: use `flotilla tag {command} REPOSITORY:TAG`")),
-        false => text.parse().map_err(|error: InvalidName| error.to_string()),
+    if command == "delete" && text.contains('@') {
+        return Err("this is an image: use `flotilla tag delete REPOSITORY@DIGEST`".to_owned());
     }
+    if text.contains(':') {
+        return Err(format!("this is a tag: use `flotilla tag {command} REPOSITORY:TAG`"));
+    }
+    kinds::document(text)
 }
 
 impl Get {
     fn run(self) -> anyhow::Result<()> {
-        let what = self.what.as_deref().map(|what| what.trim_end_matches('/'));
+        let what = self.what.as_deref().map(|what| kinds::singular(what.trim_end_matches('/')));
+        let what = what.as_deref();
         let texts = api::run(texts(&self.node, what, self.revision))?;
+        if what.is_some_and(|what| what.starts_with("issuer")) && !self.format.is_json() {
+            super::access::tell_redirect_uris(&texts);
+        }
         let texts = if texts.is_empty() { Vec::from_iter(what.and_then(template)) } else { texts };
-        ensure!(
-            !texts.is_empty() || what.is_none(),
-            "there is no document {}; `flotilla history` lists all",
-            what.unwrap_or_default()
-        );
+        if texts.is_empty()
+            && let Some(what) = what
+        {
+            match (kinds::named(what), self.revision) {
+                (Some(kind), Some(revision)) => bail!("there were no {} at revision {revision}", kinds::noun(kind)),
+                (Some(kind), None) => bail!(kinds::absence(kind)),
+                (None, _) => bail!("there is no document {what}; `flotilla history` lists all"),
+            }
+        }
         if self.format.is_json() {
             let documents = texts.iter().map(|text| json!({ "content": yaml::<Value>(text).ok(), "text": text }));
             return self.format.report(&json!({ "documents": Vec::from_iter(documents) }));
@@ -176,6 +206,12 @@ impl History {
     fn run(self) -> anyhow::Result<()> {
         let path = self.document.map_or_else(String::new, |document| format!("/{document}/history"));
         let (mut found, _): (DocumentVersions, _) = api::run(self.node.get(&format!("/api/v1/documents{path}")))?;
+        if let Some(kind) = self.kind {
+            found.versions.retain(|version| version.document.kind() == kind);
+            if found.versions.is_empty() {
+                return say_empty(&found, self.format.is_json(), kinds::absence(kind));
+            }
+        }
         found.versions.sort_by_key(|version| std::cmp::Reverse(version.revision));
         self.format.show(&found, |found| {
             let mut table = table(["document", "revision", "time", "actor", ""]);
@@ -195,8 +231,11 @@ impl Rollback {
         let body = DocumentRollback { revision: self.to };
         let fill = |request: RequestBuilder| reviving(request.json(&body), self.revive_secrets);
         api::run(async {
-            // If there was no such version, the request below says so.
-            let text = text_at(&self.node, &self.document, self.to).await.ok();
+            let text = match text_at(&self.node, &self.document, self.to).await {
+                Err(error) if self.dry_run => return Err(error.context(format!("at revision {}", self.to))),
+                // If there was no such version, the request below says so.
+                found => found.ok(),
+            };
             let removes = match &text {
                 Some(text) => show_removed_rules(&self.node, &self.document, text).await?,
                 None => false,
@@ -213,6 +252,10 @@ impl Rollback {
             }
             let deletes = show_deletions(&self.node, rules, &[]).await;
             let stops = show_stopped(&self.node, deciding).await;
+            if self.dry_run {
+                say(format_args!("{} would be restored as it was at revision {}", self.document, self.to));
+                return self.format.report(&json!({ "changes": [] }));
+            }
             if (removes || deletes || stops) && !self.yes {
                 ensure!(confirm::ask("Restore it?", false).await? != Some(false), "Nothing was changed");
             }
@@ -241,10 +284,16 @@ impl Delete {
             }
             let deletes = show_deletions(&self.node, Vec::new(), &rules).await;
             let stops = show_stopped_without(&self.node, &self.document, &policies).await;
+            let path = format!("/api/v1/documents/{}", self.document);
+            if self.dry_run {
+                // This fails if there is no such document.
+                self.node.send(Method::GET, &path, |request| request).await?;
+                say(format_args!("{} would be deleted", self.document));
+                return self.format.report(&json!({ "changes": [] }));
+            }
             if (removes || is_cluster || deletes || stops) && !self.yes {
                 ensure!(confirm::ask("Delete it?", false).await? != Some(false), "Nothing was changed");
             }
-            let path = format!("/api/v1/documents/{}", self.document);
             show_changes(self.node.send(Method::DELETE, &path, |request| request).await?, self.format).await
         })
     }
@@ -297,6 +346,9 @@ pub(super) fn tell_changes(
             DocumentResult::Skipped => "skipped",
         };
         say(format_args!("{document} {result} (revision {revision})"));
+        for note in &change.notes {
+            complain(format_args!("note: {document}: {note}"));
+        }
     }
     for follower in unconfirmed_followers {
         complain(format_args!(

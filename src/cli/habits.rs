@@ -2,7 +2,11 @@
 
 use std::ffi::OsString;
 
-/// What to do about a habit. `$1`, `$2` and `$3` stand for the words that were typed.
+use clap::Command;
+
+use super::{kinds, shared_options};
+
+/// What to do about a habit. `$1` and `$2` stand for the words that were typed.
 enum Remedy {
     Run(&'static str),
     /// For commands that would do more or less than was meant.
@@ -12,37 +16,25 @@ enum Remedy {
 use Remedy::{Advise, Run};
 
 /// The first words of a command line: `|` separates alternatives, and `*` is any word but an option. Each row sees what the
-/// rows before have made of the line.
+/// rows before have made of the line. The verbs for the kinds of documents need no rows: see [`kinds`].
 const HABITS: &[(&str, Remedy)] = &[
     ("version", Run("--version")),
     ("images|tags|ls *", Run("tag list $2")),
     ("images|repositories|repos|catalog|ls", Run("repository list")),
     ("tags", Run("tag list")),
-    ("get images|repositories|repos", Run("repository list")),
-    ("get tags", Run("tag list")),
-    ("get nodes", Run("node list")),
+    ("get|list images|repositories|repos", Run("repository list")),
+    ("get|list tags", Run("tag list")),
+    ("get|list nodes", Run("node list")),
     ("nodes", Run("node list")),
-    ("users", Run("user list")),
-    ("robots", Run("robot list")),
     ("context|registries", Run("registry")),
     ("repo", Run("repository")),
     ("image|tag inspect", Run("inspect")),
     ("image ls|list", Run("repository list")),
-    ("user|robot|tag|repository|node|registry|reporter ls", Run("$1 list")),
+    ("tag|repository|node|registry|reporter ls", Run("$1 list")),
     ("user|robot create", Run("$1 add")),
-    ("user|robot|tag|repository rm|remove", Run("$1 delete")),
+    ("tag|repository rm|remove", Run("$1 delete")),
     ("registry delete|rm|remove", Run("logout")),
     ("registry add", Run("login")),
-    ("user|robot delete *", Run("delete $1/$3")),
-    ("user|robot delete", Advise("use `flotilla delete $1/NAME`")),
-    ("get|delete users", Run("$1 user")),
-    ("get|delete robots", Run("$1 robot")),
-    ("get|delete policies", Run("$1 policy")),
-    ("get|delete signers", Run("$1 signer")),
-    ("get|delete blocks", Run("$1 block")),
-    ("get|delete clusters", Run("$1 cluster")),
-    ("get|delete issuers", Run("$1 issuer")),
-    ("get|delete|history|rollback user|robot|policy|signer|block|issuer|cluster|follow *", Run("$1 $2/$3")),
     ("delete|history|rollback tag", Run("tag $1")),
     ("follow list|ls", Run("follow status")),
     (
@@ -63,28 +55,74 @@ const HABITS: &[(&str, Remedy)] = &[
         "restore",
         Advise("`flotilla import --everything ARCHIVE` restores a backup, and `repository restore NAME` a repository"),
     ),
+    ("auth status", Run("whoami")),
+    ("auth login|logout", Run("$2")),
+    (
+        "auth|token|tokens",
+        Advise(
+            "`flotilla robot add NAME` creates a token for a program, and `robot token NAME` renews it. Your own token is \
+             on the registry's page /ui/account; `flotilla login` stores it",
+        ),
+    ),
+    (
+        "search|find",
+        Advise("`flotilla repository list '**/*word*'` finds repositories by name; the web pages have a search, too"),
+    ),
+    ("digest", Advise("`flotilla inspect IMAGE` prints the digest; with --json, it is the field `digest`")),
+    (
+        "manifest",
+        Advise(
+            "`flotilla inspect IMAGE` describes an image; `crane manifest` or `skopeo inspect --raw` prints its manifest",
+        ),
+    ),
+    (
+        "describe|show",
+        Advise("`flotilla inspect IMAGE` describes an image, `get KIND/NAME` a document, and `status` the nodes"),
+    ),
+    ("create", Advise("`flotilla apply -f FILE` and `flotilla edit KIND/NAME` create documents")),
+    ("diff", Advise("`flotilla apply -f FILE --diff` compares documents with those in force")),
+    ("events", Advise("`flotilla watch` prints changes as they happen, and `flotilla audit` searches past requests")),
+    ("api", Advise("use curl with a token as the password; docs/api.md describes the routes")),
 ];
 
 /// The command line that was meant, with the name of the program.
 ///
 /// # Errors
 /// What to type instead.
-pub(super) fn translated(mut line: Vec<OsString>) -> Result<Vec<OsString>, String> {
-    let start = if line.get(1).is_some_and(|word| word == "help") { 2 } else { 1 };
+pub(super) fn translated(program: &Command, mut line: Vec<OsString>) -> Result<Vec<OsString>, String> {
+    let mut words = line.split_off(line.len().min(1));
+    shared_options::spell_json(&mut words)?;
+    let early = shared_options::take_early(program, &mut words);
+    let is_help = shared_options::word(&words, 0) == "help";
+    if is_help {
+        line.push(words.remove(0));
+    }
+
+    kinds::begin_with_kind(&mut words);
+    replace_habits(&mut words)?;
+    if !is_help {
+        shared_options::put_back(program, &mut words, early);
+    }
+    kinds::translate(program, &mut words, is_help)?;
+    line.append(&mut words);
+    Ok(line)
+}
+
+fn replace_habits(words: &mut Vec<OsString>) -> Result<(), String> {
     for (habit, remedy) in HABITS {
-        let Some(typed) = matching(habit, line.get(start..).unwrap_or_default()) else { continue };
+        let Some(typed) = matching(habit, words) else { continue };
         let filled = |text: &str| {
-            typed.iter().zip(["$1", "$2", "$3"]).fold(text.to_owned(), |text, (word, place)| text.replace(place, word))
+            typed.iter().zip(["$1", "$2"]).fold(text.to_owned(), |text, (word, place)| text.replace(place, word))
         };
         match remedy {
             Run(meant) => {
                 let meant = Vec::from_iter(meant.split(' ').map(|word| OsString::from(filled(word))));
-                line.splice(start..start + typed.len(), meant);
+                words.splice(..typed.len(), meant);
             }
             Advise(advice) => return Err(format!("there is no command `{}`: {}", typed.join(" "), filled(advice))),
         }
     }
-    Ok(line)
+    Ok(())
 }
 
 /// The first words, if they are this habit.
@@ -100,14 +138,18 @@ fn matching(habit: &str, words: &[OsString]) -> Option<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
+    use clap::CommandFactory as _;
     use clap::error::ErrorKind;
-    use clap::{Command, CommandFactory as _};
 
     use super::*;
     use crate::cli::Cli;
 
+    static PROGRAM: LazyLock<Command> = LazyLock::new(Cli::command);
+
     fn meant(line: &str) -> Result<String, String> {
-        let words = translated(format!("flotilla {line}").split(' ').map(Into::into).collect())?;
+        let words = translated(&PROGRAM, format!("flotilla {line}").split(' ').map(Into::into).collect())?;
         Ok(Vec::from_iter(words.iter().skip(1).map(|word| word.to_string_lossy())).join(" "))
     }
 
@@ -117,7 +159,8 @@ mod tests {
             ("user delete bob --yes", "delete user/bob --yes"),
             ("robot rm ci", "delete robot/ci"),
             ("delete users bob", "delete user/bob"),
-            ("get users --json", "get user --json"),
+            ("users --json", "user list --json"),
+            ("auth status", "whoami"),
             ("images --json", "repository list --json"),
             ("image ls", "repository list"),
             ("images team/app", "tag list team/app"),
@@ -137,15 +180,78 @@ mod tests {
     }
 
     #[test]
+    fn the_commands_of_a_kind_keep_their_meaning() {
+        for line in [
+            "block app:v1 --reason list",
+            "block list:v1 --reason test",
+            "blocks app:v1 --reason test",
+            "cluster status",
+            "hook list",
+            "policy list",
+            "policy delete production --if-match 3",
+            "policy get production --at 3",
+            "settings get",
+            "settings apply -f settings.json",
+        ] {
+            assert_eq!(meant(line).as_deref(), Ok(line));
+        }
+        for (typed, wanted) in [
+            ("follows", "follow status"),
+            ("list hooks", "hook list"),
+            ("hook ls", "hook list"),
+            ("hooks test chat", "hook test chat"),
+            ("hook rm hook/chat", "delete hook/chat"),
+            ("block list", "history --kind block"),
+            ("history signers", "history --kind signers"),
+            ("history settings", "history settings"),
+            ("policy delete production --dry-run", "delete policy/production --dry-run"),
+            ("policy get", "get policy"),
+            ("signer delete --help", "delete --help"),
+            ("help signer list", "help history"),
+        ] {
+            assert_eq!(meant(typed).as_deref(), Ok(wanted));
+        }
+        for (typed, wanted) in [
+            ("access delete", "needs a name"),
+            ("block delete app:v1", "flotilla unblock"),
+            ("hook create chat", "flotilla edit hook/NAME"),
+            ("signer", "list, get, edit"),
+        ] {
+            assert!(meant(typed).unwrap_err().contains(wanted), "{typed}");
+        }
+    }
+
+    #[test]
+    fn shared_options_move_behind_the_command_and_no_others_move() {
+        for (typed, wanted) in [
+            ("--url=n1 --user bob tag --json list app", "tag list app --url=n1 --user bob --json"),
+            ("--url n1 -o json signers", "history --kind signer --url n1 --json"),
+            ("--url n1 drill -- kubectl get pods -o wide", "drill --url n1 -- kubectl get pods -o wide"),
+            ("--url n1 --node-ca ca.crt login", "login n1 --node-ca ca.crt"),
+            ("--url n1 tag", "tag"),
+            ("--url n1 help tag", "help tag"),
+            ("--url", "--url"),
+            ("status --output=json", "status --json"),
+            ("get settings -o yaml", "get settings"),
+            ("inspect --findings --url n1 app:v1", "inspect --findings --url n1 app:v1"),
+        ] {
+            assert_eq!(meant(typed).as_deref(), Ok(wanted));
+        }
+        for typed in ["status -o wide", "status -o"] {
+            assert!(meant(typed).unwrap_err().contains("--json"), "{typed}");
+        }
+    }
+
+    #[test]
     fn no_habit_hides_a_command() {
         fn check(line: &str, command: &Command) {
-            for inner in command.get_subcommands() {
+            for inner in command.get_subcommands().filter(|inner| !inner.is_hide_set()) {
                 let line = format!("{line}{} ", inner.get_name());
                 assert_eq!(meant(&format!("{line}x")), Ok(format!("{line}x")));
                 check(&line, inner);
             }
         }
-        check("", &Cli::command());
+        check("", &PROGRAM);
     }
 
     #[test]

@@ -12,7 +12,7 @@ const WITHOUT_JSON: [(&str, &[&str]); 4] = [
     ),
     (
         "It guides a person through several steps",
-        &["node decommission", "node rebuild", "cluster recover", "cluster resize"],
+        &["edit", "node decommission", "node rebuild", "cluster recover", "cluster resize"],
     ),
 ];
 

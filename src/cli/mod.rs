@@ -21,10 +21,13 @@ mod data_dir;
 mod dev;
 mod documents;
 mod drill;
+mod edit;
 mod exposure;
 mod follow;
 mod fsck;
 mod gc;
+#[cfg(test)]
+mod grammar_tests;
 mod habits;
 mod help;
 mod hook;
@@ -33,6 +36,7 @@ mod input;
 mod inspect;
 #[cfg(test)]
 mod json_tests;
+mod kinds;
 mod legacy;
 mod login;
 mod node;
@@ -53,6 +57,7 @@ mod running;
 mod scrub;
 mod secret;
 mod serve;
+mod shared_options;
 mod status;
 mod stopped_images;
 #[cfg(test)]
@@ -97,6 +102,7 @@ enum Command {
     CheckConfig(check_config::CheckConfig),
     Dev(dev::Dev),
     Apply(apply::Apply),
+    Edit(edit::Edit),
     Block(block::BlockCommand),
     Unblock(block::Unblock),
     Running(running::RunningCommand),
@@ -105,6 +111,8 @@ enum Command {
     #[command(subcommand)]
     Cluster(cluster::Cluster),
     /// Print the state of the cluster (short for `cluster status`)
+    ///
+    /// Example: `flotilla status --wait 2m`
     Status(status::Status),
     Drill(drill::Drill),
     Export(backup::Export),
@@ -154,14 +162,15 @@ pub(crate) fn run() -> ExitCode {
         complain(format_args!("{place}: expected the path of a file, but this is the content of one"));
         return ExitCode::from(EXIT_USAGE);
     }
-    let words = match habits::translated(std::env::args_os().collect()) {
+    let program = Cli::command();
+    let words = match habits::translated(&program, std::env::args_os().collect()) {
         Ok(words) => words,
         Err(advice) => {
             complain(advice);
             return ExitCode::from(EXIT_USAGE);
         }
     };
-    let program = help::grouped(Cli::command());
+    let program = help::grouped(program);
     let arguments = program.try_get_matches_from(words).unwrap_or_else(|error| without_login(error).exit());
     let cli = Cli::from_arg_matches(&arguments).unwrap_or_else(|error| error.exit());
     if let Err(error) = password::complete_login(&arguments) {
@@ -184,6 +193,7 @@ pub(crate) fn run() -> ExitCode {
         Command::CheckConfig(check_config) => check_config.run(),
         Command::Dev(dev) => dev.run(),
         Command::Apply(apply) => apply.run().map(|()| ExitCode::SUCCESS),
+        Command::Edit(edit) => edit.run(),
         Command::Block(block) => block.run(),
         Command::Unblock(unblock) => unblock.run(),
         Command::Running(running) => running.run(),

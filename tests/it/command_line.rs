@@ -262,6 +262,21 @@ async fn chooses_among_registries(person: &Person, url: &str) -> Result<()> {
 }
 
 #[test]
+fn an_edit_with_a_mistake_goes_on_with_the_same_text() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let bob = Person::new()?;
+        // The first run makes a typo, and the second one corrects it.
+        let editor = "if grep -q histroy $1; then sed -i s/histroy/history/ $1; else echo histroy: 3d >>$1; fi";
+        bob.write("editor", editor)?;
+        let flotilla = format!("TMPDIR=$HOME EDITOR='sh editor' $F --url {}", cluster.node(0).url);
+        let shown = bob.types(&format!("{flotilla} edit settings"), &[("Edit it again?", "y")]).await?;
+        ensure!(shown.contains("unknown field `histroy`") && shown.contains("settings/default created"), "{shown}");
+        bob.sees(&format!("{flotilla} get settings"), 0, "history: 3d").await?;
+        bob.run("test ! -e flotilla-edit-*", 0).await.map(drop)
+    })
+}
+
+#[test]
 fn an_import_from_a_mistyped_port_fails_at_once() -> Result<()> {
     on_cluster(async |cluster| {
         // It holds the port, but accepts no connection.

@@ -34,7 +34,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("running --fetch", "POST /api/v1/running/fetch"),
     ("block", "GET /api/v1/blocks/plan"),
     ("get, history", "GET /api/v1/documents"),
-    ("apply, user, robot, import --everything", "PUT /api/v1/documents"),
+    ("apply, edit, user, robot, import --everything", "PUT /api/v1/documents"),
     ("delete, unblock", "DELETE /api/v1/documents/{kind}/{name}"),
     ("rollback", "POST /api/v1/documents/{kind}/{name}/rollback"),
     ("gc plan", "GET /api/v1/gc/plan"),

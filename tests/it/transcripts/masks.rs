@@ -11,6 +11,8 @@ const MASKS: &[(&str, &str)] = &[
     (r"127\.0\.0\.1:\d+", "127.0.0.1:PPPPP"),
     (r"password: [\w-]{20}", "password: [password]"),
     (r"flotilla-robot-[\w-]+", "[token]"),
+    (r"flotilla-edit-[0-9a-f]{16}", "flotilla-edit-[id]"),
+    (r"--if-match \d+ -f", "--if-match [n] -f"),
     (r"cluster [0-9a-f-]{36}", "cluster [id]"),
     (r#""request_id":"[0-9a-f-]+"#, r#""request_id":"[id]"#),
     (r"(revision|term|commit index) \d+", "$1 [n]"),
