@@ -24,11 +24,7 @@ use crate::second_site_records::FollowRecords;
 /// How many rows one entry reads.
 const STEP_ROWS: usize = 1000;
 
-const MINUTE_MS: u64 = 60 * 1000;
-const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
-
-/// The most by which a push is dated before the reset, in milliseconds.
-const PUSHES_SPREAD_MS: u64 = MINUTE_MS;
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// How far the correction has got. The row only exists until it is finished.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,8 +103,7 @@ impl DatedTable {
 }
 
 impl Redating {
-    /// The new time of a push. Retention keeps the tags that were pushed last, so their order must survive: each minute
-    /// between two pushes becomes a millisecond, and revisions decide within a minute.
+    /// The new time of a push. Retention keeps the tags that were pushed last, so their order must survive.
     fn pushed_ms(&self, state: &State<'_>, repository: &RepositoryName, time_ms: u64) -> Result<u64, StorageError> {
         let now_ms = state.time_ms();
         if time_ms <= now_ms {
@@ -121,10 +116,19 @@ impl Redating {
             let leading = records.iter().filter(|record| record.role.takes_pushes() && record.covers(repository));
             return Ok(leading.map(|record| record.since_ms.saturating_sub(1)).fold(now_ms, u64::min));
         }
-        let earlier_by_ms = ((self.from_ms - time_ms) / MINUTE_MS).min(PUSHES_SPREAD_MS);
+        let earlier_by_ms = shrunk_ms(self.from_ms - time_ms);
         let earliest_ms = self.right_until_ms.saturating_add(1).min(now_ms);
         Ok(now_ms.saturating_sub(earlier_by_ms).max(earliest_ms))
     }
+}
+
+/// Shrinks the age of a push to at most a minute, and keeps the order: exactly for ten seconds, to the second for hours,
+/// and to the minute for weeks. Beyond that, revisions decide. They only miss that a tag was pushed again.
+fn shrunk_ms(age_ms: u64) -> u64 {
+    let milliseconds = age_ms.min(10_000);
+    let seconds = (age_ms / 1000).min(10_000);
+    let minutes = (age_ms / 60_000).min(40_000);
+    milliseconds + seconds + minutes
 }
 
 /// Corrects the single rows, and prepares the steps through the tables. The clock has just been set back from

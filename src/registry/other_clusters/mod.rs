@@ -130,7 +130,8 @@ impl Reporters {
             // An earlier cluster may have had the same name.
             let last = heard.get(&name).copied().filter(|last| last.revision >= head.declared);
             let since_ms = last.map_or(head.time_ms.max(self.started_ms), |last| last.time_ms);
-            let is_silent = head.facts.is_none() || since_ms + MISSED_MAX * every_ms < self.consensus.now_ms();
+            // A time in the future is no sign of life either.
+            let is_silent = head.facts.is_none() || self.consensus.now_ms().abs_diff(since_ms) > MISSED_MAX * every_ms;
             Reporter { name, head, last, is_silent, every_ms }
         };
         Ok(registry.report_heads()?.into_iter().map(reporter).collect())

@@ -341,12 +341,12 @@ fn sites_are_upgraded_one_after_the_other_in_either_order() -> Result<()> {
 fn a_pull_at_the_follower_counts_for_retention_at_the_source() -> Result<()> {
     on_sites_with(Options { clocks: true, ..single() }, async |source, follower| {
         let there = source.client();
-        there.apply("{kind: retention, rules: [{repositories: '**', keep_pulled: 30d}]}").await?;
+        there.apply("{kind: retention, rules: [{repositories: '**', keep_pulled: 10h}]}").await?;
         let (_, pulled) = push_small(source, APP, "pulled").await?;
         push_small(source, APP, "idle").await?;
         follow(follower, source, "").await?;
         catch_up(follower, &there).await?;
-        source.node(0).set_clock(31 * 24 * 3600)?;
+        source.node(0).set_clock(20 * 3600)?;
         follower.client().verify(&pulled).await?;
         succeeds(source, &["retention", "run"]).await?;
         ensure!(tags_of(&there, APP).await? == ["pulled"]);
