@@ -38,7 +38,8 @@ pub struct Cursor {
     pub place: Place,
     /// When the next change to pass on was made; `None` if no change is waiting.
     pub waiting_since_ms: Option<u64>,
-    /// Why the next change has not been passed on.
+    /// Why the next change has not been passed on: [`Cursor::failure`]. While none fails, it may hold the last change that
+    /// was given up instead: [`Cursor::dropped`]. Earlier releases could not decode a further field.
     pub stall: Option<Stall>,
     /// The most recent range of changes that were forgotten before they were passed on.
     pub gap: Option<RevisionGap>,
@@ -47,7 +48,7 @@ pub struct Cursor {
 /// A change that cannot be passed on for now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stall {
-    /// The place of the change.
+    /// The place of the change. If the change was given up: the place after its revision, which no change can have.
     pub place: Place,
     /// When the first attempt failed, in milliseconds since the Unix epoch.
     pub since_ms: u64,
@@ -70,5 +71,26 @@ impl Cursor {
     /// A cursor at this place, with no waiting change, no stall and no gap.
     pub fn at(place: Place) -> Self {
         Self { place, waiting_since_ms: None, stall: None, gap: None }
+    }
+
+    /// The change that cannot be passed on for now, if any.
+    pub fn failure(&self) -> Option<&Stall> {
+        self.stall.as_ref().filter(|stall| !stall.is_dropped())
+    }
+
+    /// The last change that was given up, unless another change is failing.
+    pub fn dropped(&self) -> Option<&Stall> {
+        self.stall.as_ref().filter(|stall| stall.is_dropped())
+    }
+}
+
+impl Stall {
+    /// Records that a change of this revision was given up at `time_ms`, in milliseconds since the Unix epoch.
+    pub fn dropped(revision: u64, time_ms: u64, reason: String) -> Self {
+        Self { place: Place::after(revision), since_ms: time_ms, reason }
+    }
+
+    fn is_dropped(&self) -> bool {
+        self.place == Place::after(self.place.revision)
     }
 }

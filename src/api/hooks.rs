@@ -91,7 +91,7 @@ async fn skip_events(
     name: web::Path<String>,
 ) -> Result<HttpResponse, HttpError> {
     let (document, _, cursor) = find(&node, &name).await?;
-    let place = match cursor.stall {
+    let place = match cursor.failure() {
         _ if query(&request, "all").is_some_and(|value| value == "true") => {
             Place::after(node.consensus.applied_index())
         }

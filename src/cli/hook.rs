@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use reqwest::Method;
 
 use super::api::{self, Query};
-use super::output::table;
+use super::output::{say_empty, table};
 use crate::api::hooks::{HookStatuses, HookTest, SkippedEvents};
 use crate::documents::account::is_name;
 
@@ -15,10 +15,16 @@ use crate::documents::account::is_name;
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum HookCommand {
     /// Print how far each hook is behind, and its last error
+    ///
+    /// Example: `flotilla hook list`
     List(Query),
     /// Send an invented push of flotilla/test:test. Exits with 1 if the receiver does not accept it
+    ///
+    /// Example: `flotilla hook test deployer`
     Test(OneHook),
     /// Drop the event that a hook cannot deliver, so that it continues with the next
+    ///
+    /// Example: `flotilla hook skip deployer`
     Skip {
         /// Drop all events that are waiting
         #[arg(long)]
@@ -48,7 +54,7 @@ impl HookCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(async {
             match self {
-                Self::List(query) => drop(query.print(Method::GET, "/api/v1/hooks", list).await?),
+                Self::List(query) => list(&query).await?,
                 Self::Test(OneHook { name, query }) => {
                     let test = query.print(Method::POST, &format!("/api/v1/hooks/{name}/test"), tested).await?;
                     return Ok(if test.error.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
@@ -64,10 +70,16 @@ impl HookCommand {
     }
 }
 
-fn list(statuses: &HookStatuses) -> String {
+async fn list(query: &Query) -> anyhow::Result<()> {
+    let (statuses, _) = query.node.get::<HookStatuses>("/api/v1/hooks").await?;
     if statuses.hooks.is_empty() {
-        return "There are no hooks. `flotilla apply` creates them.".to_owned();
+        let reason = "there are no hooks, so no events are sent: apply a document with `kind: hook`";
+        return say_empty(&statuses, query.json, reason);
     }
+    query.show(&statuses, lags)
+}
+
+fn lags(statuses: &HookStatuses) -> String {
     let mut table = table(["hook", "lag", "error"]);
     table.add_rows(statuses.hooks.iter().map(|hook| vec![hook.name.clone(), hook.lag(), hook.trouble()]));
     table.trim_fmt()

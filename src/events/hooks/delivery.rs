@@ -1,7 +1,8 @@
 //! Sends the events of one hook, one after the other (I37).
 //!
 //! An event is only sent once all earlier events were accepted, and the cursor never passes an event that was not
-//! accepted. So events first arrive in order, even while a former leader is still sending.
+//! accepted. So events first arrive in order, even while a former leader is still sending. The only exception is a
+//! message that a [`chat`](super::chat) keeps refusing.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,11 +12,12 @@ use flotilla_raft::{Command, Cursor, DocumentKind, DocumentName, Place, Revision
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::Hooks;
+use super::chat::{ChatRefusals, DeletionSummary};
 use super::events::{self, HookEvent, Pending};
 use super::formats::Notification;
 use super::sender::{Sender, Undelivered};
-use crate::documents::hook::Hook;
+use super::{EventSource, Hooks};
+use crate::documents::hook::{Hook, HookFormat};
 use crate::documents::in_force::Versioned;
 use crate::peers::supervisor::Worker;
 use crate::process::backoff::Backoff;
@@ -60,6 +62,11 @@ pub(super) struct Delivery {
     backoff: Backoff,
     /// No event is sent before this time.
     retry_at: Instant,
+    /// The deletions that a chat is about to get. The cursor stays before them, so the next leader reads them again.
+    summary: Option<DeletionSummary>,
+    refusals: ChatRefusals,
+    /// The last message that was dropped. It is stored in place of the cursor's stall while there is none.
+    dropped: Option<Stall>,
 }
 
 impl Worker for Delivery {
@@ -92,6 +99,9 @@ impl Delivery {
             save_at: None,
             backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
             retry_at: Instant::now(),
+            summary: None,
+            refusals: ChatRefusals::default(),
+            dropped: None,
         }
     }
 
@@ -104,9 +114,11 @@ impl Delivery {
             let Some(stored) = &pending.stored else { return Ok(()) };
             // The stored cursor is ahead at the start, after a skip, or if another node has been the leader.
             if stored.place > self.cursor.place {
-                self.cursor = stored.clone();
-                self.backoff.reset();
-                self.retry_at = Instant::now();
+                self.continue_from(stored);
+                // The events were read from the end of the summary, which may have been skipped only in part.
+                if self.summary.take().is_some() {
+                    continue;
+                }
             }
             self.note_gap(pending.floor);
             self.note_forgotten_blocks(pending.blocks_floor);
@@ -125,19 +137,33 @@ impl Delivery {
         }
     }
 
+    fn continue_from(&mut self, stored: &Cursor) {
+        self.cursor = Cursor { stall: stored.failure().cloned(), ..stored.clone() };
+        if let Some(dropped) = stored.dropped() {
+            self.dropped = Some(dropped.clone());
+        }
+        self.backoff.reset();
+        self.retry_at = Instant::now();
+    }
+
+    /// The place up to which all events have been sent, or are in the summary.
+    fn read_until(&self) -> Place {
+        self.summary.as_ref().map_or(self.cursor.place, |summary| summary.end)
+    }
+
     async fn read(&self, applied: u64) -> anyhow::Result<Pending> {
         let _permit = self.hooks.reading.acquire().await?;
         let hooks = self.hooks.clone();
         let name = self.name.clone();
         let hook = self.hook.clone();
-        let after = self.cursor.place;
+        let after = self.read_until();
         let read = move || events::pending(hooks.consensus.registry(), &hooks.documents, &name, &hook, after, applied);
         Ok(blocking(read).await??)
     }
 
     /// Records a gap, and moves the cursor past it, if the history has forgotten changes that the hook has not sent.
     fn note_gap(&mut self, floor: u64) {
-        if self.cursor.place >= Place::after(floor) {
+        if self.read_until() >= Place::after(floor) {
             return;
         }
         let next = self.next_revision();
@@ -149,6 +175,7 @@ impl Delivery {
         tracing::error!(hook = self.hook.name, first, last = floor, "a hook has fallen behind the history");
         self.cursor.gap = Some(RevisionGap { first, last: floor, time_ms: self.hooks.consensus.now_ms() });
         self.cursor.place = Place::after(floor);
+        self.summary = None;
         self.save_within(SAVED_WITHIN);
     }
 
@@ -162,7 +189,7 @@ impl Delivery {
     /// there.
     fn note_forgotten_blocks(&mut self, floor: u64) {
         let is_reported = self.cursor.gap.is_some_and(|gap| gap.last >= floor);
-        if self.cursor.place >= Place::after(floor) || is_reported {
+        if self.read_until() >= Place::after(floor) || is_reported {
             return;
         }
         let first = self.next_revision();
@@ -171,53 +198,106 @@ impl Delivery {
         self.save_within(SAVED_WITHIN);
     }
 
-    /// Sends the pending events in order. Returns whether the receiver has accepted all of them.
+    /// Sends the pending events in order. Returns whether all of them have been sent, or are in the summary.
     async fn send_all(&mut self, sender: &Sender, pending: &Pending) -> anyhow::Result<bool> {
-        let already_sent = pending.events.partition_point(|event| event.place <= self.cursor.place);
-        let mut events = pending.events[already_sent..].iter().peekable();
-        if events.peek().is_none() {
+        let already_read = pending.events.partition_point(|event| event.place <= self.read_until());
+        let mut events = pending.events[already_read..].iter().peekable();
+        if events.peek().is_none() && self.summary.is_none() {
             self.finish_batch(pending);
             return Ok(true);
         }
 
         let source = self.hooks.event_source(&self.hook).await?;
         while let Some(event) = events.next() {
-            let notification = Notification::new(self.hook.format, event, source.id(event), &source.registry);
-            let mut sending = pin!(sender.send(&notification));
-            let (sent, is_slow) = match timeout(SAVED_WITHIN, &mut sending).await {
-                Ok(sent) => (sent, false),
-                Err(_) => {
-                    let (sent, ()) = tokio::join!(sending, self.report_waiting(event));
-                    (sent, true)
-                }
-            };
-            if let Err(undelivered) = sent {
-                self.stall(event, undelivered);
+            if self.summary.as_mut().is_some_and(|summary| summary.add(event)) {
+                continue;
+            }
+            // Any other event ends the summary at once, so that the notice of a block does not wait for more deletions.
+            if !self.send_summary(sender, &source, Some(event)).await {
                 return Ok(false);
             }
-
-            if self.cursor.stall.take().is_some() {
-                tracing::info!(hook = self.hook.name, "the receiver of a hook accepts events again");
+            if self.hook.format == HookFormat::Slack
+                && let Some(summary) = DeletionSummary::begin(event)
+            {
+                self.summary = Some(summary);
+                continue;
             }
-            self.cursor.place = event.place;
-            self.backoff.reset();
+
             let waiting = match events.peek() {
                 Some(next) => Some(*next),
                 // The next batch has not been read yet, so this event stands in for its first event.
                 None if pending.has_more => Some(event),
                 None => None,
             };
-            self.cursor.waiting_since_ms = waiting.map(|waiting| waiting.time.as_millis() as u64);
-            self.save_within(SAVED_WITHIN);
-
-            // With a slow receiver, the batch may take long, and an operator may skip the rest of it.
-            let was_save_due = self.save_if_due().await;
-            if (was_save_due || is_slow) && events.peek().is_some() {
+            let notification = Notification::new(self.hook.format, event, source.id(event), &source.registry);
+            if !self.send(sender, event, &notification, waiting).await {
                 return Ok(false);
             }
         }
+
+        if let Some(summary) = &mut self.summary {
+            summary.end = summary.end.max(pending.end);
+            if !summary.is_due(pending.has_more, Instant::now()) {
+                return Ok(true);
+            }
+        }
+        if !self.send_summary(sender, &source, None).await {
+            return Ok(false);
+        }
         self.finish_batch(pending);
         Ok(true)
+    }
+
+    /// Sends the summary, if there is one. Returns whether to continue with the batch.
+    async fn send_summary(&mut self, sender: &Sender, source: &EventSource, waiting: Option<&HookEvent>) -> bool {
+        let Some(summary) = &self.summary else { return true };
+        let event = summary.event.clone();
+        let notification = Notification::of_summary(summary, source.id(&event), &source.registry);
+        self.send(sender, &event, &notification, waiting).await
+    }
+
+    /// Makes one attempt to send the summary, or else an event, and moves the cursor unless it has to be retried.
+    /// `waiting` is the event after it. Returns whether to continue with the batch.
+    async fn send(
+        &mut self,
+        sender: &Sender,
+        event: &HookEvent,
+        notification: &Notification,
+        waiting: Option<&HookEvent>,
+    ) -> bool {
+        let mut sending = pin!(sender.send(notification));
+        let (sent, is_slow) = match timeout(SAVED_WITHIN, &mut sending).await {
+            Ok(sent) => (sent, false),
+            Err(_) => {
+                let (sent, ()) = tokio::join!(sending, self.report_waiting(event));
+                (sent, true)
+            }
+        };
+        match sent {
+            Ok(()) => {
+                self.refusals = ChatRefusals::default();
+                if self.cursor.stall.take().is_some() {
+                    tracing::info!(hook = self.hook.name, "the receiver of a hook accepts events again");
+                }
+            }
+            Err(undelivered) => {
+                let is_given_up = self.hook.format == HookFormat::Slack && self.refusals.gives_up(undelivered.status);
+                if !is_given_up {
+                    self.stall(event, undelivered);
+                    return false;
+                }
+                self.give_up(event, undelivered.reason);
+            }
+        }
+
+        self.cursor.place = self.summary.take().map_or(event.place, |summary| summary.end);
+        self.backoff.reset();
+        self.cursor.waiting_since_ms = waiting.map(|waiting| waiting.time.as_millis() as u64);
+        self.save_within(SAVED_WITHIN);
+
+        // With a slow receiver, the batch may take long, and an operator may skip the rest of it.
+        let was_save_due = self.save_if_due().await;
+        !was_save_due && !is_slow
     }
 
     /// Stores that an event is waiting, so that the lag is visible while the receiver has not answered yet.
@@ -245,7 +325,7 @@ impl Delivery {
     }
 
     /// Records that the receiver has not accepted an event, and schedules the retry.
-    fn stall(&mut self, event: &HookEvent, Undelivered { reason, retry_after }: Undelivered) {
+    fn stall(&mut self, event: &HookEvent, Undelivered { reason, retry_after, .. }: Undelivered) {
         let requested_pause = retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
         let reason = if requested_pause > PAUSE_MAX {
             format!("{reason} (retried after {} because of Retry-After)", duration(requested_pause))
@@ -267,6 +347,13 @@ impl Delivery {
         self.retry_at = Instant::now() + self.backoff.advance().max(requested_pause);
     }
 
+    /// Records that a chat does not get the message of an event.
+    fn give_up(&mut self, event: &HookEvent, reason: String) {
+        tracing::error!(hook = self.hook.name, event = %event.place, reason, "dropped a message that a chat refuses");
+        self.dropped = Some(Stall::dropped(event.place.revision, self.hooks.consensus.now_ms(), reason));
+        self.cursor.stall = None;
+    }
+
     /// Schedules the cursor to be stored after `time`, unless it is scheduled for earlier.
     fn save_within(&mut self, time: Duration) {
         let at = Instant::now() + time;
@@ -277,7 +364,11 @@ impl Delivery {
     async fn save_if_due(&mut self) -> bool {
         let is_due = self.save_at.take_if(|at| *at <= Instant::now()).is_some();
         if is_due {
-            let command = Command::MoveCursor { document: self.name.clone(), cursor: self.cursor.clone() };
+            let mut cursor = self.cursor.clone();
+            if cursor.stall.is_none() {
+                cursor.stall = self.dropped.clone();
+            }
+            let command = Command::MoveCursor { document: self.name.clone(), cursor };
             if self.hooks.consensus.propose(Uuid::new_v4(), command).await.is_err() {
                 self.save_within(SAVED_WITHIN);
             }

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::chat::DeletionSummary;
 use super::events::{About, HookEvent};
 use crate::documents::hook::HookFormat;
 use crate::values::escape;
@@ -24,6 +25,12 @@ impl Notification {
             HookFormat::Slack => ("application/json", json!({ "text": chat_message(event, registry) })),
         };
         Self { id, content_type, body: body.to_string() }
+    }
+
+    /// Formats deletions as one chat message.
+    pub(super) fn of_summary(summary: &DeletionSummary, id: String, registry: &str) -> Self {
+        let body = json!({ "text": summary_message(summary, registry) });
+        Self { id, content_type: "application/json", body: body.to_string() }
     }
 }
 
@@ -103,6 +110,28 @@ fn chat_message(event: &HookEvent, registry: &str) -> String {
         }
         About::Block { name, block: None } => format!("The block {} was lifted", code_span(name)),
     };
+    with_actor(what, event)
+}
+
+fn summary_message(summary: &DeletionSummary, registry: &str) -> String {
+    let DeletionSummary { event, named, tags, repositories, .. } = summary;
+    if *tags == 1 {
+        return chat_message(event, registry);
+    }
+    let what = match repositories.len() {
+        1 => format!("{tags} tags were deleted"),
+        count => format!("{tags} tags in {count} repositories were deleted"),
+    };
+    let names =
+        Vec::from_iter(named.iter().map(|(repository, tag)| code_span(&format!("{registry}/{repository}:{tag}"))));
+    let rest = match tags - named.len() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    format!("{}: {}{rest}", with_actor(what, event), names.join(", "))
+}
+
+fn with_actor(what: String, event: &HookEvent) -> String {
     if event.actor.is_empty() { what } else { format!("{what} by {}", code_span(&event.actor)) }
 }
 
@@ -159,6 +188,32 @@ mod tests {
         let said = body(HookFormat::Slack, EventType::BlockPut, about);
         let wanted = r"`team/app:v1` was blocked (`&lt;!channel&gt; &amp; \u202e\u0060 @all [a](b)`) by `robot:ci`";
         assert_eq!(said, json!({ "text": wanted }));
+    }
+
+    #[test]
+    fn a_summary_counts_all_tags_and_names_the_first() {
+        let deletion = |repository: &str| HookEvent {
+            place: Place::default(),
+            kind: EventType::TagDelete,
+            about: About::Tag {
+                repository: repository.parse().unwrap(),
+                tag: "v1".parse().unwrap(),
+                digest: None,
+                previous: None,
+            },
+            actor: "retention".into(),
+            time: Duration::ZERO,
+            provenance: Default::default(),
+        };
+        let mut summary = DeletionSummary::begin(&deletion("a")).unwrap();
+        assert_eq!(summary_message(&summary, "r"), "`r/a:v1` was deleted by `retention`");
+        for repository in ["b", "c", "d", "e"] {
+            assert!(summary.add(&deletion(repository)));
+        }
+        assert_eq!(
+            summary_message(&summary, "r"),
+            "5 tags in 5 repositories were deleted by `retention`: `r/a:v1`, `r/b:v1`, `r/c:v1` and 2 more"
+        );
     }
 
     #[test]

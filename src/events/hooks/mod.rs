@@ -1,11 +1,13 @@
 //! Hooks post the events of the registry to other programs. The leader sends them, and the position of each hook is in
 //! the replicated state (ADR 0022).
 //!
-//! Trace: [`events`] reads the state → [`delivery`] keeps the order → [`formats`] → [`sender`].
+//! Trace: [`events`] reads the state → [`delivery`] keeps the order, and [`chat`] sums up → [`formats`] → [`sender`].
 
+mod chat;
 mod delivery;
 mod events;
 mod formats;
+mod receivers;
 mod sender;
 mod status;
 
@@ -31,6 +33,7 @@ use crate::values::timestamp::now;
 use delivery::Delivery;
 use events::{About, HookEvent};
 use formats::Notification;
+pub(crate) use receivers::receiver_warnings;
 use sender::Sender;
 pub(crate) use sender::{header as parse_authorization, signing_key as parse_signing_key};
 pub(crate) use status::HookStatus;

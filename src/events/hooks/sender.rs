@@ -51,6 +51,8 @@ pub(super) struct Sender {
 #[derive(Debug)]
 pub(super) struct Undelivered {
     pub(super) reason: String,
+    /// The status of the response; `None` if there was none.
+    pub(super) status: Option<u16>,
     pub(super) retry_after: Option<Duration>,
 }
 
@@ -81,7 +83,7 @@ impl Sender {
     /// # Errors
     /// Fails unless the receiver answers with a 2xx status.
     pub(super) async fn send(&self, notification: &Notification) -> Result<(), Undelivered> {
-        let failed = |reason: String| Undelivered { reason, retry_after: None };
+        let failed = |reason: String| Undelivered { reason, status: None, retry_after: None };
         let hook = self.hook.clone();
         let folder = self.secrets_dir.clone();
         let secrets = blocking(move || Secrets::read(&hook, &folder)).await.map_err(anyhow::Error::from);
@@ -112,7 +114,7 @@ impl Sender {
             _ if excerpt.is_empty() => format!("it answers {status}"),
             _ => format!("it answers {status}: {excerpt}"),
         };
-        Err(Undelivered { reason, retry_after })
+        Err(Undelivered { reason, status: Some(status.as_u16()), retry_after })
     }
 }
 

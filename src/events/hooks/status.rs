@@ -35,6 +35,20 @@ pub(crate) struct HookStatus {
     /// Missing unless events were lost in the last day.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) gap: Option<HookGap>,
+    /// The last message that was dropped because a chat refused it. Missing after a day, and while there is a `failure`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) dropped: Option<DroppedMessage>,
+}
+
+/// A message that a chat has refused several times, and that is not sent again.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct DroppedMessage {
+    /// The revision of its event, or of its last event.
+    pub(crate) revision: u64,
+    /// When it was dropped, in RFC 3339 format.
+    pub(crate) dropped_at: String,
+    /// Why the last attempt failed.
+    pub(crate) reason: String,
 }
 
 /// An event that the receiver has not accepted.
@@ -59,20 +73,26 @@ pub(crate) struct HookGap {
 
 impl HookStatus {
     pub(super) fn new(name: &str, cursor: &Cursor, worker: Option<WorkerFailure>, now_ms: u64) -> Self {
-        let is_recent = |gap: &RevisionGap| elapsed(gap.time_ms, now_ms) < GAP_REPORTED_FOR;
+        let is_recent = |gap: &RevisionGap| Duration::from_millis(now_ms.abs_diff(gap.time_ms)) < GAP_REPORTED_FOR;
         // A worker that does not run cannot tell whether events are waiting.
         let failing_since_ms = worker.as_ref().map(|failure| failure.since_ms);
         let waiting_since_ms = cursor.waiting_since_ms.into_iter().chain(failing_since_ms).min();
+        let dropped = cursor.dropped().filter(|dropped| elapsed(dropped.since_ms, now_ms) < GAP_REPORTED_FOR);
         Self {
             name: name.to_owned(),
             lag_seconds: waiting_since_ms.map_or(0, |since_ms| elapsed(since_ms, now_ms).as_secs()),
-            failure: cursor.stall.as_ref().map(|stall| HookFailure {
+            failure: cursor.failure().map(|stall| HookFailure {
                 event: stall.place.to_string(),
                 since: rfc3339(stall.since_ms),
                 reason: stall.reason.clone(),
             }),
             error: worker.map(|failure| failure.reason),
             gap: cursor.gap.filter(is_recent).map(|RevisionGap { first, last, .. }| HookGap { first, last }),
+            dropped: dropped.map(|dropped| DroppedMessage {
+                revision: dropped.place.revision,
+                dropped_at: rfc3339(dropped.since_ms),
+                reason: dropped.reason.clone(),
+            }),
         }
     }
 
@@ -93,11 +113,15 @@ impl HookStatus {
         if let Some(gap) = &self.gap {
             troubles.push(format!("lost the events of revisions {} to {}", gap.first, gap.last));
         }
+        if let Some(dropped) = &self.dropped {
+            troubles.push(format!("dropped the message about revision {}: {}", dropped.revision, dropped.reason));
+        }
         troubles.join("; ")
     }
 
     pub(super) fn problems(&self) -> Vec<Problem> {
-        self.delivery_problem().into_iter().chain(self.gap_problem()).collect()
+        let loss = self.gap_problem().or_else(|| self.dropped_problem());
+        self.delivery_problem().into_iter().chain(loss).collect()
     }
 
     /// The problem that the hook fails or lags, if that has lasted for long enough.
@@ -135,6 +159,16 @@ impl HookStatus {
         let remedy = "Let the receiver compare its state with the registry. This is reported for a day";
         Some(Problem::new(ProblemKind::HookGap, name, message, remedy))
     }
+
+    /// The problem that a chat has recently missed a message.
+    fn dropped_problem(&self) -> Option<Problem> {
+        let name = &self.name;
+        let DroppedMessage { revision, reason, .. } = self.dropped.as_ref()?;
+        let message = format!("the hook {name} has dropped its message about revision {revision}: {reason}");
+        let remedy =
+            format!("Check with `flotilla hook test {name}` that the chat accepts others. This is reported for a day");
+        Some(Problem::new(ProblemKind::HookGap, name, message, remedy))
+    }
 }
 
 fn elapsed(since_ms: u64, now_ms: u64) -> Duration {
@@ -157,13 +191,23 @@ mod tests {
                 .collect()
         };
         let slow = Cursor { waiting_since_ms: Some(0), ..Cursor::at(Place::after(1)) };
-        let stall = Stall { place: Place::after(2), since_ms: 0, reason: "no answer".into() };
+        let stall = Stall { place: Place { revision: 2, number: 0 }, since_ms: 0, reason: "no answer".into() };
         let failing = Cursor { stall: Some(stall), ..slow.clone() };
         let behind = Cursor { gap: Some(RevisionGap { first: 2, last: 3, time_ms: 0 }), ..Cursor::at(Place::after(3)) };
         assert!(problems(&slow, 299).is_empty() && problems(&failing, 9).is_empty());
         assert_eq!([problems(&slow, 300), problems(&failing, 10)], [["hook_failing"]; 2]);
         assert_eq!(problems(&behind, 86_399), ["hook_gap"]);
         assert!(problems(&behind, 86_400).is_empty());
+    }
+
+    #[test]
+    fn a_dropped_message_is_reported_for_a_day_and_is_no_failure() {
+        let stall = Some(Stall::dropped(2, 0, "it answers 400".into()));
+        let cursor = Cursor { stall, ..Cursor::at(Place::after(5)) };
+        let status = HookStatus::new("a", &cursor, None, 86_399_000);
+        assert_eq!(status.trouble(), "dropped the message about revision 2: it answers 400");
+        assert!(status.failure.is_none() && status.problems()[0].is(ProblemKind::HookGap));
+        assert!(HookStatus::new("a", &cursor, None, 86_400_000).problems().is_empty());
     }
 
     #[test]

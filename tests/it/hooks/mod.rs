@@ -1,5 +1,6 @@
 //! Hooks, with a receiver whose answers the test chooses. `receivers.rs` has real ones.
 
+mod chats;
 mod receivers;
 
 use std::collections::BTreeMap;
