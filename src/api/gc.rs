@@ -1,5 +1,7 @@
 //! The HTTP API for garbage collection: shows what is unused and when it will be deleted, and starts a collection.
 
+use std::cmp::Reverse;
+
 use actix_web::{HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::rules::Rules;
 use flotilla_raft::{Candidate, FormerManifest, Holding};
@@ -12,7 +14,7 @@ use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::revision::at_revision;
 use crate::node::Node;
-use crate::registry::maintenance::CollectError;
+use crate::registry::maintenance::{CollectError, CollectionRun, UntaggedSearch};
 use crate::registry::view::View;
 use crate::values::timestamp::rfc3339;
 
@@ -37,6 +39,60 @@ pub(crate) struct GcPlan {
     pub(crate) unused: Vec<GcCandidate>,
     /// Whether there is more than this list contains.
     pub(crate) more: bool,
+    /// The images without a tag. They are not in `unused`, because they can still be pulled by digest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) untagged: Option<UntaggedImages>,
+    /// Missing unless automatic deletions are paused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pause: Option<DeletionPause>,
+}
+
+/// The images without a tag.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct UntaggedImages {
+    pub(crate) images: u64,
+    /// The approximate size of what only these images need, in bytes. What several repositories have counts in each.
+    pub(crate) bytes: u64,
+    /// How many of the images are in repositories in which nothing deletes them.
+    pub(crate) images_without_rule: u64,
+    /// Up to 1,000 repositories that have such images, the largest first.
+    pub(crate) repositories: Vec<UntaggedInRepository>,
+    /// Whether there may be more images, because the search ends after a few seconds, and at 10,000 in a repository.
+    pub(crate) is_incomplete: bool,
+}
+
+/// The images without a tag in one repository.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct UntaggedInRepository {
+    pub(crate) repository: String,
+    pub(crate) images: u64,
+    /// The approximate size of what only these images need, in bytes.
+    pub(crate) bytes: u64,
+    pub(crate) deleted_by: UntaggedDeleter,
+    /// When a rule may delete the first of them, in RFC 3339 format; null if no rule does. An image stays for as long as
+    /// it runs, is blocked or is kept by `keep_pulled`.
+    pub(crate) due_at: Option<String>,
+}
+
+/// What deletes the images without a tag in a repository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum UntaggedDeleter {
+    /// A retention rule, or `collect_untagged`.
+    Rule,
+    /// The site that the repository follows.
+    Source,
+    /// The eviction from a cache, once it reaches a quota.
+    Eviction,
+    /// They stay.
+    Nothing,
+}
+
+/// A time in which nothing is deleted automatically, because the registry's time has jumped or is in the future.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct DeletionPause {
+    /// When it ends, in RFC 3339 format; null if it lasts until the registry's time has been reset.
+    pub(crate) until: Option<String>,
 }
 
 /// An unused manifest, blob or file.
@@ -63,7 +119,7 @@ pub(crate) enum GarbageKind {
 }
 
 /// The result of a garbage collection.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct GcReport {
     /// Deleted manifests that had no tag.
     pub(crate) untagged_manifests: u64,
@@ -77,6 +133,9 @@ pub(crate) struct GcReport {
     pub(crate) bytes: u64,
     /// Files that never belonged to a repository, such as those of abandoned uploads.
     pub(crate) orphans: u64,
+    /// Why images without a tag were left out; missing unless they were.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) untagged_error: Option<String>,
 }
 
 /// The uses of a digest.
@@ -142,7 +201,44 @@ fn kept(former: &FormerManifest, rules: &Rules) -> Unused {
     Unused { unused_since: rfc3339(former.deleted_ms), due_at: rfc3339(due_ms) }
 }
 
-/// Lists unused data, and when it will be deleted.
+/// The pause of automatic deletions, if there is one now.
+pub(super) fn deletion_pause(node: &Node) -> Result<Option<DeletionPause>, StorageError> {
+    let timeline = node.consensus.timeline()?;
+    if timeline.is_ahead() || timeline.is_resetting {
+        return Ok(Some(DeletionPause { until: None }));
+    }
+    Ok(timeline.pausing_gap().map(|gap| DeletionPause { until: Some(rfc3339(gap.pause_ends_ms())) }))
+}
+
+fn untagged_images(mut search: UntaggedSearch) -> UntaggedImages {
+    search.repositories.sort_by_key(|count| Reverse(count.bytes));
+    let mut all = UntaggedImages { is_incomplete: search.is_incomplete, ..UntaggedImages::default() };
+    for count in search.repositories {
+        let deleted_by = match count.due_ms {
+            Some(_) => UntaggedDeleter::Rule,
+            None if count.is_followed => UntaggedDeleter::Source,
+            None if count.is_cached => UntaggedDeleter::Eviction,
+            None => UntaggedDeleter::Nothing,
+        };
+        all.images += count.images;
+        all.bytes += count.bytes;
+        if deleted_by == UntaggedDeleter::Nothing {
+            all.images_without_rule += count.images;
+        }
+        if all.repositories.len() < PLAN_MAX {
+            all.repositories.push(UntaggedInRepository {
+                repository: count.repository.into(),
+                images: count.images,
+                bytes: count.bytes,
+                deleted_by,
+                due_at: count.due_ms.map(rfc3339),
+            });
+        }
+    }
+    all
+}
+
+/// Lists unused data, and when it will be deleted. Also counts the images without a tag.
 #[utoipa::path(responses((status = 200, body = GcPlan, description = "The unused data")))]
 #[get("/api/v1/gc/plan")]
 async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -151,6 +247,8 @@ async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpRespons
     let revision = node.consensus.applied_index();
     let rules = node.consensus.rules();
     let grace_ms = rules.garbage_grace_ms();
+    let pause = deletion_pause(&node)?;
+    let maintenance = node.maintenance.clone();
     let plan = blocking_http(move || {
         // Read one more than the limit, to find out whether there are more.
         let mut found = registry.garbage(PLAN_MAX + 1)?;
@@ -173,7 +271,9 @@ async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpRespons
             Ok(Some(GcCandidate { kind, repository, digest, unused }))
         };
         let unused = found.into_iter().map(candidate).filter_map(Result::transpose);
-        Ok::<_, StorageError>(GcPlan { unused: unused.collect::<Result<_, StorageError>>()?, more })
+        let unused = unused.collect::<Result<Vec<_>, StorageError>>()?;
+        let untagged = Some(untagged_images(maintenance.search_untagged()?));
+        Ok::<_, CollectError>(GcPlan { unused, more, untagged, pause })
     });
     Ok(at_revision(revision, freshness, &plan.await?))
 }
@@ -185,7 +285,7 @@ async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpRespons
 ))]
 #[post("/api/v1/gc/run")]
 async fn collect(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
-    let (collected, revision) = node.maintenance.collect().await?;
+    let CollectionRun { collected, revision, untagged_error } = node.maintenance.collect().await?;
     // The client may check the result next, possibly on another node.
     node.consensus.wait_applied_everywhere(revision).await;
     let report = GcReport {
@@ -195,6 +295,7 @@ async fn collect(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
         files: collected.blobs,
         bytes: collected.bytes,
         orphans: collected.orphans,
+        untagged_error: untagged_error.map(|error| error.to_string()),
     };
     Ok(at_revision(revision, Freshness::Current, &report))
 }

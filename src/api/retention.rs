@@ -9,8 +9,10 @@ use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::documents::{documents_or_none, refused, retention_with};
+use super::gc::{DeletionPause, deletion_pause};
 use crate::access::fairness;
 use crate::documents::delegation::is_retention;
+use crate::documents::retention::RetentionRules;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::request::query_all;
@@ -24,7 +26,7 @@ use crate::values::timestamp::rfc3339;
 const PLAN_MAX: usize = 1000;
 
 /// The tags that no retention rule keeps.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct RetentionPlan {
     /// Up to 1,000 of them.
     pub(crate) tags: Vec<RetentionTag>,
@@ -49,6 +51,21 @@ pub(crate) struct RetentionPlan {
     /// The Kubernetes clusters that do not report. No tag or image is deleted until they do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) silent_clusters: Vec<String>,
+    /// What the rules apply to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) coverage: Option<RetentionCoverage>,
+    /// Missing unless automatic deletions are paused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pause: Option<DeletionPause>,
+}
+
+/// What the retention rules for tags apply to.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
+pub(crate) struct RetentionCoverage {
+    /// The number of rules.
+    pub(crate) rules: u64,
+    /// The number of repositories that they match, without those that follow another site.
+    pub(crate) repositories: u64,
 }
 
 /// A tag that no retention rule keeps.
@@ -82,6 +99,9 @@ pub(crate) struct RetentionReport {
     /// The number of deleted scans.
     #[serde(default)]
     pub(crate) deleted_scans: u64,
+    /// What the rules apply to; missing if a tag was deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) coverage: Option<RetentionCoverage>,
 }
 
 /// Registers the routes.
@@ -98,7 +118,8 @@ async fn retention_plan(node: web::Data<Node>) -> Result<HttpResponse, HttpError
     let scans = node.inspector.old_scans(None).await?;
     let _turn = fairness::turn().await?;
     let expired = node.maintenance.expired_tags(PLAN_MAX).await?;
-    Ok(at_revision(revision, freshness, &plan_of(expired, scans, node.maintenance.reporters().silent().await?)))
+    let rules = node.maintenance.current_rules().await?.content;
+    Ok(at_revision(revision, freshness, &plan_of(&node, rules, expired, scans).await?))
 }
 
 /// Lists what these retention rules would delete. Applies nothing.
@@ -125,11 +146,23 @@ async fn preview_retention(
     let rules = Arc::new(rules);
     let scans = node.inspector.old_scans(Some(rules.clone())).await?;
     let _turn = fairness::turn().await?;
-    let expired = node.maintenance.expired_if(rules, PLAN_MAX, true).await?;
-    Ok(at_revision(revision, freshness, &plan_of(expired, scans, node.maintenance.reporters().silent().await?)))
+    let expired = node.maintenance.expired_if(rules.clone(), PLAN_MAX, true).await?;
+    Ok(at_revision(revision, freshness, &plan_of(&node, rules, expired, scans).await?))
 }
 
-fn plan_of(expired: Expired, scans: OldScans, silent_clusters: Vec<String>) -> RetentionPlan {
+async fn coverage_of(node: &Node, rules: Arc<RetentionRules>) -> Result<RetentionCoverage, HttpError> {
+    let count = rules.space.retained.len() as u64;
+    Ok(RetentionCoverage { rules: count, repositories: node.maintenance.covered_repositories(rules).await? })
+}
+
+async fn plan_of(
+    node: &Node,
+    rules: Arc<RetentionRules>,
+    expired: Expired,
+    scans: OldScans,
+) -> Result<RetentionPlan, HttpError> {
+    let silent_clusters = node.maintenance.reporters().silent().await?;
+    let coverage = Some(coverage_of(node, rules).await?);
     let tags = expired.tags.into_iter().map(|one| RetentionTag {
         repository: one.repository.into(),
         tag: one.tag.to_string(),
@@ -143,7 +176,7 @@ fn plan_of(expired: Expired, scans: OldScans, silent_clusters: Vec<String>) -> R
         untagged_since: rfc3339(one.since_ms),
         due_at: rfc3339(one.due_ms),
     });
-    RetentionPlan {
+    Ok(RetentionPlan {
         tags: tags.collect(),
         total: expired.total,
         frees_bytes: expired.bytes,
@@ -159,7 +192,9 @@ fn plan_of(expired: Expired, scans: OldScans, silent_clusters: Vec<String>) -> R
         scans_total: scans.manifests.len() as u64,
         has_unread_scans: scans.is_incomplete,
         silent_clusters,
-    }
+        coverage,
+        pause: deletion_pause(node)?,
+    })
 }
 
 /// Deletes the tags and scans that no retention rule keeps, without waiting for the leader to do it.
@@ -169,5 +204,10 @@ async fn run_retention(node: web::Data<Node>) -> Result<HttpResponse, HttpError>
     node.consensus.read_barrier().await?;
     let deleted = node.maintenance.delete_expired_tags().await?;
     let deleted_scans = node.inspector.delete_old_scans().await?;
-    Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &RetentionReport { deleted, deleted_scans }))
+    let mut report = RetentionReport { deleted, deleted_scans, coverage: None };
+    if deleted == 0 {
+        let rules = node.maintenance.current_rules().await?.content;
+        report.coverage = Some(coverage_of(&node, rules).await?);
+    }
+    Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &report))
 }

@@ -7,20 +7,38 @@ use reqwest::Method;
 
 use super::api::{self, Query};
 use super::image_names::{self, Digestible};
-use super::output::{counted, table};
-use crate::api::gc::{DigestUse, GcPlan, GcReport, Unused};
+use super::output::{counted, table, time};
+use crate::api::gc::{DeletionPause, DigestUse, GcPlan, GcReport, UntaggedDeleter, UntaggedImages, Unused};
+
+const PLAN: &str = "/api/v1/gc/plan";
+
+/// How many repositories with images without a tag are named.
+const SHOWN_MAX: usize = 20;
 
 /// Show unused data, or delete what is due
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Gc {
-    /// Print what is unused, and when it will be deleted
+    /// Print what is unused or has no tag, and when it will be deleted
+    ///
+    /// Example: `flotilla gc plan`
     Plan(Query),
     /// Delete unused data that is due, instead of waiting for the next scheduled run
-    Run(Query),
+    ///
+    /// Example: `flotilla gc run --dry-run`
+    Run {
+        /// Print the plan, and delete nothing
+        #[arg(long)]
+        dry_run: bool,
+
+        #[command(flatten)]
+        query: Query,
+    },
     Explain(Explain),
 }
 
 /// Print what uses a digest, or when it will be deleted
+///
+/// Example: `flotilla gc explain team/app:v1`
 #[derive(Debug, clap::Args)]
 pub(super) struct Explain {
     /// The digest of a blob or manifest, or an image by its tag or short digest
@@ -35,8 +53,10 @@ impl Gc {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(async {
             match self {
-                Self::Plan(query) => query.print(Method::GET, "/api/v1/gc/plan", plan).await.map(drop),
-                Self::Run(query) => query.print(Method::POST, "/api/v1/gc/run", report).await.map(drop),
+                Self::Plan(query) | Self::Run { dry_run: true, query } => {
+                    query.print(Method::GET, PLAN, plan).await.map(drop)
+                }
+                Self::Run { dry_run: false, query } => collect(&query).await,
                 Self::Explain(Explain { digest, query }) => {
                     let path = format!("/api/v1/gc/blobs/{}", digest.digest(&query.node).await?);
                     query.print(Method::GET, &path, |found| explanation(found).join("\n")).await.map(drop)
@@ -47,10 +67,54 @@ impl Gc {
     }
 }
 
-fn plan(plan: &GcPlan) -> String {
-    if plan.unused.is_empty() {
-        return "No unused data.".to_owned();
+async fn collect(query: &Query) -> anyhow::Result<()> {
+    let done = query.print(Method::POST, "/api/v1/gc/run", report).await?;
+    if query.json || done.bytes > 0 {
+        return Ok(());
     }
+    // The collection has succeeded, also if there is no explanation.
+    match query.node.get::<GcPlan>(PLAN).await {
+        Ok((left, _)) => query.show(&left, what_stays),
+        Err(_) => Ok(()),
+    }
+}
+
+fn plan(plan: &GcPlan) -> String {
+    let mut lines = vec![if plan.unused.is_empty() { nothing_unused(plan).to_owned() } else { unused_table(plan) }];
+    if let Some(untagged) = plan.untagged.as_ref().filter(|untagged| untagged.images > 0) {
+        lines.push(format!("\n{}", untagged_table(untagged)));
+    }
+    lines.extend(notes(plan));
+    lines.join("\n")
+}
+
+/// Why a collection has freed no space.
+fn what_stays(plan: &GcPlan) -> String {
+    let waiting = match plan.unused.iter().map(|one| one.unused.due_at.as_str()).min() {
+        None => nothing_unused(plan).to_owned(),
+        Some(first) => format!(
+            "Kept for `history` or `garbage_grace`: {}{}. The next deletion in `flotilla gc plan` is due at {}.",
+            if plan.more { "more than " } else { "" },
+            counted(plan.unused.len(), "unused item"),
+            time(first)
+        ),
+    };
+    let mut lines = vec![waiting];
+    lines.extend(notes(plan));
+    lines.join("\n")
+}
+
+fn nothing_unused(plan: &GcPlan) -> &'static str {
+    match &plan.untagged {
+        Some(untagged) if untagged.images > 0 => "No unused data, except for images without a tag.",
+        Some(untagged) if !untagged.is_incomplete => {
+            "No unused data, and every image has a tag. `flotilla repository list --sort size` shows what needs the space."
+        }
+        _ => "No unused data.",
+    }
+}
+
+fn unused_table(plan: &GcPlan) -> String {
     let mut table = table(["kind", "repository", "digest", "unused since", "deleted after"]);
     for one in &plan.unused {
         let kind = format!("{:?}", one.kind).to_lowercase();
@@ -61,8 +125,73 @@ fn plan(plan: &GcPlan) -> String {
     format!("{}{more}", table.trim_fmt())
 }
 
+fn untagged_table(untagged: &UntaggedImages) -> String {
+    let mut table = table(["repository", "images without a tag", "size", "deleted"]);
+    for one in untagged.repositories.iter().take(SHOWN_MAX) {
+        let deleted = match one.deleted_by {
+            UntaggedDeleter::Rule => format!("from {} on", time(one.due_at.as_deref().unwrap_or_default())),
+            UntaggedDeleter::Source => "by the site that it follows".to_owned(),
+            UntaggedDeleter::Eviction => "when the cache reaches a quota".to_owned(),
+            UntaggedDeleter::Nothing => "never: no rule".to_owned(),
+        };
+        table.add_row([one.repository.clone(), one.images.to_string(), ByteSize(one.bytes).to_string(), deleted]);
+    }
+    let more = if untagged.repositories.len() > SHOWN_MAX { "\n… and more; --json lists them" } else { "" };
+    format!("{}{more}", table.trim_fmt())
+}
+
+/// The sentences about images without a tag, and about a pause.
+fn notes(plan: &GcPlan) -> Vec<String> {
+    let mut lines = plan.untagged.as_ref().map(untagged_notes).unwrap_or_default();
+    lines.extend(plan.pause.as_ref().map(paused));
+    lines
+}
+
+fn untagged_notes(untagged: &UntaggedImages) -> Vec<String> {
+    let mut lines = Vec::new();
+    if untagged.images > 0 {
+        lines.push(format!("{} without a tag, about {}.", counted(untagged.images, "image"), ByteSize(untagged.bytes)));
+    }
+    if let Some(first) = untagged.repositories.iter().filter_map(|one| one.due_at.as_deref()).min() {
+        lines.push(format!(
+            "Rules delete such images from {} on, unless they run, are blocked or are kept by `keep_pulled`.",
+            time(first)
+        ));
+    }
+    if untagged.images_without_rule > 0 {
+        lines.push(format!(
+            "No rule deletes {} of them, because somebody may pull an image by its digest. Where nobody does, set \
+             `collect_untagged` in the settings.",
+            untagged.images_without_rule
+        ));
+    }
+    if untagged.is_incomplete {
+        lines.push("The search for images without a tag was cut short, so there may be more.".to_owned());
+    }
+    lines
+}
+
+/// Says that automatic deletions are paused, and why.
+pub(super) fn paused(pause: &DeletionPause) -> String {
+    match &pause.until {
+        Some(until) => format!(
+            "Automatic deletions are paused until {}, because the registry was off or its clocks have jumped.",
+            time(until)
+        ),
+        None => "Automatic deletions are paused, because the registry has dates in the future: see `flotilla status`."
+            .to_owned(),
+    }
+}
+
 fn report(report: &GcReport) -> String {
-    let GcReport { untagged_manifests, former_manifests, blobs, files, bytes, orphans } = *report;
+    match &report.untagged_error {
+        Some(error) => format!("{}\nImages without a tag were left out: {error}", deletions(report)),
+        None => deletions(report),
+    }
+}
+
+fn deletions(report: &GcReport) -> String {
+    let GcReport { untagged_manifests, former_manifests, blobs, files, bytes, orphans, .. } = *report;
     let deleted = [
         (untagged_manifests, "untagged manifest"),
         (former_manifests, "expired manifest"),
@@ -126,18 +255,50 @@ fn explanation(found: &DigestUse) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
     use crate::api::gc::RepositoryUse;
 
     #[test]
     fn only_what_was_deleted_is_reported() {
-        let none = GcReport { untagged_manifests: 0, former_manifests: 0, blobs: 0, files: 0, bytes: 0, orphans: 0 };
+        let none = GcReport::default();
         assert_eq!(report(&none), "Nothing to delete.");
         let some = GcReport { untagged_manifests: 1, blobs: 2, bytes: 5 << 20, ..none };
         assert_eq!(
             report(&some),
             "Deleted 1 untagged manifest and 2 unused blobs; freed 5.0 MiB on every node that had them."
         );
+    }
+
+    fn parsed(answer: Value) -> GcPlan {
+        serde_json::from_value(answer).unwrap()
+    }
+
+    #[test]
+    fn nothing_is_claimed_about_what_an_earlier_release_does_not_report() {
+        let answer = parsed(json!({"unused": [], "more": false}));
+        assert_eq!(plan(&answer), "No unused data.");
+        assert_eq!(what_stays(&answer), "No unused data.");
+    }
+
+    #[test]
+    fn a_search_that_was_cut_short_and_a_pause_are_mentioned() {
+        let untagged = UntaggedImages { is_incomplete: true, ..UntaggedImages::default() };
+        let pause = json!({"until": "2027-01-31T09:30:00.000Z"});
+        let answer = parsed(json!({"unused": [], "more": false, "untagged": untagged, "pause": pause}));
+        for said in [plan(&answer), what_stays(&answer)] {
+            assert!(said.contains("cut short") && said.contains("paused until 2027-01-31T09:30:00Z"), "{said}");
+            assert!(!said.contains("every image has a tag"), "{said}");
+        }
+    }
+
+    #[test]
+    fn an_empty_run_says_what_is_due_first() {
+        let unused = ["2027-01-08T00:00:00.000Z", "2027-01-02T00:00:00.000Z"]
+            .map(|due_at| json!({"kind": "file", "digest": "sha256:aa", "unused_since": "S", "due_at": due_at}));
+        let said = what_stays(&parsed(json!({"unused": unused, "more": false})));
+        assert!(said.contains("2 unused items") && said.contains("2027-01-02T00:00:00Z"), "{said}");
     }
 
     #[test]

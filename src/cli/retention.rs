@@ -9,8 +9,9 @@ use flotilla_raft::{DocumentKind, DocumentName};
 use reqwest::{Method, StatusCode};
 
 use super::api::{self, Node, Query};
-use super::output::{complain, counted, progress, table};
-use crate::api::retention::{RetentionPlan, RetentionReport};
+use super::gc::paused;
+use super::output::{complain, counted, progress, table, time};
+use crate::api::retention::{RetentionCoverage, RetentionPlan, RetentionReport};
 use crate::documents::{files, parse_stored};
 use crate::values::text;
 
@@ -24,10 +25,21 @@ const SHOWN_MAX: usize = 20;
 pub(super) enum Retention {
     Plan(Plan),
     /// Delete now the tags that no rule keeps, instead of waiting for the next scheduled run
-    Run(Query),
+    ///
+    /// Example: `flotilla retention run --dry-run`
+    Run {
+        /// Print the plan, and delete nothing
+        #[arg(long)]
+        dry_run: bool,
+
+        #[command(flatten)]
+        query: Query,
+    },
 }
 
 /// Print the tags that no rule keeps, and when their deletion begins
+///
+/// Example: `flotilla retention plan -f retention.yaml`
 #[derive(Debug, clap::Args)]
 pub(super) struct Plan {
     /// Try the rules in this file or directory (- for standard input) instead of those in force. Nothing is applied
@@ -43,12 +55,9 @@ impl Retention {
         api::run(async {
             match self {
                 Self::Plan(plan) => plan.run().await,
-                Self::Run(query) => {
-                    let text = |report: &RetentionReport| match report.deleted_scans {
-                        0 => format!("Deleted {}.", counted(report.deleted, "tag")),
-                        scans => format!("Deleted {} and {}.", counted(report.deleted, "tag"), counted(scans, "scan")),
-                    };
-                    query.print(Method::POST, "/api/v1/retention/run", text).await.map(drop)
+                Self::Run { dry_run: true, query } => Plan { file: None, query }.run().await,
+                Self::Run { dry_run: false, query } => {
+                    query.print(Method::POST, "/api/v1/retention/run", report).await.map(drop)
                 }
             }
         })?;
@@ -131,18 +140,48 @@ pub(super) async fn warn_of_deletions(node: &Node) {
     }
 }
 
+fn report(report: &RetentionReport) -> String {
+    let tags = counted(report.deleted, "tag");
+    match (report.deleted_scans, report.coverage) {
+        (0, Some(coverage)) => format!("Deleted {tags}. {}", why_tags_stay(coverage)),
+        (0, None) => format!("Deleted {tags}."),
+        (scans, _) => format!("Deleted {tags} and {}.", counted(scans, "scan")),
+    }
+}
+
+/// Why the rules delete no tag.
+fn why_tags_stay(coverage: RetentionCoverage) -> String {
+    let repositories = match coverage.repositories {
+        0 if coverage.rules == 0 => {
+            return "There is no retention rule for tags, so all stay. `flotilla retention plan -f FILE` tries rules \
+                    without applying them."
+                .to_owned();
+        }
+        0 => {
+            return "The rules match no repository, or only those that follow another site. Check the patterns: `ci` is \
+                    one repository, and `ci/**` all below it."
+                .to_owned();
+        }
+        1 => "1 repository".to_owned(),
+        count => format!("{count} repositories"),
+    };
+    format!(
+        "The rules match {repositories}, where each tag is kept by a `keep_` field, or is immutable, blocked or in use. A \
+         new `keep_pulled` keeps all tags until its time has passed once."
+    )
+}
+
 fn plan(plan: &RetentionPlan) -> String {
     [tags_and_scans(plan), rest(plan)].concat()
 }
 
 /// What follows the tags of a plan.
 fn rest(plan: &RetentionPlan) -> String {
-    let silent = plan.silent_clusters.join(", ");
-    let pause = if silent.is_empty() {
-        silent
-    } else {
-        format!("\nRetention is paused until these clusters report: {silent}.")
-    };
+    let mut pause = plan.pause.as_ref().map(|pause| format!("\n{}", paused(pause))).unwrap_or_default();
+    if !plan.silent_clusters.is_empty() {
+        let silent = plan.silent_clusters.join(", ");
+        pause.push_str(&format!("\nRetention is paused until these clusters report: {silent}."));
+    }
     if plan.untagged_total == 0 {
         return pause;
     }
@@ -166,8 +205,7 @@ fn tags_and_scans(plan: &RetentionPlan) -> String {
 
 fn tags(plan: &RetentionPlan) -> String {
     if plan.total == 0 {
-        return "No retention rule deletes a tag now. If you expected some, check `keep_for`, and the patterns: `ci` is one \
-                repository, and `ci/**` all below it.".to_owned();
+        return no_tags(plan);
     }
     let mut table = table(["repository", "tag", "digest", "last moved", "reason"]);
     for one in &plan.tags {
@@ -176,6 +214,39 @@ fn tags(plan: &RetentionPlan) -> String {
     let more = if plan.total > plan.tags.len() as u64 { "\n… and more" } else { "" };
     let tags = counted(plan.total, "tag");
     let size = ByteSize(plan.frees_bytes);
-    let start = plan.deletes_from.as_ref().map_or_else(String::new, |time| format!(" Deletion begins at {time}."));
+    let start =
+        plan.deletes_from.as_ref().map_or_else(String::new, |from| format!(" Deletion begins at {}.", time(from)));
     format!("{}{more}\n{tags} would be deleted. That frees up to {size}.{start}", table.trim_fmt())
+}
+
+fn no_tags(plan: &RetentionPlan) -> String {
+    // An earlier release does not say what the rules apply to.
+    let Some(coverage) = plan.coverage else {
+        return "No retention rule deletes a tag now. If you expected some, check `keep_for`, and the patterns: `ci` is one \
+                repository, and `ci/**` all below it."
+            .to_owned();
+    };
+    let mut text = format!("No tag would be deleted now. {}", why_tags_stay(coverage));
+    if coverage.rules > 0
+        && let Some(from) = &plan.deletes_from
+    {
+        text.push_str(&format!("\nThe rules are new, and delete nothing by themselves before {}.", time(from)));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::gc::DeletionPause;
+
+    #[test]
+    fn an_empty_plan_mentions_a_pause_and_guesses_no_reason_for_an_earlier_release() {
+        let earlier = plan(&RetentionPlan::default());
+        assert!(earlier.starts_with("No retention rule deletes a tag now") && !earlier.contains("paused"), "{earlier}");
+        for (until, wanted) in [(Some("T".to_owned()), "paused until T"), (None, "dates in the future")] {
+            let said = plan(&RetentionPlan { pause: Some(DeletionPause { until }), ..RetentionPlan::default() });
+            assert!(said.contains(wanted), "{said}");
+        }
+    }
 }

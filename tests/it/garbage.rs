@@ -89,7 +89,7 @@ fn what_nothing_names_goes_from_every_node_and_the_rest_stays() -> Result<()> {
         }
         let ran = flotilla(&["gc", "run", "--json", "--url", url]).await?;
         ensure!(serde_json::from_str::<Value>(&ran)?["blobs"] == 0, "{ran}");
-        ensure!(flotilla(&["gc", "plan", "--url", url]).await?.trim() == "No unused data.");
+        ensure!(flotilla(&["gc", "plan", "--url", url]).await?.starts_with("No unused data, and every image"));
         is_error(&clients[0].get(&format!("/api/v1/gc/blobs/{digest}")).await?, &[404], &["BLOB_UNKNOWN"])?;
         for client in &clients {
             for blob in &image.blobs {

@@ -114,6 +114,20 @@ impl Registry {
         Ok(found)
     }
 
+    /// Since when a manifest has been untagged, in milliseconds since the Unix epoch; `None` if it has a tag, is in an
+    /// index, or has an existing subject.
+    pub fn without_tag_since_ms(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        record: &ManifestRecord,
+    ) -> Result<Option<u64>, StorageError> {
+        if !self.is_untagged(repository, digest, record)? {
+            return Ok(None);
+        }
+        self.untagged_since_ms(repository, digest, record).map(Some)
+    }
+
     /// When a manifest last lost a tag, or else the time in its record, in milliseconds since the Unix epoch.
     fn untagged_since_ms(
         &self,
@@ -189,10 +203,8 @@ impl Registry {
             let repository = repository?;
             let manifest = self.manifest(&repository, digest)?;
             let untagged_since_ms = match &manifest {
-                Some(record) if self.is_untagged(&repository, digest, record)? => {
-                    Some(self.untagged_since_ms(&repository, digest, record)?)
-                }
-                _ => None,
+                Some(record) => self.without_tag_since_ms(&repository, digest, record)?,
+                None => None,
             };
             let holding = Holding {
                 link: self.link(&repository, digest)?,

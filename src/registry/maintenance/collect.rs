@@ -31,11 +31,19 @@ const ORPHANS_MAX: usize = 10_000;
 /// How many files are removed before checking for other work.
 const REMOVED_AT_ONCE: usize = 64;
 
+/// The result of a collection that a client has asked for.
+pub(crate) struct CollectionRun {
+    /// What was removed from the state. The nodes remove their files at the same time.
+    pub(crate) collected: Collected,
+    /// The revision of the last entry.
+    pub(crate) revision: u64,
+    /// Why images without a tag were left out, if they were.
+    pub(crate) untagged_error: Option<CollectError>,
+}
+
 impl Maintenance {
-    /// Collects everything that is due, and the unknown files of all reachable nodes. The result counts what was
-    /// removed from the state; the nodes remove their files at the same time. Also returns the revision of the last
-    /// entry.
-    pub(crate) async fn collect(&self) -> Result<(Collected, u64), CollectError> {
+    /// Collects everything that is due, and the unknown files of all reachable nodes.
+    pub(crate) async fn collect(&self) -> Result<CollectionRun, CollectError> {
         let own = self.blobs.node_id();
         let members = self.consensus.members();
         let others = members.iter().filter(|member| member.id != own && self.consensus.reachable(member.id));
@@ -47,6 +55,7 @@ impl Maintenance {
             })
         });
         let (here, elsewhere) = futures::join!(self.collect_orphans(), futures::future::join_all(asked));
+        let mut untagged_error = None;
         let untagged = match self.collect_untagged(RunBy::Person).await {
             // Everything else can still be collected.
             Err(
@@ -56,6 +65,7 @@ impl Maintenance {
                 | CollectError::Unreported(_)),
             ) => {
                 tracing::warn!(%error, "images without a tag are not deleted");
+                untagged_error = Some(error);
                 0
             }
             untagged => untagged?,
@@ -63,7 +73,7 @@ impl Maintenance {
         let (mut collected, revision) = self.collect_due().await?;
         collected.untagged += untagged;
         collected.orphans += here? + elsewhere.into_iter().sum::<u64>();
-        Ok((collected, revision))
+        Ok(CollectionRun { collected, revision, untagged_error })
     }
 
     async fn collect_due(&self) -> Result<(Collected, u64), ProposeError> {

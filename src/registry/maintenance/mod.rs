@@ -9,6 +9,7 @@ mod confirmation;
 mod delete_repository;
 mod error;
 mod in_use;
+mod overview;
 mod pulls;
 mod repair;
 mod retention;
@@ -36,7 +37,9 @@ pub(crate) use in_use::InUse;
 use in_use::ListPermissions;
 use scrub::Scrub;
 
+pub(crate) use collect::CollectionRun;
 pub(crate) use error::CollectError;
+pub(crate) use overview::UntaggedSearch;
 pub(crate) use pulls::Pulls;
 pub(crate) use retention::{Expired, PlannedTags, RETENTION_ACTOR};
 pub(crate) use scrub::{NodeScrub, Verification, take_back};

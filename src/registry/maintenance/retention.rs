@@ -43,7 +43,7 @@ pub(super) const FOUND_MAX: usize = 50_000;
 pub(super) const ONE_ENTRY: usize = 40;
 
 /// The most manifests of a repository whose size is determined.
-const MEASURED_MAX: usize = 10_000;
+pub(super) const MEASURED_MAX: usize = 10_000;
 
 /// The values that the tags of some repositories are about to get; `None` for a tag that will be deleted.
 pub(crate) type PlannedTags = BTreeMap<RepositoryName, BTreeMap<Tag, Option<TagRecord>>>;
@@ -504,7 +504,11 @@ impl Maintenance {
 
     /// The size of the blobs that a repository no longer needs once some manifests lose tags. `manifests` has the
     /// number of tags that each manifest loses.
-    fn size_of(&self, repository: &RepositoryName, manifests: HashMap<Digest, usize>) -> Result<u64, StorageError> {
+    pub(super) fn size_of(
+        &self,
+        repository: &RepositoryName,
+        manifests: HashMap<Digest, usize>,
+    ) -> Result<u64, StorageError> {
         let registry = self.consensus.registry();
         let mut uses = HashMap::<Digest, u64>::new();
         let mut bytes = 0;
