@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use actix_web::dev::ServiceRequest;
-use actix_web::http::StatusCode;
 use actix_web::http::header::{COOKIE, HeaderValue, WWW_AUTHENTICATE};
+use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpMessage as _, ResponseError as _};
 use flotilla_raft::RepositoryName;
 
@@ -15,7 +15,7 @@ use crate::http::connection::Connection;
 use crate::http::cookies::Cookie;
 use crate::http::error::{Code, HttpError};
 use crate::http::record::Record;
-use crate::http::route::{accepts_session, is_page};
+use crate::http::route::{Route, accepts_session, is_page};
 
 /// A client that may send its request.
 pub(super) struct PermittedClient {
@@ -47,7 +47,7 @@ impl Guard {
                 // The client cannot log in over this connection.
                 return refusal;
             }
-            let scope = needed.and_then(|needed| token::scope(needed, repository));
+            let scope = needed.and_then(|needed| token::scope(asked_for(request, needed), repository));
             match self.challenge(request, scope.as_deref(), reason) {
                 Some(challenge) => error.header(WWW_AUTHENTICATE, challenge),
                 None => error,
@@ -176,4 +176,12 @@ impl Guard {
         }
         HeaderValue::try_from(challenge).ok()
     }
+}
+
+/// The permission for which a challenge tells the client to get a token. A push begins with the `HEAD` of a blob, and
+/// Python's `oras` keeps its first token for all requests. A wider scope grants nothing: every client gets a token for
+/// the scope that it asks for, and the access rules decide each request.
+fn asked_for(request: &ServiceRequest, needed: Permission) -> Permission {
+    let is_head = *request.method() == Method::HEAD;
+    if is_head && matches!(Route::parse(request.path()), Ok(Route::Blob(..))) { Permission::Push } else { needed }
 }

@@ -252,6 +252,17 @@ fn anonymous_clients_pull_what_is_public_and_must_log_in_to_push() -> Result<()>
         bearer.manifest("public/app", "v1").await?.expect(&[200])?;
         let push = bearer.post("/v2/public/app/blobs/uploads/").await?.expect(&[401])?;
         ensure!(challenge(&push)?.contains("scope=\"repository:public/app:pull,push\""), "{}", challenge(&push)?);
+        // Python's `oras` keeps the token for its first request, which is the `HEAD` of a blob.
+        let blob = format!("/v2/team/app/blobs/{ZEROS}");
+        for (method, actions) in [("HEAD", "pull,push"), ("GET", "pull")] {
+            let asked = anonymous.send(method.parse()?, &blob, &[], Bytes::new()).await?.expect(&[401])?;
+            let said = challenge(&asked)?;
+            ensure!(said.contains(&format!("scope=\"repository:team/app:{actions}\"")), "{said}");
+        }
+        let wide = token(&anonymous, &["repository:public/app:pull,push"]).await?;
+        let wide = anonymous.authorized(&format!("Bearer {wide}"));
+        wide.manifest("public/app", "v1").await?.expect(&[200])?;
+        wide.post("/v2/public/app/blobs/uploads/").await?.expect(&[401])?;
         // The answer is the same whether or not the repository exists.
         for path in ["/v2/team/app/tags/list", "/v2/team/none/tags/list"] {
             anonymous.get(path).await?.expect(&[401])?;
