@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 use reqwest::Method;
 
-use super::api::{self, Query};
+use super::api::{self, Node, Query};
+use super::image_names;
 use super::output::complain;
 use crate::access::OPERATOR;
 use crate::api::access::ExplainedAccess;
@@ -19,8 +20,10 @@ pub(super) enum AccessCommand {
 
 /// Print whether somebody may do something, and which rule allows it.
 ///
-/// Example: `flotilla access can alice push payments/app`. Everyone may ask about themselves, also as `me`. Exit
-/// status: 0 if it is allowed, 1 if not or if that depends on groups that only an issuer knows, 4 if there is no answer.
+/// Everyone may ask about themselves, also as `me`. Exit status: 0 if it is allowed, 1 if not or if that depends on groups
+/// that only an issuer knows, 4 if there is no answer.
+///
+/// Example: `flotilla access can alice push payments/app`
 #[derive(Debug, clap::Args)]
 pub(super) struct Can {
     /// A user, ISSUER/NAME, `me`, robot:NAME, group:NAME, serviceaccount:NAMESPACE/NAME or anonymous
@@ -29,7 +32,7 @@ pub(super) struct Can {
     /// What they want to do
     permission: Permission,
 
-    /// The repository, or the cluster for `report`; default: any
+    /// The repository or one of its images, or the cluster for `report`; default: any
     repository: Option<String>,
 
     #[command(flatten)]
@@ -53,7 +56,18 @@ pub(super) fn tell_redirect_uris(texts: &[String]) {
 
 impl AccessCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        let Self::Can(Can { who, permission, repository, query }) = self;
+        let Self::Can(can) = self;
+        api::run(can.run())
+    }
+}
+
+impl Can {
+    async fn run(self) -> anyhow::Result<ExitCode> {
+        let Self { who, permission, repository, query } = self;
+        let repository = match repository.filter(|text| !text.is_empty()) {
+            Some(text) if permission != Permission::Report => Some(repository_of(&query.node, &text).await?),
+            cluster_or_none => cluster_or_none,
+        };
         let mut parameters = form_urlencoded::Serializer::new(String::new());
         let who = Some(who).filter(|who| who != "me").map(|who| full_name(&who));
         parameters.extend_pairs(who.iter().map(|who| ("who", who))).append_pair("may", &permission.to_string());
@@ -74,7 +88,13 @@ impl AccessCommand {
                 format!("{who} may {action} only as a member of {}: {reason}", allowed_for.join(" or "))
             }
         };
-        let ExplainedAccess { allowed, .. } = api::run(query.print(Method::GET, &path, text))?;
+        let ExplainedAccess { allowed, .. } = query.print(Method::GET, &path, text).await?;
         Ok(if allowed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
+}
+
+/// The repository that an argument names. clap cannot parse it, because its meaning depends on the permission.
+async fn repository_of(node: &Node, text: &str) -> anyhow::Result<String> {
+    let image = image_names::local(text).map_err(anyhow::Error::msg)?;
+    Ok(image_names::repository(node, &image).await?.to_string())
 }

@@ -41,6 +41,8 @@ const SEARCHED_DAYS: u32 = 30;
 pub(super) enum UserCommand {
     Add(AddUser),
     /// Print the users and their groups
+    ///
+    /// Example: `flotilla user list`
     List(Query),
     Password(Password),
     Groups(Groups),
@@ -51,6 +53,8 @@ pub(super) enum UserCommand {
 /// Create a user.
 ///
 /// The first administrator can be created where the cluster secret is, such as on a node.
+///
+/// Example: `flotilla user add bob --group developers`
 #[derive(Debug, clap::Args)]
 pub(super) struct AddUser {
     /// The name of the user
@@ -75,6 +79,8 @@ pub(super) struct AddUser {
 /// Change a password. This ends the user's personal tokens and sessions.
 ///
 /// Users can change their own password, and administrators that of everyone.
+///
+/// Example: `flotilla user password bob`
 #[derive(Debug, clap::Args)]
 pub(super) struct Password {
     /// The name of the user; default: you
@@ -118,6 +124,8 @@ struct GroupChange {
 /// End all personal tokens and browser sessions of a user.
 ///
 /// The user can log in again. To prevent that, first disable them at the issuer, or change their password.
+///
+/// Example: `flotilla user revoke corp/alice@example.com`
 #[derive(Debug, clap::Args)]
 pub(super) struct Revoke {
     /// NAME, or ISSUER/NAME for a user of single sign-on, exactly as the audit log writes it
@@ -144,12 +152,16 @@ struct NewPassword {
 pub(super) enum RobotCommand {
     Add(AddRobot),
     /// Print the robots, their groups, and when their tokens expire
+    ///
+    /// Example: `flotilla robot list`
     List(Query),
     Token(Token),
     Groups(RobotGroups),
 }
 
 /// Create a robot and print its token.
+///
+/// Example: `flotilla robot add ci --group builders`
 #[derive(Debug, clap::Args)]
 pub(super) struct AddRobot {
     /// The name of the robot
@@ -188,6 +200,8 @@ pub(super) struct RobotGroups {
 }
 
 /// Print a new token for a robot. Without --revoke, the current token keeps working until you run this command again.
+///
+/// Example: `flotilla robot token ci --expires 90d`
 #[derive(Debug, clap::Args)]
 pub(super) struct Token {
     /// The name of the robot

@@ -27,6 +27,8 @@ use crate::values::text;
 /// Each replaces the whole document with its name; other documents only change with --prune. In a terminal, the command asks before
 /// it removes immutable tags, quotas, retention rules, access rules, or parts of an enforced policy, before it
 /// stops images that run in Kubernetes from starting again, and before it applies retention rules that delete something.
+///
+/// Example: `flotilla apply -f settings.yaml --diff`
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct Apply {
     /// A YAML or JSON file, a directory of such files (without subdirectories), or - for standard input. `---`

@@ -80,6 +80,8 @@ pub(super) struct BlockCommand {
 }
 
 /// Lift the block of an image.
+///
+/// Example: `flotilla unblock team/app:v1`
 #[derive(Debug, clap::Args)]
 pub(super) struct Unblock {
     /// The image as it was blocked, or the name of the block, as in a refusal

@@ -24,6 +24,8 @@ use crate::values::timestamp::expiry;
 /// Takes the same options as `serve`, and also checks the files that they refer to. It warns of names that do not resolve and
 /// of low limits, so run it on the node's machine, as its user. Exit status: 2 if a node would not start with this
 /// configuration, or if a value cannot do what it says; otherwise 0.
+///
+/// Example: `flotilla check-config --config /etc/flotilla/flotilla.toml`
 #[derive(Debug, clap::Args)]
 pub(super) struct CheckConfig {
     #[command(flatten)]

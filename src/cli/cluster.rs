@@ -32,6 +32,8 @@ pub(super) enum Cluster {
     Status(Status),
     Resize(Resize),
     /// Complete the upgrade to a new release now instead of after a day. After that, no node can go back to the previous release
+    ///
+    /// Example: `flotilla cluster upgrade`
     Upgrade {
         #[command(flatten)]
         _yes: NoQuestion,
@@ -43,6 +45,8 @@ pub(super) enum Cluster {
     ///
     /// Run this once, with the URL of any node. Make sure first that nothing runs at the old addresses, or can start there again,
     /// or there will be two clusters. The command can only check the old addresses that the nodes still reach.
+    ///
+    /// Example: `flotilla cluster confirm-move --url https://n1.example.com:5000`
     ConfirmMove {
         #[command(flatten)]
         _yes: NoQuestion,
@@ -103,6 +107,8 @@ async fn confirm_move(query: Query) -> anyhow::Result<()> {
 /// never return to it. Changes that only they had are gone. The log of the node lists every incomplete image.
 ///
 /// Then run `flotilla node rebuild` on the other survivors. They join the new cluster with the blobs on their disks.
+///
+/// Example: `flotilla cluster recover --data-dir /var/lib/flotilla`
 #[derive(Debug, clap::Args)]
 pub(super) struct Recover {
     #[command(flatten)]

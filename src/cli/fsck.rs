@@ -21,6 +21,8 @@ use crate::server::lifecycle;
 /// Verify the log, the state and all blobs of a stopped node.
 ///
 /// Exits with status 1 if something is damaged. A running cluster verifies its blobs with `flotilla scrub run`.
+///
+/// Example: `flotilla fsck --data-dir /var/lib/flotilla`
 #[derive(Debug, clap::Args)]
 pub(super) struct Fsck {
     /// The data directory of the node

@@ -6,6 +6,7 @@ use bytesize::ByteSize;
 use reqwest::Method;
 
 use super::api::{self, Query};
+use super::confirm::NoQuestion;
 use super::image_names::{self, Digestible};
 use super::output::{counted, table, time};
 use crate::api::gc::{DeletionPause, DigestUse, GcPlan, GcReport, UntaggedDeleter, UntaggedImages, Unused};
@@ -31,6 +32,9 @@ pub(super) enum Gc {
         dry_run: bool,
 
         #[command(flatten)]
+        _yes: NoQuestion,
+
+        #[command(flatten)]
         query: Query,
     },
     Explain(Explain),
@@ -53,10 +57,10 @@ impl Gc {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(async {
             match self {
-                Self::Plan(query) | Self::Run { dry_run: true, query } => {
+                Self::Plan(query) | Self::Run { dry_run: true, query, .. } => {
                     query.print(Method::GET, PLAN, plan).await.map(drop)
                 }
-                Self::Run { dry_run: false, query } => collect(&query).await,
+                Self::Run { dry_run: false, query, .. } => collect(&query).await,
                 Self::Explain(Explain { digest, query }) => {
                     let path = format!("/api/v1/gc/blobs/{}", digest.digest(&query.node).await?);
                     query.print(Method::GET, &path, |found| explanation(found).join("\n")).await.map(drop)

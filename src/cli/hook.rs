@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use reqwest::Method;
 
 use super::api::{self, Query};
+use super::confirm::NoQuestion;
 use super::output::{say_empty, table};
 use crate::api::hooks::{HookStatuses, HookTest, SkippedEvents};
 use crate::documents::account::is_name;
@@ -29,6 +30,9 @@ pub(super) enum HookCommand {
         /// Drop all events that are waiting
         #[arg(long)]
         all: bool,
+
+        #[command(flatten)]
+        _yes: NoQuestion,
 
         #[command(flatten)]
         hook: OneHook,
@@ -59,7 +63,7 @@ impl HookCommand {
                     let test = query.print(Method::POST, &format!("/api/v1/hooks/{name}/test"), tested).await?;
                     return Ok(if test.error.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
                 }
-                Self::Skip { all, hook: OneHook { name, query } } => {
+                Self::Skip { all, hook: OneHook { name, query }, .. } => {
                     let what = if all { "all events up to revision" } else { "event" };
                     let text = |skipped: &SkippedEvents| format!("skipped {what} {}", skipped.after);
                     query.print(Method::POST, &format!("/api/v1/hooks/{name}/skip?all={all}"), text).await?;

@@ -49,6 +49,8 @@ pub(super) struct LoginCommand {
 /// Forget a registry, and delete its password or token from docker's store.
 ///
 /// A token stays valid until it expires or is revoked.
+///
+/// Example: `flotilla logout registry.example.com:5000`
 #[derive(Debug, clap::Args)]
 pub(super) struct Logout {
     /// The registry; default: the one in use
@@ -57,6 +59,8 @@ pub(super) struct Logout {
 }
 
 /// Print which registry commands use, who you are there, and what you may do.
+///
+/// Example: `flotilla whoami`
 #[derive(Debug, clap::Args)]
 pub(super) struct Whoami {
     #[command(flatten)]
@@ -67,8 +71,12 @@ pub(super) struct Whoami {
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum RegistryCommand {
     /// Print the remembered registries. A star marks the one in use
+    ///
+    /// Example: `flotilla registry list`
     List(Format),
     /// Use another remembered registry from now on. For a single command, use --url
+    ///
+    /// Example: `flotilla registry use registry.example.com:5000`
     Use {
         /// The registry, as `flotilla registry list` prints it
         registry: Address,

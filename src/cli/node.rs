@@ -37,6 +37,8 @@ pub(super) enum NodeCommand {
 }
 
 /// Print the members of the cluster. `flotilla status` also checks their health.
+///
+/// Example: `flotilla node list`
 #[derive(Debug, clap::Args)]
 pub(super) struct ListNodes {
     #[command(flatten)]
@@ -56,6 +58,8 @@ struct ListedNodes {
 ///
 /// The node remains a member, keeps its vote and serves requests. The command returns immediately; `flotilla cluster
 /// status` shows the progress. Only one member can be drained at a time.
+///
+/// Example: `flotilla node drain n4`
 #[derive(Debug, clap::Args)]
 pub(super) struct Drain {
     /// The name of the member, or its id if the name is not unique
@@ -73,6 +77,8 @@ pub(super) struct Drain {
 ///
 /// If you interrupt the command, draining continues. Run it again to finish, or cancel with `flotilla node drain
 /// --undo`.
+///
+/// Example: `flotilla node decommission n4`
 #[derive(Debug, clap::Args)]
 pub(super) struct Decommission {
     /// The name of the member, or its id if the name is not unique
@@ -89,6 +95,8 @@ pub(super) struct Decommission {
 ///
 /// Start the new node with an empty data directory first. It joins with a new id and copies its data from the others. If
 /// the old disk still exists, keep it until the cluster is healthy.
+///
+/// Example: `flotilla node replace n3`
 #[derive(Debug, clap::Args)]
 pub(super) struct Replace {
     /// The name of the node
@@ -105,6 +113,8 @@ pub(super) struct Replace {
 ///
 /// This is refused if the cluster would lose its majority, or if the last copy of a blob might be lost. To join again,
 /// run `flotilla node rebuild` on the node, which keeps its blobs.
+///
+/// Example: `flotilla node remove n4`
 #[derive(Debug, clap::Args)]
 pub(super) struct Remove {
     /// The name of the member, or its id if the name is not unique
@@ -128,6 +138,8 @@ pub(super) struct Remove {
 ///
 /// Use this if the log or the state of this node is damaged, or after `flotilla cluster recover` on another node. Set --url
 /// to a node of the cluster that it should join. It copies everything that it lacks from there.
+///
+/// Example: `flotilla node rebuild --data-dir /var/lib/flotilla --url https://n1.example.com:5000`
 #[derive(Debug, clap::Args)]
 pub(super) struct Rebuild {
     #[command(flatten)]

@@ -28,12 +28,16 @@ const PAUSE_MAX: Duration = Duration::from_secs(16);
 pub(super) enum ReporterCommand {
     Run(RunReporter),
     /// Print the clusters that are expected to report, and when each last did. `flotilla delete cluster/NAME` retires one
+    ///
+    /// Example: `flotilla reporter list`
     List(Query),
 }
 
 /// Send the images of all pods and workloads to the registry, whenever it asks for them.
 ///
 /// The registry needs a document of the kind `cluster` with this name, and the account needs the permission `report`.
+///
+/// Example: `flotilla reporter run --cluster prod-eu --url https://registry.example.com --user prod-eu`
 #[derive(Debug, clap::Args)]
 pub(super) struct RunReporter {
     /// The name of this cluster at the registry

@@ -36,6 +36,8 @@ pub(super) enum RepositoryCommand {
 ///
 /// The sizes include deleted images that are kept for history. The column `shared` is the part that other repositories
 /// hold as well, `growth` is since the beginning of yesterday (UTC).
+///
+/// Example: `flotilla repository list 'team/**' --sort size`
 #[derive(Debug, clap::Args)]
 pub(super) struct List {
     /// Only repositories that match this glob, such as 'team/**'
@@ -57,6 +59,8 @@ pub(super) struct List {
 /// Delete a repository with all its images. It can be restored within `history`
 ///
 /// Until an upgrade from a release before 0.14 is complete, it is erased for good.
+///
+/// Example: `flotilla repository delete shop/api`
 #[derive(Debug, clap::Args)]
 pub(super) struct Delete {
     /// The repository
@@ -80,6 +84,8 @@ pub(super) struct Delete {
 }
 
 /// Bring a deleted repository back, with its images, tags and signatures
+///
+/// Example: `flotilla repository restore shop/api`
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreRepository {
     /// The repository

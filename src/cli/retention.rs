@@ -9,6 +9,7 @@ use flotilla_raft::{DocumentKind, DocumentName};
 use reqwest::{Method, StatusCode};
 
 use super::api::{self, Node, Query};
+use super::confirm::NoQuestion;
 use super::gc::paused;
 use super::output::{complain, counted, progress, table, time};
 use crate::api::retention::{RetentionCoverage, RetentionPlan, RetentionReport};
@@ -33,6 +34,9 @@ pub(super) enum Retention {
         dry_run: bool,
 
         #[command(flatten)]
+        _yes: NoQuestion,
+
+        #[command(flatten)]
         query: Query,
     },
 }
@@ -55,8 +59,8 @@ impl Retention {
         api::run(async {
             match self {
                 Self::Plan(plan) => plan.run().await,
-                Self::Run { dry_run: true, query } => Plan { file: None, query }.run().await,
-                Self::Run { dry_run: false, query } => {
+                Self::Run { dry_run: true, query, .. } => Plan { file: None, query }.run().await,
+                Self::Run { dry_run: false, query, .. } => {
                     query.print(Method::POST, "/api/v1/retention/run", report).await.map(drop)
                 }
             }

@@ -20,6 +20,8 @@ use crate::values::registry_host::registry_of;
 /// policies admit it.
 ///
 /// With --cve or --package, searches the scans and SBOMs of these images instead, and says which images have none.
+///
+/// Example: `flotilla running`
 #[derive(Debug, clap::Args)]
 pub(super) struct RunningCommand {
     /// First store what is missing of cached images, one after the other. If an upstream limits pulls, its other images are left

@@ -14,8 +14,12 @@ use crate::registry::maintenance::NodeScrub;
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Scrub {
     /// Print the progress of each node, and how many damaged files it found
+    ///
+    /// Example: `flotilla scrub status`
     Status(Query),
     /// Verify all files on all nodes now. Damaged files are replaced with good copies
+    ///
+    /// Example: `flotilla scrub run`
     Run(Query),
 }
 

@@ -28,6 +28,8 @@ pub(super) struct New {
 }
 
 /// Print the CA certificate of the cluster (PEM), for clients to trust.
+///
+/// Example: `flotilla ca --secret-file cluster.secret > ca.crt`
 #[derive(Debug, clap::Args)]
 pub(super) struct Ca {
     /// File with the cluster secret

@@ -16,6 +16,8 @@ const THREADS_END_WITHIN: Duration = Duration::from_secs(2);
 /// Run a node until SIGTERM or Ctrl-C.
 ///
 /// Exit status: 0 after SIGTERM or Ctrl-C, 1 on failure, 2 if the configuration is invalid.
+///
+/// Example: `flotilla serve --config /etc/flotilla/flotilla.toml`
 #[derive(Debug, clap::Args)]
 pub(super) struct Serve {
     #[command(flatten)]

@@ -25,6 +25,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Exit status: 0 if the cluster is healthy, 1 if it is degraded or has no quorum, 2 if no node answers or the login
 /// fails. Refused writes, lost redundancy, a follower that has stopped, and two sites of which both or neither lead
 /// degrade it; other problems are printed as warnings.
+///
+/// Example: `flotilla cluster status --wait 2m`
 #[derive(Debug, clap::Args)]
 pub(super) struct Status {
     /// Wait up to this long for the cluster to become healthy, and for new nodes to get their votes, such as 10m. Other sites

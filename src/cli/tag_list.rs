@@ -15,6 +15,8 @@ use crate::registry::image::{ImageName, ShortDigest};
 use crate::values::version::Version;
 
 /// Print the tags of a repository, one per line
+///
+/// Example: `flotilla tag list staging/api --long`
 #[derive(Debug, clap::Args)]
 pub(super) struct List {
     /// The repository, or one of its images

@@ -22,6 +22,8 @@ const EVENT_MAX: usize = 1 << 20;
 ///
 /// If the connection breaks, the command reconnects and continues after the last event. It ends when its output is
 /// closed.
+///
+/// Example: `flotilla watch --repository 'team/**'`
 #[derive(Debug, clap::Args)]
 pub(super) struct Watch {
     /// Print the changes after this revision or event id; default: only new changes

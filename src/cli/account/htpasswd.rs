@@ -20,6 +20,8 @@ use crate::values::{path, text};
 ///
 /// The hashes must be bcrypt, as `htpasswd -B` writes them. Users that exist already are left as they are. A user whose
 /// password has ended here is skipped.
+///
+/// Example: `flotilla user import htpasswd --group developers`
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Import {
     /// The file, or - for standard input

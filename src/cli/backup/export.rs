@@ -52,6 +52,8 @@ const ATTEMPTS: usize = 5;
 /// AWS_ENDPOINT_URL.
 ///
 /// Exit status: 0 if the export is complete, 3 if the registry has lost some images, 1 or 4 if it failed.
+///
+/// Example: `flotilla export --everything /mnt/backup`
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(in crate::cli) struct Export {

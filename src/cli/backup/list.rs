@@ -7,6 +7,8 @@ use super::store::Archive;
 use crate::cli::output::{Format, say_empty, table};
 
 /// Print the exports in an archive, newest first. `flotilla import --revision` restores one of them.
+///
+/// Example: `flotilla export list /mnt/backup`
 #[derive(Debug, clap::Args)]
 pub(super) struct ListExports {
     /// A directory, or s3://BUCKET/PREFIX

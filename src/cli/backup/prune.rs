@@ -19,6 +19,8 @@ const BLOB_AGE_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 /// Delete old exports, and the blobs that only they need.
 ///
 /// An incomplete export never takes the place of a complete one. Blobs are kept for at least seven days. Do not run this during an export.
+///
+/// Example: `flotilla export prune /mnt/backup --keep 14 --dry-run`
 #[derive(Debug, clap::Args)]
 pub(super) struct Prune {
     /// A directory, or s3://BUCKET/PREFIX

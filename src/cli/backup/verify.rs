@@ -23,6 +23,8 @@ const NAMED_MAX: usize = 20;
 /// Compare all blobs in an archive with their digests, and find missing ones.
 ///
 /// Exit status: 0 if everything is intact, 1 if something is damaged or missing.
+///
+/// Example: `flotilla export verify /mnt/backup`
 #[derive(Debug, clap::Args)]
 pub(super) struct Verify {
     /// A directory, or s3://BUCKET/PREFIX

@@ -32,6 +32,8 @@ const AWAY_MAX: Duration = Duration::from_secs(300);
 ///
 /// The data remains in the directory, and the next start continues the same cluster. Exit status: 0 after all nodes
 /// have stopped, 1 if they cannot be started.
+///
+/// Example: `flotilla dev`
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(super) struct Dev {
@@ -79,6 +81,8 @@ enum DevCommand {
 }
 
 /// Stop, kill, pause, resume, start or wipe one node of a running `flotilla dev`.
+///
+/// Example: `flotilla dev node kill leader --for 5s`
 #[derive(Debug, clap::Args)]
 struct NodeCommand {
     /// The action

@@ -27,6 +27,8 @@ use crate::values::{path, tree};
 ///
 /// It compares the policies, signers, settings, retention rules, hooks and reporting clusters, and the names of the secret files.
 /// You need the permission audit at both sites, and admin if the accounts are not copied.
+///
+/// Example: `flotilla follow check --url https://b.example.com`
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct CheckSites {
     /// The URL of the other site; default: those in the `follow` document

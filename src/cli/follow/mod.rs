@@ -29,10 +29,14 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum SiteCommand {
     /// Print the state, the revision and the lag of each `follow` document, and of each site that follows this one
+    ///
+    /// Example: `flotilla follow status`
     Status(Query),
     Check(CheckSites),
     Wait(WaitForRevision),
     /// Swap roles with the site that follows this one. Pushes pause briefly, and nothing is lost
+    ///
+    /// Example: `flotilla follow hand-over --url https://a.example.com`
     HandOver {
         #[command(flatten)]
         site: OtherSite,
@@ -55,6 +59,8 @@ pub(super) struct OtherSite {
 }
 
 /// Wait until everything up to a revision of the other site is here. The exit status is 1 if the time runs out
+///
+/// Example: `flotilla follow wait --revision 48213 --url https://b.example.com`
 #[derive(Debug, clap::Args)]
 pub(super) struct WaitForRevision {
     /// The revision at the other site; default: its current one
@@ -71,6 +77,8 @@ pub(super) struct WaitForRevision {
 
 /// Stop following a site that is lost, and take pushes here. Prints up to when everything has arrived, and what is known to be
 /// missing
+///
+/// Example: `flotilla follow take-over --url https://b.example.com`
 #[derive(Debug, clap::Args)]
 pub(super) struct TakeOver {
     #[command(flatten)]
@@ -82,6 +90,8 @@ pub(super) struct TakeOver {
 
 /// Follow the other site, although this one has stopped or takes pushes. First names what only this site has, which then only stays
 /// in its history
+///
+/// Example: `flotilla follow resume --dry-run --url https://a.example.com`
 #[derive(Debug, clap::Args)]
 pub(super) struct Resume {
     #[command(flatten)]

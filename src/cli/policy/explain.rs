@@ -16,6 +16,8 @@ use crate::values::name::looks_like_host;
 const OTHER_HOST: &str = "no image here has this name. If it should, add its host to registry_names in the settings";
 
 /// Print whether an image may run in a namespace, and what each policy says about it
+///
+/// Example: `flotilla policy explain nginx:1.29 --namespace prod-shop`
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Explain {
     /// The image, written as in a pod

@@ -11,6 +11,8 @@ use crate::admission::cases::{Case, RESPONSE};
 use crate::cli::output::{Format, say, say_lines};
 
 /// Run test cases: directories with policy.yaml, state.txt, request.json and the expected response.json. Needs no node.
+///
+/// Example: `flotilla policy test cases`
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Test {
     /// A test case, or a directory with test cases

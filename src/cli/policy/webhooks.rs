@@ -18,6 +18,8 @@ use crate::values::pem;
 /// Pods in excluded namespaces are not checked, so they can start while the registry is down. Exclude every namespace
 /// that the registry needs to start, such as those of network and storage drivers. Otherwise the cluster may deadlock
 /// after all machines were down.
+///
+/// Example: `flotilla policy webhooks --webhook-ca ca.crt --exclude-namespace calico-system > webhooks.yaml`
 #[derive(Debug, clap::Args)]
 // Here, scripts use --ca for the authority of the webhooks.
 #[command(mut_arg("node_ca", |option| option.alias(None::<&str>)))]

@@ -17,6 +17,8 @@ use crate::registry::image::{ImageName, Pointer};
 use crate::values::name::without_registry;
 
 /// Change several tags at once: all of them or none
+///
+/// Example: `flotilla tag move prod/api:live=v1.9 prod/web:live=v1.9`
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Move {
     /// A tag and its new image in the same repository: another tag, or a digest of at least 12 digits. `-` deletes the tag

@@ -27,6 +27,8 @@ const NAMED_MAX: usize = 20;
 ///
 /// Tags are deleted together or not at all, and their images stay available by digest. Images are deleted one after the other.
 /// If one of them has tags, the command names these and asks.
+///
+/// Example: `flotilla tag delete ci/web:build-17`
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct DeleteTags {
     /// Tags as REPOSITORY:TAG, or images as REPOSITORY@DIGEST with at least 12 digits

@@ -14,6 +14,8 @@ use crate::cli::input;
 use crate::cli::output::{Format, table};
 
 /// Print the history of a tag, newest first
+///
+/// Example: `flotilla tag history team/app:live`
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct History {
     /// The tag, as `repository:tag`
@@ -27,6 +29,8 @@ pub(in crate::cli) struct History {
 /// Point a tag back at an earlier image, or restore a deleted tag
 ///
 /// Without --to, the tag returns to its previous image. So a second rollback undoes the first one.
+///
+/// Example: `flotilla tag rollback team/app:live`
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Rollback {
     /// The tag, as `repository:tag`

@@ -59,6 +59,7 @@ fn images_and_options_have_the_same_spellings_everywhere() -> Result<()> {
         "flotilla tag move team/app:live=${FLOTILLA_URL#http://}/web:v1",
         "flotilla tag history ${FLOTILLA_URL#http://}/team/app:live",
         "flotilla tag delete other.example/team/app:live",
+        "flotilla access can me pull ${FLOTILLA_URL#http://}/team/app:v1",
         "flotilla repository list 'team/**'",
         "flotilla repository list team",
         "flotilla repository delete team/app:v1 -y",
@@ -69,6 +70,9 @@ fn images_and_options_have_the_same_spellings_everywhere() -> Result<()> {
         "flotilla audit --by alice",
         "flotilla undo --who alice --since 1h --dry-run",
         "flotilla node remove nobody --yes",
+        "flotilla gc run --dry-run -y >/dev/null",
+        "flotilla retention run -y >/dev/null",
+        "flotilla hook skip nothing -y",
         "flotilla export list .",
         "flotilla ca",
     ])

@@ -16,6 +16,8 @@ use crate::registry::image::ImageName;
 /// Only what is missing is pushed, so an interrupted import continues. A tag that exists is only changed if it points
 /// at an image from an earlier export in the archive. All others are reported as conflicts, and the exit status is 1.
 /// Nothing is deleted.
+///
+/// Example: `flotilla import /mnt/backup`
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Import {
     /// A directory, s3://BUCKET/PREFIX, or the URL of a registry
