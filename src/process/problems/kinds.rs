@@ -72,7 +72,7 @@ kinds! {
     UpstreamLimiting = "upstream_limiting",
     /// For ten seconds, a hook could not run or its receiver has not accepted an event; or it is five minutes behind.
     HookFailing = "hook_failing",
-    /// In the last day, a hook has missed events that were no longer kept.
+    /// In the last day, a hook has missed events that were no longer kept, or has dropped a message that a chat refused.
     HookGap = "hook_gap",
     /// A follower has failed to start or to continue for ten seconds, or is five minutes behind its source.
     FollowBehind = "follow_behind",
