@@ -81,6 +81,11 @@ impl ClockHistory {
         &self.gaps
     }
 
+    /// The times to which the clock was set back, in the order of the resets.
+    pub fn reset_times_ms(&self) -> Vec<u64> {
+        self.resets.iter().map(|reset| reset.to_ms).collect()
+    }
+
     /// Adds a gap. Adding the same gap again changes nothing.
     pub(crate) fn add_gap(&mut self, gap: ClockGap) {
         self.gaps.push(gap);

@@ -45,6 +45,9 @@ pub(crate) struct GcPlan {
     /// Missing unless automatic deletions are paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pause: Option<DeletionPause>,
+    /// The time by the clocks of the nodes, in RFC 3339 format. A collection deletes what is due by then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) now: Option<String>,
 }
 
 /// The images without a tag.
@@ -248,6 +251,7 @@ async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpRespons
     let rules = node.consensus.rules();
     let grace_ms = rules.garbage_grace_ms();
     let pause = deletion_pause(&node)?;
+    let now = Some(rfc3339(node.consensus.agreed_now_ms()));
     let maintenance = node.maintenance.clone();
     let plan = blocking_http(move || {
         // Read one more than the limit, to find out whether there are more.
@@ -273,7 +277,7 @@ async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpRespons
         let unused = found.into_iter().map(candidate).filter_map(Result::transpose);
         let unused = unused.collect::<Result<Vec<_>, StorageError>>()?;
         let untagged = Some(untagged_images(maintenance.search_untagged()?));
-        Ok::<_, CollectError>(GcPlan { unused, more, untagged, pause })
+        Ok::<_, CollectError>(GcPlan { unused, more, untagged, pause, now })
     });
     Ok(at_revision(revision, freshness, &plan.await?))
 }

@@ -3,17 +3,23 @@
 use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
+use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::{DocumentKind, DocumentName};
-use reqwest::{Method, RequestBuilder, Response};
+use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
+use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
 
 use super::api::{self, Node};
-use super::output::{Format, complain, say, say_document, say_empty, table};
+use super::output::{Format, complain, say, say_document, say_empty, table, time};
 use super::retention::show_deletions;
 use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without};
 use super::{confirm, input, kinds};
-use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentRollback, DocumentVersions};
+use crate::api::documents::{
+    ChangedDocument, DocumentChanges, DocumentResult, DocumentRollback, DocumentVersions, ListedVersion,
+};
 use crate::documents::{join, removals, yaml};
+
+const NO_DOCUMENTS: &str = "there are no documents: add one with `flotilla apply -f FILE` or `flotilla edit KIND/NAME`";
 
 /// The commands for documents of any kind.
 #[derive(Debug, clap::Subcommand)]
@@ -78,6 +84,8 @@ pub(super) struct History {
 
 /// Restore an earlier version of a document.
 ///
+/// Without --to, the document returns to its previous version. So a second rollback undoes the first one.
+///
 /// Example: `flotilla rollback policy/production --to 12`
 #[derive(Debug, clap::Args)]
 pub(super) struct Rollback {
@@ -85,9 +93,9 @@ pub(super) struct Rollback {
     #[arg(value_name = "KIND/NAME", value_parser = |text: &str| document("rollback", text))]
     document: DocumentName,
 
-    /// Restore the version that was in force at this revision
+    /// Restore the version that was in force at this revision; default: the previous version
     #[arg(long, value_name = "REVISION", value_parser = input::revision)]
-    to: u64,
+    to: Option<u64>,
 
     /// Also apply passwords and tokens that have ended. Without this, they are left out with a warning
     #[arg(long)]
@@ -154,14 +162,8 @@ impl Get {
             super::access::tell_redirect_uris(&texts);
         }
         let texts = if texts.is_empty() { Vec::from_iter(what.and_then(template)) } else { texts };
-        if texts.is_empty()
-            && let Some(what) = what
-        {
-            match (kinds::named(what), self.revision) {
-                (Some(kind), Some(revision)) => bail!("there were no {} at revision {revision}", kinds::noun(kind)),
-                (Some(kind), None) => bail!(kinds::absence(kind)),
-                (None, _) => bail!("there is no document {what}; `flotilla history` lists all"),
-            }
+        if texts.is_empty() {
+            return say_empty(&json!({ "documents": [] }), self.format.is_json(), self.why_empty(what)?);
         }
         if self.format.is_json() {
             let documents = texts.iter().map(|text| json!({ "content": yaml::<Value>(text).ok(), "text": text }));
@@ -169,6 +171,23 @@ impl Get {
         }
         say_document(join(texts).trim_end());
         Ok(())
+    }
+
+    /// Why a list is empty. Fails if `what` is a single document, or no kind.
+    fn why_empty(&self, what: Option<&str>) -> anyhow::Result<String> {
+        let kind = what.and_then(kinds::named);
+        if let (Some(what), None) = (what, kind) {
+            match kinds::similar(what) {
+                Some(meant) => bail!("there is no document {what}; did you mean the kind `{meant}`?"),
+                None => bail!("there is no document {what}; `flotilla history` lists all"),
+            }
+        }
+        Ok(match (kind, self.revision) {
+            (Some(kind), Some(revision)) => format!("there were no {} at revision {revision}", kinds::noun(kind)),
+            (Some(kind), None) => kinds::absence(kind),
+            (None, Some(revision)) => format!("there were no documents at revision {revision}"),
+            (None, None) => NO_DOCUMENTS.to_owned(),
+        })
     }
 }
 
@@ -208,9 +227,10 @@ impl History {
         let (mut found, _): (DocumentVersions, _) = api::run(self.node.get(&format!("/api/v1/documents{path}")))?;
         if let Some(kind) = self.kind {
             found.versions.retain(|version| version.document.kind() == kind);
-            if found.versions.is_empty() {
-                return say_empty(&found, self.format.is_json(), kinds::absence(kind));
-            }
+        }
+        if found.versions.is_empty() {
+            let reason = self.kind.map_or_else(|| NO_DOCUMENTS.to_owned(), kinds::absence);
+            return say_empty(&found, self.format.is_json(), reason);
         }
         found.versions.sort_by_key(|version| std::cmp::Reverse(version.revision));
         self.format.show(&found, |found| {
@@ -228,11 +248,23 @@ impl History {
 impl Rollback {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/api/v1/documents/{}/rollback", self.document);
-        let body = DocumentRollback { revision: self.to };
-        let fill = |request: RequestBuilder| reviving(request.json(&body), self.revive_secrets);
         api::run(async {
-            let text = match text_at(&self.node, &self.document, self.to).await {
-                Err(error) if self.dry_run => return Err(error.context(format!("at revision {}", self.to))),
+            let mut condition = None;
+            let to = match self.to {
+                Some(to) => to,
+                None => {
+                    let (current, previous) = self.last_two_versions().await?;
+                    // After a change in the meantime, another version would be the previous one.
+                    condition = Some(if current.deleted {
+                        (IF_NONE_MATCH, "*".to_owned())
+                    } else {
+                        (IF_MATCH, format!("\"{}\"", current.revision))
+                    });
+                    previous.revision
+                }
+            };
+            let text = match text_at(&self.node, &self.document, to).await {
+                Err(error) if self.dry_run => return Err(error.context(format!("at revision {to}"))),
                 // If there was no such version, the request below says so.
                 found => found.ok(),
             };
@@ -253,20 +285,50 @@ impl Rollback {
             let deletes = show_deletions(&self.node, rules, &[]).await;
             let stops = show_stopped(&self.node, deciding).await;
             if self.dry_run {
-                say(format_args!("{} would be restored as it was at revision {}", self.document, self.to));
+                say(format_args!("{} would be restored as it was at revision {to}", self.document));
+                warn_of_copy(&self.node, &self.document).await?;
                 return self.format.report(&json!({ "changes": [] }));
             }
             if (removes || deletes || stops) && !self.yes {
                 ensure!(confirm::ask("Restore it?", false).await? != Some(false), "Nothing was changed");
             }
+            let fill = |request: RequestBuilder| {
+                let request = reviving(request.json(&DocumentRollback { revision: to }), self.revive_secrets);
+                match condition {
+                    Some((header, value)) => request.header(header, value),
+                    None => request,
+                }
+            };
             show_changes(self.node.send(Method::POST, &path, fill).await?, self.format).await
         })
+    }
+
+    /// The newest version, which may be a deletion, and the one before it. Fails if that one has no text to restore.
+    async fn last_two_versions(&self) -> anyhow::Result<(ListedVersion, ListedVersion)> {
+        let name = &self.document;
+        let (DocumentVersions { versions, .. }, _) =
+            self.node.get(&format!("/api/v1/documents/{name}/history")).await?;
+        let mut versions = versions.into_iter();
+        let (Some(current), Some(previous)) = (versions.next(), versions.next()) else {
+            bail!("{name} has no earlier version");
+        };
+        ensure!(
+            !previous.deleted,
+            "{name} did not exist before its last change: choose a revision from `flotilla history {name}` with --to"
+        );
+        Ok((current, previous))
     }
 }
 
 impl Delete {
     fn run(self) -> anyhow::Result<()> {
         api::run(async {
+            let path = format!("/api/v1/documents/{}", self.document);
+            let current = self.node.open(Method::GET, &path, |request| request.timeout(api::RETRY_TIMEOUT)).await?;
+            // No warning is about a document that does not exist. Other refusals are left to the deletion itself.
+            if self.dry_run || current.status() == StatusCode::NOT_FOUND {
+                api::accepted(current).await?;
+            }
             let is_signer = self.document.kind() == DocumentKind::Signer;
             let policies = if is_signer { texts(&self.node, Some("policy"), None).await? } else { Vec::new() };
             let empty = format!("kind: {}", self.document.kind_text());
@@ -284,11 +346,9 @@ impl Delete {
             }
             let deletes = show_deletions(&self.node, Vec::new(), &rules).await;
             let stops = show_stopped_without(&self.node, &self.document, &policies).await;
-            let path = format!("/api/v1/documents/{}", self.document);
             if self.dry_run {
-                // This fails if there is no such document.
-                self.node.send(Method::GET, &path, |request| request).await?;
                 say(format_args!("{} would be deleted", self.document));
+                warn_of_copy(&self.node, &self.document).await?;
                 return self.format.report(&json!({ "changes": [] }));
             }
             if (removes || is_cluster || deletes || stops) && !self.yes {
@@ -297,6 +357,21 @@ impl Delete {
             show_changes(self.node.send(Method::DELETE, &path, |request| request).await?, self.format).await
         })
     }
+}
+
+/// Says what a dry run cannot know: a site that follows another one refuses to change its copies of accounts and rules.
+async fn warn_of_copy(node: &Node, name: &DocumentName) -> anyhow::Result<()> {
+    if !is_account_document(name) {
+        return Ok(());
+    }
+    let (DocumentVersions { versions, .. }, _) = node.get("/api/v1/documents").await?;
+    if versions.iter().any(|version| version.document.kind() == DocumentKind::Follow) {
+        complain(format_args!(
+            "note: a dry run does not check whether {name} is a copy from a site that this one follows. A copy stays as it \
+             is: change it at that site"
+        ));
+    }
+    Ok(())
 }
 
 /// Prints the rules that would disappear if a document got this text. Returns whether there are any.
@@ -354,7 +429,7 @@ pub(super) fn tell_changes(
         complain(format_args!(
             "warning: not confirmed by the follower {}, which last asked at {}. It acts as before until it catches up",
             follower.name(),
-            follower.last_contact
+            time(&follower.last_contact)
         ));
     }
     ensure!(

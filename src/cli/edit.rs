@@ -96,9 +96,9 @@ impl Edit {
                 bail!("your text is in {path}: run `flotilla edit {}` again, and repeat your change", self.document);
             }
             if self.yes || !matches!(api::run(confirm::ask("Edit it again?", false)), Ok(Some(true))) {
-                let kept = format!("your text is kept: apply it with `flotilla apply --if-match {revision} -f {path}`");
-                ensure!(!error.is::<NoAnswer>(), NoAnswer(kept));
-                bail!(kept);
+                let apply = format!("apply it with `flotilla apply --if-match {revision} -f {path}`");
+                ensure!(!error.is::<NoAnswer>(), NoAnswer(format!("your text is kept: {apply}")));
+                bail!("your text is kept: correct the file, then {apply}");
             }
         }
     }

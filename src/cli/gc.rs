@@ -9,7 +9,10 @@ use super::api::{self, Query};
 use super::confirm::NoQuestion;
 use super::image_names::{self, Digestible};
 use super::output::{counted, table, time};
-use crate::api::gc::{DeletionPause, DigestUse, GcPlan, GcReport, UntaggedDeleter, UntaggedImages, Unused};
+use crate::api::gc::{
+    DeletionPause, DigestUse, GcCandidate, GcPlan, GcReport, UntaggedDeleter, UntaggedImages, Unused,
+};
+use crate::values::timestamp::{now, rfc3339};
 
 const PLAN: &str = "/api/v1/gc/plan";
 
@@ -27,7 +30,7 @@ pub(super) enum Gc {
     ///
     /// Example: `flotilla gc run --dry-run`
     Run {
-        /// Print the plan, and delete nothing
+        /// Only show what is due, and delete nothing
         #[arg(long)]
         dry_run: bool,
 
@@ -57,9 +60,8 @@ impl Gc {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(async {
             match self {
-                Self::Plan(query) | Self::Run { dry_run: true, query, .. } => {
-                    query.print(Method::GET, PLAN, plan).await.map(drop)
-                }
+                Self::Plan(query) => query.print(Method::GET, PLAN, plan).await.map(drop),
+                Self::Run { dry_run: true, query, .. } => query.print(Method::GET, PLAN, what_is_due).await.map(drop),
                 Self::Run { dry_run: false, query, .. } => collect(&query).await,
                 Self::Explain(Explain { digest, query }) => {
                     let path = format!("/api/v1/gc/blobs/{}", digest.digest(&query.node).await?);
@@ -84,11 +86,53 @@ async fn collect(query: &Query) -> anyhow::Result<()> {
 }
 
 fn plan(plan: &GcPlan) -> String {
-    let mut lines = vec![if plan.unused.is_empty() { nothing_unused(plan).to_owned() } else { unused_table(plan) }];
+    let mut lines = Vec::new();
+    if plan.unused.is_empty() {
+        lines.push(nothing_unused(plan).to_owned());
+    } else {
+        lines.push(unused_table(&plan.unused));
+    }
+    if plan.more {
+        lines.push("… and more".to_owned());
+    }
     if let Some(untagged) = plan.untagged.as_ref().filter(|untagged| untagged.images > 0) {
         lines.push(format!("\n{}", untagged_table(untagged)));
     }
     lines.extend(notes(plan));
+    lines.join("\n")
+}
+
+/// What a collection would delete now.
+fn what_is_due(plan: &GcPlan) -> String {
+    // An earlier release does not report its time. All times have the same format, so their texts can be compared.
+    let now = plan.now.clone().unwrap_or_else(|| rfc3339(now().as_millis() as u64));
+    let due = Vec::from_iter(plan.unused.iter().filter(|one| one.unused.due_at <= now));
+    let repositories = plan.untagged.iter().flat_map(|untagged| &untagged.repositories);
+    let repositories = repositories.filter(|one| one.due_at.as_ref().is_some_and(|due_at| *due_at <= now));
+    let repositories = Vec::from_iter(repositories.map(|one| one.repository.as_str()));
+
+    let mut lines = Vec::new();
+    if !due.is_empty() {
+        lines.push(unused_table(due.iter().copied()));
+        lines.push(format!("This run would delete {}.", counted(due.len(), "unused item")));
+    }
+    if !repositories.is_empty() {
+        let more = if repositories.len() > SHOWN_MAX { ", …" } else { "" };
+        lines.push(format!(
+            "This run would delete images without a tag in {}{more}, unless they run, are blocked or are kept by \
+             `keep_pulled`.",
+            repositories[..repositories.len().min(SHOWN_MAX)].join(", ")
+        ));
+    }
+    if plan.more || plan.untagged.as_ref().is_some_and(|untagged| untagged.is_incomplete) {
+        lines.push("Not everything was checked, so this run may delete data that is not listed.".to_owned());
+    } else if lines.is_empty() {
+        lines.push(
+            "Nothing is due, so this run would only look for orphaned files. `flotilla gc plan` shows what is due later."
+                .to_owned(),
+        );
+    }
+    lines.extend(plan.pause.as_ref().map(paused));
     lines.join("\n")
 }
 
@@ -118,15 +162,14 @@ fn nothing_unused(plan: &GcPlan) -> &'static str {
     }
 }
 
-fn unused_table(plan: &GcPlan) -> String {
+fn unused_table<'a>(unused: impl IntoIterator<Item = &'a GcCandidate>) -> String {
     let mut table = table(["kind", "repository", "digest", "unused since", "deleted after"]);
-    for one in &plan.unused {
+    for one in unused {
         let kind = format!("{:?}", one.kind).to_lowercase();
         let repository = one.repository.as_deref().unwrap_or_default();
         table.add_row([&kind, repository, &one.digest, &one.unused.unused_since, &one.unused.due_at]);
     }
-    let more = if plan.more { "\n… and more" } else { "" };
-    format!("{}{more}", table.trim_fmt())
+    table.trim_fmt()
 }
 
 fn untagged_table(untagged: &UntaggedImages) -> String {
@@ -163,11 +206,11 @@ fn untagged_notes(untagged: &UntaggedImages) -> Vec<String> {
         ));
     }
     if untagged.images_without_rule > 0 {
-        lines.push(format!(
-            "No rule deletes {} of them, because somebody may pull an image by its digest. Where nobody does, set \
-             `collect_untagged` in the settings.",
-            untagged.images_without_rule
-        ));
+        lines.push(
+            "Without a rule, such images are kept, because somebody may pull them by digest. Where nobody does, set \
+             `collect_untagged` in the settings."
+                .to_owned(),
+        );
     }
     if untagged.is_incomplete {
         lines.push("The search for images without a tag was cut short, so there may be more.".to_owned());
@@ -177,14 +220,15 @@ fn untagged_notes(untagged: &UntaggedImages) -> Vec<String> {
 
 /// Says that automatic deletions are paused, and why.
 pub(super) fn paused(pause: &DeletionPause) -> String {
-    match &pause.until {
+    let reason = match &pause.until {
         Some(until) => format!(
             "Automatic deletions are paused until {}, because the registry was off or its clocks have jumped.",
             time(until)
         ),
         None => "Automatic deletions are paused, because the registry has dates in the future: see `flotilla status`."
             .to_owned(),
-    }
+    };
+    format!("{reason} `gc run` and `retention run` do not wait: they delete at once.")
 }
 
 fn report(report: &GcReport) -> String {
@@ -222,8 +266,9 @@ fn explanation(found: &DigestUse) -> Vec<String> {
         let name = &place.repository;
         match &place.untagged_due_at {
             Some(due_at) => lines.push(format!(
-                "deleted from {name} after {due_at}: a manifest without a tag. It stays for as long as it runs, is blocked or \
-                 is kept by `keep_pulled`"
+                "deleted from {name} after {}: a manifest without a tag. It stays for as long as it runs, is blocked or is \
+                 kept by `keep_pulled`",
+                time(due_at)
             )),
             None if place.is_untagged => {
                 lines.push(format!("kept: an untagged manifest of {name}; no `collect_untagged` rule covers it"));
@@ -233,11 +278,13 @@ fn explanation(found: &DigestUse) -> Vec<String> {
         }
         if let Some(Unused { unused_since, due_at }) = &place.former_manifest {
             lines.push(format!(
-                "kept until {due_at} for the history of a tag: a manifest of {name} that was deleted at {unused_since}"
+                "kept until {} for the history of a tag: a manifest of {name} that was deleted at {}",
+                time(due_at),
+                time(unused_since)
             ));
         }
         if let Some(Unused { unused_since, due_at }) = &place.unused_blob {
-            lines.push(format!("deleted from {name} after {due_at}: unused since {unused_since}"));
+            lines.push(format!("deleted from {name} after {}: unused since {}", time(due_at), time(unused_since)));
         }
         if place.is_deleted_blob {
             lines.push(format!("kept for history: a deleted blob of {name}, until the deleted images with it expire"));
@@ -249,7 +296,7 @@ fn explanation(found: &DigestUse) -> Vec<String> {
         }
     }
     if let Some(Unused { unused_since, due_at }) = &found.unused {
-        lines.push(format!("deleted after {due_at}: in no repository since {unused_since}"));
+        lines.push(format!("deleted after {}: in no repository since {}", time(due_at), time(unused_since)));
     }
     if found.more {
         lines.push("… and more repositories".to_owned());
@@ -303,6 +350,18 @@ mod tests {
             .map(|due_at| json!({"kind": "file", "digest": "sha256:aa", "unused_since": "S", "due_at": due_at}));
         let said = what_stays(&parsed(json!({"unused": unused, "more": false})));
         assert!(said.contains("2 unused items") && said.contains("2027-01-02T00:00:00Z"), "{said}");
+    }
+
+    #[test]
+    fn a_dry_run_names_only_what_is_due_by_the_clocks_of_the_nodes() {
+        let unused = [("sha256:aa", "2127-01-02T00:00:00.000Z"), ("sha256:bb", "2127-01-08T00:00:00.000Z")]
+            .map(|(digest, due_at)| json!({"kind": "file", "digest": digest, "unused_since": "S", "due_at": due_at}));
+        let said_at = |now: &str| what_is_due(&parsed(json!({"unused": unused, "more": false, "now": now})));
+        let early = said_at("2127-01-01T00:00:00.000Z");
+        assert!(early.starts_with("Nothing is due"), "{early}");
+        let later = said_at("2127-01-03T00:00:00.000Z");
+        assert!(later.contains("sha256:aa") && later.contains("would delete 1 unused item."), "{later}");
+        assert!(!later.contains("sha256:bb"), "{later}");
     }
 
     #[test]

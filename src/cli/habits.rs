@@ -32,6 +32,10 @@ const HABITS: &[(&str, Remedy)] = &[
     ("image ls|list", Run("repository list")),
     ("tag|repository|node|registry|reporter ls", Run("$1 list")),
     ("user|robot create", Run("$1 add")),
+    (
+        "robot revoke",
+        Advise("`flotilla robot token NAME --revoke` prints a new token, and ends all earlier ones at once"),
+    ),
     ("tag|repository rm|remove", Run("$1 delete")),
     ("registry delete|rm|remove", Run("logout")),
     ("registry add", Run("login")),
@@ -216,6 +220,7 @@ mod tests {
             ("block delete app:v1", "flotilla unblock"),
             ("hook create chat", "flotilla edit hook/NAME"),
             ("signer", "list, get, edit"),
+            ("robot revoke ci", "robot token NAME --revoke"),
         ] {
             assert!(meant(typed).unwrap_err().contains(wanted), "{typed}");
         }
@@ -226,6 +231,10 @@ mod tests {
         for (typed, wanted) in [
             ("--url=n1 --user bob tag --json list app", "tag list app --url=n1 --user bob --json"),
             ("--url n1 -o json signers", "history --kind signer --url n1 --json"),
+            ("signer --url n1 list", "history --kind signer --url n1"),
+            ("hooks --url n1 list", "hook list --url n1"),
+            ("signer delete --url n1 ci", "delete signer/ci --url n1"),
+            ("get --json signer ci", "get signer/ci --json"),
             ("--url n1 drill -- kubectl get pods -o wide", "drill --url n1 -- kubectl get pods -o wide"),
             ("--url n1 --node-ca ca.crt login", "login n1 --node-ca ca.crt"),
             ("--url n1 tag", "tag"),

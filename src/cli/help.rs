@@ -1,9 +1,10 @@
-//! Groups the commands in `flotilla --help` by task. clap only has headings for options.
+//! Groups the commands in `flotilla --help` by task, and adds the verbs of each kind to its help. clap knows neither.
 
 use clap::Command;
 use clap::builder::StyledStr;
+use flotilla_raft::DocumentKind;
 
-use super::kinds::VERBS;
+use super::kinds::{self, VERBS};
 
 /// Each heading with its commands. The reference in the manual has the same order.
 pub(super) const GROUPS: [(&str, &[&str]); 11] = [
@@ -22,6 +23,31 @@ pub(super) const GROUPS: [(&str, &[&str]); 11] = [
 
 /// The heading of the commands that the list leaves out. The manual, the man pages and `flotilla help COMMAND` have them.
 const FOR_PROGRAMS: &str = "Run by the Helm chart and the kubelet";
+
+/// Whether the list leaves a command out, because only programs run it.
+pub(super) fn is_for_programs(name: &str) -> bool {
+    GROUPS.iter().any(|(heading, names)| *heading == FOR_PROGRAMS && names.contains(&name))
+}
+
+/// Gives each kind of document a help that names its verbs.
+pub(super) fn with_verbs(mut program: Command) -> Command {
+    for kind in DocumentKind::KNOWN {
+        if program.find_subcommand(kind.as_str()).is_none() {
+            let group = kinds::group(&program, kind).hide(true);
+            program = program.subcommand(group);
+            continue;
+        }
+        let name = if kind.has_default() { "" } else { " NAME" };
+        let note = format!(
+            "Every kind of document has these verbs, as in `flotilla {kind} history{name}`:\n{}.",
+            VERBS.join(", ")
+        );
+        if let Some(own) = program.find_subcommand_mut(kind.as_str()) {
+            *own = std::mem::take(own).after_help(note);
+        }
+    }
+    program
+}
 
 /// Replaces the list of commands in the help of the program.
 pub(super) fn grouped(program: Command) -> Command {
@@ -54,6 +80,20 @@ mod tests {
     use clap::CommandFactory as _;
 
     use super::*;
+
+    #[test]
+    fn the_help_of_every_kind_names_every_verb() {
+        let program = crate::cli::Cli::command();
+        let mut with_help = with_verbs(program.clone());
+        for kind in DocumentKind::KNOWN.map(DocumentKind::as_str) {
+            for line in [["flotilla", kind, "--help"], ["flotilla", "help", kind]] {
+                let words = crate::cli::habits::translated(&program, line.map(Into::into).to_vec()).unwrap();
+                let help = with_help.try_get_matches_from_mut(words).unwrap_err();
+                assert_eq!(help.exit_code(), 0, "{help}");
+                assert!(VERBS.iter().all(|verb| help.to_string().contains(*verb)), "{help}");
+            }
+        }
+    }
 
     #[test]
     fn the_help_lists_every_command_for_people_once() {

@@ -32,6 +32,16 @@ pub(super) fn singular(text: &str) -> String {
     named(first).map_or_else(|| text.to_owned(), |kind| format!("{kind}{rest}"))
 }
 
+/// The kind that was probably meant, if the kind in `KIND` or `KIND/NAME` has a typo.
+pub(super) fn similar(text: &str) -> Option<DocumentKind> {
+    let typed = text.split('/').next().unwrap_or_default();
+    if named(typed).is_some() {
+        return None;
+    }
+    let is_close = |name: &str| strsim::osa_distance(typed, name) == 1;
+    DocumentKind::KNOWN.into_iter().find(|kind| is_close(kind.as_str()) || is_close(&plural(*kind)))
+}
+
 /// Parses a kind in an option.
 pub(super) fn kind(text: &str) -> Result<DocumentKind, String> {
     named(text).ok_or_else(|| format!("the kinds are {}", DocumentKind::KNOWN.map(DocumentKind::as_str).join(", ")))
@@ -43,7 +53,10 @@ pub(super) fn document(text: &str) -> Result<DocumentName, String> {
         Some(kind) if !kind.has_default() => {
             Err(format!("add the name, as in {kind}/NAME; `flotilla {kind} list` prints the names"))
         }
-        _ => singular(text).parse().map_err(|error: InvalidName| error.to_string()),
+        _ => singular(text).parse().map_err(|error: InvalidName| match similar(text) {
+            Some(kind) => format!("did you mean {kind}/NAME?"),
+            None => error.to_string(),
+        }),
     }
 }
 
@@ -79,7 +92,44 @@ pub(super) fn creation(kind: DocumentKind) -> String {
 
 /// Says that there is no document of this kind, and how to add one.
 pub(super) fn absence(kind: DocumentKind) -> String {
-    format!("there are no {}: add one with {}", noun(kind), creation(kind))
+    match kind {
+        DocumentKind::Settings => format!("the default settings are in force: change them with {}", creation(kind)),
+        DocumentKind::Access | DocumentKind::Retention => {
+            format!("there are no {}: add some with {}", noun(kind), creation(kind))
+        }
+        _ => format!("there are no {}: add one with {}", noun(kind), creation(kind)),
+    }
+}
+
+/// Whether a word is a kind or a verb, after which the command may not be complete.
+pub(super) fn is_kind_or_verb(text: &str) -> bool {
+    named(text).is_some() || VERBS.contains(&usual(text))
+}
+
+/// A kind as a group of its own visible commands and all verbs. It is only for help and completion, because
+/// [`translate`] replaces the verbs before the words are parsed.
+pub(super) fn group(program: &Command, kind: DocumentKind) -> Command {
+    let mut group = Command::new(kind.as_str()).about(format!("List, print and change {}", noun(kind)));
+    group = group.subcommand_required(true);
+    if let Some(own) = program.find_subcommand(kind.as_str()).filter(|own| !own.is_hide_set()) {
+        group = group.about(own.get_about().cloned().unwrap_or_default());
+        group = group.subcommands(own.get_subcommands().filter(|inner| !inner.is_hide_set()).cloned());
+    }
+    for verb in VERBS {
+        if group.find_subcommand(verb).is_some() {
+            continue;
+        }
+        let command = program.find_subcommand(verb).cloned();
+        group = group.subcommand(command.unwrap_or_else(|| list_command(program, kind)));
+    }
+    group
+}
+
+/// `KIND list`, which has the options of `history --kind`.
+fn list_command(program: &Command, kind: DocumentKind) -> Command {
+    let options = program.find_subcommand("history").into_iter().flat_map(Command::get_arguments);
+    let options = options.filter(|option| !option.is_positional() && option.get_long() != Some("kind"));
+    Command::new("list").about(format!("List the {}", noun(kind))).args(options.cloned())
 }
 
 /// Lets the words begin with the kind in the singular: `hooks`, `hooks list` and `list hooks` become `hook list`.
@@ -153,8 +203,10 @@ fn put_verb_first(
         return Err(format!("there is no command `{kind} {verb}`: add {} with {}", noun(kind), creation(kind)));
     }
     if !VERBS.contains(&verb) {
+        let asks_for_help = ["--help", "-h", "help"].contains(&verb) || (is_help && verb.is_empty());
         return match group {
             Some(_) => Ok(()),
+            None if asks_for_help => Ok(()),
             None => Err(format!("`flotilla {kind}` needs one of these verbs: {}", VERBS.join(", "))),
         };
     }

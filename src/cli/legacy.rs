@@ -11,8 +11,8 @@ use reqwest::{Method, RequestBuilder, Response};
 use serde::Deserialize;
 
 use super::api::{self, Node};
-use super::input;
-use super::output::{say, say_document, say_lines, table};
+use super::output::{complain, say, say_document, say_lines, table};
+use super::{input, kinds};
 use crate::api::documents::DocumentChanges;
 use crate::api::legacy::with_kind;
 use crate::documents::parse_stored;
@@ -200,6 +200,10 @@ async fn apply(file: &Path, node: &Node) -> anyhow::Result<()> {
 
 async fn list(node: &Node) -> anyhow::Result<()> {
     let (Policies { policies }, _) = node.get("/api/v1/policies").await?;
+    if policies.is_empty() {
+        complain(kinds::absence(DocumentKind::Policy));
+        return Ok(());
+    }
     let mut table = table(["name", "mode", "revision", "since"]);
     let mut reasons = Vec::new();
     for policy in policies {

@@ -170,7 +170,7 @@ pub(crate) fn run() -> ExitCode {
             return ExitCode::from(EXIT_USAGE);
         }
     };
-    let program = help::grouped(program);
+    let program = help::grouped(help::with_verbs(program));
     let arguments = program.try_get_matches_from(words).unwrap_or_else(|error| without_login(error).exit());
     let cli = Cli::from_arg_matches(&arguments).unwrap_or_else(|error| error.exit());
     if let Err(error) = password::complete_login(&arguments) {

@@ -5,7 +5,7 @@ use reqwest::Method;
 
 use super::api::{LONG_TIMEOUT, Query};
 use super::confirm::{self, Consent};
-use super::output::complain;
+use super::output::{complain, time};
 use crate::api::time::TimeReset;
 use crate::values::timestamp::{now, rfc3339};
 
@@ -52,11 +52,15 @@ impl ResetTime {
 }
 
 fn describe(reset: &TimeReset) -> String {
-    let TimeReset { from, to, was_ahead, applied } = reset;
-    match (was_ahead, applied) {
-        (true, true) => format!("Set the registry's time back from {from} to {to}."),
+    let from = time(&reset.from);
+    let to = time(&reset.to);
+    match (reset.was_ahead, reset.applied) {
+        (true, true) => format!("The registry's time was set back from {from} to {to}."),
         (true, false) => format!("This would set the registry's time back from {from} to {to}, the date of the nodes."),
-        (false, true) => format!("The registry's time was not in the future. No tag is dated after {to} now."),
+        (false, true) => format!(
+            "The registry's time was not in the future. If tags from another site were dated after {to}, they have been \
+             corrected."
+        ),
         (false, false) => format!(
             "The registry's time is not in the future. This would only correct tags from another site that are dated after {to}, \
              the date of the nodes."

@@ -59,7 +59,7 @@ impl Retention {
         api::run(async {
             match self {
                 Self::Plan(plan) => plan.run().await,
-                Self::Run { dry_run: true, query, .. } => Plan { file: None, query }.run().await,
+                Self::Run { dry_run: true, query, .. } => query.print(Method::GET, PLAN, dry_run).await.map(drop),
                 Self::Run { dry_run: false, query, .. } => {
                     query.print(Method::POST, "/api/v1/retention/run", report).await.map(drop)
                 }
@@ -177,6 +177,15 @@ fn why_tags_stay(coverage: RetentionCoverage) -> String {
 
 fn plan(plan: &RetentionPlan) -> String {
     [tags_and_scans(plan), rest(plan)].concat()
+}
+
+/// The plan says when the rules delete by themselves, but a run does not wait for that.
+fn dry_run(found: &RetentionPlan) -> String {
+    let mut text = plan(found);
+    if found.total > 0 && found.silent_clusters.is_empty() {
+        text.push_str("\nWithout --dry-run, this command deletes these tags at once.");
+    }
+    text
 }
 
 /// What follows the tags of a plan.

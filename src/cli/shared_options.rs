@@ -4,6 +4,8 @@ use std::ffi::OsString;
 
 use clap::Command;
 
+use super::kinds;
+
 /// The options with which other tools choose a format. No command of ours has them.
 pub(super) const FORMAT_OPTIONS: [&str; 3] = ["-o", "--output", "--format"];
 
@@ -44,15 +46,18 @@ pub(super) fn take_early(program: &Command, words: &mut Vec<OsString>) -> Vec<Os
     let mut taken = Vec::new();
     let mut command = program;
     let mut position = 0;
-    while command.is_subcommand_required_set() {
+    while command.is_subcommand_required_set() || follows_kind_or_verb(words, position) {
         let typed = word(words, position);
         let length = match typed.split_once('=') {
             Some((option, _)) if is_for_connection(program, option) => 1,
             _ if is_for_connection(program, typed) && position + 1 < words.len() => 2,
             _ if typed == "--json" => 1,
             _ => {
-                let Some(inner) = command.find_subcommand(typed) else { break };
-                command = inner;
+                match command.find_subcommand(typed) {
+                    Some(inner) => command = inner,
+                    None if kinds::is_kind_or_verb(typed) => {}
+                    None => break,
+                }
                 position += 1;
                 continue;
             }
@@ -60,6 +65,11 @@ pub(super) fn take_early(program: &Command, words: &mut Vec<OsString>) -> Vec<Os
         taken.extend(words.drain(position..position + length));
     }
     taken
+}
+
+/// Whether a position lies within a command such as `signer get ci`, whose words clap does not know.
+fn follows_kind_or_verb(words: &[OsString], position: usize) -> bool {
+    position <= 2 && (0..position).all(|earlier| kinds::is_kind_or_verb(word(words, earlier)))
 }
 
 /// Adds the options from [`take_early`] after those of the command.

@@ -31,6 +31,17 @@ pub(crate) fn rfc3339(time_ms: u64) -> String {
     })
 }
 
+/// Formats a time in milliseconds since the Unix epoch for a sentence: to the second, as tables show it.
+pub(crate) fn to_the_second(time_ms: u64) -> String {
+    format!("{:.19}Z", rfc3339(time_ms))
+}
+
+/// Formats a second since the Unix epoch as in RFC 3339, which ends with the year 9999.
+pub(crate) fn to_second(second: u64) -> String {
+    const LAST: u64 = 253_402_300_799;
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(second.min(LAST))).to_string()
+}
+
 /// Formats a duration as in the configuration: `90d`, `1h 30m`, `500ms`.
 pub(crate) fn duration(duration: Duration) -> String {
     let mut left_ms = duration.as_millis();

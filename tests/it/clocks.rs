@@ -144,9 +144,12 @@ fn after_a_start_in_the_future_a_reset_lets_retention_undo_and_garbage_collectio
         client.post("/api/v1/cluster/reset-time?now=2026-01-02T00:00:00Z").await?.expect(&[409])?;
         ensure!(tags_in_the_future(cluster).await? == ["b", "c"]);
         views.show(cluster, "time_ahead", "is in the future").await?;
+        let plan = ["undo", "--dry-run", "--by", "anonymous", "--since"];
+        let said = succeeds(cluster, &[&plan[..], &["1s"]].concat()).await?;
+        ensure!(said.contains("time is in the future"), "{said}");
 
         let said = succeeds(cluster, &["cluster", "reset-time", "--yes"]).await?;
-        ensure!(said.contains("Set the registry's time back"), "{said}");
+        ensure!(said.contains("time was set back"), "{said}");
         views.lose(cluster, "time_ahead").await?;
         push_small(cluster, APP, "a").await?;
         let found = dates(cluster).await?;
@@ -161,7 +164,12 @@ fn after_a_start_in_the_future_a_reset_lets_retention_undo_and_garbage_collectio
         let undo = ["undo", "--yes", "--by", "anonymous", "--repository", "other"];
         let after_the_reset = now();
         let period = ["--since", before_the_jump.as_str(), "--until", after_the_reset.as_str()];
-        succeeds(cluster, &[&undo[..], &period[..]].concat()).await?;
+        let said = succeeds(cluster, &[&undo[..], &period[..]].concat()).await?;
+        ensure!(said.contains("have the time of the reset"), "{said}");
+        let said = succeeds(cluster, &[&plan[..], &["1h", "--until", before_the_jump.as_str()]].concat()).await?;
+        ensure!(said.contains("have the time of the reset"), "{said}");
+        let said = succeeds(cluster, &[&plan[..], &[after_the_reset.as_str()]].concat()).await?;
+        ensure!(!said.contains("have the time of the reset"), "{said}");
         ensure!(tags_of(&client, "other").await? == ["deleted"]);
 
         cluster.node(0).set_clock(11 * HOUR_S)?;

@@ -14,7 +14,7 @@ use super::api::{self, Failure, Node, Query};
 use super::confirm::{self, Consent};
 use super::documents::tell_changes;
 use super::image_names::if_earlier_release;
-use super::output::{Format, complain, counted, say, say_answer};
+use super::output::{Format, complain, counted, say, say_answer, time};
 use super::{block, input};
 use crate::api::undo::UndoRequest;
 use crate::documents::block::{Block, DIGESTS_MAX};
@@ -159,7 +159,7 @@ impl Undo {
 
     async fn write_block(&self, digests: &[Digest]) -> anyhow::Result<()> {
         // Every client that is refused reads this, so it names no account.
-        let reason = format!("pushed during an incident that began at {}", self.since);
+        let reason = format!("pushed during an incident that began at {}", time(&self.since));
         let mut block = Block::new(&digests[0].to_string(), &reason, &digests.iter().copied().collect(), false);
         // Named after all its digests, so that it never replaces a block with others.
         let all = Vec::from_iter(digests.iter().flat_map(Digest::to_key));

@@ -111,7 +111,7 @@ impl Touched {
     /// 400 if the incident has touched too many tags and manifests.
     pub(super) fn by(registry: &Registry, incident: &Incident) -> Result<Self, HttpError> {
         let mut touched = Self::default();
-        let mut after = Place::after(revision_before(registry, incident)?);
+        let mut after = Place::after(revision_before(registry, &incident.revisions, *incident.times_ms.start())?);
         loop {
             let page = registry.changes(after, PAGE)?;
             let is_last = page.len() < PAGE;
@@ -226,15 +226,19 @@ impl Touched {
     }
 }
 
-/// Finds a revision that precedes all changes of an incident. A binary search works because the clock of the state
-/// never goes back.
-fn revision_before(registry: &Registry, incident: &Incident) -> Result<u64, StorageError> {
-    let mut low = incident.revisions.start().saturating_sub(1);
-    let mut high = *incident.revisions.end();
+/// Finds a revision that precedes all changes in `revisions` from a time on. A binary search works because the times of
+/// the changes never go back.
+pub(super) fn revision_before(
+    registry: &Registry,
+    revisions: &RangeInclusive<u64>,
+    since_ms: u64,
+) -> Result<u64, StorageError> {
+    let mut low = revisions.start().saturating_sub(1);
+    let mut high = *revisions.end();
     while low < high {
         let middle = low + (high - low) / 2;
         match registry.changes(Place::after(middle), 1)?.pop() {
-            Some((_, next)) if next.time_ms < *incident.times_ms.start() => low = middle + 1,
+            Some((_, next)) if next.time_ms < since_ms => low = middle + 1,
             _ => high = middle,
         }
     }

@@ -4,6 +4,7 @@
 //! each step again. Nothing is stored about an undo itself: after an interruption, the next plan has the remaining
 //! steps.
 
+mod dates;
 mod documents;
 mod incident;
 mod plan;
@@ -94,10 +95,17 @@ async fn has_continued(consensus: &Consensus, incident: &Incident) -> Result<boo
 }
 
 async fn make_plan(consensus: &Consensus, incident: &Incident) -> Result<UndoPlan, HttpError> {
-    let registry = consensus.registry().clone();
-    let rules = consensus.rules();
+    let consensus = consensus.clone();
     let incident = incident.clone();
-    blocking_http(move || UndoPlan::of(&registry, &rules, &incident)).await
+    blocking_http(move || {
+        let mut plan = UndoPlan::of(consensus.registry(), &consensus.rules(), &incident)?;
+        // A repository is restored by revisions.
+        if incident.actor.is_some() {
+            plan.report.warnings.extend(dates::warning(consensus.registry(), &consensus.timeline()?, &incident)?);
+        }
+        Ok::<_, HttpError>(plan)
+    })
+    .await
 }
 
 /// Adds a refusal or a warning to the plan if the retention rules in force would delete some of the restored tags.

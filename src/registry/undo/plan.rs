@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::rules::Rules;
-use flotilla_raft::{Registry, RepositoryDeletion, RepositoryName, Tag, TagPush, TagRecord, UndoAction, UndoStep};
+use flotilla_raft::{
+    DocumentName, Registry, RepositoryDeletion, RepositoryName, Tag, TagPush, TagRecord, UndoAction, UndoStep,
+};
 use flotilla_storage::{Digest, StorageError};
 
 use super::incident::{Incident, ManifestHistory, PAGE, Touched, account};
@@ -13,7 +15,7 @@ use super::{documents, pushed};
 use crate::http::error::HttpError;
 use crate::registry::image::ImageGraph;
 use crate::registry::maintenance::{PlannedTags, RETENTION_ACTOR};
-use crate::values::timestamp::rfc3339;
+use crate::values::timestamp::{rfc3339, to_the_second};
 
 /// The most tags that the report names for a pushed image, in one repository.
 const TAGS_NAMED: usize = 10;
@@ -165,7 +167,7 @@ impl UndoPlanner<'_> {
                 }
                 let verb = if version.digest.is_some() { "changed" } else { "deleted" };
                 let reason =
-                    format!("{} has {verb} it since, at {}", account(&version.actor), rfc3339(version.time_ms));
+                    format!("{} has {verb} it since, at {}", account(&version.actor), to_the_second(version.time_ms));
                 Ok(PlanOutcome::Conflict(reason))
             }
             Untouched::Version(revision, version) => {
@@ -393,6 +395,7 @@ impl UndoPlanner<'_> {
         self.warn_of_restored_images();
         self.plan.report.documents = documents::changed_by(self.registry, self.incident)?;
         self.warn_of_short_history()?;
+        self.warn_of_unknown_account()?;
         self.warn_if_nothing_changed();
         Ok(())
     }
@@ -439,8 +442,25 @@ impl UndoPlanner<'_> {
         {
             self.plan.report.warnings.push(format!(
                 "the history begins at {}: earlier changes cannot be undone, and may not be listed",
-                rfc3339(time_ms)
+                to_the_second(time_ms)
             ));
+        }
+        Ok(())
+    }
+
+    /// If the incident has touched nothing, adds a warning if its user or robot is unknown. A deleted one still has versions.
+    fn warn_of_unknown_account(&mut self) -> Result<(), StorageError> {
+        let touched = self.touched;
+        if !touched.tags.is_empty() || !touched.manifests.is_empty() || touched.uncovered_repository.is_some() {
+            return Ok(());
+        }
+        let actor = self.incident.actor.as_deref().unwrap_or_default();
+        let Some((kind @ ("user" | "robot"), name)) = actor.split_once(':') else { return Ok(()) };
+        // A user of single sign-on has no document, and a name that no document can have.
+        let Ok(document) = format!("{kind}/{name}").parse::<DocumentName>() else { return Ok(()) };
+        if self.registry.document_version(&document, None)?.is_none() {
+            let warning = format!("there is no account {actor}: `flotilla {kind} list` prints the names");
+            self.plan.report.warnings.push(warning);
         }
         Ok(())
     }

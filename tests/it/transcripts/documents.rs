@@ -44,6 +44,7 @@ fn a_document_is_rolled_back() -> Result<()> {
             "flotilla rollback settings --to $(cat revision)",
             "flotilla get settings",
             "flotilla rollback settings",
+            "flotilla get settings",
         ])
 }
 

@@ -16,6 +16,8 @@ fn every_kind_has_the_same_verbs() -> Result<()> {
         "flotilla cluster delete prod-eu --dry-run",
         "flotilla cluster delete prod-eu -y",
         "flotilla cluster delete prod-eu --dry-run",
+        "flotilla cluster rollback prod-eu",
+        "flotilla cluster rollback prod-eu",
     ])
 }
 
@@ -24,9 +26,17 @@ fn a_kind_without_documents_says_how_to_add_one() -> Result<()> {
     Transcript::with_node().record(&[
         "flotilla get users",
         "flotilla get hooks",
+        "flotilla get hooks --json",
+        "flotilla get hoks",
+        "flotilla get",
+        "flotilla history",
+        "flotilla policy list",
+        "flotilla settings list",
+        "flotilla undo --by robot:x --since 1h --dry-run",
         "flotilla signer list",
         "flotilla block list",
         "flotilla signer",
+        "flotilla signer --help",
         "flotilla hook create chat",
         "flotilla block delete app:v1",
     ])
