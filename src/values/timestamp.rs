@@ -31,11 +31,6 @@ pub(crate) fn rfc3339(time_ms: u64) -> String {
     })
 }
 
-/// Formats a time in milliseconds since the Unix epoch for a sentence: to the second, as tables show it.
-pub(crate) fn to_the_second(time_ms: u64) -> String {
-    format!("{:.19}Z", rfc3339(time_ms))
-}
-
 /// Formats a second since the Unix epoch as in RFC 3339, which ends with the year 9999.
 pub(crate) fn to_second(second: u64) -> String {
     const LAST: u64 = 253_402_300_799;

@@ -6,7 +6,7 @@ use flotilla_raft::{Consensus, level};
 use flotilla_storage::StorageError;
 
 use crate::process::problems::{Problem, ProblemKind};
-use crate::values::timestamp::{duration, to_the_second};
+use crate::values::timestamp::{duration, to_second};
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 
@@ -20,7 +20,7 @@ pub(super) fn of_time(consensus: &Consensus) -> Result<Option<Problem>, StorageE
     if timeline.is_ahead() {
         let message = format!(
             "the registry's time is {}, which is in the future. Changes get that date, and nothing is deleted automatically",
-            to_the_second(timeline.state_ms)
+            to_second(timeline.state_ms / 1000)
         );
         let mut remedy =
             "Check the date on the nodes. If it is right now, run `flotilla cluster reset-time`".to_owned();
@@ -36,9 +36,9 @@ pub(super) fn of_time(consensus: &Consensus) -> Result<Option<Problem>, StorageE
         "the registry was off for {}, or its clocks have jumped: nothing was recorded from {} to {}. Automatic deletions \
          wait until {}",
         duration(Duration::from_millis(gap.length_ms() / HOUR_MS * HOUR_MS)),
-        to_the_second(gap.from_ms),
-        to_the_second(gap.until_ms),
-        to_the_second(gap.pause_ends_ms())
+        to_second(gap.from_ms / 1000),
+        to_second(gap.until_ms / 1000),
+        to_second(gap.pause_ends_ms() / 1000)
     );
     let remedy = "If the date is wrong, correct the clocks before then. Otherwise, wait: `flotilla retention plan` shows \
                   what will be deleted";

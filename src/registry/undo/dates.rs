@@ -5,7 +5,7 @@ use flotilla_raft::{Place, Registry};
 use flotilla_storage::StorageError;
 
 use super::incident::{Incident, revision_before};
-use crate::values::timestamp::to_the_second;
+use crate::values::timestamp::to_second;
 
 const ADVICE: &str = "Check the plan, and narrow it with --repository, or take back single tags by revision with \
                       `flotilla tag history` and `flotilla tag rollback --to`";
@@ -27,7 +27,7 @@ pub(super) fn warning(
             return Ok(Some(format!(
                 "all changes from the period with a wrong date have the time of the reset, {}: --since and --until select \
                  all of them or none. {ADVICE}",
-                to_the_second(reset_ms)
+                to_second(reset_ms / 1000)
             )));
         }
     }

@@ -15,7 +15,7 @@ use super::{documents, pushed};
 use crate::http::error::HttpError;
 use crate::registry::image::ImageGraph;
 use crate::registry::maintenance::{PlannedTags, RETENTION_ACTOR};
-use crate::values::timestamp::{rfc3339, to_the_second};
+use crate::values::timestamp::{rfc3339, to_second};
 
 /// The most tags that the report names for a pushed image, in one repository.
 const TAGS_NAMED: usize = 10;
@@ -166,8 +166,11 @@ impl UndoPlanner<'_> {
                     return Ok(PlanOutcome::NothingToDo);
                 }
                 let verb = if version.digest.is_some() { "changed" } else { "deleted" };
-                let reason =
-                    format!("{} has {verb} it since, at {}", account(&version.actor), to_the_second(version.time_ms));
+                let reason = format!(
+                    "{} has {verb} it since, at {}",
+                    account(&version.actor),
+                    to_second(version.time_ms / 1000)
+                );
                 Ok(PlanOutcome::Conflict(reason))
             }
             Untouched::Version(revision, version) => {
@@ -442,7 +445,7 @@ impl UndoPlanner<'_> {
         {
             self.plan.report.warnings.push(format!(
                 "the history begins at {}: earlier changes cannot be undone, and may not be listed",
-                to_the_second(time_ms)
+                to_second(time_ms / 1000)
             ));
         }
         Ok(())
