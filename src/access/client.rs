@@ -63,6 +63,8 @@ pub(crate) struct Client {
     pub(super) session: Option<Box<Pass>>,
     /// Whether its issuer has left out the groups, or did not answer when it was asked for them.
     pub(crate) lacks_groups: bool,
+    /// If its password was the token of an issuer: the claims that kept it out of the closest other group.
+    pub(super) unmet_claims: Vec<String>,
 }
 
 impl Client {
@@ -81,6 +83,7 @@ impl Client {
             credential: None,
             session: None,
             lacks_groups: false,
+            unmet_claims: Vec::new(),
         }
     }
 
@@ -172,6 +175,17 @@ impl Client {
             is_inside.then(|| format!(" (the pattern {pattern} does not include it, but {folder}/** would)"))
         });
         found.unwrap_or_default()
+    }
+
+    /// What to add to the refusal of its own request: a [`Self::near_miss`], or else what its issuer has made of its claims.
+    pub(crate) fn refusal_hint(&self, needed: Permission, repository: Option<&RepositoryName>) -> String {
+        let near_miss = self.near_miss(needed, repository);
+        match self.accounts.as_ref().and_then(|accounts| accounts.issuer_of(self.name())) {
+            Some(issuer) if near_miss.is_empty() => {
+                format!(" ({})", issuer.explain_identity(&self.identity.groups, &self.unmet_claims))
+            }
+            _ => near_miss,
+        }
     }
 
     /// A repository that it may push to, for examples.

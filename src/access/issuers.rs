@@ -28,6 +28,7 @@ use super::accounts::{Accounts, Identity};
 use super::discovery::{OpenId, discover};
 use super::issuer_failure::IssuerFailure;
 use super::person::{Arrival, Person, SignedToken};
+use super::token_refusal::TokenRefusal;
 use crate::documents::issuer::Issuer;
 use crate::kubernetes::{Kubernetes, ServiceAccount};
 
@@ -41,8 +42,14 @@ const KEYS_LIFETIME: Duration = Duration::from_secs(60 * 60);
 /// long ago it was withdrawn.
 const KEYS_IDLE_MAX: Duration = Duration::from_secs(2 * 60 * 60);
 
-/// Algorithms that issuers offer, and that our library for cryptography lacks.
-const UNSUPPORTED_ALGORITHMS: [&str; 3] = ["ES512", "ES256K", "Ed448"];
+/// Algorithms that issuers offer, but that need a shared secret or that our library for cryptography lacks.
+const UNSUPPORTED_ALGORITHMS: [&str; 6] = ["HS256", "HS384", "HS512", "ES512", "ES256K", "Ed448"];
+
+/// Why a token is refused that was changed or cut off.
+const INVALID: &str = "its signature or content is invalid; get a new one, and pass it on unchanged";
+
+/// Why a token is refused whose key the issuer does not publish, or did not a moment ago.
+const UNKNOWN_KEY: &str = "its key is unknown; the issuer may have replaced it, so try a new token in ten seconds";
 
 /// The shortest time between two attempts to fetch the keys of an issuer, and after a failure. Anyone can name keys that
 /// do not exist.
@@ -61,6 +68,13 @@ pub(super) fn named_issuer(password: &str) -> Option<String> {
     // All such tokens begin with an encoded `{"`.
     let is_token = password.starts_with("ey") && password.matches('.').count() == 2;
     is_token.then(|| insecure_decode_claims::<Unverified>(password).ok()).flatten().map(|token| token.iss)
+}
+
+/// A client whose password is the token of an issuer.
+pub(super) struct TokenBearer {
+    pub(super) identity: Identity,
+    /// The result of [`Issuer::unmet_claims`].
+    pub(super) unmet_claims: Vec<String>,
 }
 
 /// Verifies the tokens of issuers. Cheap to clone.
@@ -131,7 +145,7 @@ impl Issuers {
         password: &str,
         url: &str,
         accounts: &Accounts,
-    ) -> Result<Identity, LoginError> {
+    ) -> Result<TokenBearer, LoginError> {
         // Of several documents with this URL, one with the token's audience has the more useful reason.
         let mut refusal = None;
         let mut invalid = None;
@@ -139,8 +153,10 @@ impl Issuers {
             match self.verify(password, Some(issuer)).await {
                 Ok(token) => match Person::of_token(issuer, token, Arrival::Password, |name| accounts.revoked_ms(name))
                 {
-                    Ok(person) => return Ok(person.identity),
-                    Err(reason) => refusal = Some(refused(reason)),
+                    Ok(Person { identity, claims, .. }) => {
+                        return Ok(TokenBearer { identity, unmet_claims: issuer.unmet_claims(&claims) });
+                    }
+                    Err(reason) => refusal = Some(LoginError::InvalidIdToken(reason)),
                 },
                 Err(error) => invalid = Some(error),
             }
@@ -151,7 +167,7 @@ impl Issuers {
         let token = self.verify(password, None).await?;
         let account = token.claims.get("sub").and_then(Value::as_str).and_then(ServiceAccount::of_subject);
         let account = account.ok_or_else(|| refused("it does not belong to a ServiceAccount"))?;
-        Ok(Identity::new(&account.to_string(), Vec::new()))
+        Ok(TokenBearer { identity: Identity::new(&account.to_string(), Vec::new()), unmet_claims: Vec::new() })
     }
 
     /// The endpoints of an issuer.
@@ -175,7 +191,9 @@ impl Issuers {
     pub(super) async fn verify(&self, token: &str, issuer: Option<&Issuer>) -> Result<SignedToken, LoginError> {
         let unknown_issuer = || {
             let named = named_issuer(token).unwrap_or_default().escape_default().to_string();
-            refused(format!("its issuer is unknown here: {named:.200}"))
+            refused(format!(
+                "its issuer is unknown here: {named:.200}. An administrator can apply an `issuer` with exactly this `url`"
+            ))
         };
         let server = issuer.map(|issuer| OpenIdServer { url: issuer.url.clone(), ca: issuer.ca.clone() });
         let source = match (&server, &self.0.kubernetes) {
@@ -183,11 +201,13 @@ impl Issuers {
             (None, Some(kubernetes)) => KeySource::Kubernetes(kubernetes.clone()),
             (None, None) => return Err(unknown_issuer()),
         };
-        let header = decode_header(token)
-            .map_err(|error| refused(unsupported_algorithm(token).unwrap_or_else(|| reason(&error, ""))))?;
+        if let Some(reason) = unsupported_algorithm(token) {
+            return Err(refused(reason));
+        }
+        let header = decode_header(token).map_err(|_| refused(INVALID))?;
         let key = match self.keys(server).find(&source, header.kid.as_deref()).await {
             Ok(None) if issuer.is_none() => return Err(unknown_issuer()),
-            Ok(key) => key.ok_or_else(|| refused("its key is unknown"))?,
+            Ok(key) => key.ok_or_else(|| refused(UNKNOWN_KEY))?,
             Err(failure) => return Err(LoginError::Issuer(failure)),
         };
 
@@ -202,23 +222,44 @@ impl Issuers {
         }
         let verified =
             DecodingKey::from_jwk(&key).and_then(|key| decode::<Map<String, Value>>(token, &key, &validation));
-        let claims = verified.map_err(|error| refused(reason(&error, audience)))?.claims;
+        let claims = verified.map_err(|error| LoginError::InvalidIdToken(refusal_of(&error, issuer)))?.claims;
         Ok(SignedToken { media_type: header.typ, claims })
     }
 }
 
 fn refused(reason: impl Into<String>) -> LoginError {
-    LoginError::InvalidIdToken(reason.into())
+    LoginError::InvalidIdToken(TokenRefusal::new(reason))
 }
 
-/// Why a token is refused, for the person who has to get another one.
-fn reason(error: &TokenError, audience: &str) -> String {
-    match error.kind() {
-        ErrorKind::ExpiredSignature => "it has expired".to_owned(),
-        ErrorKind::ImmatureSignature => "it is not valid yet".to_owned(),
-        ErrorKind::InvalidAudience => format!("it was not issued for the audience {audience:?}"),
-        ErrorKind::MissingRequiredClaim(claim) => format!("it has no claim {claim:?}"),
-        _ => "its signature or content is invalid".to_owned(),
+/// Why a token of this issuer, or else of Kubernetes, is refused. The library only checks claims once the signature is valid.
+fn refusal_of(error: &TokenError, issuer: Option<&Issuer>) -> TokenRefusal {
+    match (error.kind(), issuer) {
+        (ErrorKind::ExpiredSignature, _) => TokenRefusal::fixable(
+            "it has expired",
+            "Log in with a new token just before each push or pull. If it was new, compare the clocks of the issuer and the nodes",
+        ),
+        (ErrorKind::ImmatureSignature, _) => {
+            TokenRefusal::fixable("it is not valid yet", "Compare the clocks of the issuer and the nodes")
+        }
+        (ErrorKind::InvalidAudience, Some(Issuer { name, audience, .. })) => TokenRefusal::fixable(
+            format!("it was not issued for the audience {audience:?}"),
+            format!(
+                "Ask the issuer for a token with this audience, or add an issuer like issuer/{name} with the token's `aud`"
+            ),
+        ),
+        (ErrorKind::InvalidAudience, None) => TokenRefusal::fixable(
+            format!("it was not issued for the audience {AUDIENCE:?}"),
+            format!("Use `kubectl create token --audience {AUDIENCE}`, or a projected token with this audience"),
+        ),
+        (ErrorKind::InvalidIssuer, Some(Issuer { name, .. })) => TokenRefusal::fixable(
+            "its claim \"iss\" names another issuer",
+            format!("Make the issuer use one address for browsers and nodes, and write that as `url` in issuer/{name}"),
+        ),
+        (ErrorKind::MissingRequiredClaim(claim), _) => TokenRefusal::fixable(
+            format!("it has no claim {claim:?}"),
+            "Use an ID token, or make the issuer add this claim",
+        ),
+        _ => TokenRefusal::new(INVALID),
     }
 }
 

@@ -18,12 +18,14 @@ mod login_check;
 mod login_report;
 mod pass;
 mod passes;
+mod password_hints;
 pub(crate) mod passwords;
 mod person;
 mod refusals;
 mod robots;
 mod sign_on;
 pub(crate) mod token;
+mod token_refusal;
 mod work_lock;
 
 use std::collections::HashMap;
@@ -53,7 +55,7 @@ pub(crate) use accounts::Reason;
 use accounts::{Accounts, Identity, KINDS};
 pub(crate) use client::{Client, Login};
 use issuer_failure::IssuerFailure;
-use issuers::Issuers;
+use issuers::{Issuers, TokenBearer};
 use login_check::LoginChecks;
 pub(crate) use login_report::{ExplainedLogin, LoginReport, MissedCondition};
 pub(crate) use passes::SESSION_LIFETIME;
@@ -61,6 +63,7 @@ use passwords::Passwords;
 use refusals::LoginRefusals;
 pub(crate) use sign_on::{Callback, SIGN_ON_TIMEOUT};
 use token::{Claims, LIFETIME_MS, SKEW_MS, Scopes};
+use token_refusal::TokenRefusal;
 use work_lock::WorkLock;
 
 /// The name of clients that prove that they have the cluster secret. They may do everything.
@@ -78,6 +81,8 @@ const NEW_TOKEN: &str = "get a new one on this registry's web page /ui/account";
 pub(crate) enum LoginError {
     #[error("wrong name or password")]
     WrongPassword,
+    #[error("wrong name or password. {0}")]
+    WrongPasswordWithHint(String),
     #[error(
         "wrong name or password: this registry has no accounts at all. Create one with `flotilla user add NAME --admin` on a \
          node, or check its `data_dir` if there were some"
@@ -88,7 +93,7 @@ pub(crate) enum LoginError {
     Expired { robot: String, at: Duration },
     /// The token of an issuer, used as a password.
     #[error("the token that you used as a password is not accepted: {0}")]
-    InvalidIdToken(String),
+    InvalidIdToken(TokenRefusal),
     #[error(
         "this personal token is incomplete, from another registry, or older than a restore or a new cluster secret; {NEW_TOKEN}"
     )]
@@ -111,6 +116,8 @@ pub(crate) enum LoginError {
     NotUpgraded,
     #[error("the access token is invalid or has expired")]
     InvalidToken,
+    #[error("this is not an access token: send it as the password of Basic authentication, with any name")]
+    NoAccessToken,
     #[error("the Authorization header is invalid")]
     Malformed,
     #[error("too many failed logins; try again in {} s", .0.as_secs())]
@@ -300,7 +307,11 @@ impl Access {
             return Ok(client);
         }
         if let Some(token) = credentials(authorization, "bearer") {
-            let client = Arc::new(self.verify(token, &secret, accounts)?);
+            let verified = self.verify(token, &secret, accounts);
+            if verified.is_err() && password_hints::has_token(token) {
+                return Err(LoginError::NoAccessToken);
+            }
+            let client = Arc::new(verified?);
             if client.login == Login::AccessToken && authorization.len() <= BEARER_HEADER_MAX {
                 self.0.bearers.insert(authorization.to_owned(), Bearer { client: client.clone(), secret });
             }
@@ -319,6 +330,16 @@ impl Access {
     /// # Errors
     /// It is wrong, or there were too many failures before.
     pub(crate) async fn log_in(&self, name: &str, password: &str, address: IpAddr) -> Result<Arc<Client>, LoginError> {
+        match self.check_password(name, password, address).await {
+            Err(LoginError::WrongPassword) => {
+                let hint = password_hints::hint(name, password, &self.sign_on_choices().await?);
+                Err(hint.map_or(LoginError::WrongPassword, LoginError::WrongPasswordWithHint))
+            }
+            checked => checked,
+        }
+    }
+
+    async fn check_password(&self, name: &str, password: &str, address: IpAddr) -> Result<Arc<Client>, LoginError> {
         let accounts = self.accounts().await?;
         let passwords = &self.0.passwords;
         let failed = |error| Err(passwords.refuse_token(address, name, password, error));
@@ -332,8 +353,13 @@ impl Access {
         if let Some(url) = issuers::named_issuer(password) {
             // Not the token's URL, to which anyone can add slashes.
             let subject = accounts.issuers(&url).next().map_or("kubernetes", |issuer| issuer.url.as_str());
-            let identity = match self.0.issuers.identify(password, &url, &accounts).await {
-                Ok(identity) => Arc::new(identity),
+            let TokenBearer { identity, unmet_claims } = match self.0.issuers.identify(password, &url, &accounts).await
+            {
+                Ok(bearer) => bearer,
+                Err(LoginError::InvalidIdToken(refusal)) => {
+                    self.0.refusals.note_token(subject, &refusal);
+                    return failed(LoginError::InvalidIdToken(refusal));
+                }
                 Err(LoginError::Issuer(failure)) => {
                     self.0.refusals.note_issuer(subject, &failure);
                     return Err(LoginError::Issuer(failure));
@@ -343,8 +369,8 @@ impl Access {
             self.0.refusals.forget(|refused| refused == subject);
             // ServiceAccounts have none.
             let credential = accounts.credentials(&identity.name, &identity.groups).pop().map(|(terms, _)| terms);
-            let client = Client::new(identity, Login::IdToken, accounts.clone());
-            return Ok(Arc::new(Client { credential, ..client }));
+            let client = Client::new(Arc::new(identity), Login::IdToken, accounts.clone());
+            return Ok(Arc::new(Client { credential, unmet_claims, ..client }));
         }
         if accounts.is_empty() {
             return Err(LoginError::NoAccounts);
@@ -371,7 +397,12 @@ impl Access {
             None => Arc::new(Identity::new(&claims.who, claims.groups)),
         };
         let client = Client::new(identity, Login::AccessToken, accounts);
-        let client = Client { scopes: Some(Arc::new(claims.scopes)), expires_ms: Some(expires_ms), ..client };
+        let client = Client {
+            scopes: Some(Arc::new(claims.scopes)),
+            expires_ms: Some(expires_ms),
+            unmet_claims: claims.unmet_claims,
+            ..client
+        };
         if client.is_valid(self) { Ok(client) } else { Err(LoginError::InvalidToken) }
     }
 
@@ -403,7 +434,8 @@ impl Access {
         let secret = self.0.secret.get();
         let source = client.credential.as_ref().map(|credential| token::source(credential, &secret));
         let revoked_ms = client.accounts.as_ref().and_then(|accounts| accounts.revoked_ms(name)).filter(|ms| *ms > 0);
-        let claims = Claims { cluster, who, groups, credential, source, revoked_ms, issued_ms, scopes };
+        let unmet_claims = client.unmet_claims.clone();
+        let claims = Claims { cluster, who, groups, unmet_claims, credential, source, revoked_ms, issued_ms, scopes };
         Ok((claims.sign(&secret), issued_ms))
     }
 

@@ -18,7 +18,7 @@ use crate::peers::secret::KeyPurpose;
 pub(crate) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
 
 /// The beginning of a personal token, for people and for programs that search for leaked secrets.
-const PREFIX: &str = "flotilla-user-";
+pub(super) const PREFIX: &str = "flotilla-user-";
 
 /// Anything shorter is a password that happens to begin like a token.
 const TOKEN_LENGTH_MIN: usize = 50;

@@ -4,6 +4,7 @@
 use serde_json::{Map, Value};
 
 use super::accounts::Identity;
+use super::token_refusal::TokenRefusal;
 use crate::documents::claims::TrustedClaims;
 use crate::documents::issuer::Issuer;
 use crate::values::timestamp::rfc3339;
@@ -19,6 +20,10 @@ const PURPOSE_CLAIMS: [&str; 2] = ["typ", "token_use"];
 
 /// The claims of access tokens and logout tokens that ID tokens do not have.
 const CLAIMS_OF_OTHER_TOKENS: [&str; 3] = ["scope", "scp", "events"];
+
+/// What to do if a password is a token of an issuer for people, but no ID token of this registry's client.
+const OTHER_TOKEN_REMEDY: &str = "Use a personal token from the web page /ui/account. For the tokens of programs, add an \
+                                  issuer with the same `url`, another `audience` and no `login`";
 
 /// A token with a valid signature and audience that has not expired. [`Person::of_token`] decides whom it logs in.
 pub(super) struct SignedToken {
@@ -60,18 +65,22 @@ impl Person {
         token: SignedToken,
         arrival: Arrival<'_>,
         revoked_ms: impl Fn(&str) -> Option<u64>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, TokenRefusal> {
         // An issuer for people also serves other applications. The tokens of CI systems have no common form.
         let is_for_people = issuer.login.is_some();
         if is_for_people {
-            check_id_token(&token.claims, issuer)?;
+            let remedy = match &arrival {
+                Arrival::Password => OTHER_TOKEN_REMEDY,
+                Arrival::SignOn { .. } => "Check which mappers or hooks change the client's ID tokens at the issuer",
+            };
+            check_id_token(&token.claims, issuer).map_err(|reason| TokenRefusal::fixable(reason, remedy))?;
         }
         match &arrival {
             Arrival::Password if is_for_people && !is_id_token(&token) => {
-                return Err("it is not an ID token. Use a personal token from the web page /ui/account".to_owned());
+                return Err(TokenRefusal::fixable("it is not an ID token", OTHER_TOKEN_REMEDY));
             }
             Arrival::SignOn { nonce, .. } if token.claims.get("nonce").is_none_or(|sent| sent != nonce) => {
-                return Err("it belongs to another login".to_owned());
+                return Err(TokenRefusal::new("it belongs to another login"));
             }
             _ => {}
         }
@@ -82,16 +91,16 @@ impl Person {
         if let Arrival::SignOn { user_info: Some(further), .. } = arrival {
             claims.add(TrustedClaims::new(further));
         }
-        let name = issuer.user(&claims)?;
+        let name = issuer.user(&claims).map_err(|reason| TokenRefusal::fixable(reason, issuer.naming_remedy()))?;
 
         // The nonce shows that the token of a login is new. Its `iat` would lock people out if the issuer's clock is late.
         if is_password {
             match revoked_ms(&name) {
-                Some(last_ms) => check_not_revoked(issued_ms, last_ms)?,
+                Some(last_ms) => check_not_revoked(issued_ms, last_ms).map_err(TokenRefusal::new)?,
                 None if is_for_people => {
-                    return Err("this node cannot read the revocations; an administrator finds the reason in \
-                                `flotilla status`"
-                        .to_owned());
+                    return Err(TokenRefusal::new(
+                        "this node cannot read the revocations; an administrator finds the reason in `flotilla status`",
+                    ));
                 }
                 None => {}
             }
@@ -184,7 +193,7 @@ groups: [{name: staff, claims: {email: '*@example.com'}}]
         [Arrival::Password, Arrival::SignOn { nonce: "n1", user_info: None }]
     }
 
-    fn log_in(issuer: &Issuer, token: SignedToken, arrival: Arrival<'_>) -> Result<Identity, String> {
+    fn log_in(issuer: &Issuer, token: SignedToken, arrival: Arrival<'_>) -> Result<Identity, TokenRefusal> {
         Person::of_token(issuer, token, arrival, |_| Some(0)).map(|person| person.identity)
     }
 
@@ -281,7 +290,20 @@ groups: [{name: staff, claims: {email: '*@example.com'}}]
     fn the_token_of_a_login_must_repeat_its_nonce() {
         for claims in [json!({"nonce": "n2"}), json!({"nonce": null})] {
             let arrival = Arrival::SignOn { nonce: "n1", user_info: None };
-            assert_eq!(log_in(&for_people(""), token(&claims), arrival).unwrap_err(), "it belongs to another login");
+            let refusal = log_in(&for_people(""), token(&claims), arrival).unwrap_err();
+            assert_eq!((refusal.reason.as_str(), refusal.remedy), ("it belongs to another login", None));
+        }
+    }
+
+    #[test]
+    fn a_token_without_a_name_has_a_remedy() {
+        for (username, said) in [("email", "`xms_edov`"), ("preferred_username", "add the claim")] {
+            for arrival in both_ways() {
+                let issuer = for_people(&format!("username: {username}"));
+                let refusal = log_in(&issuer, token(&json!({"email": "ann@example.com"})), arrival).unwrap_err();
+                let remedy = refusal.remedy.unwrap();
+                assert!(remedy.contains(said) && remedy.contains("`username` in issuer/corp"), "{remedy}");
+            }
         }
     }
 

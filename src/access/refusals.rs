@@ -8,6 +8,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
 use super::issuer_failure::IssuerFailure;
+use super::token_refusal::TokenRefusal;
 use crate::process::problems::{Problem, ProblemKind};
 
 /// How long a refusal counts as a problem, unless the same login succeeds earlier.
@@ -44,6 +45,13 @@ impl LoginRefusals {
     /// Counts a login that was refused because this node cannot get the keys of an issuer.
     pub(super) fn note_issuer(&self, subject: &str, failure: &IssuerFailure) {
         self.note(subject, failure.reason(), failure.remedy().to_owned());
+    }
+
+    /// Counts a refused token if an operator can help. `issuer` is the URL in a document, or `kubernetes`.
+    pub(super) fn note_token(&self, issuer: &str, refusal: &TokenRefusal) {
+        if let Some(remedy) = &refusal.remedy {
+            self.note(issuer, format!("a token of {issuer} is not accepted: {}", refusal.reason), remedy.clone());
+        }
     }
 
     /// Forgets the refusals of the subjects that were fixed.

@@ -2,7 +2,6 @@
 //!
 //! What the second half needs to know about the first is in a signed cookie, so any node can finish a login.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use super::discovery::{self, OpenId};
 use super::login_check::{self, explanation};
 use super::login_report::LoginReport;
 use super::person::{Arrival, Person, SignedToken};
+use super::token_refusal::TokenRefusal;
 use super::{Access, Client, Login, LoginError};
 use crate::documents::claims::TrustedClaims;
 use crate::documents::issuer::{BrowserLogin, Issuer, is_safe};
@@ -108,6 +108,11 @@ struct Redeemed {
     error_description: String,
 }
 
+/// An issuer does not accept the client ID, the client secret, or that there is none.
+#[derive(Debug, thiserror::Error)]
+#[error("it answers {0}")]
+struct ClientRefused(String);
+
 /// What an issuer says about the person who got a code.
 struct Answers {
     id_token: SignedToken,
@@ -133,7 +138,11 @@ impl Access {
         let (issuer, login) = accounts.logins().find(|(issuer, _)| issuer.name == name).ok_or_else(no_such_issuer)?;
         let server = self.0.issuers.discover(issuer).await.inspect_err(|error| self.note_unavailable(issuer, error))?;
         let url = endpoint(server.authorization_endpoint.as_deref(), "authorization_endpoint");
-        let url = url.map_err(|error| self.misconfigured(issuer, &error))?;
+        let url = url.map_err(|error| {
+            let remedy =
+                format!("Check `url` in issuer/{name}. The issuer of a CI system offers no login, so remove `login`");
+            self.misconfigured(issuer, &error, remedy)
+        })?;
         if self.0.login_checks.take_turn(name, accounts.changed) {
             self.check_login(&server, url.clone(), issuer, login, accounts.changed);
         }
@@ -189,7 +198,9 @@ impl Access {
         let is_this = |begun: &Begun| {
             begun.issuer == name && begun.state == callback.state && self.0.consensus.now_ms() < begun.expires_ms
         };
-        begun.filter(is_this).ok_or_else(|| refused("it did not begin in this window, or took too long"))
+        begun.filter(is_this).ok_or_else(|| {
+            refused("it did not begin in this window, or took too long. Begin again with the button below, and allow cookies")
+        })
     }
 
     /// Finishes a login.
@@ -207,19 +218,20 @@ impl Access {
         }
         // The visitor may have written this, so it is no problem of the node. `check_login` asks the issuer itself.
         if let Some(error) = &callback.error {
-            let step = if error == "invalid_scope" {
-                "; an administrator can correct `login.scopes` of the issuer"
-            } else {
-                ""
+            let step = match error.as_str() {
+                "invalid_scope" => "; an administrator can correct `login.scopes` of the issuer",
+                "access_denied" => "; unless you cancelled, ask its administrator to assign you to this application",
+                _ => "; if that happens again, an administrator can look at `flotilla status` and at the issuer's log",
             };
             return Err(refused(format!("{name} says {}{step}", explanation(error, &callback.error_description))));
         }
         let Answers { id_token, user_info, is_complete } =
             self.ask_issuer(&server, issuer, login, &begun, &callback.code).await?;
-        self.0.refusals.forget(|subject| subject == issuer.url || subject == check_subject(issuer));
+        self.0.refusals.forget(|subject| subject == check_subject(issuer));
         let arrival = Arrival::SignOn { nonce: &begun.nonce, user_info };
         let person = Person::of_token(issuer, id_token, arrival, |name| accounts.revoked_ms(name))
-            .map_err(|reason| refused(format!("the token of {name} is refused: {reason}")))?;
+            .map_err(|refusal| self.refuse_id_token(issuer, &refusal))?;
+        self.0.refusals.forget(|subject| subject == issuer.url);
         let revision = accounts.issuer_revision(&person.identity.name).unwrap_or_default();
         let report = LoginReport::new(issuer, revision, &person.claims);
         let identity = Arc::new(person.identity);
@@ -240,21 +252,23 @@ impl Access {
     ) -> Result<Answers, LoginError> {
         let turn = tokio::time::timeout(REDEMPTION_TIMEOUT, self.0.redemptions.acquire()).await;
         let _turn = turn.map_err(|_| LoginError::Busy)?;
-        let redeemed = redeem(server, issuer, login, &self.0.secrets_dir, begun, code).await;
-        let redeemed = redeemed.map_err(|error| self.misconfigured(issuer, &error))?;
+        let secret = self.client_secret(issuer, login).await?;
+        let redeemed = redeem(server, issuer, secret.as_deref(), begun, code).await;
+        let redeemed =
+            redeemed.map_err(|error| self.misconfigured(issuer, &error, redemption_remedy(issuer, login, &error)))?;
         let Some(id_token) = redeemed.id_token else {
             let explanation = explanation(&redeemed.error, &redeemed.error_description);
-            return Err(refused(format!("{} refuses the code: {explanation}", issuer.name)));
+            return Err(refused(format!(
+                "{} refuses the code: {explanation}. Begin again with the button below",
+                issuer.name
+            )));
         };
         let verified = self.0.issuers.verify(&id_token, Some(issuer)).await;
         let id_token = verified.map_err(|error| match error {
             // The token came straight from the issuer, so no visitor has caused this.
-            LoginError::InvalidIdToken(reason) => {
-                let reason = format!("the token of {} is refused: {reason}", issuer.name);
-                let remedy =
-                    "Compare `flotilla get issuer` with the client at the issuer, and check its signing key and clock";
-                self.0.refusals.note(&issuer.url, reason.clone(), remedy.to_owned());
-                refused(reason)
+            LoginError::InvalidIdToken(mut refusal) => {
+                refusal.remedy.get_or_insert_with(|| "Check the client's signing key at the issuer".to_owned());
+                self.refuse_id_token(issuer, &refusal)
             }
             other => {
                 self.note_unavailable(issuer, &other);
@@ -278,6 +292,23 @@ impl Access {
         Ok(answers)
     }
 
+    /// Reads the client secret; `None` for a public client.
+    async fn client_secret(&self, issuer: &Issuer, login: &BrowserLogin) -> Result<Option<String>, LoginError> {
+        let Some(name) = &login.secret else { return Ok(None) };
+        let file = self.0.secrets_dir.join("issuers").join(name);
+        let remedy =
+            format!("Put the client secret into {} on every node, readable by the node's user", file.display());
+        let read =
+            async move { blocking(move || secret_file::read(&file)).await?.context("cannot read the client secret") };
+        let secret: anyhow::Result<String> = read.await;
+        secret.map(Some).map_err(|error| self.misconfigured(issuer, &error, remedy))
+    }
+
+    fn refuse_id_token(&self, issuer: &Issuer, refusal: &TokenRefusal) -> LoginError {
+        self.0.refusals.note_token(&issuer.url, refusal);
+        refused(format!("the token of {} is refused: {refusal}", issuer.name))
+    }
+
     /// Never from the request, or a forged `Host` would send the code elsewhere.
     fn registry_url<'a>(&'a self, login: &'a BrowserLogin) -> &'a str {
         login.registry_url.as_deref().unwrap_or(&self.0.advertise_url).trim_end_matches('/')
@@ -290,9 +321,8 @@ impl Access {
     }
 
     /// Only the operator learns the details, because they name files and addresses.
-    fn misconfigured(&self, issuer: &Issuer, error: &anyhow::Error) -> LoginError {
+    fn misconfigured(&self, issuer: &Issuer, error: &anyhow::Error, remedy: String) -> LoginError {
         let name = &issuer.name;
-        let remedy = format!("Compare `flotilla get issuer/{name}` and its secret with the client at the issuer");
         tracing::warn!(issuer = issuer.url, error = format!("{error:#}"), "single sign-on has failed");
         self.0.refusals.note(&issuer.url, format!("single sign-on with {name} fails: {error:#}"), remedy);
         refused(format!("this registry cannot use {name} now. An administrator finds the reason in `flotilla status`"))
@@ -322,26 +352,18 @@ fn endpoint(url: Option<&str>, field: &str) -> anyhow::Result<Url> {
 async fn redeem(
     server: &OpenId,
     issuer: &Issuer,
-    login: &BrowserLogin,
-    secrets_dir: &Path,
+    secret: Option<&str>,
     begun: &Begun,
     code: &str,
 ) -> anyhow::Result<Redeemed> {
     let mut request = server.http.post(endpoint(server.token_endpoint.as_deref(), "token_endpoint")?);
-    let secret = match &login.secret {
-        Some(name) => {
-            let file = secrets_dir.join("issuers").join(name);
-            Some(blocking(move || secret_file::read(&file)).await?.context("cannot read the client secret")?)
-        }
-        None => None,
-    };
     let mut form = vec![
         ("grant_type", "authorization_code"),
         ("code", code),
         ("redirect_uri", &begun.redirect_uri),
         ("code_verifier", &begun.verifier),
     ];
-    match secret.as_deref().map(str::trim) {
+    match secret.map(str::trim) {
         Some(secret) if server.accepts_basic => {
             // RFC 6749, 2.3.1.
             let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
@@ -354,12 +376,42 @@ async fn redeem(
     let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded").header(ACCEPT, "application/json");
     let response = request.body(body).timeout(REDEMPTION_TIMEOUT).send().await?;
     let status = response.status();
-    let redeemed: Redeemed = discovery::json(response).await.with_context(|| format!("it answers with {status}"))?;
+    let redeemed: Redeemed = match discovery::json(response).await {
+        Err(_) if status == StatusCode::UNAUTHORIZED => bail!(ClientRefused(format!("with {status}"))),
+        read => read.with_context(|| format!("it answers with {status}"))?,
+    };
+    // Google reports a missing secret as an invalid request.
+    let is_about_client = matches!(redeemed.error.as_str(), "invalid_client" | "unauthorized_client")
+        || redeemed.error_description.starts_with("client_secret");
     match (status, redeemed.error.as_str()) {
         (StatusCode::OK, _) if redeemed.id_token.is_some() => Ok(redeemed),
         (StatusCode::OK, _) => bail!("it sends no ID token"),
-        (_, "invalid_grant" | "invalid_request") => Ok(Redeemed { id_token: None, ..redeemed }),
+        (_, "invalid_grant" | "invalid_request") if !is_about_client => Ok(Redeemed { id_token: None, ..redeemed }),
+        (_, error) if is_about_client || status == StatusCode::UNAUTHORIZED => {
+            bail!(ClientRefused(explanation(error, &redeemed.error_description)))
+        }
         (_, error) => bail!("it answers {}", explanation(error, &redeemed.error_description)),
+    }
+}
+
+/// What an operator can do about an error of [`redeem`].
+fn redemption_remedy(issuer: &Issuer, login: &BrowserLogin, error: &anyhow::Error) -> String {
+    let Issuer { name, audience, .. } = issuer;
+    if !error.is::<ClientRefused>() {
+        return format!(
+            "Check that this node can reach the issuer's token endpoint, and that the client {audience:?} may use OpenID \
+             Connect with the authorization code flow"
+        );
+    }
+    match &login.secret {
+        Some(file) => format!(
+            "Compare the file issuers/{file} in `secrets_dir` on every node with the current secret of the client {audience:?} \
+             (its value, not its ID). If the client is public, remove `login.secret` from issuer/{name}"
+        ),
+        None => format!(
+            "issuer/{name} has no `login.secret`, so the node sent no client secret. Put the secret of the client {audience:?} \
+             into a file in `secrets_dir`/issuers on every node and name that file in `login.secret`, or make the client public"
+        ),
     }
 }
 

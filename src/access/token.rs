@@ -30,7 +30,7 @@ pub(super) const SKEW_MS: u64 = 60 * 1000;
 const REPOSITORIES_MAX: usize = 100;
 
 /// The beginning of a robot's token, for people and for programs that search for leaked secrets.
-const ROBOT_PREFIX: &str = "flotilla-robot-";
+pub(super) const ROBOT_PREFIX: &str = "flotilla-robot-";
 
 /// The actions that an access token is for.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,6 +118,9 @@ pub(super) struct Claims {
     /// The groups that an issuer gave it. Those of accounts are in their documents.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) groups: Vec<String>,
+    /// The claims that kept it out of another group of its issuer. They only explain refusals.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) unmet_claims: Vec<String>,
     /// The revision of the account or the issuer. Release 0.11 refuses the token once this has changed.
     pub(super) credential: u64,
     /// What the client had logged in with, as [`source`] signs it. Missing in tokens of release 0.11, and for anonymous
@@ -197,8 +200,18 @@ pub(crate) fn operator_proof(secret: &Secret, cluster: Uuid, now_ms: u64) -> Str
     let who = OPERATOR.to_owned();
     let groups = Vec::new();
     let scopes = Scopes::default();
-    Claims { cluster, who, groups, credential: 0, source: None, revoked_ms: None, issued_ms: now_ms, scopes }
-        .sign(secret)
+    Claims {
+        cluster,
+        who,
+        groups,
+        unmet_claims: Vec::new(),
+        credential: 0,
+        source: None,
+        revoked_ms: None,
+        issued_ms: now_ms,
+        scopes,
+    }
+    .sign(secret)
 }
 
 /// A new token for a robot, and its hash in hexadecimal.
@@ -227,7 +240,17 @@ mod tests {
         let cluster = Uuid::from_u128(1);
         let groups = Vec::new();
         let issued_ms = 10_000_000;
-        Claims { cluster, who: who.into(), groups, credential: 7, source: None, revoked_ms: None, issued_ms, scopes }
+        Claims {
+            cluster,
+            who: who.into(),
+            groups,
+            unmet_claims: Vec::new(),
+            credential: 7,
+            source: None,
+            revoked_ms: None,
+            issued_ms,
+            scopes,
+        }
     }
 
     #[test]

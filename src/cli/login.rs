@@ -146,7 +146,11 @@ impl LoginCommand {
         let credentials = self.credentials(&registry.address)?;
         match api::run(verify(registry, &credentials))? {
             Ok(who) => Ok((credentials, who)),
-            Err(refusal) => bail!("cannot log in to {}: {refusal}", registry.address.name()),
+            Err(refusal) => {
+                let is_from_environment = self.account.as_ref().is_some_and(UserOption::is_from_environment);
+                let source = if is_from_environment { " with FLOTILLA_USER" } else { "" };
+                bail!("cannot log in to {}{source}: {refusal}", registry.address.name())
+            }
         }
     }
 

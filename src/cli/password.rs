@@ -33,6 +33,13 @@ impl UserOption {
         self.password.get().map(String::as_str)
     }
 
+    /// Whether this is what `FLOTILLA_USER` holds. Otherwise, it is from the command line.
+    pub(super) fn is_from_environment(&self) -> bool {
+        let Ok(text) = std::env::var("FLOTILLA_USER") else { return false };
+        let variable = Self::from(text.as_str());
+        variable.name == self.name && variable.password().is_none_or(|password| self.password() == Some(password))
+    }
+
     /// `NAME:PASSWORD`
     pub(super) fn credentials(&self) -> String {
         format!("{}:{}", self.name, self.password.get().map_or("", String::as_str))

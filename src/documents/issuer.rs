@@ -1,6 +1,8 @@
 //! The documents `issuer/NAME`: whose OpenID Connect tokens are accepted as passwords, where people log in with a browser,
 //! and what their claims mean here.
 
+mod advice;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -150,7 +152,8 @@ impl Issuer {
     /// # Errors
     /// It is invalid. The message contains the field.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
-        let Written { name, url, audience, ca, username, groups, login, .. } = yaml(text)?;
+        let Written { name, url, audience, ca, username, groups, login, .. } =
+            yaml(text).map_err(advice::with_right_field)?;
         if !is_name(&name) {
             return Err(InvalidDocument("name: expected lower-case letters, digits, '-' and '.'".to_owned()));
         }
@@ -184,10 +187,7 @@ impl Issuer {
             "" if claim == EMAIL => {
                 Err("it has no verified e-mail address (`email`, with `email_verified` or `xms_edov` true)".to_owned())
             }
-            "" => Err(format!(
-                "it lacks the claim {claim:?}, which names the user; an administrator can make the issuer send it, or choose \
-                 another `username`"
-            )),
+            "" => Err(format!("it lacks the claim {claim:?}, which names the user")),
             // Stored documents may have names with invisible letters, so `is_username` must allow them.
             name if is_username(name) && !name.contains(INVISIBLE_LETTERS) => Ok(format!("user:{}/{name}", self.name)),
             _ => Err(format!(
@@ -305,12 +305,13 @@ impl Issuer {
     }
 }
 
-/// The [`Issuer::redirect_note`] for the text of a document; `None` for other kinds.
+/// The [`Issuer::redirect_note`] for the text of a document, or that it has no `login`; `None` for other kinds.
 pub(crate) fn redirect_note_for(kind: DocumentKind, text: &str, members: &[Member]) -> Option<String> {
     if kind != DocumentKind::Issuer {
         return None;
     }
-    Issuer::parse(text).ok()?.redirect_note(members)
+    let without_login = "its tokens work as passwords; for a button on the login page, add `login: {}`";
+    Some(Issuer::parse(text).ok()?.redirect_note(members).unwrap_or_else(|| without_login.to_owned()))
 }
 
 impl WrittenLogin {

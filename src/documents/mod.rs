@@ -227,6 +227,7 @@ impl Document {
                 let is_discovery = issuer.url.ends_with("/.well-known/openid-configuration");
                 flaw = is_discovery.then(|| "url: leave out /.well-known/openid-configuration".to_owned());
                 level = if issuer.login.is_some() { level::SIGN_ON } else { level };
+                warnings = issuer.warnings();
                 references.define("issuer", [&issuer.name]);
                 references.define("group", issuer.group_names());
                 references.files = named_files::of_issuer(&issuer);

@@ -291,6 +291,8 @@ impl From<LoginError> for HttpError {
         let message = refused.to_string();
         match refused {
             LoginError::WrongPassword
+            | LoginError::WrongPasswordWithHint(_)
+            | LoginError::NoAccessToken
             | LoginError::Expired { .. }
             | LoginError::InvalidIdToken(_)
             | LoginError::NoAccounts

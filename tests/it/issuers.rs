@@ -63,7 +63,15 @@ rules:
         ensure!(history["history"][0]["actor"] == "user:corp/alice", "{history}");
         alice.post("/v2/team/app/blobs/uploads/").await?.expect(&[403])?;
 
+        let access = token(&alice, &["repository:team/app:pull,push"]).await?;
+        let with_access = cluster.client().authorized(&format!("Bearer {access}"));
+        let refused = with_access.post("/v2/team/app/blobs/uploads/").await?.expect(&[403])?;
+        ensure!(refused.text().contains("gives it the group payments"), "{}", refused.text());
+
         refuses_forged_tokens(cluster, &issuer, &password).await?;
+        // Only the token for another audience is genuine.
+        let metrics = root.only(0).get("/metrics").await?.expect(&[200])?.text();
+        ensure!(metrics.contains("flotilla_access_logins_refused_total 1\n"), "forged tokens cause a problem");
         // Known keys are enough for further logins.
         issuer.send(Signal::Stop)?;
         let pull = token(&alice, &["repository:payments/app:pull"]).await?;
@@ -129,7 +137,7 @@ async fn refuses_forged_tokens(cluster: &Cluster, issuer: &Issuer, valid: &str) 
     for (number, (password, said)) in [
         (other_audience, "not issued for the audience"),
         (forged(valid, &header("none", key), |_| {})?, "is invalid"),
-        (forged(valid, &header("HS256", key), |_| {})?, "is invalid"),
+        (forged(valid, &header("HS256", key), |_| {})?, "HS256, which is not supported"),
         (forged(valid, &header("ES256", key), |_| {})?, "is invalid"),
         (forged(valid, &header("PS256", key), |_| {})?, "is invalid"),
         (forged(valid, &head, |claims| claims["sub"] = json!("root"))?, "is invalid"),

@@ -65,7 +65,7 @@ impl Guard {
         }
         let client = match identified {
             Ok(client) => client,
-            Err(error @ (LoginError::InvalidToken | LoginError::Malformed)) => {
+            Err(error @ (LoginError::InvalidToken | LoginError::NoAccessToken | LoginError::Malformed)) => {
                 return Err(with_challenge(error.into(), Some("invalid_token")));
             }
             Err(error) => {
@@ -126,9 +126,8 @@ impl Guard {
         if let Some(reason) = Box::pin(self.access.role(&client.identity, needed, repository)).await? {
             return Ok(PermittedClient { client, reason: Some(reason) });
         }
-        let near_miss = client.near_miss(needed, repository);
-        let message =
-            format!("{} may not {what}{near_miss}; an administrator can change the access rules", client.name());
+        let hint = client.refusal_hint(needed, repository);
+        let message = format!("{} may not {what}{hint}; an administrator can change the access rules", client.name());
         Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
     }
 

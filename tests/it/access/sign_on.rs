@@ -74,7 +74,10 @@ fn a_login_only_succeeds_in_the_browser_that_began_it() -> Result<()> {
         missing_groups_are_explained(&setup).await.context("Entra ID")?;
         people_see_their_own_claims(&setup).await.context("claims")?;
         only_the_issuer_causes_a_problem(&setup).await.context("the redirect URI")?;
-        a_wrong_client_secret_is_a_problem(&setup).await.context("the client secret")
+        a_wrong_client_secret_is_a_problem(&setup).await.context("the client secret")?;
+        mistakes_in_the_document_have_a_remedy(&setup).await.context("the document")?;
+        let with_company_password = setup.cluster.client().logged_in("alice@example.com", "at-the-company");
+        says(with_company_password.get("/token").await?, 401, "https://registry.example/ui/account")
     })
 }
 
@@ -192,6 +195,24 @@ async fn a_wrong_client_secret_is_a_problem(setup: &Setup<'_>) -> Result<()> {
     // The file is read for each login.
     fs::write(setup.secret_file, CLIENT_SECRET)?;
     setup.visitor("alice").await.map(drop)
+}
+
+async fn mistakes_in_the_document_have_a_remedy(setup: &Setup<'_>) -> Result<()> {
+    for (right, wrong, remedy) in [
+        ("secret: corp-client, ", "", "has no `login.secret`"),
+        ("username: preferred_username", "username: email", "`username` in issuer/corp"),
+    ] {
+        setup.root.apply(&setup.issuer.documents(REGISTRY).replace(right, wrong)).await?;
+        // The node may not have the change yet.
+        until_ok(SOON, "it is reported", async || {
+            let mut alice = Visitor::default();
+            let back = Visitor::at_issuer(&setup.issuer, &alice.begin(setup.url(0), "/").await?, "alice").await?;
+            alice.get(setup.url(0), &back).await?.expect(&[403])?;
+            says(setup.root.get("/api/v1/cluster").await?, 200, remedy)
+        })
+        .await?;
+    }
+    Ok(())
 }
 
 #[test]
