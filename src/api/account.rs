@@ -91,7 +91,7 @@ pub(crate) struct Revocation {
 pub(crate) struct AccountChanged {
     /// The revision at which it took effect.
     pub(crate) revision: u64,
-    /// After a revocation: the nodes that have not confirmed it, and may still accept the tokens.
+    /// The nodes that have not confirmed the change, and may still accept the former password or the tokens.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unconfirmed: Vec<String>,
 }
@@ -144,7 +144,8 @@ async fn change_password(
     });
     let changes = put_all(&node, documents.await?, Some(revision)).await?;
     let revision = changes.first().map_or(revision, |change| change.revision);
-    Ok(at_revision(revision, Freshness::Current, &AccountChanged { revision, unconfirmed: Vec::new() }))
+    let unconfirmed = node.consensus.wait_applied_everywhere(revision).await;
+    Ok(at_revision(revision, Freshness::Current, &AccountChanged { revision, unconfirmed }))
 }
 
 /// Ends all personal tokens, access tokens and sessions of a user. The user can log in again.

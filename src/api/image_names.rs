@@ -28,6 +28,8 @@ pub(super) struct NamedImage {
     pub(super) name: ImageName,
     /// Whether the name seems to begin with a registry that is not known here.
     pub(super) has_unknown_host: bool,
+    /// Whether the name begins with a name of this registry, as opposed to that of an upstream or an alias.
+    has_own_host: bool,
     is_cached: bool,
 }
 
@@ -48,20 +50,26 @@ impl NamedImage {
         let exists = |it: &RepositoryName| view.repository(it.clone()).is_some_and(|it| it.exists().unwrap_or(false));
         let host =
             name.path.split_once('/').filter(|(host, _)| looks_like_host(host) && !literal.as_ref().is_ok_and(exists));
+        let mut has_own_host = false;
         let found = match host {
-            Some((host, path)) if header(request, "host") == Some(host) => path.parse().ok(),
+            Some((host, path)) if header(request, "host") == Some(host) => {
+                has_own_host = true;
+                path.parse().ok()
+            }
             Some(_) => {
                 let rules = node.admission.image_rules().await?;
                 let image = ImageReference::parse(&name.path).ok();
+                has_own_host = image.as_ref().is_some_and(|image| rules.is_own(&image.registry));
                 image.and_then(|image| rules.repository_of(&image.registry, &image.repository))
             }
             None => None,
         };
         let has_unknown_host = host.is_some() && found.is_none();
-        let repository = found.map_or(literal, Ok).map_err(invalid)?;
+        let repository = found.map_or(literal, Ok).map_err(|reason| invalid(unknown_host(&name).unwrap_or(reason)))?;
         name.path = repository.to_string();
         let repository = view.repository(repository).ok_or_else(|| denied(&view, "pull", &name.path))?;
-        Ok(Self { is_cached: node.fetcher.is_cached(repository.name())?, repository, name, has_unknown_host })
+        let is_cached = node.fetcher.is_cached(repository.name())?;
+        Ok(Self { repository, name, has_unknown_host, has_own_host, is_cached })
     }
 
     /// The image in the query parameter `image`.
@@ -85,7 +93,7 @@ impl NamedImage {
     /// # Errors
     /// 404 if there is none, 400 if a short digest fits several.
     pub(super) async fn digest(&self) -> Result<Digest, HttpError> {
-        let Self { repository, has_unknown_host, .. } = self.clone();
+        let Self { repository, name, has_unknown_host, .. } = self.clone();
         let pointer = self.pointer();
         let is_cached = self.is_cached;
         blocking_http(move || match repository.resolve(&pointer)? {
@@ -101,13 +109,27 @@ impl NamedImage {
                 Err(HttpError::not_found(Code::ManifestUnknown, message))
             }
             None => {
-                let advice = if has_unknown_host { name::without_registry(repository.name().as_str()) } else { None };
+                let advice = if has_unknown_host { unknown_host(&name) } else { None };
                 let advice = advice.unwrap_or_else(|| "`flotilla repository list` lists all".to_owned());
                 Err(HttpError::not_found(Code::NameUnknown, format!("there is no repository {repository}; {advice}")))
             }
         })
         .await
     }
+}
+
+/// The advice for a name whose host is not known here; `None` if it is no host and a repository.
+pub(crate) fn unknown_host(name: &ImageName) -> Option<String> {
+    let (host, path) = name.path.split_once('/')?;
+    if !looks_like_host(host) || path.parse::<RepositoryName>().is_err() {
+        return None;
+    }
+    Some(unknown_host_before(host, &ImageName { path: path.to_owned(), ..name.clone() }.to_string()))
+}
+
+/// The advice for a host that is not known here, and what follows it.
+pub(crate) fn unknown_host_before(host: &str, rest: &str) -> String {
+    format!("{host} is not among the `registry_names`. If it is this registry, leave it out: write {rest}")
 }
 
 /// The refusal for a client that lacks a permission.
@@ -127,6 +149,9 @@ pub(crate) struct ResolvedImage {
     pub(crate) repository: String,
     #[schema(value_type = String)]
     pub(crate) digest: Digest,
+    /// Whether a name of this registry was dropped from the beginning of the name; missing otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) own_host: bool,
 }
 
 /// Finds the digest of an image. This does not count as a pull, and asks no upstream.
@@ -138,8 +163,8 @@ pub(crate) struct ResolvedImage {
 pub(super) async fn resolve_image(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     let image = NamedImage::in_query(&node, &request).await?;
-    let detail = serde_json::json!({ "repository": image.name.path });
+    let detail = serde_json::json!({ "repository": image.name.path, "own_host": image.has_own_host });
     let digest = image.digest().await.map_err(|error| freshness.missing(error).detail(detail))?;
-    let resolved = ResolvedImage { repository: image.name.path, digest };
+    let resolved = ResolvedImage { repository: image.name.path, digest, own_host: image.has_own_host };
     Ok(at_revision(node.consensus.applied_index(), freshness, &resolved))
 }

@@ -15,7 +15,7 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 
-use super::api::{self, Node, Query};
+use super::api::{self, Node, Query, if_not_admin};
 use super::confirm::NoQuestion;
 use super::documents::{reviving, tell_warnings, texts};
 use super::output::{complain, say_empty, table, time};
@@ -25,7 +25,9 @@ use crate::access::token::new_robot_token;
 use crate::access::{ADMINS, Login};
 use crate::api::account::{AccountChanged, PasswordChange, Profile, Revocation};
 use crate::api::audit::AuditRecords;
-use crate::api::documents::DocumentChanges;
+use crate::api::documents::unconfirmed::follower_warning;
+use crate::api::documents::{ChangedDocument, DocumentChanges};
+use crate::api::follows::FollowList;
 use crate::documents::account::{Robot, RobotToken, TOKENS_MAX, User, is_name};
 use crate::documents::source::keeping_source;
 use crate::values::timestamp::{now, rfc3339};
@@ -287,22 +289,27 @@ impl Password {
         let is_own = own_name.as_ref() == Some(&name);
         let has_sent_it = is_own && profile.is_ok_and(|profile| profile.login.as_deref() == Login::Password.name());
         ensure!(is_name(&name), "{name} logs in through single sign-on: change the password there");
-        let password = if is_own {
-            let current = match node.own_login() {
-                Some((_, password)) if has_sent_it => password,
-                _ => ask("Current password")?,
-            };
-            let change = PasswordChange { current, new: new.read()? };
-            node.send(Method::PUT, "/api/v1/account/password", |request| request.json(&change)).await?;
-            change.new
-        } else {
+        let done = format!("changed the password of {name}");
+        if !is_own {
             let (text, revision) = current(node, "user", &name).await?;
             let password = new.read()?;
-            put_text(node, User::with_password(&text, hashed(&password)?)?, Some(revision)).await?;
-            password
+            let changes = put_text(node, User::with_password(&text, hashed(&password)?)?, Some(revision)).await?;
+            new.show(&query, &name, &password, done)?;
+            changes.iter().for_each(tell_warnings);
+            return Ok(());
+        }
+
+        let current = match node.own_login() {
+            Some((_, password)) if has_sent_it => password,
+            _ => ask("Current password")?,
         };
-        new.show(&query, &name, &password, format!("changed the password of {name}"))?;
-        if is_own { node.remember_password(&password) } else { Ok(()) }
+        let change = PasswordChange { current, new: new.read()? };
+        let response = node.send(Method::PUT, "/api/v1/account/password", |request| request.json(&change)).await?;
+        new.show(&query, &name, &change.new, done)?;
+        if let Ok(changed) = response.json::<AccountChanged>().await {
+            tell_unconfirmed(&changed, "the former password");
+        }
+        node.remember_password(&change.new)
     }
 }
 
@@ -312,7 +319,7 @@ impl Groups {
         let (text, revision) = current(&query.node, "user", &name).await?;
         let mut user = User::parse(&text)?;
         if change.apply(&name, &mut user.groups) {
-            replace(&query.node, &user, &text, revision).await?;
+            replace(&query.node, &user, &text, revision).await?.iter().for_each(tell_warnings);
         }
         show_groups(&query, &name, &user.groups)
     }
@@ -324,7 +331,7 @@ impl RobotGroups {
         let (text, revision) = current(&query.node, "robot", &name).await?;
         let mut robot = Robot::parse(&text)?;
         if change.apply(&name, &mut robot.groups) {
-            replace(&query.node, &robot, &text, revision).await?;
+            replace(&query.node, &robot, &text, revision).await?.iter().for_each(tell_warnings);
         }
         show_groups(&query, &name, &robot.groups)
     }
@@ -358,9 +365,11 @@ impl Revoke {
     async fn run(self) -> anyhow::Result<()> {
         let Self { name, query, .. } = self;
         let revocation = Revocation { user: name.clone() };
-        let response =
-            query.node.send(Method::POST, "/api/v1/revocations", |request| request.json(&revocation)).await?;
-        let changed: AccountChanged = response.json().await?;
+        let response = query.node.send(Method::POST, "/api/v1/revocations", |request| request.json(&revocation)).await;
+        let changed: AccountChanged = match response {
+            Ok(response) => response.json().await?,
+            Err(error) => return Err(if_robot(&query.node, &name, error).await),
+        };
         // The node refuses an unknown local user, but has no list of the users of an issuer.
         if !name.contains('/') || is_in_audit_log(&query.node, &name).await {
             query.show(&changed, |_| format!("ended all tokens and sessions of {name}"))?;
@@ -371,12 +380,33 @@ impl Revoke {
                  misspelled, no token has ended: look it up with `flotilla audit --since {SEARCHED_DAYS}d`"
             ));
         }
-        if !changed.unconfirmed.is_empty() {
-            let nodes = changed.unconfirmed.join(", ");
-            complain(format_args!("warning: these nodes accept them until they have caught up: {nodes}"));
+        tell_unconfirmed(&changed, "them");
+        if let Ok((list, _)) = query.node.get::<FollowList>("/api/v1/follows").await {
+            for warning in list.followers.iter().filter_map(follower_warning) {
+                complain(format_args!("warning: {warning}"));
+            }
         }
         Ok(())
     }
+}
+
+fn tell_unconfirmed(changed: &AccountChanged, what: &str) {
+    if !changed.unconfirmed.is_empty() {
+        let nodes = changed.unconfirmed.join(", ");
+        complain(format_args!("warning: these nodes accept {what} until they have caught up: {nodes}"));
+    }
+}
+
+/// Names the right command if a revocation was refused because the account is a robot.
+async fn if_robot(node: &Node, account: &str, error: anyhow::Error) -> anyhow::Error {
+    let name = account.trim_start_matches("robot:");
+    let may_be_robot = name != account || error.to_string().starts_with("there is no user/");
+    if may_be_robot && is_name(name) && current(node, "robot", name).await.is_ok() {
+        return anyhow::anyhow!(
+            "{name} is a robot: `flotilla robot token {name} --revoke` ends its tokens, and prints a new one"
+        );
+    }
+    error
 }
 
 /// Whether a user has made a request recently; `false` if the audit log cannot be searched.
@@ -442,9 +472,11 @@ impl RobotCommand {
                     robot.tokens.push(stored);
                     let excess = robot.tokens.len().saturating_sub(TOKENS_MAX);
                     robot.tokens.drain(..excess);
-                    replace(&query.node, &robot, &text, revision).await?;
+                    let changes = replace(&query.node, &robot, &text, revision).await?;
                     let ended = if revoke { format!("ended all earlier tokens of {name}\n") } else { String::new() };
-                    query.show(&created, |_| format!("{ended}token: {token}"))
+                    query.show(&created, |_| format!("{ended}token: {token}"))?;
+                    changes.iter().for_each(tell_warnings);
+                    Ok(())
                 }
             }
         })?;
@@ -499,14 +531,6 @@ fn expiry(token: &RobotToken) -> String {
     format!("{verb} {}", time(&rfc3339(end.as_millis() as u64)))
 }
 
-/// Corrects a refusal: `audit` is enough for the routes of documents, but not for accounts.
-fn if_not_admin(error: anyhow::Error) -> anyhow::Error {
-    match error.to_string().split_once("the permission audit") {
-        Some((before, after)) => anyhow::anyhow!("{before}the permission admin{after}"),
-        None => error,
-    }
-}
-
 /// The text and the revision of an account.
 async fn current(node: &Node, kind: &str, name: &str) -> anyhow::Result<(String, String)> {
     let answer = node.send(Method::GET, &format!("/api/v1/documents/{kind}/{name}"), |request| request).await;
@@ -516,25 +540,24 @@ async fn current(node: &Node, kind: &str, name: &str) -> anyhow::Result<(String,
 }
 
 async fn create(node: &Node, account: &impl Serialize) -> anyhow::Result<()> {
-    put_text(node, serde_saphyr::to_string(account)?, None).await
+    put_text(node, serde_saphyr::to_string(account)?, None).await.map(drop)
 }
 
 /// Stores the next version of an account. It keeps its source, so that removing it there still deletes it.
-async fn replace(node: &Node, account: &impl Serialize, former: &str, revision: String) -> anyhow::Result<()> {
+async fn replace(
+    node: &Node,
+    account: &impl Serialize,
+    former: &str,
+    revision: String,
+) -> anyhow::Result<Vec<ChangedDocument>> {
     put_text(node, keeping_source(&serde_saphyr::to_string(account)?, former), Some(revision)).await
 }
 
-/// Stores the next version of this revision of an account, or a new one.
-async fn put_text(node: &Node, text: String, revision: Option<String>) -> anyhow::Result<()> {
-    let is_new = revision.is_none();
+/// Stores the next version of this revision of an account, or a new one. The result has the warnings for the user.
+async fn put_text(node: &Node, text: String, revision: Option<String>) -> anyhow::Result<Vec<ChangedDocument>> {
     let response = send_accounts(node, text, revision, false).await?;
     // The new password or token must be printed, even if the response cannot be read.
-    if let Ok(done) = response.json::<DocumentChanges>().await
-        && !is_new
-    {
-        done.changes.iter().for_each(tell_warnings);
-    }
-    Ok(())
+    Ok(response.json::<DocumentChanges>().await.map(|done| done.changes).unwrap_or_default())
 }
 
 /// Sends the next version of this revision of an account, or one or more new ones.

@@ -1,6 +1,7 @@
 //! The HTTP client of the subcommands that talk to a running node.
 
 mod failure;
+mod sent_login;
 mod stored;
 
 use std::collections::HashMap;
@@ -31,7 +32,9 @@ use crate::values::timestamp::now;
 use crate::values::{path, url};
 use failure::UnusableSecret;
 
-pub(super) use failure::{Failure, GaveUp, NoAnswer, PAUSE, RETRY_TIMEOUT, accepted, refusal, succeeded, with_retries};
+pub(super) use failure::{
+    Failure, GaveUp, NoAnswer, PAUSE, RETRY_TIMEOUT, accepted, if_not_admin, refusal, succeeded, with_retries,
+};
 
 /// Time limit for requests that only read.
 const LIMIT: Duration = Duration::from_secs(15);
@@ -190,7 +193,14 @@ impl Node {
     ) -> anyhow::Result<Response> {
         self.check_choice()?;
         let first = self.urls().first().context("--url is empty")?;
-        self.execute(fill(self.client(first)?.request(method, joined(first, path)?)).build()?).await
+        let request = fill(self.client(first)?.request(method, joined(first, path)?)).build()?;
+        let mut response = self.execute(request).await?;
+        if response.status() == StatusCode::UNAUTHORIZED
+            && let Some(login) = self.sent_login(response.url())
+        {
+            response.extensions_mut().insert(login);
+        }
+        Ok(response)
     }
 
     /// Sends a request for the first node to the first one that answers.
@@ -230,10 +240,7 @@ impl Node {
             (Some(mut request), Some(proof)) => {
                 request.headers_mut().insert(AUTHORIZATION, proof);
                 let answer = self.try_each(request).await?;
-                ensure!(
-                    answer.status() != StatusCode::UNAUTHORIZED,
-                    UnusableSecret::Refused(answer.url().origin().ascii_serialization())
-                );
+                ensure!(answer.status() != StatusCode::UNAUTHORIZED, UnusableSecret::refused_in(&answer));
                 Ok(answer)
             }
             _ => Ok(answer),
@@ -374,7 +381,8 @@ impl Node {
             (false, true) => ". This is the registry of `flotilla login`; --url specifies another node",
             (false, false) => ". Use --url or FLOTILLA_URL to specify a running node, or run `flotilla login URL`",
         };
-        bail!(NoAnswer(format!("No answer from {}{advice}", silent.join(" or "))))
+        let outcome = if is_listening { "Cannot connect to" } else { "No answer from" };
+        bail!(NoAnswer(format!("{outcome} {}{advice}", silent.join(" or "))))
     }
 
     /// Why a request to this URL failed. The advice for an unknown certificate depends on the authority that was used.
@@ -460,7 +468,10 @@ fn cause(error: &reqwest::Error) -> String {
     let failure = ConnectionFailure::of(error);
     let advice = match failure {
         ConnectionFailure::UnknownAuthority => ": name the authority with --node-ca or FLOTILLA_CA",
-        ConnectionFailure::Expired(_) => ": check the clock, or replace the files in `tls.cert` and `tls.key`",
+        ConnectionFailure::Expired(_) => {
+            ": if the clock of this machine is right, `flotilla check-config` on the node names the certificate to renew"
+        }
+        ConnectionFailure::NotValidYet(_) => ": compare the clocks of this machine and the node",
         ConnectionFailure::WrongName(_) => ": use one of its names, or add this one to `tls.names`",
         ConnectionFailure::NotHttps => ": try http://",
         ConnectionFailure::NotHttp => ": try https://, with the port of `listen`",

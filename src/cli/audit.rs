@@ -13,8 +13,6 @@ use super::output::{self, complain};
 use crate::access::audit::Action;
 use crate::api::audit::AuditRecords;
 use crate::documents::access::ANONYMOUS;
-use crate::values::escape;
-use crate::values::name;
 
 /// Search the audit logs of all nodes, and print the newest 1,000 matching requests.
 ///
@@ -60,10 +58,12 @@ impl Audit {
         parameters.append_pair("since", &self.since);
         parameters.extend_pairs(self.until.iter().map(|until| ("until", until)));
         parameters.extend_pairs(self.who.iter().map(|who| ("who", full_name(who))));
-        parameters.extend_pairs(self.repository.iter().map(|repository| ("repository", repository)));
         let action = self.action.and_then(|action| action.to_possible_value());
         parameters.extend_pairs(action.iter().map(|action| ("action", action.get_name())));
         let answer = api::run(async {
+            if let Some(pattern) = &self.repository {
+                parameters.append_pair("repository", &image_names::local_pattern(&self.query.node, pattern).await?);
+            }
             for digest in &self.digest {
                 parameters.append_pair("digest", &digest.digest(&self.query.node).await?.to_string());
             }
@@ -77,13 +77,8 @@ impl Audit {
             } else {
                 complain("no records match: this cluster did not ask for a login, and with auth = off it keeps none");
             }
-            // A name of a repository may look like that of a host, too, so this is only a hint.
-            let first = self.repository.as_deref().and_then(|pattern| pattern.split_once('/'));
-            if let Some((host, path)) = first.filter(|(host, _)| name::looks_like_host(host)) {
-                complain(format_args!(
-                    "if {host} is this registry, leave it out: --repository {}",
-                    escape::argument(path)
-                ));
+            if let Some(hint) = self.repository.as_deref().and_then(image_names::hint_at_host) {
+                complain(hint);
             }
         }
         if answer.is_cut {

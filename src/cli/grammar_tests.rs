@@ -25,7 +25,7 @@ const WITHOUT_DRY_RUN: [(&str, &str); 5] = [
     (
         "It changes the one thing that it names",
         "login, logout, registry use, dev node, edit, cluster resize, cluster upgrade, cluster confirm-move, cluster recover, \
-         node drain, node decommission, node replace, node remove, node rebuild, repository restore, tag rollback, hook skip, \
+         node drain, node decommission, node replace, node remove, node rebuild, hook skip, \
          unblock, user add, user password, user groups, user revoke, robot add, robot token, robot groups, \
          follow hand-over, follow take-over",
     ),

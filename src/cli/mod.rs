@@ -227,10 +227,21 @@ pub(crate) fn run() -> ExitCode {
         Command::Watch(watch) => watch.run(),
         Command::Completions(completions) => completions.run(Cli::command()),
     };
+    let done = if changes_documents(&arguments) { done.map_err(api::if_not_admin) } else { done };
     done.unwrap_or_else(|error| {
         complain_of(&error);
         if is_question || error.is::<api::NoAnswer>() { ExitCode::from(EXIT_NO_ANSWER) } else { ExitCode::FAILURE }
     })
+}
+
+/// Whether the command reads documents in order to change them. For a preview, the permission to read may be enough.
+fn changes_documents(arguments: &ArgMatches) -> bool {
+    let Some(("apply" | "edit" | "delete" | "unblock" | "import", options)) = arguments.subcommand() else {
+        return false;
+    };
+    let has = |flag: &str| matches!(options.try_get_one::<bool>(flag), Ok(Some(true)));
+    let is_preview = has("dry_run") || (has("diff") && !has("yes") && !has("prune"));
+    !is_preview
 }
 
 fn wants_json(arguments: &ArgMatches) -> bool {
@@ -244,10 +255,8 @@ fn wants_json(arguments: &ArgMatches) -> bool {
 fn without_login(mut error: clap::Error) -> clap::Error {
     for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand] {
         if let Some(ContextValue::String(value)) = error.get(kind) {
-            error.insert(
-                kind,
-                ContextValue::String(crate::values::escape::line(&url::without_login(value)).into_owned()),
-            );
+            let shown = if image_names::ends_with_digits(value) { value.clone() } else { url::without_login(value) };
+            error.insert(kind, ContextValue::String(crate::values::escape::line(&shown).into_owned()));
         }
     }
     error

@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use bytesize::ByteSize;
 use flotilla_raft::RepositoryName;
 use flotilla_raft::rules::{GlobMatcher, glob};
@@ -15,12 +15,12 @@ use super::confirm::Consent;
 use super::documents::texts;
 use super::image_names::{self, if_earlier_release};
 use super::output::{complain, counted, prompt, say_answer, say_empty, table, time};
-use super::{input, tag, undo};
+use super::{tag, undo};
+use crate::api::follows::FollowList;
 use crate::api::repositories::{Repositories, RepositoryDeleted, Sort};
-use crate::api::undo::DeletedRepositories;
+use crate::api::undo::{DeletedRepositories, RestorableRepository};
 use crate::documents::signer::Signer;
 use crate::registry::image::ImageName;
-use crate::values;
 
 const DELETED: &str = "/api/v1/deleted-repositories";
 
@@ -41,7 +41,7 @@ pub(super) enum RepositoryCommand {
 #[derive(Debug, clap::Args)]
 pub(super) struct List {
     /// Only repositories that match this glob, such as 'team/**'
-    #[arg(value_name = "GLOB", value_parser = input::repositories)]
+    #[arg(value_name = "GLOB", value_parser = image_names::pattern)]
     pattern: Option<String>,
 
     /// The order of the list
@@ -67,8 +67,7 @@ pub(super) struct Delete {
     #[arg(value_parser = image_names::whole_repository)]
     repository: ImageName,
 
-    /// Also delete its history, to free the space sooner. This cannot be undone, and needs the permission `admin` and a name
-    /// without the registry
+    /// Also delete its history, to free the space sooner. This cannot be undone, and needs the permission `admin`
     #[arg(long)]
     erase: bool,
 
@@ -92,6 +91,10 @@ pub(super) struct RestoreRepository {
     #[arg(value_parser = image_names::whole_repository)]
     repository: ImageName,
 
+    /// Only show which deletion would be taken back
+    #[arg(long)]
+    dry_run: bool,
+
     #[command(flatten)]
     query: Query,
 }
@@ -100,11 +103,8 @@ impl RepositoryCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(async {
             match self {
-                Self::List(list) if list.deleted => list.print_deleted().await.map_err(if_earlier_release),
-                Self::List(list) => list.print().await,
-                Self::Restore(RestoreRepository { repository, query }) => {
-                    undo::restore(&query, &existing_or_deleted(&query.node, &repository).await?).await
-                }
+                Self::List(list) => list.run().await,
+                Self::Restore(restore) => restore.run().await,
                 Self::Delete(delete) => delete.run().await,
             }
         })?;
@@ -113,6 +113,13 @@ impl RepositoryCommand {
 }
 
 impl List {
+    async fn run(mut self) -> anyhow::Result<()> {
+        if let Some(pattern) = &self.pattern {
+            self.pattern = Some(image_names::local_pattern(&self.query.node, pattern).await?);
+        }
+        if self.deleted { self.print_deleted().await.map_err(if_earlier_release) } else { self.print().await }
+    }
+
     async fn print(&self) -> anyhow::Result<()> {
         let mut parameters = form_urlencoded::Serializer::new(String::new());
         parameters.append_pair("sort", &format!("{:?}", self.sort).to_lowercase());
@@ -139,9 +146,9 @@ impl List {
         }
         let reason = match &self.pattern {
             Some(pattern) => {
-                format!(
-                    "no repository that you may pull matches {pattern}. `team` is one repository, `team/**` all below it"
-                )
+                let hint = image_names::hint_at_host(pattern).map(|hint| format!("; {hint}"));
+                let hint = hint.unwrap_or_else(|| ". `team` is one repository, `team/**` all below it".to_owned());
+                format!("no repository that you may pull matches {pattern}{hint}")
             }
             None if self.query.node.has_login() => {
                 "there is no repository that you may pull. `flotilla whoami` says what \
@@ -172,24 +179,58 @@ impl List {
     }
 }
 
-/// The repository of a name. A deleted one that is called exactly so comes first: a repeated deletion must not hit another.
+/// The repository of a name, which may be a deleted one.
 async fn existing_or_deleted(node: &Node, name: &ImageName) -> anyhow::Result<RepositoryName> {
-    if image_names::has_host(name) {
-        let (deleted, _): (DeletedRepositories, _) = node.get(DELETED).await.map_err(if_earlier_release)?;
-        if deleted.repositories.iter().any(|one| one.repository == name.path) {
-            return Ok(name.path.parse()?);
+    let found = image_names::repository_to_change(node, name).await;
+    if found.is_err() && last_deletion(node, &name.path).await.is_ok_and(|deletion| deletion.is_some()) {
+        return Ok(name.path.parse()?);
+    }
+    found
+}
+
+/// The last deletion of a repository, if the client can restore it.
+async fn last_deletion(node: &Node, name: &str) -> anyhow::Result<Option<RestorableRepository>> {
+    let mut path = DELETED.to_owned();
+    loop {
+        let (page, _): (DeletedRepositories, _) = node.get(&path).await.map_err(if_earlier_release)?;
+        match page.repositories.last() {
+            Some(last) if page.more && last.repository.as_str() < name => {
+                path = format!("{DELETED}?after={}", last.repository)
+            }
+            _ => return Ok(page.repositories.into_iter().find(|one| one.repository == name)),
         }
     }
-    image_names::repository(node, name).await
+}
+
+impl RestoreRepository {
+    async fn run(self) -> anyhow::Result<()> {
+        let node = &self.query.node;
+        let name = existing_or_deleted(node, &self.repository).await?;
+        if !self.dry_run {
+            return undo::restore(&self.query, &name).await;
+        }
+        // The request itself is never sent: earlier releases would ignore a parameter for a dry run.
+        tag::check_changeable(node, &name).await?;
+        let deletion = last_deletion(node, name.as_str()).await?.with_context(|| {
+            format!("{name} is not among the deleted repositories: `flotilla repository list --deleted` shows those that are kept")
+        })?;
+        let plan =
+            json!({ "repository": name, "bytes": deletion.bytes, "deleted_at": deletion.deleted_at, "dry_run": true });
+        let size = ByteSize(deletion.bytes);
+        self.query.show(&plan, |_| {
+            format!("This would restore {name} ({size}), which was deleted at {}.", time(&deletion.deleted_at))
+        })?;
+        complain("note: a dry run does not check quotas, or which tags were pushed since and would stay as they are");
+        Ok(())
+    }
 }
 
 impl Delete {
     async fn run(self) -> anyhow::Result<()> {
-        // An erased repository leaves no trace, so the same command could otherwise erase another one the next time.
         let name = if self.erase {
-            values::name::repository(&self.repository.path).map_err(anyhow::Error::msg)?
-        } else {
             existing_or_deleted(&self.query.node, &self.repository).await?
+        } else {
+            image_names::repository_to_change(&self.query.node, &self.repository).await?
         };
         self.delete(&name).await.map_err(|error| image_names::if_unknown_host(error, &name))
     }
@@ -230,22 +271,45 @@ impl Delete {
     async fn show_plan(&self, name: &RepositoryName) -> anyhow::Result<()> {
         let node = &self.query.node;
         let (deleted, _): (DeletedRepositories, _) = node.get(DELETED).await.map_err(if_earlier_release)?;
-        let erases_deleted = self.erase && deleted.repositories.iter().any(|one| one.repository == name.as_str());
+        let erases_deleted = self.erase && last_deletion(node, name.as_str()).await?.is_some();
         if !erases_deleted {
             // This fails if the repository does not exist.
             node.send(Method::GET, &format!("/v2/{name}/tags/list?stored=true&n=1"), |request| request).await?;
         }
-        let tags = tag::tags_in(node, name, None).await?;
-        // At a follower, whose tags cannot be deleted, --erase still drops the history.
-        if !self.erase {
-            tag::check_deletion(node, name, &tags).await?;
+        if let Err(refusal) = tag::check_changeable(node, name).await {
+            let is_followed = self.erase && refusal.to_string().ends_with("(DENIED)") && is_follower(node).await?;
+            return if is_followed { self.show_plan_at_follower(name) } else { Err(refusal) };
         }
+        let tags = tag::tags_in(node, name, None).await?;
+        tag::check_deletion(node, name, &tags).await?;
         let erases = self.erase || deleted.erases;
         let fate = if erases { "It could not be restored" } else { "It could be restored within `history`" };
         let plan = json!({ "repository": name, "tags": tags, "erases": erases, "dry_run": true });
         let count = counted(tags.len(), "tag");
-        self.query.show(&plan, |_| format!("This would delete {name} with all its images and {count}. {fate}."))
+        self.query.show(&plan, |_| format!("This would delete {name} with all its images and {count}. {fate}."))?;
+        let permission = if self.erase { ", or whether you have the permission `admin`" } else { "" };
+        complain(format_args!("note: a dry run does not check whether an image is blocked{permission}"));
+        Ok(())
     }
+
+    /// The tags of a followed repository cannot be deleted, but --erase still drops its history.
+    fn show_plan_at_follower(&self, name: &RepositoryName) -> anyhow::Result<()> {
+        let plan = json!({ "repository": name, "tags": [], "erases": true, "only_history": true, "dry_run": true });
+        self.query.show(&plan, |_| {
+            format!("This would only erase what the other site has deleted from {name}. The images that it still has would stay.")
+        })?;
+        complain(
+            "note: this is refused if the other site has deleted nothing there, if an image is blocked, or if you are not an \
+             administrator of this site. A dry run does not check that",
+        );
+        Ok(())
+    }
+}
+
+/// Whether this site has repositories that are read-only because of another site.
+async fn is_follower(node: &Node) -> anyhow::Result<bool> {
+    let (list, _): (FollowList, _) = node.get("/api/v1/follows").await?;
+    Ok(list.follows.iter().any(|follow| !follow.takes_pushes))
 }
 
 fn is_confirmed(name: &RepositoryName, erases: bool) -> anyhow::Result<bool> {

@@ -2,6 +2,7 @@
 
 mod change;
 mod delete;
+mod dry_run;
 mod history;
 mod name;
 
@@ -13,7 +14,8 @@ use change::Move;
 use delete::DeleteTags;
 use history::{History, Rollback};
 
-pub(super) use delete::{check_deletion, tags_in};
+pub(super) use delete::tags_in;
+pub(super) use dry_run::{check_changeable, check_deletion};
 
 /// List tags, show their history, and change them
 #[derive(Debug, clap::Subcommand)]

@@ -9,6 +9,7 @@ use flotilla_raft::network::ConnectionFailure;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Certificate, Client, ClientBuilder};
 
+use crate::values::timestamp::to_second;
 use crate::values::url;
 
 /// Some firewalls refuse requests without one.
@@ -41,15 +42,17 @@ pub(crate) fn system_has_no_authorities() -> bool {
     client(Vec::new(), |builder| builder).is_ok() && LACKS_AUTHORITIES.load(Ordering::Relaxed)
 }
 
-/// Why a request got no response, with what to install if the cause may be that the system has no authorities.
+/// Why a request got no response, with the date of a certificate, or with what to install if the cause may be that the system
+/// has no authorities.
 pub(crate) fn explain(failure: &ConnectionFailure) -> String {
-    if *failure == ConnectionFailure::UnknownAuthority && LACKS_AUTHORITIES.load(Ordering::Relaxed) {
-        format!(
+    match failure {
+        ConnectionFailure::UnknownAuthority if LACKS_AUTHORITIES.load(Ordering::Relaxed) => format!(
             "{failure} (this machine has no certificate authorities: for a public one, install the package ca-certificates and \
              start flotilla again; name your own in the document's `ca`, or with --node-ca)"
-        )
-    } else {
-        failure.to_string()
+        ),
+        ConnectionFailure::Expired(Some(second)) => format!("{failure} at {}", to_second(*second)),
+        ConnectionFailure::NotValidYet(Some(second)) => format!("{failure}, only from {}", to_second(*second)),
+        _ => failure.to_string(),
     }
 }
 
@@ -69,6 +72,12 @@ impl Resolve for NoLinkLocal {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_time_in_a_certificate_is_shown_as_a_date() {
+        assert_eq!(explain(&ConnectionFailure::Expired(Some(86_400))), "certificate expired at 1970-01-02T00:00:00Z");
+        assert!(explain(&ConnectionFailure::NotValidYet(Some(u64::MAX))).ends_with("only from 9999-12-31T23:59:59Z"));
+    }
 
     #[tokio::test]
     async fn a_name_with_a_link_local_address_is_refused_before_any_connection() {

@@ -258,8 +258,8 @@ fn references_logins_and_names_are_read_as_they_were_meant() -> Result<()> {
 
         for (command, said) in [
             ("get settings.yaml", "there is no document"),
-            ("tag list reg.example/team/app", "leave out the name of the registry"),
-            ("tag list reg.example:5000/team/app", "leave out the name of the registry"),
+            ("tag list reg.example/team/app", "leave it out: write team/app"),
+            ("tag list reg.example:5000/team/app", "not among the `registry_names`"),
             ("audit --repository Team/**", "write \"team/**\""),
             ("tag move a:b=sha256:AB", "64 hexadecimal digits in lower case"),
         ] {

@@ -39,9 +39,12 @@ pub enum ConnectionFailure {
     /// No trusted authority has signed the certificate.
     #[error("its certificate is not from a known authority")]
     UnknownAuthority,
-    /// The certificate has expired, or is not valid yet.
-    #[error("{0}")]
-    Expired(String),
+    /// A certificate of the chain has expired, at this second since the Unix epoch if that is known.
+    #[error("certificate expired")]
+    Expired(Option<u64>),
+    /// A certificate of the chain is only valid from this second since the Unix epoch on, if that is known.
+    #[error("certificate not valid yet")]
+    NotValidYet(Option<u64>),
     /// The certificate is for other names.
     #[error("{0}")]
     WrongName(String),
@@ -136,9 +139,14 @@ fn of_tls(error: &rustls::Error) -> ConnectionFailure {
     match error {
         rustls::Error::InvalidMessage(_) => ConnectionFailure::NotHttps,
         rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => ConnectionFailure::UnknownAuthority,
-        rustls::Error::InvalidCertificate(
-            flaw @ (Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. }),
-        ) => ConnectionFailure::Expired(flaw.to_string()),
+        rustls::Error::InvalidCertificate(Expired) => ConnectionFailure::Expired(None),
+        rustls::Error::InvalidCertificate(ExpiredContext { not_after, .. }) => {
+            ConnectionFailure::Expired(Some(not_after.as_secs()))
+        }
+        rustls::Error::InvalidCertificate(NotValidYet) => ConnectionFailure::NotValidYet(None),
+        rustls::Error::InvalidCertificate(NotValidYetContext { not_before, .. }) => {
+            ConnectionFailure::NotValidYet(Some(not_before.as_secs()))
+        }
         rustls::Error::InvalidCertificate(flaw @ (NotValidForName | NotValidForNameContext { .. })) => {
             ConnectionFailure::WrongName(flaw.to_string())
         }

@@ -5,6 +5,7 @@ mod copies;
 pub(crate) mod declared;
 mod file_warnings;
 mod sync;
+pub(crate) mod unconfirmed;
 
 use std::time::Duration;
 
@@ -313,12 +314,12 @@ async fn delete_document(
     let copies =
         CopyChanges::take(&node, &mut Vec::new(), &mut vec![document.clone()], CopyHandling::EndOrRefuse).await?;
     if !copies.results.is_empty() {
-        return Ok(changed(&node, end_copies(&node, copies).await?).await);
+        return Ok(removed(&node, end_copies(&node, copies).await?).await);
     }
     let condition = expected.map(DocumentCondition::At);
     let delete = || commit(&node, Vec::new(), vec![document.clone()], condition, SecretTerms::default());
     let revision = replanning(delete).await?;
-    Ok(changed(&node, vec![ChangedDocument::new(document, revision, DocumentResult::Deleted)]).await)
+    Ok(removed(&node, vec![ChangedDocument::new(document, revision, DocumentResult::Deleted)]).await)
 }
 
 /// Lists the versions of a document, newest first.
@@ -393,6 +394,13 @@ async fn roll_document_back(
 /// The response for documents that are in force now. It says which nodes cannot use their files.
 async fn applied(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse {
     file_warnings::warn_of_files(node, &mut changes).await;
+    unconfirmed::warn_of_secrets(node, &mut changes).await;
+    changed(node, changes).await
+}
+
+/// The response for a deletion.
+async fn removed(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse {
+    unconfirmed::warn_of_secrets(node, &mut changes).await;
     changed(node, changes).await
 }
 

@@ -1,19 +1,26 @@
 //! Why requests to nodes fail, and which of them are repeated.
 
 use std::fmt;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use actix_web::http::header::HttpDate;
 use anyhow::bail;
+use reqwest::header::DATE;
 use reqwest::{Response, StatusCode};
 use serde::Deserialize;
 
+use super::sent_login::SentLogin;
 use crate::cli::output::complain;
+use crate::values::timestamp::{now, to_second};
 
 /// How long to repeat work that fails temporarily.
 pub(in crate::cli) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause before work is repeated.
 pub(in crate::cli) const PAUSE: Duration = Duration::from_secs(1);
+
+/// A node refuses a proof of the secret that is a minute ahead of its clock. The header `Date` may be a few seconds old.
+const CLOCKS_DIFFER_FROM: Duration = Duration::from_secs(55);
 
 #[derive(Deserialize)]
 struct Errors {
@@ -33,6 +40,29 @@ pub(super) enum UnusableSecret {
     PlainHttp,
     #[error("{0} does not accept the cluster secret: it belongs to another cluster, or the clocks differ")]
     Refused(String),
+    #[error(
+        "{node} does not accept the cluster secret, and the clocks differ: it is {there} there, and {here} on this machine. \
+         Correct the wrong one"
+    )]
+    ClocksDiffer { node: String, there: String, here: String },
+}
+
+impl UnusableSecret {
+    /// Why the sender of this response has refused a proof.
+    pub(super) fn refused_in(response: &Response) -> Self {
+        let date = response.headers().get(DATE).and_then(|date| date.to_str().ok());
+        Self::refused(response.url().origin().ascii_serialization(), date, now())
+    }
+
+    fn refused(node: String, date: Option<&str>, here: Duration) -> Self {
+        let date = date.and_then(|date| date.parse::<HttpDate>().ok());
+        match date.and_then(|date| SystemTime::from(date).duration_since(UNIX_EPOCH).ok()) {
+            Some(there) if there.abs_diff(here) >= CLOCKS_DIFFER_FROM => {
+                Self::ClocksDiffer { node, there: to_second(there.as_secs()), here: to_second(here.as_secs()) }
+            }
+            _ => Self::Refused(node),
+        }
+    }
 }
 
 /// No node has answered, or none can serve the request for now. This has an exit status of its own.
@@ -118,7 +148,12 @@ pub(in crate::cli) async fn accepted(answer: Response) -> anyhow::Result<Respons
     if status.is_success() {
         return Ok(answer);
     }
+    let origin = answer.url().origin().ascii_serialization();
+    let login = answer.extensions().get::<SentLogin>().cloned();
     let body = answer.text().await.unwrap_or_default();
+    if let Some(SentLogin { description, advice }) = login {
+        bail!("{origin} refuses {description}: {}. {advice}", refusal(status, &body));
+    }
     let advice = match status {
         StatusCode::UNAUTHORIZED => ". Run `flotilla login URL`, or use --user NAME or --secret-file FILE",
         StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
@@ -127,6 +162,14 @@ pub(in crate::cli) async fn accepted(answer: Response) -> anyhow::Result<Respons
         _ => "",
     };
     bail!("{}{advice}", refusal(status, &body))
+}
+
+/// Corrects the refusal of a command that needs `admin`, but begins with a request for which `audit` is enough.
+pub(in crate::cli) fn if_not_admin(error: anyhow::Error) -> anyhow::Error {
+    match format!("{error:#}").split_once("needs the permission audit") {
+        Some((before, after)) => anyhow::anyhow!("{before}needs the permission admin{after}"),
+        None => error,
+    }
 }
 
 /// The reason in the body of an error.
@@ -142,7 +185,13 @@ pub(in crate::cli) fn refusal(status: StatusCode, body: &str) -> String {
             reasons.join("; ")
         }
         _ => {
-            let advice = if status == StatusCode::NOT_FOUND { " (is this a node of Flotilla?)" } else { "" };
+            let advice = match status {
+                StatusCode::NOT_FOUND => " (is this a node of Flotilla?)",
+                StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if !body.is_empty() => {
+                    " (this response is not from Flotilla: check the URL, and any proxy in between)"
+                }
+                _ => "",
+            };
             format!("status {status}: {}{advice}", body.chars().take(200).collect::<String>().trim())
         }
     }
@@ -157,6 +206,20 @@ mod tests {
         let body = r#"{"errors":[{"code":"DENIED","message":"tag v1 is immutable","detail":null}]}"#;
         assert_eq!(refusal(StatusCode::FORBIDDEN, body), "tag v1 is immutable (DENIED)");
         assert_eq!(refusal(StatusCode::BAD_GATEWAY, "<html>"), "status 502 Bad Gateway: <html>");
+        assert!(refusal(StatusCode::UNAUTHORIZED, "<html>").contains("not from Flotilla"));
+    }
+
+    #[test]
+    fn clocks_that_differ_are_named_with_their_times() {
+        let refused = |date| UnusableSecret::refused("n1".to_owned(), date, Duration::ZERO).to_string();
+        let ahead = refused(Some("Tue, 10 Feb 1970 00:00:00 GMT"));
+        assert!(
+            ahead.contains("it is 1970-02-10T00:00:00Z there, and 1970-01-01T00:00:00Z on this machine"),
+            "{ahead}"
+        );
+        for date in [Some("Thu, 01 Jan 1970 00:00:02 GMT"), Some("soon"), None] {
+            assert!(refused(date).contains("another cluster"));
+        }
     }
 
     #[tokio::test]

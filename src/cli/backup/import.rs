@@ -139,7 +139,7 @@ impl Import {
 
     async fn import(mut self) -> anyhow::Result<ExitCode> {
         if let Some(name) = &self.into_name {
-            self.into = Some(image_names::repository(&self.node, name).await?);
+            self.into = Some(image_names::repository_to_fill(&self.node, name).await?);
         }
         let missing = Missing::default();
         let done = self.import_all(&missing).await;

@@ -7,6 +7,7 @@ use flotilla_storage::Digest;
 use reqwest::Method;
 
 use super::name::{TagArgument, TagName};
+use crate::api::image_names::unknown_host;
 use crate::api::transaction::{Change as TagChange, TagsChanged, Transaction};
 use crate::cli::api::Node;
 use crate::cli::confirm::NoQuestion;
@@ -14,7 +15,6 @@ use crate::cli::image_names::{self, has_host, if_earlier_release};
 use crate::cli::input;
 use crate::cli::output::Format;
 use crate::registry::image::{ImageName, Pointer};
-use crate::values::name::without_registry;
 
 /// Change several tags at once: all of them or none
 ///
@@ -99,7 +99,7 @@ impl Move {
 pub(super) async fn change_all(node: &Node, changes: &[Change], dry_run: bool, format: Format) -> anyhow::Result<()> {
     let mut body = Transaction { changes: Vec::new(), dry_run };
     for change in changes {
-        let name = change.tag.resolve(node).await.context("No tag was changed")?;
+        let name = change.tag.resolve_to_change(node).await.context("No tag was changed")?;
         let digest = change.digest(node, &name).await.context("No tag was changed")?;
         body.changes.push(TagChange {
             repository: name.repository.to_string(),
@@ -135,7 +135,8 @@ pub(super) async fn send(node: &Node, body: &Transaction) -> anyhow::Result<Tags
 fn explained(body: &Transaction, refusal: &str) -> Option<String> {
     let (number, reason) = refusal.strip_prefix("changes[")?.split_once("]: ")?;
     let TagChange { repository, tag, digest, .. } = body.changes.get(number.parse::<usize>().ok()?)?;
-    let advice = match without_registry(repository) {
+    let name = ImageName { path: repository.clone(), tag: tag.parse().ok(), digest: None };
+    let advice = match unknown_host(&name) {
         Some(advice) if reason.ends_with("(NAME_UNKNOWN)") => format!("; {advice}"),
         _ if digest.is_some() && reason.ends_with("(MANIFEST_UNKNOWN)") => {
             format!("; push the image to {repository} first")

@@ -8,17 +8,14 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::change::{self, Change};
+use super::dry_run::{check_changeable, check_deletion};
 use super::name::TagArgument;
 use crate::api::images::{Images, ListedContent, TagOfImage};
-use crate::api::transaction::{Change as TagChange, Transaction};
 use crate::cli::api::{LONG_TIMEOUT, Node};
 use crate::cli::confirm::{self, Consent};
 use crate::cli::image_names;
-use crate::cli::output::{Format, counted, say};
+use crate::cli::output::{Format, complain, counted, say};
 use crate::registry::image::ImageName;
-
-/// How many tags one dry run checks.
-const CHECKED_TOGETHER: usize = 500;
 
 /// How many tags of an image are named. The JSON output has all.
 const NAMED_MAX: usize = 20;
@@ -81,6 +78,7 @@ impl DeleteTags {
         let is_asked = !self.consent.yes && images.iter().any(|image| !image.tags.is_empty());
         if self.dry_run {
             for image in &images {
+                check_changeable(&self.node, &image.repository).await?;
                 check_deletion(&self.node, &image.repository, &image.tags).await?;
             }
         }
@@ -88,6 +86,7 @@ impl DeleteTags {
             images.iter().for_each(|image| say(format_args!("This would delete {}.", image.described())));
         }
         if self.dry_run {
+            complain("note: a dry run does not check whether an image is blocked, or is a platform of an index");
             return self.format.report(&json!({ "images": images, "dry_run": true }));
         }
         if is_asked {
@@ -114,8 +113,8 @@ impl DeleteTags {
     async fn find_images(&self) -> anyhow::Result<Vec<ImageDeletion>> {
         let mut images = Vec::<ImageDeletion>::new();
         for name in &self.names {
+            let repository = image_names::repository_to_change(&self.node, name).await?;
             let found = image_names::resolve(&self.node, name).await?;
-            let repository: RepositoryName = found.repository.parse()?;
             if images.iter().any(|image| image.repository == repository && image.digest == found.digest) {
                 continue;
             }
@@ -156,19 +155,4 @@ pub(in crate::cli) async fn tags_in(
         next = after;
     }
     Ok(tags)
-}
-
-/// Checks that these tags could be deleted, and changes nothing.
-pub(in crate::cli) async fn check_deletion(
-    node: &Node,
-    repository: &RepositoryName,
-    tags: &[String],
-) -> anyhow::Result<()> {
-    let deletion =
-        |tag: &String| TagChange { repository: repository.to_string(), tag: tag.clone(), ..TagChange::default() };
-    for some in tags.chunks(CHECKED_TOGETHER) {
-        let body = Transaction { changes: some.iter().map(deletion).collect(), dry_run: true };
-        change::send(node, &body).await?;
-    }
-    Ok(())
 }

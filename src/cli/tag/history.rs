@@ -4,14 +4,17 @@ use anyhow::Context as _;
 use flotilla_storage::Digest;
 use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder};
+use serde_json::json;
 
-use super::name::TagArgument;
+use super::dry_run::{check_changeable, check_move};
+use super::name::{TagArgument, TagName};
+use crate::api::images::ListedContent;
 use crate::api::tags::{Rollback as RollbackTo, RolledBack, TagHistory, TagVersion};
 use crate::cli::api::{Node, Query};
 use crate::cli::confirm::NoQuestion;
 use crate::cli::image_names::if_unknown_host;
 use crate::cli::input;
-use crate::cli::output::{Format, table};
+use crate::cli::output::{Format, complain, table};
 
 /// Print the history of a tag, newest first
 ///
@@ -44,6 +47,10 @@ pub(in crate::cli) struct Rollback {
     /// Only change the tag if it points at this digest now
     #[arg(long, value_name = "DIGEST")]
     if_match: Option<Digest>,
+
+    /// Only show the image that the tag would point at
+    #[arg(long)]
+    dry_run: bool,
 
     #[command(flatten)]
     _yes: NoQuestion,
@@ -78,7 +85,7 @@ impl History {
 
 impl Rollback {
     pub(super) async fn run(self) -> anyhow::Result<()> {
-        let name = self.tag.resolve(&self.node).await?;
+        let name = self.tag.resolve_to_change(&self.node).await?;
         let mut condition = self.if_match.or(name.expected).map(|digest| (IF_MATCH, format!("\"{digest}\"")));
         let revision = match self.to {
             Some(revision) => revision,
@@ -96,6 +103,9 @@ impl Rollback {
                 })?
             }
         };
+        if self.dry_run {
+            return self.show_plan(&name, revision).await;
+        }
 
         let fill = |request: RequestBuilder| {
             let request = request.json(&RollbackTo { revision });
@@ -105,8 +115,36 @@ impl Rollback {
             }
         };
         let response = self.node.send(Method::POST, &format!("{}/rollback", name.path()), fill).await;
-        let done: RolledBack = response.map_err(|error| if_unknown_host(error, &name.repository))?.json().await?;
+        let done: RolledBack = response.map_err(|error| if_unknown_host(error, &name))?.json().await?;
         self.format.show(&done, |done| format!("{name} now points at {} (revision {})", done.digest, done.revision))
+    }
+
+    /// Never sends the rollback itself, which has no dry run.
+    async fn show_plan(&self, name: &TagName, revision: u64) -> anyhow::Result<()> {
+        let node = &self.node;
+        let repository = &name.repository;
+        check_changeable(node, repository).await?;
+        // These fail if the repository does not exist, and if the revision does not or is no longer kept.
+        let tags = format!("/v2/{repository}/tags/list?stored=true&n=1");
+        node.send(Method::GET, &tags, |request| request).await.map_err(|error| if_unknown_host(error, name))?;
+        let past =
+            format!("/api/v1/images?repository={repository}&revision={revision}{}", ListedContent::Tags.parameter());
+        node.send(Method::GET, &past, |request| request).await?;
+
+        let path = format!("{}/history?before={}", name.path(), revision.saturating_add(1));
+        let (TagHistory { history }, _) = node.get(&path).await?;
+        let digest = history.into_iter().next().and_then(|version| version.digest);
+        let digest = digest.with_context(|| format!("{name} did not exist at revision {revision}"))?;
+        let is_present = check_move(node, name, &digest, self.if_match.or(name.expected)).await?;
+
+        let plan = json!({ "digest": digest, "to": revision, "dry_run": true });
+        self.format.show(&plan, |_| format!("{name} would point at {digest}, as at revision {revision}"))?;
+        if !is_present {
+            complain(
+                "note: this image was deleted. A dry run does not check whether it is still kept, and fits into the quota",
+            );
+        }
+        Ok(())
     }
 }
 

@@ -40,8 +40,17 @@ impl TagArgument {
         Some(Self { image, tag })
     }
 
+    /// The tag, for a command that only reads it.
     pub(super) async fn resolve(&self, node: &Node) -> anyhow::Result<TagName> {
-        let repository = image_names::repository(node, &self.image).await?;
+        self.in_repository(node, image_names::repository(node, &self.image).await?).await
+    }
+
+    /// The tag, for a command that changes or deletes it.
+    pub(super) async fn resolve_to_change(&self, node: &Node) -> anyhow::Result<TagName> {
+        self.in_repository(node, image_names::repository_to_change(node, &self.image).await?).await
+    }
+
+    async fn in_repository(&self, node: &Node, repository: RepositoryName) -> anyhow::Result<TagName> {
         let expected = match self.image.digest {
             Some(Pointer::Digest(digest)) => Some(digest),
             Some(_) => Some(image_names::resolve(node, &self.image).await?.digest),

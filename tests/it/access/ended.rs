@@ -98,6 +98,28 @@ fn every_command_leaves_an_ended_secret_out_and_applies_the_rest() -> Result<()>
 }
 
 #[test]
+fn whatever_ends_a_secret_names_the_node_that_has_not_confirmed_it() -> Result<()> {
+    on_cluster_with(Options::default(), async |cluster| {
+        apply(cluster, &[&robot("ci", "1"), &robot("cd", "2"), &user("alice", "a")], &[]).await?;
+        let said = succeeds(cluster, &["robot", "token", "ci"]).await?;
+        ensure!(!said.contains("caught up"), "{said}");
+
+        cluster.node(2).kill();
+        let warning = format!("until they have caught up: {}", cluster.node(2).name);
+        let revoke = async || succeeds(cluster, &["robot", "token", "ci", "--revoke"]).await;
+        for said in [
+            until_ok(SOON, "the others have a leader", revoke).await?,
+            succeeds(cluster, &["user", "password", "alice"]).await?,
+            apply(cluster, &[&robot("cd", "3")], &[]).await?,
+            succeeds(cluster, &["delete", "robot/cd", "--yes"]).await?,
+        ] {
+            ensure!(said.contains(&warning), "{said}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn a_backup_and_a_second_site_know_what_has_ended() -> Result<()> {
     on_cluster_with(single(), async |source| {
         let backup = source.folder().join("backup").display().to_string();

@@ -13,6 +13,7 @@ mod kubernetes;
 mod login;
 mod maintenance;
 mod masks;
+mod names;
 mod nodes;
 mod options;
 mod sign_on;

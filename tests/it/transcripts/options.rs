@@ -63,9 +63,9 @@ fn images_and_options_have_the_same_spellings_everywhere() -> Result<()> {
         "flotilla repository list 'team/**'",
         "flotilla repository list team",
         "flotilla repository delete team/app:v1 -y",
-        "flotilla repository delete ${FLOTILLA_URL#http://}/team/app --erase -y",
         "flotilla repository delete ${FLOTILLA_URL#http://}/team/app -y",
         "flotilla repository restore ${FLOTILLA_URL#http://}/team/app",
+        "flotilla repository delete ${FLOTILLA_URL#http://}/team/app --erase -y",
         "flotilla repository list --deleted --json",
         "flotilla audit --by alice",
         "flotilla undo --who alice --since 1h --dry-run",
@@ -86,6 +86,7 @@ fn a_leaked_token_ends_in_one_step() -> Result<()> {
         "flotilla robot groups ci --add builders --user $ADMIN",
         "flotilla repository list --user ci:$(cat leaked)",
         "flotilla user list --user ci:$(cat leaked)",
+        "flotilla user revoke ci --user $ADMIN",
         "flotilla robot token ci --revoke --user $ADMIN",
         "flotilla whoami --user ci:$(cat leaked)",
     ])

@@ -1,0 +1,40 @@
+//! Warns of the nodes and sites that may still accept a password or a token that has ended.
+
+use flotilla_raft::secrets::affects_secrets;
+
+use super::{ChangedDocument, DocumentResult};
+use crate::node::Node;
+use crate::registry::other_clusters::followers::FollowerStatus;
+
+/// Adds the warnings to the last change that may have ended a secret. They are not in the field `unconfirmed`, because that
+/// makes `flotilla apply` fail.
+pub(super) async fn warn_of_secrets(node: &Node, changes: &mut [ChangedDocument]) {
+    // The copy of an account is skipped even if its secrets end.
+    let may_end_secret = |change: &ChangedDocument| {
+        affects_secrets(&change.document)
+            && !matches!(change.result, DocumentResult::Created | DocumentResult::Unchanged)
+    };
+    let Some(change) = changes.iter_mut().rfind(|change| may_end_secret(change)) else { return };
+
+    let nodes = node.consensus.wait_applied_everywhere(change.revision.max(node.consensus.applied_index())).await;
+    if !nodes.is_empty() {
+        let nodes = nodes.join(", ");
+        change
+            .warnings
+            .push(format!("these nodes may accept ended passwords and tokens until they have caught up: {nodes}"));
+    }
+    let followers = node.maintenance.followers().statuses().await.unwrap_or_default();
+    change.warnings.extend(followers.iter().filter_map(follower_warning));
+}
+
+/// The warning about a follower that is silent. The others learn of a change within seconds.
+pub(crate) fn follower_warning(follower: &FollowerStatus) -> Option<String> {
+    if !follower.silent {
+        return None;
+    }
+    Some(format!(
+        "the follower {} last asked at {}. If it copies accounts, it accepts ended passwords and tokens until it has caught up",
+        follower.name(),
+        follower.last_contact
+    ))
+}
