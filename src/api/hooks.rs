@@ -35,6 +35,9 @@ pub(crate) struct HookTest {
     pub(crate) node: String,
     /// Why the receiver has not accepted it; null if it has.
     pub(crate) error: Option<String>,
+    /// Why real events may not arrive although the receiver has accepted it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) notes: Vec<String>,
 }
 
 /// What a hook has skipped.
@@ -65,11 +68,14 @@ async fn test_hook(
     request: HttpRequest,
     name: web::Path<String>,
 ) -> Result<HttpResponse, HttpError> {
-    let (_, hook, _) = find(&node, &name).await?;
-    let error = node.hooks.test(hook, client(&request)?.name().to_string()).await.err();
+    let (_, hook, cursor) = find(&node, &name).await?;
+    let result = node.hooks.test(hook, &cursor, client(&request)?.name().to_string()).await;
     let node = node.config.name.to_string();
-    let error = error.map(|error| format!("{error:#}"));
-    Ok(HttpResponse::Ok().json(HookTest { node, error }))
+    let test = match result {
+        Ok(notes) => HookTest { node, error: None, notes },
+        Err(error) => HookTest { node, error: Some(format!("{error:#}")), notes: Vec::new() },
+    };
+    Ok(HttpResponse::Ok().json(test))
 }
 
 /// Drops the event that a hook cannot deliver.
@@ -99,7 +105,7 @@ async fn skip_events(
         None => {
             return Err(HttpError::conflict(format!(
                 "no event of the hook {name} has failed yet, so none is skipped. A request that hangs fails after 30 \
-                 seconds; --all skips all waiting events now"
+                 seconds; --all drops all waiting events now, and they are lost"
             )));
         }
     };

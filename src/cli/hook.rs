@@ -19,11 +19,13 @@ pub(super) enum HookCommand {
     ///
     /// Example: `flotilla hook list`
     List(Query),
-    /// Send an invented push of flotilla/test:test. Exits with 1 if the receiver does not accept it
+    /// Send an invented push of flotilla/test:test, whatever the filters. Exits with 1 if the receiver does not accept it
     ///
     /// Example: `flotilla hook test deployer`
     Test(OneHook),
     /// Drop the event that a hook cannot deliver, so that it continues with the next
+    ///
+    /// The event is lost. This only helps if `flotilla hook test` succeeds: otherwise, the next event fails as well.
     ///
     /// Example: `flotilla hook skip deployer`
     Skip {
@@ -65,7 +67,9 @@ impl HookCommand {
                 }
                 Self::Skip { all, hook: OneHook { name, query }, .. } => {
                     let what = if all { "all events up to revision" } else { "event" };
-                    let text = |skipped: &SkippedEvents| format!("skipped {what} {}", skipped.after);
+                    let text = |skipped: &SkippedEvents| {
+                        format!("skipped {what} {}, which the receiver will not get", skipped.after)
+                    };
                     query.print(Method::POST, &format!("/api/v1/hooks/{name}/skip?all={all}"), text).await?;
                 }
             }
@@ -89,9 +93,12 @@ fn lags(statuses: &HookStatuses) -> String {
     table.trim_fmt()
 }
 
-fn tested(HookTest { node, error }: &HookTest) -> String {
-    match error {
+fn tested(HookTest { node, error, notes }: &HookTest) -> String {
+    let result = match error {
         None => format!("the receiver has accepted a test event from {node}"),
         Some(error) => format!("{node} cannot deliver a test event: {error}"),
-    }
+    };
+    let mut lines = vec![result];
+    lines.extend(notes.iter().map(|note| format!("note: {note}")));
+    lines.join("\n")
 }

@@ -128,10 +128,26 @@ impl Hook {
 
     /// Whether its filters include a tag.
     pub(crate) fn covers(&self, repository: &RepositoryName, tag: &Tag) -> bool {
-        let any = |globs: &[GlobMatcher], name: &str| globs.is_empty() || globs.iter().any(|glob| glob.is_match(name));
-        any(&self.repositories, repository.as_str())
-            && any(&self.tags, tag.as_str())
+        self.matches_repository(repository)
+            && self.matches_tag(tag)
             && (self.includes_signatures || tag.companion_of().is_none())
+    }
+
+    /// Whether `repositories` includes a repository.
+    pub(crate) fn matches_repository(&self, repository: &RepositoryName) -> bool {
+        self.repositories.is_empty() || self.repositories.iter().any(|glob| glob.is_match(repository.as_str()))
+    }
+
+    /// Whether `tags` includes a tag, which may be that of a signature.
+    pub(crate) fn matches_tag(&self, tag: &Tag) -> bool {
+        self.tags.is_empty() || self.tags.iter().any(|glob| glob.is_match(tag.as_str()))
+    }
+
+    /// Whether it wants events about tags, but has patterns that choose among them.
+    pub(crate) fn filters_tags(&self) -> bool {
+        let wants_tags = self.events.contains(&EventType::TagPut) || self.events.contains(&EventType::TagDelete);
+        let has_patterns = !self.repositories.is_empty() || !self.tags.is_empty();
+        wants_tags && has_patterns
     }
 
     /// Whether it wants the changes that this site copies from another one.

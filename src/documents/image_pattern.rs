@@ -7,6 +7,7 @@ use super::InvalidDocument;
 use super::image_reference::{lone_digest, misread_digest};
 use crate::values::name::check_no_scheme;
 use crate::values::patterns::{self, Names, check_stars};
+use crate::values::regex_habits;
 use crate::values::registry_host::{self, DOCKER_HUB};
 
 /// A pattern that selects images.
@@ -43,7 +44,9 @@ impl Pattern {
         if [Some(name), tag, digest].contains(&Some("")) {
             return Err(InvalidDocument(format!("{text:?} has an empty part")));
         }
-        check_name(name).map_err(|reason| InvalidDocument(format!("{text:?} would match nothing: {reason}")))?;
+        check_name(name).map_err(|reason| {
+            InvalidDocument(format!("{text:?} would match nothing: {reason}{}", regex_habits::note(text)))
+        })?;
         let is_digest = |text: &str| is_pattern(text) || text.parse::<Digest>().is_ok();
         if digest.is_some_and(|digest| !is_digest(digest)) {
             return Err(InvalidDocument(format!("{text:?} would match nothing: the part after @ is not a digest")));
@@ -132,7 +135,10 @@ pub(super) fn namespace(pattern: &str, is_new: bool) -> Result<GlobMatcher, Stri
             }
             glob(pattern).map_err(|error| error.to_string())
         }
-        false => Err(format!("{pattern:?} would match nothing: namespaces have lower-case letters, digits and -")),
+        false => {
+            let note = regex_habits::note(pattern);
+            Err(format!("{pattern:?} would match nothing: namespaces have lower-case letters, digits and -{note}"))
+        }
     }
 }
 

@@ -20,6 +20,7 @@ pub(crate) mod demand;
 pub(crate) mod exception;
 pub(crate) mod files;
 pub(crate) mod follow;
+mod former_sources;
 pub(crate) mod former_tag;
 pub(crate) mod hook;
 pub(crate) mod identity;
@@ -29,10 +30,12 @@ pub(crate) mod images;
 pub(crate) mod in_force;
 pub(crate) mod initial_policies;
 pub(crate) mod issuer;
+mod lookalikes;
 #[cfg(test)]
 mod mistake_tests;
 pub(crate) mod named_files;
 pub(crate) mod naming;
+mod pattern_warnings;
 pub(crate) mod policy;
 mod postponing;
 pub(crate) mod readable;
@@ -138,8 +141,8 @@ impl Document {
         Self::read(line, text, text, true)
             .or_else(|_| Self::read(line, &("\n".repeat(line - 1) + text), text, true))
             .or_else(|refusal| match Self::read(line, text, text, false) {
-                Ok(document) => Ok(Self { flaw: Some(refusal.0), ..document }),
-                Err(_) => Err(binary_data(line, text).unwrap_or(refusal)),
+                Ok(document) => Ok(Self { flaw: Some(lookalikes::explained(line, text, refusal).0), ..document }),
+                Err(_) => Err(binary_data(line, text).unwrap_or_else(|| lookalikes::explained(line, text, refusal))),
             })
     }
 
@@ -148,7 +151,8 @@ impl Document {
             yaml(padded).map_err(|InvalidDocument(reason)| match reason.contains("missing field `kind`") {
                 true => InvalidDocument(format!(
                     "line {line}: begin the document with its kind: settings, policy, access, user, robot, issuer, \
-                 retention, block, signer, revocations, hook, cluster or follow"
+                 retention, block, signer, revocations, hook, cluster or follow. Keep the files of other programs apart \
+                 from the documents"
                 )),
                 false => InvalidDocument(reason),
             })?;
@@ -165,6 +169,7 @@ impl Document {
                 settings.check(is_new).map_err(|invalid| at(&invalid))?;
                 level = settings.upstreams.iter().map(Upstream::level).max().unwrap_or(level);
                 references.define("registry", &settings.registry_names);
+                references.define("cache", settings.upstreams.iter().map(|upstream| &upstream.repositories));
                 references.repositories = settings.patterns();
                 references.files = named_files::of_upstreams(&settings.upstreams);
                 (kind.to_string(), Some(Box::new(settings.rules())))
@@ -259,6 +264,8 @@ impl Document {
             DocumentKind::Unknown => return Err(at(&"this release does not know its kind")),
         };
         let name: DocumentName = name.parse().map_err(|invalid| InvalidDocument(format!("line {line}: {invalid}")))?;
+        warnings.extend(pattern_warnings::of(kind, text));
+        warnings.extend(lookalikes::warnings(text));
         let spelling = Spelling::of(text);
         let flaw = flaw.or(spelling.flaw).map(|flaw| at(&flaw).0);
         Ok(Self {
@@ -331,8 +338,21 @@ fn compare_references(documents: &mut [Document]) {
 fn named_once(documents: &[Document]) -> Result<(), InvalidDocument> {
     let mut names = BTreeSet::new();
     match documents.iter().find(|document| !names.insert(&document.name)) {
-        Some(twice) => Err(InvalidDocument(format!("there are two documents named {}: remove one", twice.name))),
+        Some(Document { name, .. }) => {
+            Err(InvalidDocument(format!("there are two documents named {name}: {}", advice_for_two(name))))
+        }
         None => Ok(()),
+    }
+}
+
+/// What to do about two documents with this name. Removing one could drop the rules that keep somebody's images.
+fn advice_for_two(name: &DocumentName) -> &'static str {
+    match name.kind() {
+        DocumentKind::Settings | DocumentKind::Revocations => "merge them into one",
+        DocumentKind::Access | DocumentKind::Retention => {
+            "merge them into one, or give one a `name` that the default document lists in `delegations`"
+        }
+        _ => "merge them into one, or rename one",
     }
 }
 

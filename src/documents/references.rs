@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_raft::Registry;
+use flotilla_raft::{Registry, RepositoryName};
 use flotilla_storage::StorageError;
 
 use super::named_files::NamedFile;
@@ -15,11 +15,14 @@ const WARNINGS_MAX: usize = 20;
 /// The most patterns of one document that are compared with the repositories.
 const LOOKUPS_MAX: usize = 1000;
 
+/// How many repositories of a folder are compared with a pattern that ends with a single star.
+const SAMPLE_MAX: usize = 20;
+
 /// What one document defines and uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct References {
     /// `user:NAME`, `robot:NAME`, `group:NAME`, `issuer:NAME`, `signer:NAME`, and `registry:NAME` for each name of this registry,
-    /// and `path:DOCUMENT:PATH` for each delegation.
+    /// `cache:PATTERN` for each upstream, and `path:DOCUMENT:PATH` for each delegation.
     defines: Vec<String>,
     /// The clients in access rules and the signers in policies, each after its place.
     pub(super) clients: Vec<(String, String)>,
@@ -36,17 +39,30 @@ impl References {
         self.defines.extend(names.into_iter().map(|name| format!("{what}:{name}")));
     }
 
-    /// Warnings about patterns that name a folder of repositories, and so match none of them. Does blocking I/O.
+    /// Warnings about patterns that name a folder or its first level, and so match none of its repositories. Does blocking I/O.
     pub(crate) fn folders(&self, registry: &Registry) -> Result<Vec<String>, StorageError> {
         let mut warnings = Vec::new();
-        let names = self.repositories.iter().filter_map(|(place, pattern)| Some((place, pattern.parse().ok()?)));
+        let names =
+            self.repositories.iter().filter_map(|(place, it)| Some((place, it.parse::<RepositoryName>().ok()?)));
         for (place, name) in names.take(LOOKUPS_MAX) {
-            let folder = format!("{name}/");
-            let next = registry.repositories(Some(&folder), 1)?.pop().filter(|next| next.as_str().starts_with(&folder));
-            if let Some(below) = next
+            if let Some(below) = repositories_in(registry, &format!("{name}/"), 1)?.pop()
                 && registry.tags(&name, None, 1)?.is_empty()
             {
                 warnings.push(format!("{place}: {name} does not match {below}; for all below it, write {name}/**"));
+            }
+        }
+        for (place, pattern) in self.repositories.iter().take(LOOKUPS_MAX) {
+            let Some(folder) = pattern.strip_suffix('*').filter(|it| it.is_empty() || it.ends_with('/')) else {
+                continue;
+            };
+            let below = repositories_in(registry, folder, SAMPLE_MAX)?;
+            if let Some(first) = below.first()
+                && below.len() < SAMPLE_MAX
+                && below.iter().all(|name| name.as_str()[folder.len()..].contains('/'))
+            {
+                warnings.push(format!(
+                    "{place}: {pattern:?} does not match {first}, because * stops at a slash; for all levels, write \"{folder}**\""
+                ));
             }
         }
         warnings.truncate(WARNINGS_MAX);
@@ -95,6 +111,31 @@ impl Defined {
             .collect()
     }
 
+    /// Warnings about patterns that seem to begin with a host which is not known as a name of this registry. A repository may
+    /// have such a name, so there is none if one does. Does blocking I/O.
+    pub(crate) fn unknown_hosts(
+        &self,
+        references: &References,
+        hosts: &[String],
+        registry: &Registry,
+    ) -> Result<Vec<String>, StorageError> {
+        let mut known = Vec::from_iter(hosts.iter().map(String::as_str));
+        known.extend(self.0.iter().filter_map(|defined| defined.strip_prefix("registry:")).map(host_of));
+        known.extend(self.0.iter().filter_map(|defined| defined.strip_prefix("cache:")?.split('/').next()));
+        let mut warnings = Vec::new();
+        for (place, pattern) in references.repositories.iter().take(LOOKUPS_MAX) {
+            let Some((host, _)) = pattern.split_once('/') else { continue };
+            let is_unknown = looks_like_host(host) && host.parse::<RepositoryName>().is_ok() && !known.contains(&host);
+            if is_unknown && repositories_in(registry, &format!("{host}/"), 1)?.is_empty() {
+                warnings.push(format!(
+                    "{place}: no repository begins with {host}/ yet. If that is the name of this registry, leave it out"
+                ));
+            }
+        }
+        warnings.truncate(WARNINGS_MAX);
+        Ok(warnings)
+    }
+
     /// Whether a document names an account, a group or a signer that these documents define, but `others` do not.
     pub(super) fn has_needed(&self, references: &References, others: &Self) -> bool {
         references.clients.iter().any(|(_, client)| others.missing(client).is_some() && self.missing(client).is_none())
@@ -136,6 +177,13 @@ impl Defined {
             _ => format!("there is no {kind} {name} yet{advice}"),
         })
     }
+}
+
+/// The first repositories whose names begin with `folder`. Does blocking I/O.
+fn repositories_in(registry: &Registry, folder: &str, limit: usize) -> Result<Vec<RepositoryName>, StorageError> {
+    let mut names = registry.repositories(Some(folder), limit)?;
+    names.retain(|name| name.as_str().starts_with(folder));
+    Ok(names)
 }
 
 /// Whether a pattern can only match a path and what is below it. A path has no character that is special in a pattern.

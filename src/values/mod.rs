@@ -21,6 +21,7 @@ pub(crate) mod path;
 pub(crate) mod patterns;
 pub(crate) mod pem;
 pub(crate) mod public_key;
+pub(crate) mod regex_habits;
 pub(crate) mod registry_host;
 pub(crate) mod secret_file;
 pub(crate) mod sigstore;

@@ -5,7 +5,7 @@ use flotilla_raft::rules::{GlobMatcher, glob};
 use flotilla_raft::{RepositoryName, Tag};
 
 use super::name::looks_like_host;
-use super::{text, witness};
+use super::{regex_habits, text, witness};
 
 /// Longer patterns, in bytes, are not searched for a name that they match. That would take too long.
 const SEARCHED_MAX: usize = 1024;
@@ -179,13 +179,9 @@ fn correction(names: Names, pattern: &str) -> String {
         let corrected: Vec<_> = listed.into_iter().map(|one| correction(names, one)).collect();
         return format!("{{{}}}", corrected.join(","));
     }
-    let mut text = pattern.trim().to_owned();
-    // A regular expression.
-    if text.starts_with('^') || text.ends_with('$') {
-        text = text.trim_start_matches('^').trim_end_matches('$').replace(".*", "*");
-    }
+    let mut text = regex_habits::as_glob(pattern.trim()).unwrap_or_else(|| pattern.trim().to_owned());
     if names == Names::Tags {
-        return text.rsplit([':', '/']).next().unwrap_or_default().to_owned();
+        return text.rsplit([':', '/']).next().unwrap_or_default().replace("**", "*");
     }
     let (scheme, rest) = text.split_once("://").unwrap_or(("", &text));
     // In `docker://team/app`, the first segment is not a registry.
@@ -213,10 +209,15 @@ pub(crate) fn check(names: Names, pattern: &str) -> Result<(), String> {
     let Some(obstacle) = obstacle(names, pattern) else { return Ok(()) };
     let correction = correction(names, pattern);
     let advice = match self::obstacle(names, &correction) {
+        // In a retention rule, the correction would delete the images of others.
+        None if pattern.starts_with("/*") || pattern.replace("://", "").contains("//*") => {
+            format!("; if a name is missing there, as from an empty variable, add it: {correction:?} would match more")
+        }
         None => format!("; write {correction:?}"),
         Some(_) => String::new(),
     };
-    Err(format!("{pattern:?} matches nothing, because {obstacle}{advice}"))
+    let note = regex_habits::note(pattern);
+    Err(format!("{pattern:?} matches nothing, because {obstacle}{note}{advice}"))
 }
 
 /// Compiles a pattern. If it `is_new`, it must be able to match something. Documents that were stored by an earlier
@@ -279,7 +280,10 @@ mod tests {
             (Names::Tags, "web:v*", Some("v*")),
             (Names::Tags, "app/v*", Some("v*")),
             (Names::Tags, "-rc*", None),
-            (Names::Tags, "^v(1|2)$", None),
+            (Names::Tags, "^v(1|2)$", Some("v{1,2}")),
+            (Names::Tags, "latest|main", Some("{latest,main}")),
+            (Names::Tags, ".*", Some("*")),
+            (Names::Tags, "^[0-9a-f]{40}$", None),
             (Names::Tags, "", None),
             (Names::Repositories, "Prod/**", Some("prod/**")),
             (Names::Repositories, "/prod/**", Some("prod/**")),
@@ -292,7 +296,7 @@ mod tests {
             (Names::Repositories, "prod-/**", None),
             (Names::Repositories, "", None),
             (Names::Repositories, "[A-Z]*/**", Some("[a-z]*/**")),
-            (Names::Repositories, "prod/.*", None),
+            (Names::Repositories, "prod/.*", Some("prod/**")),
             (Names::Repositories, "*-", None),
             (Names::Namespaces, "prod,dev", Some("{prod,dev}")),
             (Names::Images, "quay.io/evil/", Some("quay.io/evil/**")),
@@ -303,6 +307,16 @@ mod tests {
             let advice = corrected.map(|corrected| format!("; write {corrected:?}"));
             assert_eq!(refused.split_once("; write").is_some(), advice.is_some(), "{refused}");
             assert!(refused.ends_with(&advice.unwrap_or_default()), "{pattern}: {refused}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_the_syntax_of_other_tools() {
+        for (pattern, said) in
+            [("^v.*$", "not regular expressions"), ("!dev", "cannot exclude"), (">=1.0", "not ranges")]
+        {
+            let refused = check(Names::Tags, pattern).expect_err(pattern);
+            assert!(refused.contains(said), "{refused}");
         }
     }
 

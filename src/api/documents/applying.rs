@@ -26,7 +26,7 @@ use crate::documents::revocations::Revocations;
 use crate::documents::screening::Screened;
 use crate::documents::source::{SyncWarning, keep_declared_secrets};
 use crate::documents::{self, Document, account_changes};
-use crate::events::hooks::receiver_warnings;
+use crate::events::hooks::{filter_warning, receiver_warnings};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::node::Node;
 
@@ -35,6 +35,10 @@ const ATTEMPTS_MAX: usize = 50;
 
 /// How often a change is planned while others change the same passwords and tokens.
 const PLANS_MAX: usize = 3;
+
+/// Goes with the warnings about retention rules, which mostly suggest a wider pattern.
+const WIDER_RETENTION: &str =
+    "a rule for more repositories deletes more tags: try a correction with `flotilla retention plan -f FILE` first";
 
 /// A node changes retention rules for one request at a time, so that only nodes compete.
 static CHANGING_RETENTION: Mutex<()> = Mutex::const_new(());
@@ -215,7 +219,7 @@ async fn put_once(
     let (mut changes, differing) = blocking_http(move || {
         check_follows(&registry, &documents, &gone)?;
         check_unchanged(&registry, &gone, terms.unchanged_since)?;
-        let defined = in_force.defined_with(&registry, &documents)?;
+        let defined = in_force.defined_with(&registry, &documents, &gone)?;
         let mut changes = Vec::new();
         let mut differing = Vec::new();
         let mut documents = documents;
@@ -248,8 +252,13 @@ async fn put_once(
             let warnings = flaw.into_iter().chain(defined.warnings(&document.references, &config.tls.names));
             let mut change = ChangedDocument::new(document.name.clone(), revision, result);
             change.warnings.extend(warnings.chain(document.references.folders(&registry)?));
+            change.warnings.extend(defined.unknown_hosts(&document.references, &config.tls.names, &registry)?);
             change.warnings.append(&mut document.warnings);
+            change.warnings.extend(filter_warning(&document, &registry, &in_force)?);
             change.warnings.extend(receiver_warnings(&document, &config.secrets_dir));
+            if document.name.kind() == DocumentKind::Retention && !change.warnings.is_empty() {
+                change.notes.push(WIDER_RETENTION.to_owned());
+            }
             change.warnings.extend(about_secrets(&document.name));
             change.notes.extend(redirect_note_for(document.name.kind(), &document.text, &members));
             if terms.is_dry_run && rewritten.contains(&document.name) {

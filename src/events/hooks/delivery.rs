@@ -274,7 +274,7 @@ impl Delivery {
             }
         };
         match sent {
-            Ok(()) => {
+            Ok(_) => {
                 self.refusals = ChatRefusals::default();
                 if self.cursor.stall.take().is_some() {
                     tracing::info!(hook = self.hook.name, "the receiver of a hook accepts events again");

@@ -1,11 +1,14 @@
 //! Hooks post the events of the registry to other programs. The leader sends them, and the position of each hook is in
 //! the replicated state (ADR 0022).
 //!
-//! Trace: [`events`] reads the state → [`delivery`] keeps the order, and [`chat`] sums up → [`formats`] → [`sender`].
+//! Trace: [`events`] reads the state → [`delivery`] keeps the order, and [`chat`] sums up → [`formats`] → [`sender`], which
+//! adds [`advice`] to a failure.
 
+mod advice;
 mod chat;
 mod delivery;
 mod events;
+mod filters;
 mod formats;
 mod receivers;
 mod sender;
@@ -22,7 +25,7 @@ use prometheus_client::registry::{Registry, Unit};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-use crate::documents::hook::{EventType, Hook};
+use crate::documents::hook::{EventType, Hook, HookFormat};
 use crate::documents::in_force::InForce;
 use crate::peers::client::PeerClient;
 use crate::peers::supervisor::Supervisor;
@@ -32,6 +35,7 @@ use crate::process::problems::Problem;
 use crate::values::timestamp::now;
 use delivery::Delivery;
 use events::{About, HookEvent};
+pub(crate) use filters::filter_warning;
 use formats::Notification;
 pub(crate) use receivers::receiver_warnings;
 use sender::Sender;
@@ -126,11 +130,12 @@ impl Hooks {
         Ok(hook.zip(cursor))
     }
 
-    /// Sends a test event from this node: a made-up push of `flotilla/test:test`.
+    /// Sends a test event from this node: a made-up push of `flotilla/test:test`. Returns the reasons why real
+    /// events may still not arrive.
     ///
     /// # Errors
     /// Fails with the reason if the receiver does not accept the event.
-    pub(crate) async fn test(&self, hook: Arc<Hook>, actor: String) -> anyhow::Result<()> {
+    pub(crate) async fn test(&self, hook: Arc<Hook>, cursor: &Cursor, actor: String) -> anyhow::Result<Vec<String>> {
         let repository = "flotilla/test".parse()?;
         let tag = "test".parse()?;
         let about = About::Tag { repository, tag, digest: Some(Digest::of(Algorithm::Sha256, b"")), previous: None };
@@ -145,8 +150,51 @@ impl Hooks {
         let id = format!("test_{}", Uuid::new_v4().simple());
         let source = self.event_source(&hook).await?;
         let notification = Notification::new(hook.format, &event, id, &source.registry);
-        let sender = Sender::new(hook, &self.config.secrets_dir).await?;
-        sender.send(&notification).await.map_err(|undelivered| anyhow::anyhow!(undelivered.reason))
+        let sender = Sender::new(hook.clone(), &self.config.secrets_dir).await?;
+        let delivered = sender.send(&notification).await.map_err(|undelivered| anyhow::anyhow!(undelivered.reason))?;
+
+        let mut notes = Vec::new();
+        if delivered.is_page {
+            notes.push("the answer is a web page: check that the URL is that of a webhook, not of a login page".into());
+        }
+        if let Some(stall) = cursor.failure() {
+            notes.push(self.note_about_failure(&hook.name, stall.place));
+        }
+        let hooks = self.clone();
+        notes.extend(blocking(move || hooks.notes_about_document(&hook, &source.registry)).await??);
+        Ok(notes)
+    }
+
+    /// What to do if a test succeeds while an event is failing. Only then can it help to skip the event.
+    fn note_about_failure(&self, name: &str, event: Place) -> String {
+        if self.consensus.leader() != Some(self.consensus.node_id()) {
+            return format!(
+                "event {event} has failed on the leader, whose files or network may differ. If `flotilla hook list` \
+                 still shows it in a minute, repeat this test with the --url of the leader"
+            );
+        }
+        format!(
+            "event {event} has failed, and is retried. If `flotilla hook list` still shows it in five minutes, the \
+             receiver refuses only that event: correct the receiver, or lose the event with `flotilla hook skip {name}`"
+        )
+    }
+
+    /// What a test event cannot show about a hook. `registry_name` is the name in that event. Does blocking I/O.
+    fn notes_about_document(&self, hook: &Hook, registry_name: &str) -> Result<Vec<String>, StorageError> {
+        let state = self.consensus.registry();
+        let mut notes = Vec::new();
+        if hook.filters_tags() {
+            notes.push("the test ignores `repositories` and `tags`".to_owned());
+        }
+        notes.extend(filters::mismatch(hook, state, &self.documents)?);
+        let has_no_name = self.documents.settings(state).is_ok_and(|settings| settings.registry_names.is_empty());
+        if has_no_name && hook.registry.is_none() && hook.format != HookFormat::Slack {
+            notes.push(format!(
+                "events name images by the address of a node, such as {registry_name}. If the receiver knows them by \
+                 another name, set `registry_names` in the settings, or `registry` in the hook"
+            ));
+        }
+        Ok(notes)
     }
 
     /// Describes this registry for a hook. The registry's name comes from the hook, or else from the settings, or else

@@ -19,6 +19,8 @@ const DISCORD: &str = "Discord refuses these requests: add /slack to the path of
 
 const CHAT: &str = "format: this chat refuses the requests of other formats: set `format: slack`";
 
+const HARBOR: &str = "format: this URL is for the requests of Harbor: set `format: harbor`";
+
 /// The warnings about a document, if it is a hook. None repeats the URL, which may be a secret. Does blocking I/O.
 pub(crate) fn receiver_warnings(document: &Document, secrets_dir: &Path) -> Vec<String> {
     if document.name.kind() != DocumentKind::Hook {
@@ -58,6 +60,10 @@ fn warnings(hook: &Hook, url: Option<&Url>) -> Vec<&'static str> {
     if is_chat && hook.format != HookFormat::Slack {
         warnings.push(CHAT);
     }
+    if url.and_then(Url::query).is_some_and(|query| query.contains("type=harbor")) && hook.format != HookFormat::Harbor
+    {
+        warnings.push(HARBOR);
+    }
     warnings
 }
 
@@ -82,6 +88,7 @@ mod tests {
         for (url, fields, wanted) in [
             ("http://updater.example/webhook?type=harbor", deletions, vec![DELETIONS]),
             ("http://updater.example/webhook?type=harbor", "format: harbor", vec![]),
+            ("http://updater.example/webhook?type=harbor", "format: cloudevents", vec![HARBOR]),
             ("http://flux.example/hook/abc", deletions, vec![]),
             ("https://prod-1.westeurope.logic.azure.com/workflows/a", "format: slack", vec![TEAMS]),
             ("https://a.environment.api.powerplatform.com/powerautomate/a", "format: slack", vec![TEAMS]),

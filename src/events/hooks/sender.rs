@@ -10,11 +10,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::network::ConnectionFailure;
 use percent_encoding::percent_decode_str;
-use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use reqwest::redirect::Policy;
 use reqwest::{ClientBuilder, Response, Url};
 use ring::hmac;
 
+use super::advice::HookRequest;
 use super::formats::Notification;
 use crate::access::decode_basic;
 use crate::documents::authorities;
@@ -33,6 +34,9 @@ const RESPONSE_MAX: usize = 16 << 10;
 /// How many characters of an error response are shown.
 const EXCERPT_MAX: usize = 100;
 
+/// How many characters of the target of a redirect are shown.
+const TARGET_MAX: usize = 200;
+
 /// The shortest part of a URL or a header that is hidden in an excerpt, in bytes. Shorter parts are ordinary words.
 const HIDDEN_MIN: usize = 6;
 
@@ -47,7 +51,13 @@ pub(super) struct Sender {
     http: reqwest::Client,
 }
 
-/// Why a receiver has not accepted a request. The reason contains no secret.
+/// A request that a receiver has accepted.
+pub(super) struct Delivered {
+    /// Whether the response is a web page, which suggests that the URL is not that of a webhook.
+    pub(super) is_page: bool,
+}
+
+/// Why a receiver has not accepted a request. The reason ends with advice, and contains no secret.
 #[derive(Debug)]
 pub(super) struct Undelivered {
     pub(super) reason: String,
@@ -82,12 +92,13 @@ impl Sender {
     ///
     /// # Errors
     /// Fails unless the receiver answers with a 2xx status.
-    pub(super) async fn send(&self, notification: &Notification) -> Result<(), Undelivered> {
+    pub(super) async fn send(&self, notification: &Notification) -> Result<Delivered, Undelivered> {
         let failed = |reason: String| Undelivered { reason, status: None, retry_after: None };
         let hook = self.hook.clone();
         let folder = self.secrets_dir.clone();
         let secrets = blocking(move || Secrets::read(&hook, &folder)).await.map_err(anyhow::Error::from);
-        let secrets = secrets.flatten().map_err(|error| failed(format!("{error:#}")))?;
+        let unusable = |error: anyhow::Error| failed(format!("{error:#}. Provide a valid file on every node"));
+        let secrets = secrets.flatten().map_err(unusable)?;
 
         let Notification { id, content_type, body } = notification;
         let timestamp = now().as_secs();
@@ -100,19 +111,37 @@ impl Sender {
             request = request.header(AUTHORIZATION, authorization);
         }
 
-        let response = request.body(body.clone()).send().await;
-        let response =
-            response.map_err(|error| failed(outgoing::explain(&ConnectionFailure::of(&error.without_url()))))?;
+        let sent = HookRequest {
+            hook: &self.hook,
+            url: &secrets.url,
+            authorization: secrets.authorization.as_deref(),
+            has_proxy: has_proxy(&secrets.url),
+        };
+        let response = request.body(body.clone()).send().await.map_err(|error| {
+            let failure = ConnectionFailure::of(&error.without_url());
+            failed(format!("{}. {}", outgoing::explain(&failure), sent.after_failure(&failure)))
+        })?;
         let status = response.status();
         let retry_after = retry_after(&response);
+        let location = header_text(&response, LOCATION);
+        let challenge = header_text(&response, WWW_AUTHENTICATE).unwrap_or_default();
         // The body is read after a success as well, because the connection could not be reused otherwise.
         let response_body = read_beginning(response).await;
-        let excerpt = secrets.excerpt(&response_body);
-        let reason = match status.as_u16() {
-            200..300 => return Ok(()),
-            300..400 => format!("it answers {status}, but redirects are not followed: use the final URL"),
-            _ if excerpt.is_empty() => format!("it answers {status}"),
-            _ => format!("it answers {status}: {excerpt}"),
+        if status.is_success() {
+            return Ok(Delivered { is_page: is_page(&response_body) });
+        }
+
+        let reason = if status.is_redirection() {
+            let is_public = matches!(self.hook.destination, Destination::Url(_));
+            let advice = sent.after_redirect(status.as_u16(), &secrets.target(location.as_deref(), is_public));
+            format!("it answers {status}, but redirects are not followed. {advice}")
+        } else {
+            let excerpt = secrets.excerpt(&response_body);
+            let advice = sent.after_status(status.as_u16(), &challenge, &excerpt);
+            match excerpt.trim_end_matches('.') {
+                "" => format!("it answers {status}. {advice}"),
+                excerpt => format!("it answers {status}: {excerpt}. {advice}"),
+            }
         };
         Err(Undelivered { reason, status: Some(status.as_u16()), retry_after })
     }
@@ -136,14 +165,54 @@ impl Secrets {
     }
 
     /// The beginning of a response body, on one line and without secrets. Error pages often repeat the path or the
-    /// token of a request.
+    /// token of a request. Of a web page, only the title says something in so few characters.
     fn excerpt(&self, body: &str) -> String {
         let mut redacted = body.to_owned();
         for secret in &self.hidden() {
             redacted = redacted.replace(secret, "***");
         }
+        if is_page(body) {
+            let title = redacted.split_once("<title>").and_then(|(_, rest)| rest.split_once("</title>"));
+            redacted = match title {
+                Some((title, _)) => format!("a web page with the title \"{}\"", title.trim()),
+                None => "a web page".to_owned(),
+            };
+        }
         let words: Vec<&str> = redacted.split_whitespace().collect();
         words.join(" ").chars().take(EXCERPT_MAX).collect()
+    }
+
+    /// Describes where a redirect leads. The query is never shown, and the path only if the hook's own URL `is_public`.
+    fn target(&self, location: Option<&str>, is_public: bool) -> String {
+        let Some(target) = location.and_then(|location| self.url.join(location).ok()) else {
+            return "no valid URL".to_owned();
+        };
+        let origin = target.origin().ascii_serialization();
+        if is_public {
+            // Some servers append the id of a session after a semicolon.
+            let path = target.path().split(';').next().unwrap_or_default();
+            let query = if target.query().is_some() { "?…" } else { "" };
+            let mut shown = format!("{origin}{path}{query}");
+            for secret in self.hidden().iter().filter(|text| !self.url.as_str().contains(text.as_str())) {
+                shown = shown.replace(secret, "***");
+            }
+            return shown.chars().take(TARGET_MAX).collect();
+        }
+
+        let path = match target.path() {
+            path if path == self.url.path() => "the same path",
+            path if path.strip_suffix('/') == Some(self.url.path()) => "the same path with a slash at the end",
+            path if self.url.path().strip_suffix('/') == Some(path) => "the same path without the slash at the end",
+            _ => "another path",
+        };
+        if target.origin() == self.url.origin() {
+            path.to_owned()
+        } else if target.host_str() == self.url.host_str() {
+            let port = target.port_or_known_default().unwrap_or_default();
+            format!("{path}, with {}:// and port {port}", target.scheme())
+        } else {
+            format!("{path} at {}", self.excerpt(&origin))
+        }
     }
 
     /// The texts that an excerpt must not repeat, both as they are sent and as a receiver decodes them. The longest
@@ -203,6 +272,23 @@ fn signature(key: &hmac::Key, id: &str, timestamp: u64, body: &str) -> String {
     format!("v1,{}", STANDARD.encode(hmac::sign(key, signed.as_bytes())))
 }
 
+/// Whether the environment names a proxy for the scheme of a URL.
+fn has_proxy(url: &Url) -> bool {
+    let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let name = format!("{}_proxy", url.scheme());
+    is_set(&name) || is_set(&name.to_uppercase())
+}
+
+/// Whether a response body is a web page. Its content type does not tell: many frameworks call any text HTML.
+fn is_page(body: &str) -> bool {
+    let beginning = body.trim_start().to_ascii_lowercase();
+    beginning.starts_with("<!doctype html") || beginning.starts_with("<html")
+}
+
+fn header_text(response: &Response, name: HeaderName) -> Option<String> {
+    Some(response.headers().get(name)?.to_str().ok()?.to_owned())
+}
+
 /// The pause that the `Retry-After` header asks for, which is either a number of seconds or a date.
 fn retry_after(response: &Response) -> Option<Duration> {
     let value = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
@@ -235,6 +321,27 @@ mod tests {
         let said = secrets.excerpt("Cannot POST\n /x/T0SECRET?key=topsecret with hunter2");
         assert_eq!(said, "Cannot POST /x/***?key=*** with ***");
         assert_eq!(secrets.excerpt(&"ü".repeat(1000)).chars().count(), EXCERPT_MAX);
+    }
+
+    #[test]
+    fn the_excerpt_of_a_page_is_its_title() {
+        let secrets = Secrets { url: "https://chat.example/T0SECRET".parse().unwrap(), authorization: None, key: None };
+        let page = "<!DOCTYPE html>\n<html><head><title>No T0SECRET here</title></head></html>";
+        assert_eq!(secrets.excerpt(page), "a web page with the title \"No *** here\"");
+    }
+
+    #[test]
+    fn the_target_of_a_redirect_is_shown_without_secrets() {
+        let url = "http://a.example/events".parse().unwrap();
+        let secrets = Secrets { url, authorization: Some("Bearer hunter2".into()), key: None };
+        for (location, public, secret) in [
+            ("/events/", "http://a.example/events/", "the same path with a slash at the end"),
+            ("https://a.example/events", "https://a.example/events", "the same path, with https:// and port 443"),
+            ("//me:pw@b.example/hunter2;id=1?key=a", "http://b.example/***?…", "another path at http://b.example"),
+        ] {
+            assert_eq!(secrets.target(Some(location), true), public);
+            assert_eq!(secrets.target(Some(location), false), secret);
+        }
     }
 
     #[test]

@@ -58,7 +58,7 @@ pub(crate) struct HookFailure {
     pub(crate) event: String,
     /// When the attempts began to fail, in RFC 3339 format.
     pub(crate) since: String,
-    /// Why the last one failed.
+    /// Why the last one failed, and what to do.
     pub(crate) reason: String,
 }
 
@@ -135,14 +135,15 @@ impl HookStatus {
             ),
             (_, Some(HookFailure { event, reason, .. })) if lag >= FAILS_AFTER => (
                 format!("the hook {name} cannot deliver event {event}: {reason}"),
+                // The reason has the advice, because only the leader knows what it has sent.
                 format!(
-                    "Check the receiver, and compare it with `flotilla get hook/{name}`. The event is retried, unless you \
-                     drop it with `flotilla hook skip {name}`"
+                    "After a correction, run `flotilla hook test {name}`, which also shows whether only this event is refused. \
+                     The events wait, and are retried for as long as `history` keeps them"
                 ),
             ),
             _ if lag >= LAGS_AFTER => (
                 format!("the hook {name} is more than five minutes behind"),
-                "Make the receiver answer sooner, or narrow the filters of the hook".to_owned(),
+                "Make the receiver answer sooner. Narrower filters help too, but drop the waiting events that they leave out".to_owned(),
             ),
             _ => return None,
         };

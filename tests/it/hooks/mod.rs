@@ -1,6 +1,7 @@
 //! Hooks, with a receiver whose answers the test chooses. `receivers.rs` has real ones.
 
 mod chats;
+mod mistakes;
 mod receivers;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,9 @@ const KEY: &str = "whsec_MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE=";
 /// The files in the hooks' directory of secrets.
 const SECRETS: [(&str, &str); 2] = [("token", "Bearer hunter22\r\n"), ("key", KEY)];
 
+/// The receiver only answers with this status to real events, and accepts test events.
+const EVENTS_REFUSED: u16 = 409;
+
 struct Received {
     at: Instant,
     headers: HeaderMap,
@@ -48,6 +52,10 @@ async fn receive(paths: web::Data<Paths>, request: HttpRequest, body: web::Bytes
     let (received, status) = paths.entry(request.path()[1..].to_owned()).or_default();
     let body = serde_json::from_slice(&body).unwrap_or_default();
     received.push(Received { at: Instant::now(), headers: request.headers().clone(), body });
+    let is_test = request.headers().get("webhook-id").is_some_and(|id| id.as_bytes().starts_with(b"test_"));
+    if is_test && *status == Some(EVENTS_REFUSED) {
+        return HttpResponse::Ok().finish();
+    }
     let mut response = HttpResponse::build(status.unwrap_or(200).try_into().expect("a status"));
     if *status == Some(429) {
         response.insert_header(("retry-after", "3"));

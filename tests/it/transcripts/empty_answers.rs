@@ -46,3 +46,12 @@ fn a_hook_warns_of_what_its_receiver_refuses() -> Result<()> {
     // Nothing is pushed, so neither hook sends a request.
     Transcript::with_node().file("hooks.yaml", hooks).record(&["flotilla apply -f hooks.yaml"])
 }
+
+#[test]
+fn patterns_are_not_regular_expressions() -> Result<()> {
+    Transcript::with_node()
+        .file("hook.yaml", "{kind: hook, name: a, url: 'http://127.0.0.1:1', tags: ['v.*']}")
+        .file("anchored.yaml", "{kind: hook, name: a, url: 'http://127.0.0.1:1', tags: ['^v.*$']}")
+        .file("retention.yaml", "{kind: retention, rules: [{repositories: reg.example/ci/**, keep_tags: ['v.*']}]}")
+        .record(&["flotilla apply -f hook.yaml", "flotilla apply -f anchored.yaml", "flotilla apply -f retention.yaml"])
+}
