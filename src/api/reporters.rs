@@ -97,7 +97,7 @@ fn permitted(request: &HttpRequest, name: &str) -> Result<DocumentName, HttpErro
         return Ok(document);
     }
     let message = format!(
-        "{} may not report for {name}; an administrator can add it to `clusters` in the access rule",
+        "{} may not report for {name}; check --cluster, or let an administrator add it to `clusters` in the access rule",
         client.name()
     );
     Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))

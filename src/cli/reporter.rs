@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use flotilla_raft::{ClusterFacts, ReportedImage};
-use reqwest::{Method, RequestBuilder};
+use reqwest::{Method, RequestBuilder, StatusCode};
 
 use super::api::{self, Node, Query};
 use super::image_names::if_earlier_release;
@@ -113,13 +113,13 @@ impl RunReporter {
         last: Option<ReportTicket>,
     ) -> anyhow::Result<Option<ReportTicket>> {
         let path = format!("/api/v1/clusters/{}/report", self.cluster);
-        let fill = |request: RequestBuilder| request.query(&last.unwrap_or_default()).timeout(api::RETRY_TIMEOUT);
-        let ReportTurn { revision, time_ms, is_due } = self.node.send(Method::GET, &path, fill).await?.json().await?;
+        let ReportTurn { revision, time_ms, is_due } = self.turn(&path, last).await?;
         if !is_due {
             return Ok(last);
         }
+        let server = kubernetes.server();
         let ClusterListing { facts, entries, forbidden } =
-            kubernetes.report().await.context("cannot list the cluster")?;
+            kubernetes.report().await.with_context(|| format!("cannot list the Kubernetes cluster at {server}"))?;
         if !forbidden.is_empty() {
             complain(format_args!(
                 "this account may not list {forbidden}, so retention may delete the earlier images of StatefulSets and \
@@ -135,7 +135,14 @@ impl RunReporter {
         let report =
             ClusterReport { revision, time_ms, identity, platforms, unchecked_namespaces, images: images.collect() };
         let fill = |request: RequestBuilder| request.json(&report).timeout(api::RETRY_TIMEOUT);
-        let ReportReceipt { added, removed } = self.node.send(Method::PUT, &path, fill).await?.json().await?;
+        let sent = self.node.send(Method::PUT, &path, fill).await;
+        let response = sent.with_context(|| format!("cannot report the Kubernetes cluster at {server}"))?;
+        let ReportReceipt { added, removed, warning } = response.json().await?;
+        if last.is_none()
+            && let Some(warning) = warning
+        {
+            complain(format_args!("warning: {warning}"));
+        }
         if last.is_none() || added + removed > 0 {
             progress(format_args!(
                 "Reported the images of {}: {added} added, {removed} removed, {} entries in total.",
@@ -144,6 +151,23 @@ impl RunReporter {
             ));
         }
         Ok(Some(ReportTicket { revision, time_ms }))
+    }
+
+    /// Asks the registry whether it wants a report.
+    async fn turn(&self, path: &str, last: Option<ReportTicket>) -> anyhow::Result<ReportTurn> {
+        let fill = |request: RequestBuilder| request.query(&last.unwrap_or_default()).timeout(api::RETRY_TIMEOUT);
+        let response = self.node.open(Method::GET, path, fill).await?;
+        let status = response.status();
+        let site = response.url().origin().ascii_serialization();
+        let response = match api::accepted(response).await {
+            Err(error) if status == StatusCode::UNAUTHORIZED => bail!(
+                "{error:#}. With two sites, a reporter's --url must name the one that leads. In a pod, the login is ROBOT:TOKEN \
+                 in its Secret, which is only read at the start"
+            ),
+            accepted => accepted?,
+        };
+        let turn = response.json().await;
+        turn.with_context(|| format!("{site} has sent an unexpected response: check --url, and any proxy on the way"))
     }
 }
 

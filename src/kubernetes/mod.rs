@@ -3,6 +3,7 @@
 //!
 //! It **never** answers a request: the calls that Kubernetes makes to Flotilla enter in `admission/`.
 
+mod advice;
 mod cluster_report;
 mod controller;
 mod documents;
@@ -47,7 +48,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::documents::access::Permission;
-use crate::values::pem;
+use crate::values::{pem, url};
 pub(crate) use cluster_report::ClusterListing;
 pub(crate) use controller::Controller;
 pub(crate) use documents::{AppliedNote, Declaration, Declared};
@@ -98,6 +99,8 @@ pub(crate) struct Kubernetes {
     client: Client,
     /// For lists, which have their own time limits and repeats.
     lists: Arc<Client>,
+    /// The URL of the API server, without a login.
+    server: Arc<str>,
     /// The name of this installation, if it is one.
     release: Option<Arc<str>>,
     workloads: Arc<Recent<Workloads>>,
@@ -185,7 +188,10 @@ async fn configuration(file: Option<&Path>) -> anyhow::Result<Option<Config>> {
 }
 
 fn client_for(config: Config) -> anyhow::Result<Client> {
-    Client::try_from(config).map_err(pem::without_content).context("cannot connect to the API server of Kubernetes")
+    Client::try_from(config).map_err(|error| match error {
+        kube::Error::Auth(error) => advice::without_login(&error),
+        error => pem::without_content(error).context("cannot connect to the API server of Kubernetes"),
+    })
 }
 
 /// Reads a kubeconfig file. The connection is direct, as in a pod: `HTTPS_PROXY` is for other registries and issuers.
@@ -204,7 +210,14 @@ async fn read_kubeconfig(file: &Path) -> anyhow::Result<Config> {
             cluster.proxy_url = Some(DIRECT.to_owned());
         }
     }
-    let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+    let mut config = match Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await {
+        Err(KubeconfigError::CurrentContextNotSet | KubeconfigError::LoadContext(_)) => anyhow::bail!(
+            "`current-context` names none of its contexts: choose one with `kubectl config use-context NAME --kubeconfig FILE`"
+        ),
+        loaded => loaded?,
+    };
+    // kube would panic at the first request.
+    ensure!(config.cluster_url.scheme().is_some(), "`server` must begin with https://");
     // The message leaves out the URL, which may contain a password.
     ensure!(
         config.proxy_url.take().is_none_or(|proxy| proxy == DIRECT),
@@ -221,7 +234,9 @@ impl Kubernetes {
         let mut for_lists = config.clone();
         for_lists.read_timeout = None;
         for_lists.default_retry = false;
+        let server = url::without_logins(config.cluster_url.to_string().trim_end_matches('/'));
         Ok(Some(Self {
+            server: server.into(),
             client: client_for(config)?,
             lists: Arc::new(client_for(for_lists)?),
             release: release.map(Arc::from),
@@ -235,6 +250,11 @@ impl Kubernetes {
             runtime: Handle::current(),
             complained: Arc::default(),
         }))
+    }
+
+    /// The URL of the API server, for messages.
+    pub(crate) fn server(&self) -> &str {
+        &self.server
     }
 
     /// The public keys for the tokens of ServiceAccounts, as a JSON Web Key Set.

@@ -12,6 +12,7 @@ use kube::Client;
 use kube::client::Body;
 use serde_json::Value;
 
+use super::advice;
 use crate::process::blocking::blocking;
 
 const TEMPLATE: &str = "/spec/template/spec";
@@ -74,7 +75,7 @@ impl ImageList {
 
 /// A response with an error status.
 #[derive(Debug, thiserror::Error)]
-#[error("status {code}: {message:.300}")]
+#[error("status {code}: {message:.300}{}", advice::for_status(*.code))]
 pub(super) struct ApiRefusal {
     pub(super) code: u16,
     message: String,
@@ -150,6 +151,7 @@ pub(super) async fn get(client: &Client, path: &str, query: &str) -> anyhow::Res
             Some(_) => (1, PAUSE),
         };
         if attempt >= attempts {
+            let error = if refusal(&error).is_some() { error } else { advice::unanswered(&error) };
             return Err(error.context(path.to_owned()));
         }
         tracing::debug!(path, error = format!("{error:#}"), "repeating a request to Kubernetes");

@@ -13,13 +13,16 @@ use flotilla_storage::Digest;
 use parking_lot::Mutex;
 use reqwest::header::{ACCEPT, RANGE};
 use reqwest::redirect::Policy;
-use reqwest::{ClientBuilder, Method, RequestBuilder, Response, StatusCode};
+use reqwest::{ClientBuilder, Method, RequestBuilder, Response};
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 use uuid::Uuid;
 
 use super::error::FollowError;
-use super::protocol::{FollowerQuery, FormerAnswers, FormerItems, SiteInfo, SiteTerms, SourceChanges, SourceDocuments};
+use super::failure::FailedRequest;
+use super::protocol::{
+    FollowerQuery, FormerAnswers, FormerItems, SiteInfo, SiteTerms, SourceChanges, SourceDocuments, SourceInventory,
+};
 use super::status::FollowStatus;
 use crate::documents::authorities;
 use crate::documents::follow::Follow;
@@ -181,6 +184,14 @@ impl SiteLink {
         Ok(documents)
     }
 
+    /// Asks whether the other site offers any image for one entry of `repositories`.
+    pub(super) async fn has_images(&self, pattern: &str) -> Result<bool, FollowError> {
+        let query = FollowerQuery { repositories: pattern.to_owned(), ..self.query(None) };
+        let response = self.send(Method::GET, "api/v1/source/inventory", |request| request.query(&query)).await?;
+        let SourceInventory { entries } = parse_json(response).await?;
+        Ok(!entries.is_empty())
+    }
+
     /// Asks the other site which of some images and documents it has had.
     pub(super) async fn has_had(&self, items: &FormerItems) -> Result<FormerAnswers, FollowError> {
         let query = self.query(None);
@@ -294,21 +305,14 @@ impl SiteLink {
             if let Some(SiteLogin { name, token }) = &login {
                 request = request.basic_auth(name, Some(token));
             }
+            let failed = FailedRequest { site: &site, own: self.own, has_login: login.is_some() };
             reason = match request.send().await {
                 Ok(response) if response.status().is_success() => return Ok(response),
-                Ok(response) => match error_of_response(&site, response).await {
+                Ok(response) => match error_of_response(&failed, response).await {
                     FollowError::Temporary(reason) => reason,
                     error => return Err(error),
                 },
-                Err(error) => match ConnectionFailure::of(&error.without_url()) {
-                    failure @ ConnectionFailure::UnknownAuthority => {
-                        format!(
-                            "{site}: {}; put what `flotilla ca` prints there into `ca`",
-                            outgoing::explain(&failure)
-                        )
-                    }
-                    failure => format!("{site}: {failure}"),
-                },
+                Err(error) => failed.unanswered(&ConnectionFailure::of(&error.without_url())),
             };
             self.url_index.fetch_max(index + 1, Ordering::Relaxed);
         }
@@ -341,33 +345,18 @@ fn read_login(file: &Path) -> anyhow::Result<SiteLogin> {
     Ok(SiteLogin { name: name.trim().to_owned(), token: token.trim().to_owned() })
 }
 
-/// Translates an error response of the other site into what the follower does about it.
-async fn error_of_response(site: &str, response: Response) -> FollowError {
+/// Reads an error response of the other site.
+async fn error_of_response(failed: &FailedRequest<'_>, response: Response) -> FollowError {
     let status = response.status();
+    let headers = response.headers().clone();
     let body = lenient::json(&read_response(response).await.unwrap_or_default());
-    let field = |name: &str| body["errors"][0][name].as_str();
-    // A proxy on the way may answer with any status.
-    let Some(message) = field("message") else { return FollowError::Temporary(format!("{site} answers {status}")) };
-    let reason = format!("{site} says: {message:.300}");
-    match status {
-        StatusCode::UNAUTHORIZED => FollowError::Denied(format!("{reason} (see `credentials_file`)")),
-        StatusCode::FORBIDDEN | StatusCode::CONFLICT => FollowError::Denied(reason),
-        StatusCode::NOT_FOUND if matches!(field("code"), Some("MANIFEST_UNKNOWN" | "BLOB_UNKNOWN")) => {
-            FollowError::Gone(reason)
-        }
-        StatusCode::NOT_FOUND => {
-            FollowError::Temporary(format!("{site} cannot be followed: it must run Flotilla 0.14 or later"))
-        }
-        StatusCode::GONE => FollowError::Gap,
-        StatusCode::PRECONDITION_FAILED => FollowError::Undecidable(reason),
-        _ => FollowError::Temporary(reason),
-    }
+    failed.refused(status, &headers, &body)
 }
 
 async fn parse_json<T: DeserializeOwned + Send + 'static>(response: Response) -> Result<T, FollowError> {
     let body = read_response(response).await?;
     let parsed = blocking(move || serde_json::from_slice(&body)).await?;
-    Ok(parsed.context("the other site has sent an unexpected response: check `urls`")?)
+    Ok(parsed.context("the other site has sent an unexpected response: check `urls`, and any proxy on the way")?)
 }
 
 /// Reads the body of a response into memory, up to [`RESPONSE_MAX`] bytes.

@@ -7,7 +7,7 @@ use flotilla_raft::second_site::{FollowRecord, FollowRole};
 use flotilla_storage::StorageError;
 
 use super::SecondSites;
-use super::role_check::BOTH_LEAD;
+use super::role_check::{BOTH_LEAD, FOLLOWS_ITSELF};
 use super::status::{FollowState, FollowStatus};
 use crate::process::problems::{Problem, ProblemKind};
 use crate::values::timestamp::duration;
@@ -28,7 +28,7 @@ impl SecondSites {
         let mut problems = Vec::new();
         let records = self.consensus.registry().follows()?;
         for record in records.iter().filter(|record| record.role != FollowRole::Released) {
-            if let Some(problem) = role_problem(&self.status(record)?, &record.role) {
+            if let Some(problem) = role_problem(&self.status(record)?, record) {
                 problems.push(problem);
             }
             problems.extend(self.warnings(record));
@@ -102,7 +102,7 @@ impl SecondSites {
 
 /// The problem of a document that does not do what its role is for. Unless the document is only behind, the problem
 /// makes the cluster count as degraded.
-fn role_problem(status: &FollowStatus, role: &FollowRole) -> Option<Problem> {
+fn role_problem(status: &FollowStatus, record: &FollowRecord) -> Option<Problem> {
     let name = &status.name;
     let reason = status.error.as_deref().unwrap_or_default();
     let stopped = |what: String, remedy: &str| {
@@ -111,26 +111,33 @@ fn role_problem(status: &FollowStatus, role: &FollowRole) -> Option<Problem> {
     let behind = |what: &str, remedy: &str| {
         Problem::new(ProblemKind::FollowBehind, name, format!("follow/{name} {what}"), remedy)
     };
-    let problem = match (status.state, role) {
+    let problem = match (status.state, &record.role) {
         (_, FollowRole::Stopped(_) | FollowRole::Superseded { .. } | FollowRole::Joining(Some(_))) => stopped(
             format!("has stopped: {reason}"),
             &format!(
-                "`flotilla follow resume {name}` names what only this site has, and asks. If this site is to lead, run \
-                 `flotilla follow take-over {name}`"
+                "`flotilla follow resume {name} --dry-run` names what only this site has, and how to keep it. Without \
+                 --dry-run, it gives that up and follows. If this site is to lead, run `flotilla follow take-over {name}`"
             ),
         ),
         (FollowState::Stopped, _) => stopped(
             format!("has stopped: {reason}"),
-            "Correct that, for example in the credentials, the access rules at the source or `repositories`. It then continues",
+            "Correct that, for example in `urls`, the credentials, the access rules at the source or `repositories`. It then continues",
         ),
         (FollowState::Leading, _) if reason == BOTH_LEAD => stopped(
             format!("copies nothing: {reason}"),
             "See `flotilla follow status` at the site that is to follow. It needs a working document for this one, and then \
-             `flotilla follow resume`. If it is no longer needed, delete this document",
+             `flotilla follow resume`; with --dry-run, that names what only it has, and how to keep it. If that site is no \
+             longer needed, delete this document",
+        ),
+        (FollowState::Leading, _) if reason == FOLLOWS_ITSELF => Problem::new(
+            ProblemKind::DocumentIneffective,
+            &record.name,
+            format!("follow/{name} copies nothing: {reason}"),
+            "Deleting the document deletes no images",
         ),
         (FollowState::Leading, _) if status.error.is_some() => stopped(
             format!("would not notice if the other site had taken over: {reason}"),
-            "Correct the credentials, or the access rules there. If that site is no longer needed, delete this document",
+            "Correct `urls`, the credentials, or the access rules there. If that site is no longer needed, delete this document",
         ),
         _ if status.lag_seconds < FAILS_AFTER_SECONDS => return None,
         (FollowState::HandingOver, _) if status.error.is_some() => {
@@ -141,6 +148,10 @@ fn role_problem(status: &FollowStatus, role: &FollowRole) -> Option<Problem> {
             &format!(
                 "It continues once the sites reach each other. To take pushes here again, run `flotilla follow take-over {name}`"
             ),
+        ),
+        _ if status.error.is_some() && record.source.is_none() => behind(
+            &format!("has never copied anything: {reason}"),
+            "Correct that; it keeps trying. Until then, the sites cannot replace each other",
         ),
         _ if status.error.is_some() => behind(
             &format!("cannot continue: {reason}"),

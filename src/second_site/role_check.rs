@@ -26,6 +26,10 @@ const ASK_EVERY_HANDING_OVER: Duration = Duration::from_millis(200);
 /// The error of a leading site when the other site takes pushes too.
 pub(super) const BOTH_LEAD: &str = "the other site does not follow this one, so both may take pushes";
 
+/// The error of a document that leads to its own site. Correcting the document does not change its role.
+pub(super) const FOLLOWS_ITSELF: &str = "`urls` leads to this cluster itself. Delete this document, and apply it with an \
+                                         address that always leads to the other site";
+
 /// The error of a hand-over that can never end, because another cluster answers at the successor's address. The
 /// hand-over does not pass to that cluster, because the original successor may have accepted it.
 const SUCCESSOR_REPLACED: &str = "the site that was to take over has been restored or replaced, so the hand-over cannot end: run \
@@ -111,6 +115,9 @@ impl RoleCheck {
     async fn store_error(&self, answer: &Result<SiteInfo, FollowError>) -> Result<(), FollowError> {
         let error = match (&self.record.role, answer) {
             (FollowRole::Leading, Ok(other)) if other.takes_pushes(self.link.own) => Some(BOTH_LEAD.to_owned()),
+            (FollowRole::Leading, Ok(other)) if other.cluster == self.link.own && self.is_only_document()? => {
+                Some(FOLLOWS_ITSELF.to_owned())
+            }
             (FollowRole::Leading, Err(error @ FollowError::Denied(_))) => Some(error.shown()),
             (FollowRole::Leading, _) => None,
             (FollowRole::Joining(None), Ok(other)) => obstacle_to_joining(other).map(str::to_owned),
@@ -133,6 +140,13 @@ impl RoleCheck {
             self.site.act(&self.record, FollowAction::Note { lag, coming: None }).await?;
         }
         Ok(())
+    }
+
+    /// Whether no other document is for the same repositories. Sites that share their documents each have one for
+    /// themselves, too.
+    fn is_only_document(&self) -> Result<bool, FollowError> {
+        let records = self.here.registry.follows()?;
+        Ok(!records.iter().any(|other| other.name != self.record.name && other.scope.overlaps(&self.record.scope)))
     }
 
     /// Compares the sites while this one still takes pushes. Returns the action that begins to follow, or that asks a

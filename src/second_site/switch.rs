@@ -37,7 +37,7 @@ const HAND_OVER_LAG_MAX: Duration = Duration::from_secs(3);
 const HAND_OVER_BYTES_MAX: u64 = 4 << 20;
 
 /// The pause between two checks while waiting for a change.
-const POLL_EVERY: Duration = Duration::from_millis(100);
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// The maximum number of images that `resume` lists.
 const NAMED_MAX: usize = 100_000;
@@ -94,7 +94,7 @@ struct ActiveFollow {
 
 impl SecondSites {
     /// The `follow` document with this name, if it exists.
-    async fn find(&self, name: &DocumentName) -> Result<Option<Declared>, HttpError> {
+    pub(super) async fn find(&self, name: &DocumentName) -> Result<Option<Declared>, HttpError> {
         let this = self.clone();
         let documents = blocking_http(move || this.declared()).await?;
         Ok(documents.into_iter().find(|declared| declared.name == *name))
@@ -120,34 +120,6 @@ impl SecondSites {
         let revision = self.act(record, action).await?;
         self.consensus.wait_applied_everywhere(revision).await;
         Ok(())
-    }
-
-    /// Waits until a document that was just applied has taken effect. Returns a warning, unless one of the two sites
-    /// then follows the other.
-    pub(crate) async fn await_effect(&self, name: &DocumentName) -> Option<String> {
-        let deadline = Instant::now() + 2 * FIRST_ANSWER_WITHIN;
-        let mut warning = "it has not taken effect yet: see `flotilla follow status`".to_owned();
-        while Instant::now() < deadline {
-            let declared = self.find(name).await.ok().flatten()?;
-            if let Some(record) = declared.in_effect() {
-                let status = self.status(record).ok()?;
-                let is_settled = record.role != FollowRole::Joining(None) || status.error.is_some();
-                if record.role == FollowRole::Leading && status.switch.is_none() && self.is_followed(name).await {
-                    return None;
-                }
-                warning = role_warning(&record.role, &status)?;
-                if is_settled {
-                    break;
-                }
-            }
-            sleep(POLL_EVERY).await;
-        }
-        Some(warning)
-    }
-
-    /// Whether the other site of a document follows this one.
-    async fn is_followed(&self, name: &DocumentName) -> bool {
-        self.ask_source(name).await.is_ok_and(|other| other.follows_you)
     }
 
     /// Waits until all documents have taken the current upstreams into account.
@@ -254,6 +226,11 @@ impl SecondSites {
             let action =
                 ready.map_err(|error| HttpError::conflict(format!("nothing was changed: {}", error.message())))?;
             self.change_role(&record, action).await?;
+        } else if record.role == FollowRole::Joining(None) {
+            let reason = self.status(&record)?.error.unwrap_or_else(|| "the comparison has not ended yet".to_owned());
+            return Err(HttpError::conflict(format!(
+                "nothing was changed, because {name} does not work yet: {reason}"
+            )));
         } else if record.role != FollowRole::HandingOver {
             return Err(HttpError::conflict(
                 "this site does not lead: run `flotilla follow hand-over` at the one that does",
@@ -284,9 +261,15 @@ impl SecondSites {
         let deadline = Instant::now() + HAND_OVER_TIMEOUT;
         while Instant::now() < deadline {
             let site = link.site(None).await?;
-            if !site.follows_you || !site.has_same_repositories {
+            if !site.follows_you {
                 return Err(HttpError::conflict(
-                    "the other site does not follow this one for exactly the same repositories",
+                    "the other site does not follow this one: check `urls` here, and see `flotilla follow status` there",
+                ));
+            }
+            if !site.has_same_repositories {
+                return Err(HttpError::conflict(
+                    "the other site follows this one for other repositories: give the `follow` documents of both sites the \
+                     same `repositories`",
                 ));
             }
             let Some(reached) = site.reached else {
@@ -326,7 +309,9 @@ impl SecondSites {
         };
         let other = link.site(None).await.map_err(unanswered)?;
         if other.cluster == link.own {
-            return Err(HttpError::conflict(format!("the urls of {name} lead to this site itself")));
+            return Err(HttpError::conflict(format!(
+                "the urls of {name} lead to this site itself: correct them first"
+            )));
         }
         check_direction(&record, &other, options)?;
 
@@ -415,7 +400,7 @@ fn check_direction(record: &FollowRecord, other: &SiteInfo, options: ResumeOptio
     {
         return Err(HttpError::conflict(format!(
             "{switch}, and the other site follows this one or is about to. Once it does, `flotilla follow hand-over` swaps their \
-             roles. To give up what was pushed here, run `flotilla follow take-over` there first"
+             roles. That loses nothing. To give up what was pushed here instead, run `flotilla follow take-over` there first"
         )));
     }
     if other.follows_you {
@@ -431,27 +416,9 @@ fn check_direction(record: &FollowRecord, other: &SiteInfo, options: ResumeOptio
         && let Some(switch) = &later_switch
     {
         return Err(HttpError::conflict(format!(
-            "{switch}, so it is the other site that has to resume. To give up what was pushed here since, add --force"
+            "{switch}, so it is the other site that has to resume. --force gives up what was pushed here since; with \
+             --dry-run, it only lists that, and says how to keep it"
         )));
     }
     Ok(())
-}
-
-/// The warning for somebody who has just applied a document, if its role may surprise them.
-fn role_warning(role: &FollowRole, status: &FollowStatus) -> Option<String> {
-    let name = &status.name;
-    let reason = status.error.as_deref().unwrap_or("the comparison has not ended yet");
-    match role {
-        FollowRole::Leading => Some(format!(
-            "nothing is copied, and this site takes pushes: it has taken over or accepted a hand-over, or `urls` points here. Only \
-             `flotilla follow hand-over {name}` and `resume` change that"
-        )),
-        FollowRole::Joining(_) => Some(format!(
-            "nothing is copied yet, and this site still takes pushes: {reason}. See `flotilla follow status`"
-        )),
-        FollowRole::Stopped(_) | FollowRole::Superseded { .. } => {
-            Some(format!("it has stopped: {reason}. See `flotilla follow resume`"))
-        }
-        FollowRole::Following | FollowRole::HandingOver | FollowRole::Released => None,
-    }
 }

@@ -44,6 +44,8 @@ fn retention_only_trusts_a_report_that_was_begun_after_its_plan() -> Result<()> 
         report(&reporter, &first, "uid", &[], 409).await?;
         let early = turn("").await?;
         report(&reporter, &early, "another", &[], 409).await?;
+        let status = elsewhere.get("/api/v1/cluster").await?.text();
+        ensure!(status.contains("a second Kubernetes cluster tries to report as v1"), "{status}");
         let answers = async {
             let asked = turn(&format!("?revision={}&time_ms={}", early["revision"], early["time_ms"])).await?;
             ensure!(asked["is_due"] == true, "{asked}");

@@ -13,12 +13,13 @@ use super::api::{self, Failure, Query};
 use super::confirm::{self, Consent, NoQuestion};
 use super::image_names::if_earlier_release;
 use super::input;
-use super::output::{say, say_answer};
+use super::output::{complain, say, say_answer};
 use crate::api::follows::FollowList;
+use crate::registry::other_clusters::ReportingClusters;
 use crate::second_site::{FollowState, FollowStatus, OnlyHere};
 use check::CheckSites;
 pub(super) use text::overview;
-use text::{NO_DOCUMENT, completeness, losses, sites, taken_over, what_is_here};
+use text::{NO_DOCUMENT, completeness, losses, new_clusters, plan, resumed, sites, taken_over, what_is_here};
 
 const PATH: &str = "/api/v1/follows";
 
@@ -88,8 +89,8 @@ pub(super) struct TakeOver {
     site: OtherSite,
 }
 
-/// Follow the other site, although this one has stopped or takes pushes. First names what only this site has, which then only stays
-/// in its history
+/// Follow the other site, although this one has stopped or takes pushes. First names what only this site has, which is then lost
+/// once the history expires
 ///
 /// Example: `flotilla follow resume --dry-run --url https://a.example.com`
 #[derive(Debug, clap::Args)]
@@ -97,7 +98,7 @@ pub(super) struct Resume {
     #[command(flatten)]
     consent: Consent,
 
-    /// Only name what this site would lose
+    /// Only name what this site would lose, and how to keep it
     #[arg(long)]
     dry_run: bool,
 
@@ -119,7 +120,10 @@ impl SiteCommand {
                 Self::HandOver { site, .. } => {
                     let path = format!("{PATH}/{}/hand-over", site.current().await?.name);
                     let text = |status: &FollowStatus| {
-                        format!("{} takes pushes now, and this site follows it. Nothing was lost.", status.name)
+                        format!(
+                            "{} takes pushes now, and this site follows it. Nothing was lost. Point clients and reporters at it.",
+                            status.name
+                        )
                     };
                     site.query.print(Method::POST, &path, text).await.map(drop)
                 }
@@ -168,6 +172,7 @@ impl WaitForRevision {
 
     async fn run(mut self) -> anyhow::Result<()> {
         let began = Instant::now();
+        let mut has_warned = false;
         loop {
             let reason = match self.look().await {
                 Ok(status) if status.revision.is_some_and(|at| self.revision.is_some_and(|wanted| at >= wanted)) => {
@@ -178,6 +183,10 @@ impl WaitForRevision {
                 }
                 Ok(status) => {
                     let [name, state, revision, lag, error] = status.cells();
+                    if status.state == FollowState::Stopped && !has_warned {
+                        complain(format_args!("{name} has stopped: {error}. Still waiting; see `flotilla status`"));
+                        has_warned = true;
+                    }
                     anyhow!(
                         format!("{name} is {state} (revision: {revision}, lag: {lag}) {error}").trim_end().to_owned()
                     )
@@ -211,7 +220,26 @@ impl TakeOver {
             }
             _ => taken_over(status),
         };
-        self.site.query.print(Method::POST, &format!("{PATH}/{}/take-over", before.name), text).await.map(drop)
+        let former = self.clusters().await;
+        self.site.query.print(Method::POST, &format!("{PATH}/{}/take-over", before.name), text).await?;
+        if let Some(former) = former
+            && let Some(mut created) = self.clusters().await
+        {
+            created.retain(|name| !former.contains(name));
+            if !created.is_empty() {
+                say(new_clusters(&created));
+            }
+        }
+        Ok(())
+    }
+
+    /// The names of the Kubernetes clusters that this site expects; `None` if they are unknown, or not for this output.
+    async fn clusters(&self) -> Option<Vec<String>> {
+        if self.site.query.json {
+            return None;
+        }
+        let (ReportingClusters { clusters }, _) = self.site.query.node.get("/api/v1/clusters").await.ok()?;
+        Some(clusters.into_iter().map(|cluster| cluster.name).collect())
     }
 }
 
@@ -221,24 +249,24 @@ impl Resume {
         let query = &self.site.query;
         let path = |is_dry_run: bool| format!("{PATH}/{name}/resume?dry_run={is_dry_run}&force={}", self.force);
         if self.dry_run {
-            return query.print(Method::POST, &path(true), losses).await.map(drop);
+            return query.print(Method::POST, &path(true), plan).await.map(drop);
         }
         let mut shown = String::new();
         if !self.consent.yes {
-            let plan = query
+            let found = query
                 .node
                 .send(Method::POST, &path(true), |request| request.timeout(api::LONG_TIMEOUT))
                 .await?
                 .json()
                 .await?;
-            say_answer(&plan, false, losses)?;
+            say_answer(&found, false, plan)?;
             confirmed("Follow the other site?").await?;
-            shown = losses(&plan);
+            shown = losses(&found);
         }
         // Somebody may have pushed while the question was open.
         let text = |found: &OnlyHere| {
             let news = Some(losses(found)).filter(|text| *text != shown).map(|text| text + "\n");
-            format!("{}This site follows {name} now.", news.unwrap_or_default())
+            format!("{}{}", news.unwrap_or_default(), resumed(found, &name))
         };
         query.print(Method::POST, &path(false), text).await.map(drop)
     }

@@ -101,6 +101,38 @@ pub(super) fn taken_over(status: &FollowStatus) -> String {
     format!("This site takes pushes now. {}", what_is_here(status))
 }
 
+/// What a site that has taken over does about the Kubernetes clusters whose documents the take-over has created.
+pub(super) fn new_clusters(names: &[String]) -> String {
+    let documents = Vec::from_iter(names.iter().map(|name| format!("cluster/{name}")));
+    format!(
+        "Created {}, as at the other site. Retention is paused until their reporters report here.",
+        documents.join(", ")
+    )
+}
+
+/// What following the other site would change, and how to keep the images first.
+pub(super) fn plan(found: &OnlyHere) -> String {
+    let Some(image) = found.images.first() else { return losses(found) };
+    let repository = image.name.split([':', '@']).next().unwrap_or_default();
+    format!(
+        "{}\nTo keep these images, first copy each of their repositories. Tags that the other site has keep their images \
+         there:\n  here:   flotilla export --repository {repository} rescued\n  there:  flotilla import --keep-tags rescued",
+        losses(found)
+    )
+}
+
+/// The result of `resume` for the document `name`.
+pub(super) fn resumed(found: &OnlyHere, name: &str) -> String {
+    let done = format!("This site follows {name} now.");
+    if found.total == 0 {
+        return done;
+    }
+    format!(
+        "{done} To get its own images back before the history expires, take over here, and run `flotilla undo --by \
+         follow:{name}`."
+    )
+}
+
 /// What following the other site would change.
 pub(super) fn losses(found: &OnlyHere) -> String {
     let (manifests, tags): (Vec<_>, Vec<_>) = found.images.iter().partition(|image| image.name.contains('@'));
@@ -124,7 +156,8 @@ pub(super) fn losses(found: &OnlyHere) -> String {
     lines.push(match found.total {
         0 => "The other site has every tag and manifest of this one.".to_owned(),
         _ => format!(
-            "Only this site has {least}{} and {}; --json lists all. Following moves them into the history.",
+            "Only this site has {least}{} and {}; --json lists all. Following moves them into the history, which is \
+             deleted once `history` has passed (seven days by default).",
             counted(tags.len(), "tag"),
             counted(manifests.len(), "manifest")
         ),

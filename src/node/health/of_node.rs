@@ -52,6 +52,8 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     found.extend(of_files(node));
     found.extend(of_emptiness(node));
     found.extend(running_images(node));
+    // If the state cannot be read, `of_state` reports that.
+    found.extend(node.maintenance.reporters().refusal_problems().unwrap_or_default());
     found.extend(failover(node));
     found.extend(outdated_names(node));
     found.extend(unknown_authorities(node));

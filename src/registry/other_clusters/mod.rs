@@ -5,6 +5,7 @@
 //! nodes, which exchange it, so a report without changes writes nothing. If all nodes forget that time, retention waits
 //! for the next report.
 
+mod conflicts;
 pub(crate) mod contacts;
 pub(crate) mod followers;
 pub(crate) mod protocol;
@@ -27,6 +28,7 @@ use crate::peers::client::PeerClient;
 use crate::process::blocking::blocking;
 use crate::process::problems::{Problem, ProblemKind};
 use crate::values::timestamp::rfc3339;
+use conflicts::{RefusedReport, doubled_names};
 use protocol::ReportTicket;
 
 /// How often a node asks the other nodes which reports they have received. This is also the timeout of that request.
@@ -48,6 +50,7 @@ pub(crate) struct Reporters {
     peers: PeerClient,
     documents: InForce,
     heard: Arc<Mutex<HeardReports>>,
+    refused: Arc<Mutex<BTreeMap<DocumentName, RefusedReport>>>,
     started_ms: u64,
 }
 
@@ -102,7 +105,14 @@ impl Reporter {
 impl Reporters {
     /// Creates the node's view of the clusters. Nothing runs until [`Reporters::start`] is called.
     pub(crate) fn new(consensus: Consensus, peers: PeerClient, documents: InForce) -> Self {
-        Self { started_ms: consensus.now_ms(), consensus, peers, documents, heard: Arc::default() }
+        Self {
+            started_ms: consensus.now_ms(),
+            consensus,
+            peers,
+            documents,
+            heard: Arc::default(),
+            refused: Arc::default(),
+        }
     }
 
     /// Starts the task that keeps this node informed about the reports that other nodes receive.
@@ -188,16 +198,22 @@ impl Reporters {
         Ok(self.current().await?.iter().filter(|it| it.is_silent).map(|it| it.name.name().to_owned()).collect())
     }
 
-    /// A problem for each silent cluster. Does blocking I/O.
+    /// A problem for each silent cluster, and for each that reports under two names. Does blocking I/O.
     pub(crate) fn problems(&self) -> Result<Vec<Problem>, StorageError> {
-        let problem = |reporter: &Reporter| {
+        let all = self.known()?;
+        let mut found = doubled_names(&all);
+        for reporter in &all {
+            let Some(silence) = reporter.silence() else { continue };
             let name = &reporter.name;
-            let message = format!("{}, so retention is paused", reporter.silence()?);
-            let remedy =
-                format!("Read the log of its reporter. If the cluster is gone for good, run `flotilla delete {name}`");
-            Some(Problem::new(ProblemKind::ClusterSilent, name.name(), message, remedy))
-        };
-        Ok(self.known()?.iter().filter_map(problem).collect())
+            let message = format!("{silence}, so retention is paused");
+            let remedy = format!(
+                "Start its reporter, or read its log, and check that its --cluster and --url name this cluster and this site. \
+                 Only run `flotilla delete {name}` if the cluster is gone for good or no longer pulls from here, because its \
+                 images then lose their protection"
+            );
+            found.push(Problem::new(ProblemKind::ClusterSilent, name.name(), message, remedy));
+        }
+        Ok(found)
     }
 }
 

@@ -76,6 +76,9 @@ pub(crate) struct UsedImage {
 pub(crate) struct ReportReceipt {
     pub(crate) added: usize,
     pub(crate) removed: usize,
+    /// What the reporter's operator should know, if this site follows another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
 }
 
 impl ClusterReport {

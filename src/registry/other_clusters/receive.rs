@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use super::conflicts::second_cluster_remedy;
 use super::protocol::{ClusterReport, ReportReceipt, ReportTicket, ReportTurn};
 use super::{LOOK_EVERY, Reporter, Reporters, differences};
 use crate::http::error::{Code, HttpError};
@@ -22,13 +23,36 @@ const ONE_ENTRY: usize = 500;
 impl Reporters {
     async fn expected(&self, name: &DocumentName) -> Result<Reporter, HttpError> {
         self.consensus.read_barrier().await?;
-        self.all().await?.into_iter().find(|reporter| reporter.name == *name).ok_or_else(|| {
-            let message = format!(
-                "this registry expects no such cluster: apply the document {{kind: cluster, name: {}}}",
-                name.name()
-            );
-            HttpError::not_found(Code::Unsupported, message)
-        })
+        if let Some(reporter) = self.all().await?.into_iter().find(|reporter| reporter.name == *name) {
+            return Ok(reporter);
+        }
+        let document = format!("apply the document {{kind: cluster, name: {}}}", name.name());
+        let is_follower = self.consensus.registry().follows()?.iter().any(|record| record.role.copies());
+        let message = if is_follower {
+            format!(
+                "this registry expects no such cluster, and follows another site: point --url at the site that leads. If the \
+                 cluster pulls from this site, {document} here"
+            )
+        } else {
+            format!(
+                "this registry expects no such cluster: compare --cluster with `flotilla reporter list`, or {document}"
+            )
+        };
+        Err(HttpError::not_found(Code::Unsupported, message))
+    }
+
+    /// What a reporter should know if this site follows another one.
+    fn warning_of_follower(&self, name: &DocumentName) -> Result<Option<String>, StorageError> {
+        let records = self.consensus.registry().follows()?;
+        let Some(record) = records.iter().find(|record| record.role.copies()) else { return Ok(None) };
+        let is_expected_there = record.standing.clusters.iter().any(|cluster| cluster == name.name());
+        let consequence = if is_expected_there {
+            "which expects this cluster and does not count this report, so its retention stays paused. Point --url at it"
+        } else {
+            "whose retention does not wait for this cluster. If the cluster pulls from there, declare it there, and point \
+             --url at it"
+        };
+        Ok(Some(format!("this site only follows the one that leads ({}), {consequence}", record.name)))
     }
 
     /// Waits for a limited time until the next report after `last` is due. Returns early if `stopping` is cancelled.
@@ -71,13 +95,16 @@ impl Reporters {
         let ticket = ReportTicket { revision: report.revision, time_ms: report.time_ms.min(self.consensus.now_ms()) };
         let (facts, entries) =
             report.into_parts().map_err(|reason| HttpError::bad_request(Code::Unsupported, reason))?;
-        let Reporter { head, last, .. } = self.expected(name).await?;
-        if head.facts.as_ref().is_some_and(|known| known.identity != facts.identity) {
+        let reporter = self.expected(name).await?;
+        if reporter.head.facts.as_ref().is_some_and(|known| known.identity != facts.identity) {
+            self.note_refusal(&reporter, facts.identity);
             return Err(HttpError::conflict(format!(
-                "another Kubernetes cluster has reported under this name: choose a new one, or, if this cluster replaces it, run \
-                 `flotilla delete {name}` and apply the document again"
+                "another Kubernetes cluster has reported under this name, so the images of this second one are not protected. \
+                 Is it the cluster that you mean? {}",
+                second_cluster_remedy(name)
             )));
         }
+        let Reporter { head, last, .. } = reporter;
         let outdated = || HttpError::conflict("this report is outdated: list the cluster again");
         let last_revision = head.revision.max(last.unwrap_or_default().revision);
         if !(last_revision..=self.consensus.applied_index()).contains(&ticket.revision) {
@@ -88,7 +115,8 @@ impl Reporters {
         let compared =
             blocking(move || Ok::<_, StorageError>(differences(registry.reported_images(&cluster)?, entries)));
         let (mut added, mut removed) = compared.await??;
-        let receipt = ReportReceipt { added: added.len(), removed: removed.len() };
+        let warning = self.warning_of_follower(name)?;
+        let receipt = ReportReceipt { added: added.len(), removed: removed.len(), warning };
         let mut base = head.revision;
         let mut has_new_facts = head.facts.as_ref() != Some(&facts);
         // Additions come first, so that an interruption leaves too much protected rather than too little.

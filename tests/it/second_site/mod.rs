@@ -2,6 +2,7 @@
 //! `chaos-tests two-sites` the combinations of faults.
 
 mod bad_days;
+mod mistakes;
 
 use anyhow::{Context as _, Result, ensure};
 use chaos_tests::client::{Client, Method, Way};
@@ -320,6 +321,7 @@ fn it_deletes_nothing_because_the_source_was_restored() -> Result<()> {
         status_when(follower, |status| status["state"] == "stopped").await?;
         let (done, said) = command(follower, &["follow", "resume"]).await?;
         ensure!(!done && said.contains("team/app:new"), "{said}");
+        ensure!(said.contains("flotilla export --repository team/app rescued"), "{said}");
         follower.client().verify(&newer).await?;
         succeeds(follower, &["follow", "resume", "--yes"]).await?;
         catch_up(follower, &restored.client()).await?;

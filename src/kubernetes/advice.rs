@@ -1,0 +1,75 @@
+//! Says what to correct when the API server cannot be used.
+
+use std::error::Error;
+use std::io;
+
+use anyhow::anyhow;
+
+/// What to do about an error status, as a text to append to it; empty if it says nothing about the configuration.
+pub(super) fn for_status(code: u16) -> &'static str {
+    match code {
+        401 => {
+            ". The token or certificate has expired, or is for another cluster: renew it in the kubeconfig, and restart \
+             flotilla. In a pod, check that its ServiceAccount exists, and restart the pod"
+        }
+        403 => ". Allow that in a ClusterRole of this account, as the chart does, or check the user in the kubeconfig",
+        300..=400 | 404 => ". Check that `server` in the kubeconfig is the address of the API server",
+        500.. => ". Check the API server, and any proxy before it",
+        _ => "",
+    }
+}
+
+/// Adds what to do to the error of a request that got no usable response.
+pub(super) fn unanswered(error: &anyhow::Error) -> anyhow::Error {
+    // The other causes of kube's errors only name its layers.
+    let cause = match error.downcast_ref::<kube::Error>() {
+        Some(kube::Error::Auth(error)) => return without_login(error),
+        Some(_) => error.root_cause().to_string(),
+        None => format!("{error:#}"),
+    };
+    let advice = match tls_error(error) {
+        Some(rustls::Error::InvalidCertificate(_)) => {
+            "Check that `server` and `certificate-authority-data` in the kubeconfig belong to the same cluster"
+        }
+        Some(rustls::Error::AlertReceived(_)) => {
+            "Check the port of `server`, and the client certificate in the kubeconfig"
+        }
+        _ => {
+            "Check that the API server runs, the scheme, host and port of `server` in the kubeconfig, and any firewall or \
+             NetworkPolicy on the way"
+        }
+    };
+    anyhow!("{cause}. {advice}")
+}
+
+/// The error for a user of a kubeconfig file whose token cannot be had.
+pub(super) fn without_login(error: &kube::client::AuthError) -> anyhow::Error {
+    anyhow!(
+        "cannot log in to Kubernetes: {error}. Provide the file or the plugin that the user in the kubeconfig needs, or give \
+         that user the token of a ServiceAccount"
+    )
+}
+
+/// The error of TLS among the causes. An `io::Error` wraps it, and does not list it as its source.
+fn tls_error(error: &anyhow::Error) -> Option<&rustls::Error> {
+    let mut cause: &(dyn Error + 'static) = error.root_cause();
+    while let Some(wrapped) = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        cause = wrapped;
+    }
+    cause.downcast_ref()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_authority_is_told_from_a_wrong_address() {
+        let advice = |error: io::Error| unanswered(&kube::Error::Service(Box::new(error)).into()).to_string();
+        let unknown = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
+        let said = advice(io::Error::other(io::Error::other(unknown)));
+        assert!(said.starts_with("invalid peer certificate") && said.contains("certificate-authority-data"), "{said}");
+        let said = advice(io::ErrorKind::ConnectionRefused.into());
+        assert!(said.starts_with("connection refused. Check that the API server runs"), "{said}");
+    }
+}
