@@ -1,5 +1,7 @@
 //! `flotilla apply`: compares documents with those in force, says what they remove, and applies them.
 
+mod lockout;
+
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -14,12 +16,16 @@ use super::documents::{reviving, show_changes, tell_warnings, text_at};
 use super::output::{Format, complain, say, say_lines};
 use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without};
 use super::{confirm, input, retention};
-use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentVersions};
+use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentVersions, ListedVersion};
 use crate::api::secret_files::SecretFiles;
 use crate::documents::account::is_account;
-use crate::documents::source::{DocumentSource, is_empty_list, without_source};
+use crate::documents::source::{DocumentSource, has_source, is_empty_list, listed, source_in, without_source};
 use crate::documents::{Document, files, join, parse_stored, removals};
 use crate::values::text;
+use lockout::{PendingChange, rollback_command};
+
+/// The most documents that one line names.
+const LISTED_MAX: usize = 20;
 
 /// Apply documents from files: all of them or none. They are settings, policies, signers, blocks, access
 /// rules, retention rules with quotas, issuers, accounts, hooks, and other clusters and sites.
@@ -35,6 +41,10 @@ pub(super) struct Apply {
     /// separates several documents in a file
     #[arg(short, long, value_name = "PATH", required_unless_present = "config_map")]
     file: Option<PathBuf>,
+
+    /// Always refused: what a shell makes of `-f *.yaml`, or a path without --file
+    #[arg(id = "stray", value_name = "PATH", hide = true, value_parser = stray_path)]
+    _stray: Vec<String>,
 
     /// Instead of files: let the nodes apply the documents of the Helm chart now, which undoes changes by hand
     #[arg(long, conflicts_with_all = ["file", "dry_run", "diff", "if_match", "prune", "revive_secrets"])]
@@ -110,8 +120,12 @@ impl Apply {
             for named in document.references.files.iter().filter(|named| named.may_be_secret()) {
                 complain(format_args!("warning: {}: {}", document.name, named.secret_refusal()));
             }
+            for warning in &document.warnings {
+                complain(format_args!("warning: {}: {warning}", document.name));
+            }
         }
         documents.iter().for_each(|document| say(format_args!("{} is valid", document.name)));
+        complain("note: nothing was applied, because --dry-run only checks the files");
         self.format.report(&json!({ "valid": Vec::from_iter(documents.iter().map(|document| &document.name)) }))
     }
 
@@ -121,10 +135,17 @@ impl Apply {
 
     fn read(&self, file: &Path) -> anyhow::Result<Vec<Document>> {
         if !self.is_piped() {
+            check_exists(file)?;
             let is_none = self.prune && files::declares_none(file)?;
-            if self.prune {
-                files::check_nothing_is_left_out(file)
-                    .context("--prune might delete documents that it has not read")?;
+            for warning in files::warnings(file)? {
+                complain(format_args!("warning: {warning}"));
+            }
+            match files::check_nothing_is_left_out(file) {
+                Err(error) if self.prune => {
+                    return Err(error.context("--prune might delete documents that it has not read"));
+                }
+                Err(error) => complain(format_args!("warning: some files are left out: {error:#}")),
+                Ok(()) => {}
             }
             return if is_none { Ok(Vec::new()) } else { files::read(file) };
         }
@@ -133,7 +154,10 @@ impl Apply {
             return Ok(Vec::new());
         }
         let documents = parse_stored(&text).context("standard input")?;
-        ensure!(!documents.is_empty(), "there is no document on standard input");
+        ensure!(
+            !documents.is_empty(),
+            "there is no document on standard input: check that the command before the pipe has succeeded"
+        );
         Ok(documents)
     }
 
@@ -196,6 +220,7 @@ impl Apply {
         let mut deciding = Vec::new();
         let mut new_rules = Vec::new();
         let mut deleted_rules = Vec::new();
+        let mut pending = Vec::new();
         let body =
             if documents.is_empty() { "[]".to_owned() } else { join(documents.iter().map(|it| it.text.clone())) };
         let planned = match source {
@@ -203,7 +228,8 @@ impl Apply {
             None => Vec::new(),
         };
         for name in planned.iter().filter(|it| it.result == DocumentResult::Deleted).map(|it| &it.document) {
-            complain(format_args!("{name}: this deletes it, because the source no longer has it"));
+            tell_deletion(name, &versions);
+            pending.push(PendingChange { name: name.clone(), text: None });
             show_stopped_without(&self.node, name, &[]).await;
             is_asked = true;
             if name.kind() == DocumentKind::Retention {
@@ -233,6 +259,10 @@ impl Apply {
             }
             is_asked |= self.show(name, old.as_deref(), text);
             let is_changed = old.as_ref() != Some(text);
+            if differs {
+                pending.push(PendingChange { name: name.clone(), text: Some(text.clone()) });
+                self.warn_of_source(name, stored.as_deref(), is_changed);
+            }
             if is_changed && name.kind() == DocumentKind::Retention {
                 new_rules.push(text.clone());
             }
@@ -244,12 +274,20 @@ impl Apply {
         is_asked |= show_stopped(&self.node, deciding).await;
         let changes_retention = !new_rules.is_empty() || !deleted_rules.is_empty();
         is_asked |= retention::show_deletions(&self.node, new_rules, &deleted_rules).await;
+        is_asked |= lockout::warn(&self.node, &pending, &versions).await;
+        self.tell_kept(documents, &versions);
         if is_asked && !self.yes {
             match confirm::ask("Apply this?", self.is_piped()).await? {
                 Some(is_confirmed) => ensure!(is_confirmed, "Nothing was changed"),
                 None if self.diff => {
                     planned.iter().for_each(tell_warnings);
-                    complain("nothing was changed: add --yes to apply this");
+                    // On both streams, because a job may keep only one of them.
+                    let names = Vec::from_iter(pending.into_iter().map(|change| change.name));
+                    say(format_args!("NOT applied: {}", listed(&names, LISTED_MAX)));
+                    complain(
+                        "warning: nothing was changed, because without a terminal, --diff only shows the differences: add \
+                         --yes to apply this",
+                    );
                     return self.format.report(&json!({ "changes": [] }));
                 }
                 None => {}
@@ -315,6 +353,41 @@ impl Apply {
         self.diff || removals.iter().any(|removal| removal.is_protective)
     }
 
+    /// Warns of changing a document past its source. `flotilla edit`, which sets `if_match`, has asked already.
+    fn warn_of_source(&self, name: &DocumentName, stored: Option<&str>, is_changed: bool) {
+        if is_changed
+            && !self.prune
+            && self.if_match.is_none()
+            && let Some(source) = source_in(name, stored.unwrap_or_default())
+        {
+            complain(format_args!(
+                "warning: {name} comes from the source {source}, whose next run undoes your change: change it there, too"
+            ));
+        }
+    }
+
+    /// Names the documents that seem to have been removed from the directory, and stay because --prune is missing.
+    fn tell_kept(&self, documents: &[Document], versions: &[ListedVersion]) {
+        if self.prune || !self.file.as_ref().is_some_and(|file| file.is_dir()) {
+            return;
+        }
+        let is_declared = |version: &&ListedVersion| documents.iter().any(|document| document.name == version.document);
+        let (declared, others): (Vec<_>, Vec<_>) = versions.iter().partition(is_declared);
+        let mut kept = Vec::new();
+        for other in others {
+            if has_source(&other.document) && declared.iter().any(|version| version.revision == other.revision) {
+                kept.push(other.document.clone());
+            }
+        }
+        if !kept.is_empty() {
+            complain(format_args!(
+                "note: without --prune, nothing is deleted. Applied together with these files, but not among them: {}. \
+                 If you have removed one on purpose, use `flotilla delete KIND/NAME`",
+                listed(&kept, LISTED_MAX)
+            ));
+        }
+    }
+
     /// Refuses a secret in place of the name of its file. The node would, too, but only after --diff has printed it, and an
     /// earlier release would store it.
     async fn check_no_secret(&self, document: &Document) -> anyhow::Result<()> {
@@ -346,4 +419,33 @@ impl Apply {
         }
         Ok(false)
     }
+}
+
+fn stray_path(_: &str) -> Result<String, &'static str> {
+    Err("name one file, or the directory with all of them, after -f: `flotilla apply -f registry/`")
+}
+
+/// Explains a path at which there is nothing.
+fn check_exists(file: &Path) -> anyhow::Result<()> {
+    let Err(error) = file.metadata() else { return Ok(()) };
+    let path = file.display().to_string();
+    let advice = if path.contains("://") {
+        "--file takes no URL: download the file first".to_owned()
+    } else if path.contains('*') {
+        "--file takes no pattern: name the directory".to_owned()
+    } else if file.is_relative() {
+        let current = std::env::current_dir().unwrap_or_default();
+        format!("Check the path, which is relative to {}, and that the files are checked out", current.display())
+    } else {
+        "Check the path, and that the files are checked out".to_owned()
+    };
+    bail!("cannot read {path}: {error}. {advice}")
+}
+
+fn tell_deletion(name: &DocumentName, versions: &[ListedVersion]) {
+    let undo = match versions.iter().find(|version| version.document == *name) {
+        Some(version) => format!("; `{}` would bring it back", rollback_command(version, true)),
+        None => String::new(),
+    };
+    complain(format_args!("{name}: this deletes it, because the source no longer has it{undo}"));
 }

@@ -1,17 +1,24 @@
 //! Reads documents from files.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 
 use super::source::is_empty_list;
-use super::{CHANGE_MAX, Document, Head, parse_stored, split, yaml};
+use super::{CHANGE_MAX, DOCUMENT_MAX, Document, Head, advice_for_two, is_content, parse_stored, split, yaml};
 use crate::values::text;
 
 /// The most subdirectories that are searched for documents.
 const SUBDIRECTORIES_MAX: usize = 10_000;
+
+/// The most warnings about the files of a directory.
+const WARNINGS_MAX: usize = 20;
+
+/// How a file begins that git-crypt has encrypted.
+const GIT_CRYPT: [u8; 10] = *b"\0GITCRYPT\0";
 
 /// Reads the documents in a file, or in the files of a directory that end with `.yaml`, `.yml` or `.json`, in any
 /// case. Hidden files belong to other programs, unless they contain valid documents. Flaws name their file.
@@ -25,18 +32,26 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
         };
         let found = match text::read(&file).and_then(parse) {
             Err(_) if file != path && is_hidden(&file) => continue,
+            Err(_) if is_git_crypt(&file) => bail!("{place} is encrypted: run `git-crypt unlock` first"),
             found => found?,
         };
         for mut document in found {
             if let Some(other) = places.insert(document.name.clone(), place.clone()) {
-                bail!("there are two documents named {}, in {other} and {place}: remove one", document.name);
+                let name = &document.name;
+                bail!("there are two documents named {name}, in {other} and {place}: {}", advice_for_two(name));
             }
             document.flaw = document.flaw.map(|flaw| format!("{place}: {flaw}"));
             documents.push(document);
         }
     }
     super::compare_references(&mut documents);
-    ensure!(!documents.is_empty(), "{} contains no document", path.display());
+    if documents.is_empty() {
+        let rule = if path.is_dir() { " (only .yaml, .yml and .json files directly in it are read)" } else { "" };
+        bail!(
+            "{} contains no document{rule}: check the path, and that the checkout or the step that writes it has succeeded",
+            path.display()
+        );
+    }
     let bytes: usize = documents.iter().map(|document| document.text.len()).sum();
     ensure!(
         bytes <= CHANGE_MAX,
@@ -44,6 +59,47 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
         path.display()
     );
     Ok(documents)
+}
+
+/// Warnings about the files of a directory that add no document, although they seem meant to.
+pub(crate) fn warnings(path: &Path) -> anyhow::Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    if !is_directory(path)? {
+        return Ok(warnings);
+    }
+    let listed = list(path)?;
+    for file in entries(path)? {
+        let is_small = file.metadata().is_ok_and(|found| found.is_file() && found.len() <= DOCUMENT_MAX as u64);
+        if is_hidden(&file) || !is_small {
+            continue;
+        }
+        let Ok(text) = text::read(&file) else { continue };
+        let place = file.display().to_string();
+        // Such as a.yaml.orig or a.yaml.j2 beside a.yaml.
+        let is_variant = || listed.iter().any(|other| place.starts_with(&other.display().to_string()));
+        if listed.contains(&file) {
+            if text.trim().is_empty() {
+                warnings.push(format!("{place} is empty: check the step that writes it, or remove it"));
+            }
+        } else if begins_with_kind(&text) && !is_variant() {
+            warnings.push(format!("{place} is not read: to apply it, give it the extension .yaml, .yml or .json"));
+        }
+    }
+    warnings.truncate(WARNINGS_MAX);
+    Ok(warnings)
+}
+
+fn begins_with_kind(text: &str) -> bool {
+    let first = text.lines().find(|line| is_content(line) && !line.starts_with("---"));
+    first.is_some_and(|line| yaml::<Head>(line).is_ok())
+}
+
+fn is_git_crypt(file: &Path) -> bool {
+    let mut beginning = [0; GIT_CRYPT.len()];
+    // A pipe can only be read once.
+    file.is_file()
+        && File::open(file).and_then(|mut file| file.read_exact(&mut beginning)).is_ok()
+        && beginning == GIT_CRYPT
 }
 
 /// Whether a file is `[]`, or a directory has only such files.
@@ -187,6 +243,22 @@ mod tests {
         }
         assert!(refusal(&[("shared/b.yaml", VALID)], &[("top/teams", "../shared")]).contains("top/teams/b.yaml"));
         assert!(refusal(&[], &[("top/teams", "../absent")]).contains("cannot read"));
+    }
+
+    #[test]
+    fn files_that_seem_meant_to_have_documents_are_named() {
+        let folder = tempfile::tempdir().unwrap();
+        let put = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+        for name in ["a.yaml", "a.yaml.orig", "b.yaml.j2"] {
+            put(name, VALID);
+        }
+        put("c.yaml", "\n");
+        put("README.md", &format!("An example:\n{VALID}"));
+        let found = warnings(folder.path()).unwrap();
+        assert_eq!(found.len(), 2, "{found:?}");
+        assert!(found[0].contains("b.yaml.j2 is not read") && found[1].contains("c.yaml is empty"), "{found:?}");
+        put("c.yaml", "\0GITCRYPT\0abc");
+        assert!(read(folder.path()).unwrap_err().to_string().contains("git-crypt unlock"));
     }
 
     #[test]

@@ -251,9 +251,15 @@ impl InForce {
         Ok(files)
     }
 
-    /// What all documents define once these have been applied.
-    pub(crate) fn defined_with(&self, registry: &Registry, new: &[Document]) -> Result<Defined, StorageError> {
+    /// What all documents define once these have been applied, and others deleted.
+    pub(crate) fn defined_with(
+        &self,
+        registry: &Registry,
+        new: &[Document],
+        deleted: &[DocumentName],
+    ) -> Result<Defined, StorageError> {
         let mut kept = self.reviews(registry)?;
+        kept.retain(|name, _| !deleted.contains(name));
         new.iter().for_each(|document| drop(kept.remove(&document.name)));
         Ok(Defined::by(kept.values().map(|review| &review.references).chain(new.iter().map(|new| &new.references))))
     }

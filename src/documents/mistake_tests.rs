@@ -27,6 +27,7 @@ fn what_can_have_no_effect_is_a_flaw_with_a_correction() {
         ),
         ("kind: settings\nworkloads: {argoproj.io/Rollout: /spec/template}".into(), "argoproj.io/rollouts"),
         (quota("50"), "quotas[0].limit: \"50\": this is a number of bytes: add a unit"),
+        (access("may: pull, repositories: ['/**']"), "as from an empty variable, add it"),
         (quota("0"), "must be greater than 0"),
         (upstream("fresh_for: 5M"), "upstreams[0].fresh_for: \"5M\": M means months"),
     ];
@@ -74,6 +75,8 @@ fn errors_of_the_parser_name_their_cause() {
         (access("may: pull, repositories: [**]"), "in quotes at line 3"),
         ("kind: access\nrules:\n- *\n".into(), "in quotes at line 3"),
         ("kind:\u{a0}access".into(), "no-break space with an ordinary one at line 1"),
+        ("kind: access\nrules:\n\t- who: [a]\n\t  may: admin".into(), "indent with spaces"),
+        ("kind: access\nrules: []\nrules: []".into(), "merge the two lists into one"),
         ("```yaml\nkind: access\n```".into(), "Markdown fence"),
         (
             access("may: [pull]"),

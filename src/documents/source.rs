@@ -11,7 +11,7 @@ use flotilla_storage::StorageError;
 use super::account::secrets_in;
 use super::block::Block;
 use super::revocations::{Revocations, revocations_name};
-use super::{DOCUMENT_MAX, Document, InvalidDocument};
+use super::{DOCUMENT_MAX, Document, InvalidDocument, former_sources};
 
 /// The longest name of a source, in bytes.
 const NAME_MAX: usize = 500;
@@ -71,6 +71,11 @@ impl From<anyhow::Error> for SyncError {
 
 impl DocumentSource {
     pub(crate) fn new(name: &str) -> Result<Self, String> {
+        if name.is_empty() {
+            return Err(
+                "the name of the source is empty: if it comes from a variable, check that this is set".to_owned()
+            );
+        }
         let is_valid =
             (1..=NAME_MAX).contains(&name.len()) && name.trim() == name && crate::values::escape::line(name) == name;
         is_valid.then(|| Self(name.to_owned())).ok_or_else(|| format!("a source is one line of 1 to {NAME_MAX} bytes"))
@@ -97,13 +102,9 @@ impl DocumentSource {
         }
         for mut document in declared {
             let name = document.name.clone();
-            let mut warn = |reason| plan.warnings.push(SyncWarning { document: name.clone(), reason });
             if let Some(reason) = reason_to_skip(registry, &document)? {
-                warn(reason.to_owned());
+                plan.warnings.push(SyncWarning { document: name, reason: reason.to_owned() });
                 continue;
-            }
-            if let Some(other) = source_of(registry, &name)?.filter(|other| original(other) != self.0) {
-                warn(format!("it came from the source {other} before: declare it in only one of them"));
             }
             if has_source(&name) {
                 document.text = format!("{}{}{}\n", without_source(&document.text), comment(&name), self.0);
@@ -113,6 +114,7 @@ impl DocumentSource {
             }
             plan.put.push(document);
         }
+        plan.warnings.extend(former_sources::warnings(registry, &self.0, &plan.put, is_copy)?);
         plan.renamed = renamed(registry, &plan)?;
         Ok(plan)
     }
@@ -127,7 +129,7 @@ impl DocumentSource {
         let reason = if !self.is_continued_by(registry, plan)? {
             format!(
                 "the source {source} has had other documents so far, and this would delete {}",
-                listed(&plan.deleted)
+                listed(&plan.deleted, NAMED_MAX)
             )
         } else if let Some(name) = plan.deleted.iter().find(|name| is_default(name)) {
             format!(
@@ -137,8 +139,9 @@ impl DocumentSource {
             return Ok(());
         };
         Err(SyncError::Refused(format!(
-            "nothing was changed: {reason}. If another pipeline uses this source, give each a --source of its own. If the \
-             deletion is intended, run this once with --force-prune, or use `flotilla delete` first"
+            "nothing was changed: {reason}. Check that --file names all documents of the source. If another pipeline \
+             uses this source, give each a --source of its own. If the deletion is intended, run this once with \
+             --force-prune, or use `flotilla delete` first"
         )))
     }
 
@@ -171,9 +174,10 @@ fn is_default(name: &DocumentName) -> bool {
         && *name == DocumentName::default_of(kind)
 }
 
-fn listed(names: &[DocumentName]) -> String {
-    let first = Vec::from_iter(names.iter().take(NAMED_MAX).map(DocumentName::as_str)).join(", ");
-    match names.len().saturating_sub(NAMED_MAX) {
+/// The first `max` names, and how many more there are.
+pub(crate) fn listed(names: &[DocumentName], max: usize) -> String {
+    let first = Vec::from_iter(names.iter().take(max).map(DocumentName::as_str)).join(", ");
+    match names.len().saturating_sub(max) {
         0 => first,
         more => format!("{first} and {more} more"),
     }
@@ -228,7 +232,7 @@ fn renamed(registry: &Registry, plan: &SyncPlan) -> Result<BTreeSet<DocumentName
 }
 
 /// Whether a document can belong to a source, and be deleted with it.
-fn has_source(name: &DocumentName) -> bool {
+pub(crate) fn has_source(name: &DocumentName) -> bool {
     !matches!(name.kind(), DocumentKind::Block | DocumentKind::Revocations)
 }
 
@@ -242,7 +246,7 @@ fn source_of(registry: &Registry, name: &DocumentName) -> Result<Option<String>,
 }
 
 /// The name that a source has at its own site.
-fn original(source: &str) -> &str {
+pub(super) fn original(source: &str) -> &str {
     source.strip_suffix(ELSEWHERE).unwrap_or(source)
 }
 

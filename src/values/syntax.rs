@@ -16,8 +16,10 @@ const KUBERNETES: &str = "documents are not objects of Kubernetes: write `kind` 
 const ANCHOR_CHARS: usize = 64;
 
 /// How a message of the YAML parser begins, and what it means.
-const YAML: [(&str, &str); 22] = [
+const YAML: [(&str, &str); 24] = [
     ("duplicate mapping key `kind`", "separate documents with a line ---: there is a second `kind`"),
+    ("tabs disallowed", "indent with spaces: YAML allows no tab"),
+    ("duplicate mapping key `rules`", "merge the two lists into one: there is a second `rules`"),
     ("unexpected character: ``", FENCE),
     ("reference to unknown value", STARS),
     ("while scanning an anchor or alias", STARS),

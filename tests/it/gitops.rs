@@ -96,6 +96,22 @@ fn a_source_only_deletes_its_own_documents() -> Result<()> {
 }
 
 #[test]
+fn what_a_former_checkout_has_left_stays_and_is_named() -> Result<()> {
+    on_one_node(async |cluster| {
+        let [a, b, c] = ["a", "b", "c"].map(policy);
+        synced(cluster, "other", &[&c]).await?;
+        synced(cluster, "/build-1/registry", &[&a, &b]).await?;
+        let said = synced(cluster, "/build-2/registry", &[&a]).await?;
+        ensure!(said.contains("a fixed --source") && said.contains("/build-1/registry: policy/b."), "{said}");
+        let said = synced(cluster, "git", &[&a]).await?;
+        ensure!(said.contains("/build-1/registry: policy/b.") && !said.contains("policy/c"), "{said}");
+        let said = synced(cluster, "git", &[&a]).await?;
+        ensure!(!said.contains("warning"), "{said}");
+        has(&cluster.client(), "policy/a policy/b policy/c").await.map(drop)
+    })
+}
+
+#[test]
 fn a_second_pipeline_with_the_same_source_deletes_nothing() -> Result<()> {
     on_one_node(async |cluster| {
         let client = cluster.client();

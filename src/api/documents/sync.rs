@@ -92,7 +92,7 @@ pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms
         }
         let mut postponed = Vec::new();
         if postpones {
-            postponed = plan.postpone(level, |documents| in_force.defined_with(&registry, documents))?;
+            postponed = plan.postpone(level, |documents| in_force.defined_with(&registry, documents, &[]))?;
         }
         if (level::SIGN_ON..level::ENDED_SECRETS).contains(&level) {
             let revocations = declaring(&registry, &plan.put)?;

@@ -33,3 +33,47 @@ fn a_second_pipeline_with_the_same_source_deletes_nothing() -> Result<()> {
             "flotilla apply -f platform --prune --source git --yes --force-prune",
         ])
 }
+
+#[test]
+fn a_source_that_changes_with_the_checkout_names_what_stays() -> Result<()> {
+    Transcript::with_node()
+        .file("build-101/registry/settings.yaml", "kind: settings\nhistory: 3d\n")
+        .file("build-101/registry/old.yaml", "kind: cluster\nname: old\n")
+        .file("build-102/registry/settings.yaml", "kind: settings\nhistory: 3d\n")
+        .record(&[
+            "flotilla apply -f build-101/registry --prune --yes",
+            "flotilla apply -f build-102/registry --prune --yes",
+            "flotilla apply -f build-102/registry --prune --source acme/registry --yes",
+        ])
+}
+
+#[test]
+fn files_and_changes_that_a_run_leaves_out_are_named() -> Result<()> {
+    Transcript::with_node()
+        .file("git/settings.yaml", "kind: settings\nhistory: 3d\n")
+        .file("git/old.yaml", "kind: cluster\nname: old\n")
+        .file("fix.yaml", "kind: settings\nhistory: 9d\n")
+        .record(&[
+            "flotilla apply -f registry",
+            "flotilla apply -f git/*.yaml",
+            "flotilla apply -f git",
+            "mv git/old.yaml git/old.txt; flotilla apply -f git",
+            "rm git/old.txt; flotilla apply -f git --prune --source git --diff",
+            "flotilla apply -f git --prune --source git --yes",
+            "flotilla apply -f fix.yaml",
+            "flotilla apply -f git --prune --source git --yes",
+        ])
+}
+
+#[test]
+fn a_pipeline_is_warned_before_it_locks_itself_out() -> Result<()> {
+    Transcript::with_logins()
+        .file("git/access.yaml", "kind: access\nrules: [{who: ['robot:ci'], may: admin}]\n")
+        .record(&[
+            "flotilla robot add ci --print 2>&1 >git/ci.yaml | sed 's/.* /ci:/' >login",
+            "flotilla apply -f git --prune --source git --yes --user $ADMIN",
+            "mv git/ci.yaml .; flotilla apply -f git --prune --source git --diff --user $(cat login)",
+            "mv ci.yaml git; echo 'kind: access' >git/access.yaml",
+            "flotilla apply -f git --prune --source git --yes --user $(cat login)",
+        ])
+}
