@@ -21,6 +21,7 @@ mod cursor;
 mod document_kind;
 pub mod json;
 pub mod level;
+mod linked_file;
 pub mod machine;
 mod member;
 pub mod names;
@@ -62,6 +63,7 @@ pub use consensus::{
 pub use cursor::{Cursor, Place, RevisionGap, Stall};
 pub use document_kind::DocumentKind;
 pub use level::Levels;
+pub use linked_file::LinkedFile;
 pub use member::{Member, NodeId, NodeRecord, Seat, SurplusRecord, SurplusRecords, ZONE_MAX};
 pub use names::{DocumentName, InvalidName, RepositoryName, Tag};
 pub use other_clusters::{ClusterFacts, ReportChange, ReportHead, ReportedImage};
@@ -71,6 +73,6 @@ pub use records::{
     Candidate, Change, Changed, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Referrer,
     RepositoryDeletion, RepositorySize, TagPush, TagRecord, TagVersion, TotalSize,
 };
-pub use registry::{Holding, LinkedFile, PostponedManifest, Registry, Replicas, Untagged, Whereabouts};
+pub use registry::{Holding, PostponedManifest, Registry, Replicas, Untagged, Whereabouts};
 pub use state_machine::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
 pub use tasks::{LONG_ROUND, RoundFailure, SHORT_ROUND, Task, TaskRecord, Tasks};

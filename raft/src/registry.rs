@@ -32,7 +32,7 @@ use crate::wire::{self, Kind};
 
 pub use follows::PostponedManifest;
 pub use garbage::{Holding, Untagged, Whereabouts};
-pub use replicas::{LinkedFile, Replicas};
+pub use replicas::Replicas;
 
 /// A page of the digests that are stored as files.
 #[derive(Debug, Clone, PartialEq, Eq)]

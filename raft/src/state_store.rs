@@ -24,10 +24,10 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use crate::clock::ClockHistory;
 use crate::level::{self, Incompatibility, Levels};
+use crate::linked_file::LinkedFile;
 use crate::machine::{StateRows, open_state, spawn_blocking, spawn_worker};
 use crate::member::{Member, NodeId, NodeRecord};
 use crate::promises::Promises;
-use crate::registry::LinkedFile;
 use crate::rules::Rules;
 use crate::state_machine::{ClusterLayout, keys, load_rules, long_rows};
 use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};

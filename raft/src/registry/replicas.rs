@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use flotilla_storage::{Digest, StorageError};
 
 use super::{Registry, digest_after};
+use crate::linked_file::LinkedFile;
 use crate::names::RepositoryName;
 use crate::records::BlobRecord;
 use crate::rules::Rules;
@@ -20,29 +21,6 @@ pub struct Replicas {
     by_digest: HashMap<u64, usize>,
     /// The revision of the rules from which the table was built.
     rules_revision: u64,
-}
-
-/// A file that a command has added to a repository, or has named again.
-#[derive(Debug, Clone)]
-pub struct LinkedFile {
-    /// The digest.
-    pub digest: Digest,
-    /// The file's size in bytes.
-    pub size: u64,
-    /// The number of copies that the repository needs, if a rule sets it.
-    replicas: Option<usize>,
-    /// The revision of the rules that `replicas` comes from.
-    rules_revision: u64,
-    /// Whether it is certain that nothing else holds the digest.
-    pub(crate) is_only_holder: bool,
-}
-
-impl LinkedFile {
-    /// A file of a repository, which other repositories may hold as well.
-    pub(crate) fn new(rules: &Rules, repository: &RepositoryName, digest: Digest, size: u64) -> Self {
-        let replicas = rules.replicas(repository);
-        Self { digest, size, replicas, rules_revision: rules.revision(), is_only_holder: false }
-    }
 }
 
 /// What the repositories that a rule covers require for one digest.

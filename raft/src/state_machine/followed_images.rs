@@ -9,7 +9,7 @@ use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
 
 use super::manifests::Keep;
-use super::{Applied, State, blobs, clock, history, keys, manifests, repositories, tags, undo};
+use super::{Applied, State, blobs, history, keys, manifests, redating, repositories, tags, undo};
 use crate::answer::{Outcome, Refusal};
 use crate::command::ManifestPut;
 use crate::level;
@@ -185,7 +185,7 @@ fn set_tag(
         // The source has pushed the same image again, so only the record of the push changes.
         (Some(current), Some(record)) if current.digest == record.digest => {
             state.put(key, &TagRecord { revision: current.revision, ..record.clone() })?;
-            clock::tag_dated_back(state, current.time_ms, record.time_ms)?;
+            redating::tag_dated_back(state, current.time_ms, record.time_ms)?;
             history::tag_renewed(state, repository, tag, record.digest)
         }
         _ => {

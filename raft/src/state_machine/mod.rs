@@ -138,7 +138,7 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
             state.put(keys::declared(), digest)?;
             Ok(Ok(Outcome::Done))
         }
-        Command::ChangeClock(action) => clock::change(state, action),
+        Command::ChangeClock(action) => redating::change(state, action),
         Command::RaiseLevel { level } => raise_level(state, *level),
         Command::Collect { orphans, limit } => garbage::collect(state, orphans, *limit),
     }

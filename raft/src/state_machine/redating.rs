@@ -1,4 +1,4 @@
-//! Corrects the rows that have times in the future, after the clock of the state was reset (docs/adr/0033).
+//! Resets the clock of the state, and corrects the rows that have times in the future (docs/adr/0033).
 //!
 //! Whatever such a row records has happened by now, so it gets the time of the reset. That is never too early for a
 //! rule that deletes by age. Three kinds of times stay as they are. Revocations must remain later than the tokens that
@@ -9,8 +9,10 @@ use flotilla_storage::{Keyspace, StorageError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, State, documents, history, keys, read_only, uses};
+use super::{Applied, State, clock, documents, history, keys, read_only, uses};
 use crate::answer::Outcome;
+use crate::clock::{AHEAD_MAX_MS, ClockAction, ClockReset};
+use crate::level;
 use crate::member::SurplusRecords;
 use crate::names::RepositoryName;
 use crate::other_clusters::ReportHead;
@@ -131,9 +133,46 @@ fn shrunk_ms(age_ms: u64) -> u64 {
     milliseconds + seconds + minutes
 }
 
+/// Executes a command for the clock.
+pub(super) fn change(state: &mut State<'_>, action: &ClockAction) -> Applied {
+    match action {
+        ClockAction::RecordGaps(gaps) => {
+            clock::record_gaps(state, gaps)?;
+            Ok(Ok(Outcome::Done))
+        }
+        ClockAction::Reset if !state.exists(&keys::redating())? => {
+            reset(state)?;
+            resume(state)
+        }
+        ClockAction::Reset | ClockAction::Resume => resume(state),
+    }
+}
+
+/// Notices that the source of a follower has been reset: it has dated a tag back from the future. The manifests that
+/// were copied from there have such dates as well, so the rows here are corrected, too.
+pub(super) fn tag_dated_back(state: &mut State<'_>, before_ms: u64, after_ms: u64) -> Result<(), StorageError> {
+    let future_ms = state.time_ms().saturating_add(AHEAD_MAX_MS);
+    let has_left_future = before_ms > future_ms && after_ms <= future_ms;
+    if has_left_future && state.level()? >= level::CLOCKS && !state.exists(&keys::redating())? {
+        begin(state, state.time_ms(), 0)?;
+    }
+    Ok(())
+}
+
+fn reset(state: &mut State<'_>) -> Result<(), StorageError> {
+    let reset = ClockReset { revision: state.index(), from_ms: state.time_ms(), to_ms: state.proposed_ms() };
+    let mut history = clock::history(state)?;
+    let jump = history.gaps().iter().find(|gap| gap.until_ms > reset.to_ms);
+    let right_until_ms = jump.map_or(0, |jump| jump.from_ms);
+    history.add_reset(reset);
+    state.replace(keys::clock(), &history)?;
+    state.set_time_ms(reset.to_ms);
+    begin(state, reset.from_ms, right_until_ms)
+}
+
 /// Corrects the single rows, and prepares the steps through the tables. The clock has just been set back from
 /// `from_ms`.
-pub(super) fn begin(state: &mut State<'_>, from_ms: u64, right_until_ms: u64) -> Result<(), StorageError> {
+fn begin(state: &mut State<'_>, from_ms: u64, right_until_ms: u64) -> Result<(), StorageError> {
     let now_ms = state.time_ms();
     let limit = |time_ms: &mut u64| *time_ms = now_ms.min(*time_ms);
     edit(state, &keys::rules(), |record: &mut RulesRecord| limit(&mut record.time_ms))?;
@@ -155,7 +194,7 @@ pub(super) fn begin(state: &mut State<'_>, from_ms: u64, right_until_ms: u64) ->
 }
 
 /// Corrects the next rows, if a reset has left any.
-pub(super) fn resume(state: &mut State<'_>) -> Applied {
+fn resume(state: &mut State<'_>) -> Applied {
     let Some(mut redating) = state.get::<Redating>(&keys::redating())? else { return Ok(Ok(Outcome::Done)) };
     let mut rows_left = STEP_ROWS;
     while let Some(&table) = TABLES.get(redating.table as usize) {

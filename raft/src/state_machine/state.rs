@@ -16,12 +16,12 @@ use crate::actor;
 use crate::answer::Refusal;
 use crate::command::Proposal;
 use crate::level;
+use crate::linked_file::LinkedFile;
 use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName};
 use crate::paging;
 use crate::provenance::{ChangeNotes, CopyOrigin};
 use crate::records::{BlobRecord, Parents, RepositoryRecord};
-use crate::registry::LinkedFile;
 use crate::rules::Rules;
 use crate::wire::{self, Kind};
 

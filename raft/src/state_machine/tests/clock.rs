@@ -121,7 +121,10 @@ fn a_clock_in_the_future_makes_nothing_due_once_the_nodes_know_better() {
 fn a_reset_leaves_no_time_in_the_future() {
     let mut memory = started();
     memory.waited_ms += FUTURE;
-    play(&mut memory, r#"rules - {"collect_untagged":[{"repositories":"**","after_ms":5000}]}; space {}; surplus 3"#);
+    play(
+        &mut memory,
+        r#"rules - {"collect_untagged":[{"repositories":"**","after_ms":5000}]}; space {"retained":[],"quotas":[]}; surplus 3"#,
+    );
     play(&mut memory, "link app a x; link app unused x; link app gone x; unlink app gone; document cluster/eu - x");
     play(&mut memory, &format!("put app one v1 a; pull app one {FUTURE}; put app two v1 a; put app three v3 a"));
     play(&mut memory, &format!("pull app three {FUTURE}; delete-manifest app three"));

@@ -8,7 +8,8 @@ use tempfile::TempDir;
 use super::scenario::{command, digest};
 use crate::command::Proposal;
 use crate::level::Levels;
-use crate::registry::{LinkedFile, Registry, Replicas};
+use crate::linked_file::LinkedFile;
+use crate::registry::{Registry, Replicas};
 use crate::state_store::{AppliedBlob, StateStore, StateWatches};
 use crate::store_tests::{apply, founding, link};
 
