@@ -192,10 +192,11 @@ fn put_verb_first(
     let verb = usual(&typed);
     let group = program.find_subcommand(kind.as_str());
     let own = |name: &str| group.and_then(|group| group.find_subcommand(name));
-    if own(&typed).is_some_and(|own| !own.is_hide_set() || is_for_former_command(program, words)) {
+    let is_visible = |own: &Command| !own.is_hide_set() && group.is_some_and(|group| !group.is_hide_set());
+    if own(&typed).is_some_and(|own| is_visible(own) || is_for_former_command(program, words)) {
         return Ok(());
     }
-    if own(verb).is_some_and(|own| !own.is_hide_set()) {
+    if own(verb).is_some_and(is_visible) {
         words[1] = verb.into();
         return Ok(());
     }

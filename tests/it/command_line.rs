@@ -262,6 +262,7 @@ async fn chooses_among_registries(person: &Person, url: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn an_edit_with_a_mistake_goes_on_with_the_same_text() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let bob = Person::new()?;
