@@ -38,10 +38,10 @@ pub struct Cursor {
     pub place: Place,
     /// When the next change to pass on was made; `None` if no change is waiting.
     pub waiting_since_ms: Option<u64>,
-    /// Why the next change has not been passed on: [`Cursor::failure`]. While none fails, it may hold the last change that
-    /// was given up instead: [`Cursor::dropped`]. Earlier releases could not decode a further field.
+    /// Why the next change has not been passed on: [`Cursor::failure`]. Until the next attempt, it holds a change that was
+    /// given up instead: [`Cursor::dropped`]. Earlier releases could not decode a further field.
     pub stall: Option<Stall>,
-    /// The most recent range of changes that were forgotten before they were passed on.
+    /// The most recent range with changes that were forgotten or given up before they were passed on.
     pub gap: Option<RevisionGap>,
 }
 
@@ -56,7 +56,7 @@ pub struct Stall {
     pub reason: String,
 }
 
-/// A range of revisions whose changes were forgotten before they were passed on.
+/// A range of revisions with changes that were forgotten or given up before they were passed on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevisionGap {
     /// The first revision of the gap.
@@ -78,7 +78,7 @@ impl Cursor {
         self.stall.as_ref().filter(|stall| !stall.is_dropped())
     }
 
-    /// The last change that was given up, unless another change is failing.
+    /// The change that was given up, unless another change has been attempted since.
     pub fn dropped(&self) -> Option<&Stall> {
         self.stall.as_ref().filter(|stall| stall.is_dropped())
     }

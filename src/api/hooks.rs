@@ -15,6 +15,7 @@ use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
+use crate::node::health::of_files::{UnusableFile, unusable_files};
 
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
@@ -54,7 +55,16 @@ async fn list_hooks(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
     let hooks = node.hooks.clone();
-    Ok(at_revision(revision, freshness, &HookStatuses { hooks: blocking_http(move || hooks.statuses()).await? }))
+    let mut hooks = blocking_http(move || hooks.statuses()).await?;
+    // A hook only reads its files when it has an event to send.
+    for UnusableFile { document, field, reason } in unusable_files(&node, revision).await?.unwrap_or_default() {
+        if document.kind() == DocumentKind::Hook
+            && let Some(hook) = hooks.iter_mut().find(|hook| hook.name == document.name())
+        {
+            hook.file_error = Some(format!("{field} is unusable on {}: {reason}", node.config.name));
+        }
+    }
+    Ok(at_revision(revision, freshness, &HookStatuses { hooks }))
 }
 
 /// Sends an invented push of `flotilla/test:test` to the receiver of a hook.

@@ -12,7 +12,7 @@ use flotilla_raft::{Command, Cursor, DocumentKind, DocumentName, Place, Revision
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::chat::{ChatRefusals, DeletionSummary};
+use super::chat::{ChatRefusals, TagSummary, record_drop};
 use super::events::{self, HookEvent, Pending};
 use super::formats::Notification;
 use super::sender::{Sender, Undelivered};
@@ -62,11 +62,9 @@ pub(super) struct Delivery {
     backoff: Backoff,
     /// No event is sent before this time.
     retry_at: Instant,
-    /// The deletions that a chat is about to get. The cursor stays before them, so the next leader reads them again.
-    summary: Option<DeletionSummary>,
+    /// The changes that a chat is about to get. The cursor stays before them, so the next leader reads them again.
+    summary: Option<TagSummary>,
     refusals: ChatRefusals,
-    /// The last message that was dropped. It is stored in place of the cursor's stall while there is none.
-    dropped: Option<Stall>,
 }
 
 impl Worker for Delivery {
@@ -101,7 +99,6 @@ impl Delivery {
             retry_at: Instant::now(),
             summary: None,
             refusals: ChatRefusals::default(),
-            dropped: None,
         }
     }
 
@@ -138,10 +135,8 @@ impl Delivery {
     }
 
     fn continue_from(&mut self, stored: &Cursor) {
-        self.cursor = Cursor { stall: stored.failure().cloned(), ..stored.clone() };
-        if let Some(dropped) = stored.dropped() {
-            self.dropped = Some(dropped.clone());
-        }
+        self.cursor = stored.clone();
+        self.refusals = ChatRefusals::default();
         self.backoff.reset();
         self.retry_at = Instant::now();
     }
@@ -201,14 +196,15 @@ impl Delivery {
     /// Sends the pending events in order. Returns whether all of them have been sent, or are in the summary.
     async fn send_all(&mut self, sender: &Sender, pending: &Pending) -> anyhow::Result<bool> {
         let already_read = pending.events.partition_point(|event| event.place <= self.read_until());
-        let mut events = pending.events[already_read..].iter().peekable();
-        if events.peek().is_none() && self.summary.is_none() {
+        let events = &pending.events[already_read..];
+        if events.is_empty() && self.summary.is_none() {
             self.finish_batch(pending);
             return Ok(true);
         }
 
         let source = self.hooks.event_source(&self.hook).await?;
-        while let Some(event) = events.next() {
+        for (index, event) in events.iter().enumerate() {
+            let following = &events[index + 1..];
             if self.summary.as_mut().is_some_and(|summary| summary.add(event)) {
                 continue;
             }
@@ -217,14 +213,14 @@ impl Delivery {
                 return Ok(false);
             }
             if self.hook.format == HookFormat::Slack
-                && let Some(summary) = DeletionSummary::begin(event)
+                && let Some(summary) = TagSummary::begin(event, following)
             {
                 self.summary = Some(summary);
                 continue;
             }
 
-            let waiting = match events.peek() {
-                Some(next) => Some(*next),
+            let waiting = match following.first() {
+                Some(next) => Some(next),
                 // The next batch has not been read yet, so this event stands in for its first event.
                 None if pending.has_more => Some(event),
                 None => None,
@@ -275,13 +271,13 @@ impl Delivery {
         };
         match sent {
             Ok(_) => {
-                self.refusals = ChatRefusals::default();
                 if self.cursor.stall.take().is_some() {
                     tracing::info!(hook = self.hook.name, "the receiver of a hook accepts events again");
                 }
             }
             Err(undelivered) => {
-                let is_given_up = self.hook.format == HookFormat::Slack && self.refusals.gives_up(undelivered.status);
+                let is_given_up = self.hook.format == HookFormat::Slack
+                    && self.refusals.gives_up(event, undelivered.status, &self.cursor);
                 if !is_given_up {
                     self.stall(event, undelivered);
                     return false;
@@ -291,6 +287,7 @@ impl Delivery {
         }
 
         self.cursor.place = self.summary.take().map_or(event.place, |summary| summary.end);
+        self.refusals = ChatRefusals::default();
         self.backoff.reset();
         self.cursor.waiting_since_ms = waiting.map(|waiting| waiting.time.as_millis() as u64);
         self.save_within(SAVED_WITHIN);
@@ -315,7 +312,7 @@ impl Delivery {
         self.cursor.place = self.cursor.place.max(pending.end);
         // The filters may no longer include the event that was waiting.
         if !pending.has_more && self.cursor.waiting_since_ms.take().is_some() {
-            self.cursor.stall = None;
+            self.cursor.stall = self.cursor.dropped().cloned();
             self.save_within(SAVED_WITHIN);
         }
         if pending.has_changes {
@@ -341,17 +338,20 @@ impl Delivery {
                 self.save_within(SAVED_WITHIN);
             }
         }
+        // After a drop, this time keeps a chat from losing the next message as well.
         let since_ms = before.map_or(self.hooks.consensus.now_ms(), |before| before.since_ms);
         self.cursor.stall = Some(Stall { place: event.place, since_ms, reason });
         self.cursor.waiting_since_ms = Some(event.time.as_millis() as u64);
         self.retry_at = Instant::now() + self.backoff.advance().max(requested_pause);
     }
 
-    /// Records that a chat does not get the message of an event.
+    /// Records that a chat does not get the message of an event. The loss is stored together with the place after it.
     fn give_up(&mut self, event: &HookEvent, reason: String) {
         tracing::error!(hook = self.hook.name, event = %event.place, reason, "dropped a message that a chat refuses");
-        self.dropped = Some(Stall::dropped(event.place.revision, self.hooks.consensus.now_ms(), reason));
-        self.cursor.stall = None;
+        let last = event.place.revision;
+        let first = self.summary.as_ref().map_or(last, |summary| summary.first_revision);
+        record_drop(&mut self.cursor, first, last, reason, self.hooks.consensus.now_ms());
+        self.save_within(Duration::ZERO);
     }
 
     /// Schedules the cursor to be stored after `time`, unless it is scheduled for earlier.
@@ -364,11 +364,7 @@ impl Delivery {
     async fn save_if_due(&mut self) -> bool {
         let is_due = self.save_at.take_if(|at| *at <= Instant::now()).is_some();
         if is_due {
-            let mut cursor = self.cursor.clone();
-            if cursor.stall.is_none() {
-                cursor.stall = self.dropped.clone();
-            }
-            let command = Command::MoveCursor { document: self.name.clone(), cursor };
+            let command = Command::MoveCursor { document: self.name.clone(), cursor: self.cursor.clone() };
             if self.hooks.consensus.propose(Uuid::new_v4(), command).await.is_err() {
                 self.save_within(SAVED_WITHIN);
             }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::chat::DeletionSummary;
+use super::chat::{TagSummary, TagVerb};
 use super::events::{About, HookEvent};
 use crate::documents::hook::HookFormat;
 use crate::values::escape;
@@ -27,8 +27,8 @@ impl Notification {
         Self { id, content_type, body: body.to_string() }
     }
 
-    /// Formats deletions as one chat message.
-    pub(super) fn of_summary(summary: &DeletionSummary, id: String, registry: &str) -> Self {
+    /// Formats changes of tags as one chat message.
+    pub(super) fn of_summary(summary: &TagSummary, id: String, registry: &str) -> Self {
         let body = json!({ "text": summary_message(summary, registry) });
         Self { id, content_type: "application/json", body: body.to_string() }
     }
@@ -113,14 +113,20 @@ fn chat_message(event: &HookEvent, registry: &str) -> String {
     with_actor(what, event)
 }
 
-fn summary_message(summary: &DeletionSummary, registry: &str) -> String {
-    let DeletionSummary { event, named, tags, repositories, .. } = summary;
+fn summary_message(summary: &TagSummary, registry: &str) -> String {
+    let TagSummary { event, verb, named, tags, repositories, .. } = summary;
     if *tags == 1 {
         return chat_message(event, registry);
     }
+    let verb = match verb {
+        TagVerb::Created => "created",
+        TagVerb::Moved => "moved",
+        TagVerb::Deleted => "deleted",
+        TagVerb::Changed => "changed",
+    };
     let what = match repositories.len() {
-        1 => format!("{tags} tags were deleted"),
-        count => format!("{tags} tags in {count} repositories were deleted"),
+        1 => format!("{tags} tags were {verb}"),
+        count => format!("{tags} tags in {count} repositories were {verb}"),
     };
     let names =
         Vec::from_iter(named.iter().map(|(repository, tag)| code_span(&format!("{registry}/{repository}:{tag}"))));
@@ -205,7 +211,7 @@ mod tests {
             time: Duration::ZERO,
             provenance: Default::default(),
         };
-        let mut summary = DeletionSummary::begin(&deletion("a")).unwrap();
+        let mut summary = TagSummary::begin(&deletion("a"), &[]).unwrap();
         assert_eq!(summary_message(&summary, "r"), "`r/a:v1` was deleted by `retention`");
         for repository in ["b", "c", "d", "e"] {
             assert!(summary.add(&deletion(repository)));

@@ -1,4 +1,4 @@
-//! The status of each hook, from its cursor and its supervisor. Every node shows the same status.
+//! The status of each hook, from its cursor and its supervisor. Every node shows the same, except for its own files.
 
 use std::time::Duration;
 
@@ -32,10 +32,13 @@ pub(crate) struct HookStatus {
     /// Why the leader cannot run the hook at all; missing if it can.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
+    /// Why the node that answers cannot use a file that the hook names; missing if it can.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) file_error: Option<String>,
     /// Missing unless events were lost in the last day.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) gap: Option<HookGap>,
-    /// The last message that was dropped because a chat refused it. Missing after a day, and while there is a `failure`.
+    /// The last message that was dropped because a chat refused it. Missing after a day or the next attempt; `gap` stays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) dropped: Option<DroppedMessage>,
 }
@@ -62,7 +65,7 @@ pub(crate) struct HookFailure {
     pub(crate) reason: String,
 }
 
-/// Revisions whose events were older than `history` before they could be sent.
+/// Revisions with events that were lost: they were no longer kept, or a chat has refused them.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub(crate) struct HookGap {
     /// The first of them.
@@ -71,9 +74,15 @@ pub(crate) struct HookGap {
     pub(crate) last: u64,
 }
 
+impl HookGap {
+    fn revisions(&self) -> String {
+        let Self { first, last } = self;
+        if first == last { format!("revision {first}") } else { format!("revisions {first} to {last}") }
+    }
+}
+
 impl HookStatus {
     pub(super) fn new(name: &str, cursor: &Cursor, worker: Option<WorkerFailure>, now_ms: u64) -> Self {
-        let is_recent = |gap: &RevisionGap| Duration::from_millis(now_ms.abs_diff(gap.time_ms)) < GAP_REPORTED_FOR;
         // A worker that does not run cannot tell whether events are waiting.
         let failing_since_ms = worker.as_ref().map(|failure| failure.since_ms);
         let waiting_since_ms = cursor.waiting_since_ms.into_iter().chain(failing_since_ms).min();
@@ -87,7 +96,11 @@ impl HookStatus {
                 reason: stall.reason.clone(),
             }),
             error: worker.map(|failure| failure.reason),
-            gap: cursor.gap.filter(is_recent).map(|RevisionGap { first, last, .. }| HookGap { first, last }),
+            file_error: None,
+            gap: cursor
+                .gap
+                .filter(|gap| is_reported(gap, now_ms))
+                .map(|RevisionGap { first, last, .. }| HookGap { first, last }),
             dropped: dropped.map(|dropped| DroppedMessage {
                 revision: dropped.place.revision,
                 dropped_at: rfc3339(dropped.since_ms),
@@ -109,9 +122,11 @@ impl HookStatus {
         }
         if let Some(failure) = &self.failure {
             troubles.push(format!("event {}: {}", failure.event, failure.reason));
+        } else if let Some(file_error) = &self.file_error {
+            troubles.push(file_error.clone());
         }
         if let Some(gap) = &self.gap {
-            troubles.push(format!("lost the events of revisions {} to {}", gap.first, gap.last));
+            troubles.push(format!("lost events of {}", gap.revisions()));
         }
         if let Some(dropped) = &self.dropped {
             troubles.push(format!("dropped the message about revision {}: {}", dropped.revision, dropped.reason));
@@ -120,7 +135,7 @@ impl HookStatus {
     }
 
     pub(super) fn problems(&self) -> Vec<Problem> {
-        let loss = self.gap_problem().or_else(|| self.dropped_problem());
+        let loss = self.dropped_problem().or_else(|| self.gap_problem());
         self.delivery_problem().into_iter().chain(loss).collect()
     }
 
@@ -153,11 +168,11 @@ impl HookStatus {
     /// The problem that the hook has recently lost events.
     fn gap_problem(&self) -> Option<Problem> {
         let name = &self.name;
-        let HookGap { first, last } = self.gap.as_ref()?;
+        let revisions = self.gap.as_ref()?.revisions();
         let message = format!(
-            "the hook {name} has missed the events of revisions {first} to {last}, or some of them, because they are no longer kept"
+            "the hook {name} has missed the events of {revisions}, or some of them, because they are no longer kept or a chat has refused them"
         );
-        let remedy = "Let the receiver compare its state with the registry. This is reported for a day";
+        let remedy = "Let the receiver compare its state with the registry. The leader's log has the cause. This is reported for a day";
         Some(Problem::new(ProblemKind::HookGap, name, message, remedy))
     }
 
@@ -170,6 +185,11 @@ impl HookStatus {
             format!("Check with `flotilla hook test {name}` that the chat accepts others. This is reported for a day");
         Some(Problem::new(ProblemKind::HookGap, name, message, remedy))
     }
+}
+
+/// Whether a gap is recent enough to be reported.
+pub(super) fn is_reported(gap: &RevisionGap, now_ms: u64) -> bool {
+    Duration::from_millis(now_ms.abs_diff(gap.time_ms)) < GAP_REPORTED_FOR
 }
 
 fn elapsed(since_ms: u64, now_ms: u64) -> Duration {

@@ -1,4 +1,4 @@
-//! What `apply` and `hook test` say about ordinary mistakes.
+//! What `apply`, `hook list` and `hook test` say about ordinary mistakes.
 
 use anyhow::{Result, ensure};
 use chaos_tests::client::Method;
@@ -32,6 +32,17 @@ fn filters_that_no_tag_passes_get_a_warning() -> Result<()> {
         client.apply(&receiver.hook("a", "tags: [latest]")).await?;
         let said = succeeds(cluster, &["hook", "test", "a"]).await?;
         ensure!(said.contains("the test ignores") && said.contains("no tag matches yet"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn the_list_shows_a_missing_file_before_any_event_fails() -> Result<()> {
+    with_secrets(1, &[("url", "http://127.0.0.1:1")], async |cluster| {
+        let hooks = "{kind: hook, name: a, url_file: none}\n---\n{kind: hook, name: b, url_file: url}";
+        cluster.client().apply(hooks).await?;
+        let listed = succeeds(cluster, &["hook", "list"]).await?;
+        ensure!(listed.matches("url_file is unusable").count() == 1 && listed.contains("hooks/none"), "{listed}");
         Ok(())
     })
 }
