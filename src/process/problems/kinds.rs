@@ -116,7 +116,7 @@ kinds! {
     SettingIneffective = "setting_ineffective",
     /// A node cannot decide on pods, so `failurePolicy` does.
     PodsUnchecked = "pods_unchecked",
-    /// A node may not list pods, workloads or their revisions, so retention and eviction may delete images that run.
+    /// A node may not list pods, workloads or their revisions, or a cluster reports under the wrong name, so retention and eviction may delete images that run.
     RunningImagesUnprotected = "running_images_unprotected",
     /// A node of the Helm chart may not list pods and workloads, so retention and eviction delete nothing.
     RunningImagesUnknown = "running_images_unknown",
