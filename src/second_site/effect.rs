@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use flotilla_raft::DocumentName;
 use flotilla_raft::second_site::FollowRole;
+use flotilla_raft::{DocumentName, WholeState as _};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::FollowError;
