@@ -1,5 +1,6 @@
 //! `flotilla apply`: compares documents with those in force, says what they remove, and applies them.
 
+mod checkout;
 mod lockout;
 
 use std::path::{Path, PathBuf};
@@ -16,12 +17,18 @@ use super::documents::{reviving, show_changes, tell_warnings, text_at};
 use super::output::{Format, complain, say, say_lines};
 use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without};
 use super::{confirm, input, retention};
-use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentVersions, ListedVersion};
+use crate::api::documents::{
+    ChangedDocument, DocumentChanges, DocumentResult, DocumentVersions, FLOTILLA_PRUNE_CHECK, ListedVersion,
+};
 use crate::api::secret_files::SecretFiles;
 use crate::documents::account::is_account;
-use crate::documents::source::{DocumentSource, has_source, is_empty_list, listed, source_in, without_source};
+use crate::documents::source::{
+    CHART_SOURCE, DocumentSource, has_source, is_empty_list, listed, source_in, without_source,
+};
 use crate::documents::{Document, files, join, parse_stored, removals};
+use crate::events::hooks::receiver_warnings;
 use crate::values::text;
+use checkout::FilesPlace;
 use lockout::{PendingChange, rollback_command};
 
 /// The most documents that one line names.
@@ -79,7 +86,7 @@ pub(super) struct Apply {
     #[arg(long, value_name = "NAME", requires = "prune")]
     source: Option<String>,
 
-    /// Let --prune delete the default settings, access rules or retention rules, or replace all documents of the source
+    /// Let --prune delete the default settings, access rules or retention rules, or what may belong to another pipeline
     #[arg(long, requires = "prune")]
     force_prune: bool,
 
@@ -98,6 +105,29 @@ pub(super) struct Apply {
     node: Node,
 }
 
+/// Where the documents of a run with `--prune` come from.
+struct PruneSource {
+    name: String,
+    place: FilesPlace,
+}
+
+/// What a node is asked to do with the documents of a source.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SyncStep {
+    Plan,
+    /// Plan as if `--force-prune` were set.
+    PlanForced,
+    Apply,
+}
+
+/// What a run with `--prune` would do.
+#[derive(Default)]
+struct PrunePlan {
+    changes: Vec<ChangedDocument>,
+    /// Why it needs `--force-prune`.
+    refusal: Option<anyhow::Error>,
+}
+
 impl Apply {
     /// Applies a file if its documents still have this revision; 0 if they must not exist.
     pub(super) fn of_file(file: PathBuf, revision: u64, yes: bool, node: Node) -> Self {
@@ -110,17 +140,18 @@ impl Apply {
         let documents = self.read(file)?;
         let source = self.prune.then(|| self.source(file)).transpose()?;
         if !self.dry_run {
-            return api::run(self.in_time(async || self.apply(&documents, source.as_deref()).await));
+            return api::run(self.in_time(async || self.apply(&documents, source.as_ref()).await));
         }
         if let Some(flaw) = documents.iter().find_map(|document| document.flaw.as_ref()) {
             bail!("{flaw}");
         }
-        // Only a node can tell whether there is a file with such a name.
         for document in &documents {
             for named in document.references.files.iter().filter(|named| named.may_be_secret()) {
+                ensure!(!named.is_known_token(), "{}: {}", document.name, named.secret_refusal());
+                // Only a node can tell whether there is a file with such a name.
                 complain(format_args!("warning: {}: {}", document.name, named.secret_refusal()));
             }
-            for warning in &document.warnings {
+            for warning in document.warnings.iter().chain(&receiver_warnings(document, None)) {
                 complain(format_args!("warning: {}: {warning}", document.name));
             }
         }
@@ -161,7 +192,7 @@ impl Apply {
         Ok(documents)
     }
 
-    fn source(&self, file: &Path) -> anyhow::Result<String> {
+    fn source(&self, file: &Path) -> anyhow::Result<PruneSource> {
         let name = match &self.source {
             Some(name) => name.clone(),
             None if self.is_piped() => bail!("--prune needs --source NAME for documents on standard input"),
@@ -169,7 +200,8 @@ impl Apply {
             None => PathBuf::from_iter(std::path::absolute(file)?.components()).display().to_string(),
         };
         DocumentSource::new(&name).map_err(|reason| anyhow::anyhow!("--source: {reason}"))?;
-        Ok(name)
+        let place = if self.is_piped() { FilesPlace::default() } else { FilesPlace::of(file) };
+        Ok(PruneSource { name, place })
     }
 
     /// Repeats an attempt for as long as `--wait` allows.
@@ -207,7 +239,7 @@ impl Apply {
         Ok(())
     }
 
-    async fn apply(&self, documents: &[Document], source: Option<&str>) -> anyhow::Result<()> {
+    async fn apply(&self, documents: &[Document], source: Option<&PruneSource>) -> anyhow::Result<()> {
         let (DocumentVersions { revision, versions }, _) = self.node.get("/api/v1/documents").await?;
         for document in documents {
             if let Some(flaw) = &document.flaw {
@@ -223,9 +255,9 @@ impl Apply {
         let mut pending = Vec::new();
         let body =
             if documents.is_empty() { "[]".to_owned() } else { join(documents.iter().map(|it| it.text.clone())) };
-        let planned = match source {
-            Some(source) => self.sync(source, &body, revision, true).await?.json::<DocumentChanges>().await?.changes,
-            None => Vec::new(),
+        let PrunePlan { changes: planned, refusal } = match source {
+            Some(source) => self.plan(source, &body, revision).await?,
+            None => PrunePlan::default(),
         };
         for name in planned.iter().filter(|it| it.result == DocumentResult::Deleted).map(|it| &it.document) {
             tell_deletion(name, &versions);
@@ -251,10 +283,7 @@ impl Apply {
             let differs =
                 plan.map_or(stored.as_ref() != Some(declared), |plan| plan.result != DocumentResult::Unchanged);
             if self.diff && differs && old.as_ref() == Some(text) {
-                say(format_args!(
-                    "{name}: its source becomes {}",
-                    source.unwrap_or("none, so --prune no longer deletes it")
-                ));
+                tell_new_source(name, stored.as_deref(), source);
                 is_asked = true;
             }
             is_asked |= self.show(name, old.as_deref(), text);
@@ -276,6 +305,9 @@ impl Apply {
         is_asked |= retention::show_deletions(&self.node, new_rules, &deleted_rules).await;
         is_asked |= lockout::warn(&self.node, &pending, &versions).await;
         self.tell_kept(documents, &versions);
+        if let Some(refusal) = refusal {
+            return Err(refusal);
+        }
         if is_asked && !self.yes {
             match confirm::ask("Apply this?", self.is_piped()).await? {
                 Some(is_confirmed) => ensure!(is_confirmed, "Nothing was changed"),
@@ -299,7 +331,7 @@ impl Apply {
             None => request.body(body.clone()).query(&[("unchanged_since", revision)]),
         };
         let response = match source {
-            Some(source) => self.sync(source, &body, revision, false).await?,
+            Some(source) => self.sync(source, &body, revision, SyncStep::Apply).await?,
             None => {
                 let fill = |request: RequestBuilder| reviving(fill(request), self.revive_secrets);
                 self.node.send(Method::PUT, "/api/v1/documents", fill).await?
@@ -312,13 +344,45 @@ impl Apply {
         Ok(())
     }
 
-    async fn sync(&self, source: &str, body: &str, revision: u64, is_dry_run: bool) -> anyhow::Result<Response> {
-        let query = [
-            ("source", source.to_owned()),
+    async fn plan(&self, source: &PruneSource, body: &str, revision: u64) -> anyhow::Result<PrunePlan> {
+        let mut refusal = None;
+        let response = match self.sync(source, body, revision, SyncStep::Plan).await {
+            Ok(response) => response,
+            // The differences help to decide whether --force-prune is right.
+            Err(error) if self.diff && !self.force_prune && !error.is::<NoAnswer>() => {
+                let Ok(response) = self.sync(source, body, revision, SyncStep::PlanForced).await else {
+                    return Err(error);
+                };
+                refusal = Some(error);
+                response
+            }
+            Err(error) => return Err(error),
+        };
+        let is_checked = response.headers().contains_key(FLOTILLA_PRUNE_CHECK);
+        let DocumentChanges { changes, .. } = response.json().await?;
+        let deletes = changes.iter().any(|change| change.result == DocumentResult::Deleted);
+        if deletes && !is_checked && !self.force_prune && source.name != CHART_SOURCE {
+            complain(
+                "note: this node runs an earlier release, which does not check whether another pipeline uses the same \
+                 --source: make sure that the documents to delete are yours",
+            );
+        }
+        Ok(PrunePlan { changes, refusal })
+    }
+
+    async fn sync(&self, source: &PruneSource, body: &str, revision: u64, step: SyncStep) -> anyhow::Result<Response> {
+        let mut query = vec![
+            ("source", source.name.clone()),
             ("unchanged_since", revision.to_string()),
-            ("dry_run", is_dry_run.to_string()),
-            ("force", self.force_prune.to_string()),
+            ("dry_run", (step != SyncStep::Apply).to_string()),
+            ("force", (self.force_prune || step == SyncStep::PlanForced).to_string()),
         ];
+        if let Some(repository) = &source.place.repository {
+            query.push(("repository", repository.clone()));
+        }
+        if let Some(path) = &source.place.path {
+            query.push(("path", path.clone()));
+        }
         let fill = |request: RequestBuilder| request.body(body.to_owned()).query(&query).timeout(api::RETRY_TIMEOUT);
         let response = self.node.open(Method::POST, "/api/v1/documents/sync", fill).await?;
         // During a rolling upgrade, a later attempt gets a newer node.
@@ -335,7 +399,8 @@ impl Apply {
             return false;
         }
         if self.diff {
-            let diff = TextDiff::from_lines(old.unwrap_or_default(), new);
+            let (old, new) = removals::without_secrets(old.unwrap_or_default(), new);
+            let diff = TextDiff::from_lines(old.as_str(), new.as_str());
             say_lines(diff.unified_diff().header(&format!("{name} (in force)"), &format!("{name} (new)")));
         }
         let removals = match old {
@@ -388,21 +453,30 @@ impl Apply {
         }
     }
 
-    /// Refuses a secret in place of the name of its file. The node would, too, but only after --diff has printed it, and an
-    /// earlier release would store it.
+    /// Refuses a secret in place of the name of its file. The node would, too, but an earlier release would store it.
     async fn check_no_secret(&self, document: &Document) -> anyhow::Result<()> {
         for named in document.references.files.iter().filter(|named| named.may_be_secret()) {
-            let limited = |request: RequestBuilder| request.timeout(api::RETRY_TIMEOUT);
-            let response = self.node.open(Method::GET, "/api/v1/secret-files", limited).await?;
-            // A release before 0.15 lists no files, and a node may read files in a directory that it cannot list.
-            if matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
-                return Ok(());
-            }
-            let SecretFiles { files } = api::accepted(response).await?.json().await?;
-            let exists = files.contains(&format!("{}/{}", named.folder().unwrap_or_default(), named.name));
-            ensure!(exists || self.was_in_force(document).await?, "{}: {}", document.name, named.secret_refusal());
+            let exists = match named.folder() {
+                Some(folder) => self.has_secret_file(&format!("{folder}/{}", named.name)).await?,
+                // No node lists its environment.
+                None => None,
+            };
+            let is_accepted = exists.unwrap_or(!named.is_known_token()) || self.was_in_force(document).await?;
+            ensure!(is_accepted, "{}: {}", document.name, named.secret_refusal());
         }
         Ok(())
+    }
+
+    /// Whether the node has a file in `secrets_dir`; `None` if it cannot say.
+    async fn has_secret_file(&self, path: &str) -> anyhow::Result<Option<bool>> {
+        let limited = |request: RequestBuilder| request.timeout(api::RETRY_TIMEOUT);
+        let response = self.node.open(Method::GET, "/api/v1/secret-files", limited).await?;
+        // A release before 0.15 lists no files, and a node may read files in a directory that it cannot list.
+        if matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
+            return Ok(None);
+        }
+        let SecretFiles { files } = api::accepted(response).await?.json().await?;
+        Ok(Some(files.iter().any(|file| file == path)))
     }
 
     async fn was_in_force(&self, document: &Document) -> anyhow::Result<bool> {
@@ -440,6 +514,18 @@ fn check_exists(file: &Path) -> anyhow::Result<()> {
         "Check the path, and that the files are checked out".to_owned()
     };
     bail!("cannot read {path}: {error}. {advice}")
+}
+
+/// Describes the change of a document whose content stays the same.
+fn tell_new_source(name: &DocumentName, stored: Option<&str>, source: Option<&PruneSource>) {
+    let former = source_in(name, stored.unwrap_or_default());
+    match source {
+        Some(source) if former.as_ref() == Some(&source.name) => {
+            say(format_args!("{name}: only the comment about its pipeline changes"));
+        }
+        Some(source) => say(format_args!("{name}: its source becomes {}", source.name)),
+        None => say(format_args!("{name}: its source becomes none, so --prune no longer deletes it")),
+    }
 }
 
 fn tell_deletion(name: &DocumentName, versions: &[ListedVersion]) {

@@ -17,7 +17,7 @@ const LEFT_MAX: usize = 20;
 
 /// Compares the sources of the declared documents with those in force. `is_copy` says which are being copied from another site.
 /// Does blocking I/O.
-pub(super) fn warnings(
+pub(crate) fn warnings(
     registry: &Registry,
     source: &str,
     declared: &[Document],

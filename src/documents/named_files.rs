@@ -7,7 +7,8 @@ use super::follow::Follow;
 use super::hook::{Destination, Hook};
 use super::issuer::Issuer;
 use super::upstreams::Upstream;
-use crate::values::secret_file::looks_like_secret;
+use crate::values::credentials::{check_source, variable_in};
+use crate::values::secret_file::{is_known_token, looks_like_secret};
 
 /// A file that a document names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,25 +54,59 @@ impl NamedFile {
         }
     }
 
-    /// Whether its name may be the secret itself. That is only ruled out if there is a file with this name.
+    /// Whether its name may be the secret itself. That is only ruled out if there is a file or a variable with this name.
     pub(crate) fn may_be_secret(&self) -> bool {
-        // Real paths have random parts.
-        self.folder().is_some() && looks_like_secret(&self.name)
+        self.plain_name().is_some_and(looks_like_secret)
     }
 
-    /// Whether its name looks like a secret, and this node has no such file. Does blocking I/O.
+    /// Whether its name is so clearly a token that it can be refused without asking a node.
+    pub(crate) fn is_known_token(&self) -> bool {
+        self.plain_name().is_some_and(is_known_token)
+    }
+
+    /// Whether its name looks like a secret, and this node has no such file or variable. Does blocking I/O.
     pub(crate) fn is_pasted_secret(&self, secrets_dir: &Path) -> bool {
-        self.may_be_secret() && !self.path(secrets_dir).exists()
+        self.may_be_secret()
+            && match self.variable() {
+                Some(variable) => std::env::var_os(variable).is_none(),
+                None => !self.path(secrets_dir).exists(),
+            }
+    }
+
+    /// The part of its name that must not be printed.
+    pub(crate) fn hidden_part(&self) -> Option<&str> {
+        if self.may_be_secret() {
+            return self.plain_name();
+        }
+        // Earlier releases stored a password in place of the path.
+        let is_malformed = self.folder().is_none() && check_source(Path::new(&self.name)).is_err();
+        (is_malformed && !self.name.is_empty()).then_some(self.name.as_str())
     }
 
     /// What to tell the author if its name [may be a secret](Self::may_be_secret).
     pub(crate) fn secret_refusal(&self) -> String {
+        let field = &self.field;
+        let Some(folder) = self.folder() else {
+            let remedy = if self.is_known_token() { "rename it" } else { "set that first, or rename it" };
+            return format!(
+                "{field}: this looks like the secret itself. Put the content of docker's config.json into an environment \
+                 variable on every node, and name that after `env:`. If this is the name of a variable, {remedy}"
+            );
+        };
+        let remedy = if self.is_known_token() { "rename it" } else { "create that first, or rename it" };
         format!(
-            "{}: this looks like the secret itself. Write the secret into a file in `secrets_dir`/{} on every node, and \
-             name that file here. If this is the name of a file, create that first, or rename it",
-            self.field,
-            self.folder().unwrap_or_default()
+            "{field}: this looks like the secret itself. Write the secret into a file in `secrets_dir`/{folder} on every \
+             node, and name that file here. If this is the name of a file, {remedy}"
         )
+    }
+
+    /// The name of the file in `secrets_dir`, or of the variable. `None` for a full path, because real ones have random parts.
+    fn plain_name(&self) -> Option<&str> {
+        if self.folder().is_some() { Some(self.name.as_str()) } else { self.variable() }
+    }
+
+    fn variable(&self) -> Option<&str> {
+        if self.folder().is_some() { None } else { variable_in(&self.name) }
     }
 }
 
@@ -173,6 +208,7 @@ mod tests {
             format!("GOCSPX-{}", "abcdefg-".repeat(3)),
             format!("gloas-{hex}{hex}"),
             format!("glpat-{random}_a-b"),
+            format!("glpat-{}", "ABCDEFxyzabcdefghijk"),
             format!("whsec_{random}{random}"),
             format!("whsec_{random}+{random}="),
             format!("Bearer {random}"),

@@ -9,6 +9,9 @@ use crate::values::tree;
 /// How much of an entry is shown, in characters.
 const SHOWN_MAX: usize = 200;
 
+/// What is shown in place of a secret.
+const MASK: &str = "***";
+
 /// A field, or an entry of a list, that the new version lacks or has changed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Removal {
@@ -55,17 +58,31 @@ pub(crate) fn between(old: &str, new: &str) -> Vec<Removal> {
             _ => Vec::new(),
         };
         for lost in lost {
-            let shown = secrets.iter().fold(lost.to_string(), |shown, secret| shown.replace(secret.as_str(), "***"));
+            let shown = masked(lost.to_string(), &secrets, MASK);
             removals.push(Removal { what: format!("{field}: {shown:.SHOWN_MAX$}"), is_protective });
         }
     }
     removals
 }
 
+/// Two versions of a document without the names that may be secrets, so that their differences can be printed.
+pub(crate) fn without_secrets(old: &str, new: &str) -> (String, String) {
+    let old_secrets = possible_secrets(old);
+    let mut new_secrets = possible_secrets(new);
+    new_secrets.retain(|secret| !old_secrets.contains(secret));
+    // With a mask of its own, a change from one such name to another still shows.
+    let new = masked(new.to_owned(), &new_secrets, &format!("{MASK} (new)"));
+    (masked(old.to_owned(), &old_secrets, MASK), masked(new, &old_secrets, MASK))
+}
+
+fn masked(text: String, secrets: &[String], mask: &str) -> String {
+    secrets.iter().fold(text, |text, secret| text.replace(secret.as_str(), mask))
+}
+
 /// The names of files that may be secrets. Correcting such a name must not print it into the log of a pipeline.
 fn possible_secrets(text: &str) -> Vec<String> {
     let files = parse_stored(text).into_iter().flatten().flat_map(|document| document.references.files);
-    files.filter(|file| file.may_be_secret()).map(|file| file.name).collect()
+    files.filter_map(|file| file.hidden_part().map(str::to_owned)).collect()
 }
 
 /// A policy can also lose something by a field that is added.

@@ -11,22 +11,19 @@ use flotilla_storage::StorageError;
 use super::account::secrets_in;
 use super::block::Block;
 use super::revocations::{Revocations, revocations_name};
-use super::{DOCUMENT_MAX, Document, InvalidDocument, former_sources};
+use super::{DOCUMENT_MAX, Document, InvalidDocument};
 
 /// The longest name of a source, in bytes.
 const NAME_MAX: usize = 500;
 
-/// The beginning of the comment that names a source.
-const MARK: &str = "# flotilla: the source of ";
+/// The beginning of the comments about a source.
+pub(super) const MARK: &str = "# flotilla: the source of ";
 
 /// What follows the name of a source in a copy. A source of this site with the same name may have other documents.
 const ELSEWHERE: &str = " at another site";
 
 /// The source of the chart's documents. The nodes and the chart's job share it, so each can prune what the other has applied.
 pub(crate) const CHART_SOURCE: &str = "helm";
-
-/// The most documents that a refusal names.
-const NAMED_MAX: usize = 5;
 
 /// A place where documents are declared.
 #[derive(Debug, Clone)]
@@ -81,6 +78,10 @@ impl DocumentSource {
         is_valid.then(|| Self(name.to_owned())).ok_or_else(|| format!("a source is one line of 1 to {NAME_MAX} bytes"))
     }
 
+    pub(crate) fn name(&self) -> &str {
+        &self.0
+    }
+
     /// Compares the declared documents with those in force. `is_copy` says which are being copied from another site. Does blocking I/O.
     pub(crate) fn plan(
         &self,
@@ -114,64 +115,9 @@ impl DocumentSource {
             }
             plan.put.push(document);
         }
-        plan.warnings.extend(former_sources::warnings(registry, &self.0, &plan.put, is_copy)?);
         plan.renamed = renamed(registry, &plan)?;
         Ok(plan)
     }
-
-    /// Refuses deletions that suggest a second pipeline with the same name for its source. Does blocking I/O.
-    pub(crate) fn check_deletions(&self, registry: &Registry, plan: &SyncPlan) -> Result<(), SyncError> {
-        let source = &self.0;
-        // A registry has only one chart, and that has no way to confirm a deletion.
-        if plan.deleted.is_empty() || source == CHART_SOURCE {
-            return Ok(());
-        }
-        let reason = if !self.is_continued_by(registry, plan)? {
-            format!(
-                "the source {source} has had other documents so far, and this would delete {}",
-                listed(&plan.deleted, NAMED_MAX)
-            )
-        } else if let Some(name) = plan.deleted.iter().find(|name| is_default(name)) {
-            format!(
-                "this would delete {name}, which the source {source} has had so far and the whole registry depends on"
-            )
-        } else {
-            return Ok(());
-        };
-        Err(SyncError::Refused(format!(
-            "nothing was changed: {reason}. Check that --file names all documents of the source. If another pipeline \
-             uses this source, give each a --source of its own. If the deletion is intended, run this once with \
-             --force-prune, or use `flotilla delete` first"
-        )))
-    }
-
-    /// Whether a plan has something in common with the earlier runs of this source.
-    fn is_continued_by(&self, registry: &Registry, plan: &SyncPlan) -> Result<bool, StorageError> {
-        if !plan.renamed.is_empty() {
-            return Ok(true);
-        }
-        let mut keeps_default = false;
-        let mut adds = false;
-        for Document { name, text, .. } in plan.put.iter().filter(|document| has_source(&document.name)) {
-            let current = text_in_force(registry, name)?.unwrap_or_default();
-            if original_source_in(name, &current).is_none_or(|source| source != self.0) {
-                adds = true;
-            } else if is_default(name) && current != *text {
-                // Any pipeline may declare a document with this name.
-                keeps_default = true;
-            } else {
-                return Ok(true);
-            }
-        }
-        Ok(keeps_default && !adds)
-    }
-}
-
-/// Whether it is the document without a name of the settings, the access rules or the retention rules.
-fn is_default(name: &DocumentName) -> bool {
-    let kind = name.kind();
-    matches!(kind, DocumentKind::Settings | DocumentKind::Access | DocumentKind::Retention)
-        && *name == DocumentName::default_of(kind)
 }
 
 /// The first `max` names, and how many more there are.
@@ -274,15 +220,18 @@ pub(super) fn text_in_force(registry: &Registry, name: &DocumentName) -> Result<
     Ok(registry.document_version(name, None)?.and_then(|(_, version)| version.text))
 }
 
-/// The text of a document without the comment that names its source.
+/// The text of a document without the comments about its source.
 pub(crate) fn without_source(text: &str) -> String {
     text.split_inclusive('\n').filter(|line| !line.starts_with(MARK)).collect()
 }
 
-/// A new text for a document, with the comment that names the source of the former one.
+/// A new text for a document, with the comments about the source of the former one.
 pub(crate) fn keeping_source(text: &str, former: &str) -> String {
-    let comment = former.lines().find(|line| line.starts_with(MARK));
-    comment.map_or_else(|| text.to_owned(), |comment| format!("{}{comment}\n", without_source(text)))
+    let comments = Vec::from_iter(former.lines().filter(|line| line.starts_with(MARK)));
+    if comments.is_empty() {
+        return text.to_owned();
+    }
+    format!("{}{}\n", without_source(text), comments.join("\n"))
 }
 
 /// Whether a text is the explicit form of "no documents". An empty one is more likely a mistake.

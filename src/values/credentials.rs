@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
 use serde_json::Value;
 
 use super::credential_helper::CredentialHelper;
 use super::pem::BASE64;
 use super::registry_host::{DOCKER_HUB, registry_of};
+use super::secret_file::looks_like_secret;
 use super::{lenient, syntax, text};
 
 /// The prefix of a source that is an environment variable instead of a file.
@@ -67,7 +68,10 @@ impl DockerConfig {
     /// Reads a file, or the environment variable in `env:NAME`. Does blocking I/O.
     pub(crate) fn read(source: &Path) -> anyhow::Result<Self> {
         let named = || source.display().to_string();
-        let text = match source.to_str().and_then(|source| source.strip_prefix(IN_ENVIRONMENT)) {
+        let text = match source.to_str().and_then(variable_in) {
+            Some(name) if looks_like_secret(name) && std::env::var_os(name).is_none() => {
+                bail!("the variable is not set, and its name looks like the secret itself")
+            }
             Some(name) => {
                 let value = std::env::var_os(name).context("this variable is not set").with_context(named)?;
                 text::decode(value.as_encoded_bytes()).with_context(named)?
@@ -183,6 +187,11 @@ fn place(key: &str) -> String {
     }
     let host = registry_of(host).unwrap_or_else(|_| host.to_owned());
     std::iter::once(host.as_str()).chain(segments).flat_map(|segment| [segment, "/"]).collect()
+}
+
+/// The name of the variable in `env:NAME`.
+pub(crate) fn variable_in(source: &str) -> Option<&str> {
+    source.strip_prefix(IN_ENVIRONMENT)
 }
 
 /// Checks where every node should find the credentials. The error does not repeat the text, which may be a password.

@@ -10,6 +10,34 @@ use super::text;
 /// The beginning of Google's client secrets. They are short enough to pass the other checks now and then.
 const GOOGLE_PREFIX: &str = "GOCSPX-";
 
+/// The beginnings of the tokens of GitHub, GitLab, Slack, Docker Hub, npm and Vault, and of the signing keys of webhooks.
+const TOKEN_PREFIXES: [&str; 21] = [
+    "ghp_",
+    "gho_",
+    "ghu_",
+    "ghs_",
+    "ghr_",
+    "github_pat_",
+    "glpat-",
+    "gldt-",
+    "glptt-",
+    "glrt-",
+    "glcbt-",
+    "gloas-",
+    "xoxb-",
+    "xoxp-",
+    "xapp-",
+    "dckr_pat_",
+    "dckr_oat_",
+    "npm_",
+    "hvs.",
+    "hvb.",
+    "whsec_",
+];
+
+/// The fewest characters that a token has after its prefix.
+const TOKEN_MIN: usize = 16;
+
 /// So many letters and digits in a row are not a word. Keycloak's client secrets have this length.
 const RANDOM_RUN: usize = 32;
 
@@ -21,10 +49,20 @@ const RANDOM_SWITCHES: usize = 7;
 
 /// Whether a valid name of a file is more likely a generated secret. docs/documents.md has the rule.
 pub(crate) fn looks_like_secret(name: &str) -> bool {
-    name.starts_with(GOOGLE_PREFIX)
+    is_known_token(name)
         || longest_run(name, char::is_ascii_alphanumeric) >= RANDOM_RUN
         || longest_run(&name.replace('-', ""), char::is_ascii_hexdigit) >= HEX_RUN
         || name.as_bytes().windows(2).filter(|pair| is_switch(pair[0], pair[1])).count() >= RANDOM_SWITCHES
+}
+
+/// Whether a name has the form of the tokens of a well-known service. `glpat-for-deployments` does not.
+pub(crate) fn is_known_token(name: &str) -> bool {
+    let is_random = |rest: &str| {
+        let has_capital = rest.contains(|letter: char| letter.is_ascii_uppercase());
+        rest.len() >= TOKEN_MIN && (has_capital || longest_run(rest, char::is_ascii_alphanumeric) >= TOKEN_MIN)
+    };
+    name.starts_with(GOOGLE_PREFIX)
+        || TOKEN_PREFIXES.iter().filter_map(|prefix| name.strip_prefix(*prefix)).any(is_random)
 }
 
 /// Reads a file that a document names. Does blocking I/O.
@@ -59,6 +97,7 @@ mod tests {
         for name in [
             "corp-client",
             "whsec_key",
+            "glpat-for-the-deploy-pipeline",
             "flotilla-robot-site-b-token",
             "KeycloakClientSecret2027",
             "AZURE_CLIENT_SECRET.txt",

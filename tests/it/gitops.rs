@@ -111,30 +111,90 @@ fn what_a_former_checkout_has_left_stays_and_is_named() -> Result<()> {
     })
 }
 
+/// Declares these documents in the source `git`, from a directory of their own.
+async fn sync_from(cluster: &Cluster, folder: &str, documents: &[&str], option: &str) -> Result<(bool, String)> {
+    let folder = cluster.folder().join(folder);
+    fs::create_dir_all(&folder)?;
+    fs::write(folder.join("all.yaml"), documents.join("\n---\n"))?;
+    command(cluster, &["apply", "-f", path(&folder)?, "--prune", "--source", "git", option]).await
+}
+
 #[test]
 fn a_second_pipeline_with_the_same_source_deletes_nothing() -> Result<()> {
     on_one_node(async |cluster| {
         let client = cluster.client();
         let [a, b, c] = ["a", "b", "c"].map(policy);
+        let [a, b, c] = [a.as_str(), b.as_str(), c.as_str()];
         let settings = "kind: settings\nhistory: 1d";
         let other_settings = "kind: settings\nhistory: 2d";
-        synced(cluster, "git", &[&a, &b, settings]).await?;
+        let blocked = block(&[ZEROS]);
+        ensure!(sync_from(cluster, "build-1/registry", &[a, b, settings], "--yes").await?.0);
         let all = "policy/a policy/b settings/default";
         let before = has(&client, all).await?;
-        let blocked = block(&[ZEROS]);
-        for second in [vec![c.as_str()], vec![c.as_str(), other_settings], vec![blocked.as_str()], vec![a.as_str()]] {
-            let (done, said) = sync(cluster, "git", &second).await?;
-            ensure!(!done && said.contains("a --source of its own"), "{second:?}: {said}");
+        for (folder, second) in [
+            ("shop", vec![c, settings]),
+            ("shop", vec![a, settings]),
+            ("shop", vec!["[]"]),
+            ("shop/registry", vec![c, settings]),
+            ("build-1/registry", vec![c]),
+            ("build-1/registry", vec![a]),
+            ("build-1/registry", vec![blocked.as_str()]),
+        ] {
+            let (done, said) = sync_from(cluster, folder, &second, "--yes").await?;
+            ensure!(!done && said.contains("a --source of its own"), "{folder} {second:?}: {said}");
         }
+        let (done, said) = sync_from(cluster, "other", &[c, settings], "--diff").await?;
+        ensure!(!done && said.contains("policy/a: this deletes it") && said.contains("policy/c (new)"), "{said}");
+        ensure!(sync_from(cluster, "build-2/registry", &[a, b, settings], "--yes").await?.0);
         ensure!(has(&client, all).await? == before);
 
-        // The first pipeline can replace its policies while the settings stay, and drop them while the settings change.
-        synced(cluster, "git", &[&c, settings]).await?;
-        synced(cluster, "git", &[other_settings]).await?;
+        // The first pipeline can replace its policies, and has to confirm a move only once.
+        for (folder, documents, option) in [
+            ("build-3/registry", vec![b, c, other_settings], "--yes"),
+            ("moved", vec![c, other_settings], "--force-prune"),
+            ("moved", vec![other_settings], "--yes"),
+        ] {
+            let (done, said) = sync_from(cluster, folder, &documents, option).await?;
+            ensure!(done && !said.contains("earlier release"), "{folder} {documents:?}: {said}");
+        }
         has(&client, "settings/default").await?;
-        synced(cluster, "helm", &[&a, settings]).await?;
-        synced(cluster, "helm", &[&b]).await?;
+        synced(cluster, "helm", &[a, settings]).await?;
+        synced(cluster, "helm", &[b]).await?;
         has(&client, "policy/b").await.map(drop)
+    })
+}
+
+#[test]
+fn the_git_repository_tells_pipelines_apart_wherever_it_is_checked_out() -> Result<()> {
+    on_one_node(async |cluster| {
+        let [a, b, shared] = ["a", "b", "shared"].map(policy);
+        for (checkout, repository, own, is_applied) in
+            [("x", "platform", &a, true), ("x", "shop", &b, false), ("y", "platform", &b, true)]
+        {
+            let git = cluster.folder().join(checkout).join(".git");
+            fs::create_dir_all(&git)?;
+            let config = format!("[remote \"origin\"]\nurl = https://job:hunter2@git.example/acme/{repository}.git\n");
+            fs::write(git.join("config"), config)?;
+            let documents = [own.as_str(), shared.as_str()];
+            let (done, said) = sync_from(cluster, &format!("{checkout}/registry"), &documents, "--yes").await?;
+            ensure!(done == is_applied, "{checkout} {repository}: {said}");
+        }
+        let stored = cluster.client().get("/api/v1/documents/policy/b").await?.text();
+        ensure!(stored.contains("acme/platform") && !stored.contains("hunter2"), "{stored}");
+        has(&cluster.client(), "policy/b policy/shared").await.map(drop)
+    })
+}
+
+#[test]
+fn copies_from_another_site_are_no_earlier_run() -> Result<()> {
+    on_one_node(async |cluster| {
+        let [copied, own] = ["copied", "own"].map(policy);
+        let copy = format!("{copied}\n# flotilla: the source of policy/copied is git at another site\n");
+        cluster.client().apply(&copy).await?;
+        synced(cluster, "git", &[&own]).await?;
+        let (done, said) = sync(cluster, "git", &[&copied]).await?;
+        ensure!(!done && said.contains("has had other documents so far"), "{said}");
+        has(&cluster.client(), "policy/copied policy/own").await.map(drop)
     })
 }
 

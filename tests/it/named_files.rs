@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use chaos_tests::cluster::{Cluster, Options};
 
-use crate::fixture::{command, on_cluster_with, succeeds};
+use crate::fixture::{command, flotilla, on_cluster_with, succeeds};
 use crate::problems::Views;
 
 /// It has the form of Keycloak's client secrets.
@@ -77,10 +77,34 @@ fn a_pasted_secret_is_refused_unless_it_names_a_file_or_was_stored_before() -> R
         let file = cluster.folder().join("corrected.yaml");
         fs::write(&file, issuer("corp-client"))?;
         let status = succeeds(cluster, &["status"]).await?;
-        let corrected = succeeds(cluster, &["apply", "-f", file.to_str().context("a path")?]).await?;
+        let corrected =
+            succeeds(cluster, &["apply", "-f", file.to_str().context("a path")?, "--diff", "--yes"]).await?;
         for text in [status, corrected, cluster.node(0).log()] {
             ensure!(!text.contains(PASTED), "{text}");
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_token_is_not_taken_for_the_name_of_a_variable() -> Result<()> {
+    with_secrets(1, async |cluster, _| {
+        let settings = |variable: &str| {
+            let upstream = "images: 'a.example/**', repositories: 'a/**', url: 'http://127.0.0.1:1'";
+            format!("{{kind: settings, upstreams: [{{{upstream}, credentials: 'env:{variable}'}}]}}")
+        };
+        for variable in [PASTED.to_owned(), format!("ghp_{PASTED}")] {
+            let (done, said) = apply(cluster, &settings(&variable)).await?;
+            ensure!(!done && said.contains("looks like the secret itself") && !said.contains(PASTED), "{said}");
+        }
+        let file = cluster.folder().join("issuer.yaml");
+        let (done, said) = flotilla(&["apply", "-f", file.to_str().context("a path")?, "--dry-run"]).await?;
+        ensure!(!done && !said.contains("is valid") && !said.contains(PASTED), "{said}");
+        cluster.client().get("/api/v1/documents/settings/default/history").await?.expect(&[404])?;
+        ensure!(!cluster.node(0).log().contains(PASTED));
+
+        let (done, said) = apply(cluster, &settings("FLOTILLA_ABSENT")).await?;
+        ensure!(done && said.contains("Provide the credentials there"), "{said}");
         Ok(())
     })
 }

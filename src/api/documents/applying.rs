@@ -255,7 +255,7 @@ async fn put_once(
             change.warnings.extend(defined.unknown_hosts(&document.references, &config.tls.names, &registry)?);
             change.warnings.append(&mut document.warnings);
             change.warnings.extend(filter_warning(&document, &registry, &in_force)?);
-            change.warnings.extend(receiver_warnings(&document, &config.secrets_dir));
+            change.warnings.extend(receiver_warnings(&document, Some(config.secrets_dir.as_path())));
             if document.name.kind() == DocumentKind::Retention && !change.warnings.is_empty() {
                 change.notes.push(WIDER_RETENTION.to_owned());
             }

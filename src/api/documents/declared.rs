@@ -14,6 +14,7 @@ use super::sync::{SyncTerms, Synced, sync};
 use super::{ChangedDocument, DocumentChanges, DocumentResult, refused, unavailable};
 use crate::api::propose;
 use crate::documents::naming::parse_with_names;
+use crate::documents::pipelines::Pipeline;
 use crate::documents::source::{CHART_SOURCE, DocumentSource, SyncWarning, is_empty_list};
 use crate::documents::{CHANGE_MAX, Document};
 use crate::http::error::{HttpError, blocking_http};
@@ -120,6 +121,7 @@ async fn apply(
     let source = DocumentSource::new(CHART_SOURCE).map_err(refused)?;
     let terms = |is_dry_run| SyncTerms {
         source: source.clone(),
+        pipeline: Pipeline::default(),
         since: Some(since),
         is_dry_run,
         postpones: true,

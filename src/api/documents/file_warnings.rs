@@ -89,8 +89,10 @@ fn warnings(document: &DocumentName, answers: &[(String, FileAnswer)]) -> Vec<St
     let mut warnings = Vec::new();
     for ((field, reason), nodes) in unusable {
         let nodes = nodes.join(", ");
+        // The credentials of an upstream may be in an environment variable.
+        let what = if field.ends_with(".credentials") { "the credentials" } else { "the file" };
         warnings
-            .push(format!("{field} is unusable on {nodes}: {reason}. Provide the file there, or correct the document"));
+            .push(format!("{field} is unusable on {nodes}: {reason}. Provide {what} there, or correct the document"));
     }
     if !too_old.is_empty() {
         warnings.push(format!("its files were not checked on {}: the release there is too old", too_old.join(", ")));

@@ -42,6 +42,9 @@ use copies::{CopyChanges, CopyHandling};
 /// The maximum size of the body of a rollback, in bytes.
 pub(super) const ROLLBACK_MAX: u64 = 4096;
 
+/// The header with which the dry run of a source says that this release looks for the documents of another pipeline.
+pub(crate) const FLOTILLA_PRUNE_CHECK: &str = "flotilla-prune-check";
+
 /// How long a change of a block waits for the sites that follow this one.
 const FOLLOWERS_WITHIN: Duration = Duration::from_secs(4);
 

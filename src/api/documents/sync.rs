@@ -1,15 +1,19 @@
 //! The route that makes the documents of a source equal to those that it declares.
 
+use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, post, web};
 use flotilla_raft::level;
-use flotilla_raft::{DocumentKind, WholeState as _};
+use flotilla_raft::{DocumentKind, DocumentName, WholeState as _};
 
 use super::applying::{Terms, put_on_terms};
-use super::{ChangedDocument, DocumentChanges, changed, documents_or_none, refused, unchanged_since};
-use crate::documents::Document;
+use super::{
+    ChangedDocument, DocumentChanges, FLOTILLA_PRUNE_CHECK, changed, documents_or_none, refused, unchanged_since,
+};
+use crate::documents::pipelines::{Pipeline, PipelineRun};
 use crate::documents::source::{DocumentSource, SyncError, SyncPlan, SyncWarning, declaring};
+use crate::documents::{Document, former_sources};
 use crate::http::error::{HttpError, blocking_http};
-use crate::http::request::query;
+use crate::http::request::{client, query};
 use crate::node::Node;
 
 /// Applies the documents of a source, and deletes those that it had before. It never removes or shrinks a block, or restores a
@@ -17,9 +21,12 @@ use crate::node::Node;
 #[utoipa::path(
     params(
         ("source" = String, Query, description = "Any name for the place where the documents are declared"),
+        ("repository" = Option<String>, Query,
+            description = "The Git repository of the documents, to recognize another pipeline with the same source"),
+        ("path" = Option<String>, Query, description = "Their path in that repository, or else their absolute path"),
         ("dry_run" = Option<bool>, Query, description = "Only say what would change"),
         ("force" = Option<bool>, Query,
-            description = "Also delete default documents, and those of a source that has nothing in common with these"),
+            description = "Also delete default documents, and those that may belong to another pipeline"),
         ("unchanged_since" = Option<u64>, Query,
             description = "Only change the documents if none was applied or deleted after this revision"),
     ),
@@ -44,10 +51,15 @@ pub(super) async fn sync_documents(
     let is_dry_run = query(&request, "dry_run").is_some_and(|value| value != "false");
     let documents = documents_or_none(&node, &request, payload, true).await?;
     let is_forced = query(&request, "force").is_some_and(|value| value == "true");
-    let terms = SyncTerms { source, since, is_dry_run, postpones: false, is_forced };
+    let repository = query(&request, "repository");
+    let path = query(&request, "path");
+    let pipeline = Pipeline::new(client(&request)?.name(), repository.as_deref(), path.as_deref());
+    let terms = SyncTerms { source, pipeline, since, is_dry_run, postpones: false, is_forced };
     let changes = sync(&node, documents, terms).await?.changes;
     if is_dry_run {
-        return Ok(changed(&node, changes).await);
+        let mut response = changed(&node, changes).await;
+        response.headers_mut().insert(HeaderName::from_static(FLOTILLA_PRUNE_CHECK), HeaderValue::from_static("true"));
+        return Ok(response);
     }
     Ok(super::applied(&node, changes).await)
 }
@@ -55,6 +67,7 @@ pub(super) async fn sync_documents(
 /// How the documents of a source are applied.
 pub(super) struct SyncTerms {
     pub(super) source: DocumentSource,
+    pub(super) pipeline: Pipeline,
     /// The revision after which none of the documents may have changed.
     pub(super) since: Option<u64>,
     pub(super) is_dry_run: bool,
@@ -75,7 +88,7 @@ pub(super) struct Synced {
 
 /// Makes the documents of a source equal to these, in one change.
 pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms) -> Result<Synced, HttpError> {
-    let SyncTerms { source, since, is_dry_run, postpones, is_forced } = terms;
+    let SyncTerms { source, pipeline, since, is_dry_run, postpones, is_forced } = terms;
     node.consensus.read_barrier().await?;
     let registry = node.consensus.registry().clone();
     let applied = node.consensus.applied_index();
@@ -84,12 +97,13 @@ pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms
     let level = node.consensus.level();
     let plan = move || {
         let copies = follows.copies()?;
-        // `[]` says that everything is to be deleted.
-        let is_intended = is_forced || documents.is_empty();
-        let mut plan = source.plan(&registry, documents, |name| copies.contains_key(name))?;
-        if !is_intended {
-            source.check_deletions(&registry, &plan)?;
-        }
+        let is_copy = |name: &DocumentName| copies.contains_key(name);
+        let run =
+            PipelineRun { source: source.name(), pipeline: &pipeline, is_forced, declares_none: documents.is_empty() };
+        let mut plan = source.plan(&registry, documents, is_copy)?;
+        plan.warnings.extend(former_sources::warnings(&registry, source.name(), &plan.put, is_copy)?);
+        run.check_deletions(&registry, &plan, is_copy)?;
+        run.record(&registry, &mut plan)?;
         let mut postponed = Vec::new();
         if postpones {
             postponed = plan.postpone(level, |documents| in_force.defined_with(&registry, documents, &[]))?;

@@ -21,8 +21,9 @@ const CHAT: &str = "format: this chat refuses the requests of other formats: set
 
 const HARBOR: &str = "format: this URL is for the requests of Harbor: set `format: harbor`";
 
-/// The warnings about a document, if it is a hook. None repeats the URL, which may be a secret. Does blocking I/O.
-pub(crate) fn receiver_warnings(document: &Document, secrets_dir: &Path) -> Vec<String> {
+/// The warnings about a document, if it is a hook. None repeats the URL, which may be a secret. Without `secrets_dir`, a
+/// URL in a file is unknown. Does blocking I/O.
+pub(crate) fn receiver_warnings(document: &Document, secrets_dir: Option<&Path>) -> Vec<String> {
     if document.name.kind() != DocumentKind::Hook {
         return Vec::new();
     }
@@ -31,7 +32,7 @@ pub(crate) fn receiver_warnings(document: &Document, secrets_dir: &Path) -> Vec<
         Destination::Url(url) => Some(url.clone()),
         // A file that cannot be used has a warning of its own.
         Destination::File(name) => {
-            let content = text::read(&secrets_dir.join("hooks").join(name)).ok();
+            let content = secrets_dir.and_then(|folder| text::read(&folder.join("hooks").join(name)).ok());
             content.and_then(|content| url::receiver(content.trim()).ok())
         }
     };
@@ -80,7 +81,7 @@ mod tests {
         fs::create_dir(folder.path().join("hooks")).unwrap();
         let found = |fields: &str| {
             let documents = parse_all(&format!("{{kind: hook, name: a, {fields}}}")).unwrap();
-            receiver_warnings(&documents[0], folder.path())
+            receiver_warnings(&documents[0], Some(folder.path()))
         };
         let deletions = "format: harbor, events: [tag.put, tag.delete]";
         assert_eq!(found(&format!("url_file: missing, {deletions}")), [DELETIONS]);

@@ -28,6 +28,7 @@ fn a_second_pipeline_with_the_same_source_deletes_nothing() -> Result<()> {
         .record(&[
             "flotilla apply -f platform --prune --source git --yes",
             "flotilla apply -f shop --prune --source git --yes",
+            "cp -r shop both; cp platform/settings.yaml both; flotilla apply -f both --prune --source git --diff",
             "flotilla apply -f shop --prune --source acme/shop --yes",
             "rm platform/settings.yaml; flotilla apply -f platform --prune --source git --yes",
             "flotilla apply -f platform --prune --source git --yes --force-prune",
