@@ -260,6 +260,10 @@ fn correct_tag(state: &mut State<'_>, redating: &Redating, key: &[u8]) -> Result
         return Ok(());
     }
     let (repository, tag) = keys::parse_tag(key)?;
+    // The source corrects the tags that are still being followed.
+    if read_only::records(state)?.iter().any(|follow| follow.role.copies() && follow.covers(&repository)) {
+        return Ok(());
+    }
     record.time_ms = redating.pushed_ms(state, &repository, record.time_ms)?;
     state.replace(key.to_vec(), &record)?;
     // Followers have copied the time of the push. They copy it again when a tag is renewed.

@@ -257,6 +257,10 @@ fn a_follower_corrects_its_rows_when_its_source_dates_a_tag_back() {
     assert!(!follower.memory.rows.contains_key(&keys::redating()));
     follower.copy("v1", follower.memory.time_ms, 9000);
     assert_ne!(rows_in_the_future(&follower.memory), [""; 0]);
+    let later_ms = follower.memory.time_ms + 5000;
+    follower.copy("v2", later_ms, 9001);
     assert_eq!(change(&mut follower.memory, ClockAction::Resume), Outcome::Done);
+    let later: Option<TagRecord> = follower.memory.row(&keys::tag(&"app".parse().unwrap(), &"v2".parse().unwrap()));
+    assert_eq!(later.map(|record| record.time_ms), Some(later_ms), "it arrived while the clock stood still");
     assert_eq!(rows_in_the_future(&follower.memory), [""; 0]);
 }
