@@ -24,7 +24,7 @@ fn a_dry_run_changes_nothing() -> Result<()> {
             "flotilla repository delete other --dry-run",
             "flotilla block app:v1 --reason test --dry-run -y >/dev/null; flotilla get block",
             "flotilla import backup --into copy --dry-run",
-            "flotilla export prune backup --keep 1 --dry-run; ls backup/exports | wc -l",
+            "flotilla export prune backup --keep 1 --dry-run; flotilla export list backup",
             "flotilla user import htpasswd --dry-run; flotilla user list",
             "flotilla apply -f settings.yaml",
             "flotilla tag move app:v1=next --dry-run",
