@@ -128,8 +128,8 @@ pub(super) fn resumed(found: &OnlyHere, name: &str) -> String {
         return done;
     }
     format!(
-        "{done} To get its own images back before the history expires, take over here, and run `flotilla undo --by \
-         follow:{name}`."
+        "{done} To get its own images back before the history expires, run `flotilla follow hand-over` at the other site, \
+         and then `flotilla tag rollback NAME:TAG` here for each listed tag."
     )
 }
 
@@ -172,4 +172,15 @@ pub(super) fn losses(found: &OnlyHere) -> String {
         }
     }
     lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_way_back_after_a_resume_keeps_what_was_copied() {
+        let said = resumed(&OnlyHere { total: 1, ..OnlyHere::default() }, "site-b");
+        assert!(said.contains("follow hand-over") && said.contains("tag rollback") && !said.contains("undo"), "{said}");
+    }
 }
