@@ -199,9 +199,10 @@ impl Apply {
             // Not through links: those of a ConfigMap lead to another directory after each change.
             None => PathBuf::from_iter(std::path::absolute(file)?.components()).display().to_string(),
         };
-        DocumentSource::new(&name).map_err(|reason| anyhow::anyhow!("--source: {reason}"))?;
+        // This removes a login, which a node of an earlier release would store.
+        let source = DocumentSource::new(&name).map_err(|reason| anyhow::anyhow!("--source: {reason}"))?;
         let place = if self.is_piped() { FilesPlace::default() } else { FilesPlace::of(file) };
-        Ok(PruneSource { name, place })
+        Ok(PruneSource { name: source.name().to_owned(), place })
     }
 
     /// Repeats an attempt for as long as `--wait` allows.
@@ -521,7 +522,7 @@ fn tell_new_source(name: &DocumentName, stored: Option<&str>, source: Option<&Pr
     let former = source_in(name, stored.unwrap_or_default());
     match source {
         Some(source) if former.as_ref() == Some(&source.name) => {
-            say(format_args!("{name}: only the comment about its pipeline changes"));
+            say(format_args!("{name}: only the comments about its source and pipeline change"));
         }
         Some(source) => say(format_args!("{name}: its source becomes {}", source.name)),
         None => say(format_args!("{name}: its source becomes none, so --prune no longer deletes it")),

@@ -17,6 +17,7 @@ use super::{confirm, input, kinds};
 use crate::api::documents::{
     ChangedDocument, DocumentChanges, DocumentResult, DocumentRollback, DocumentVersions, ListedVersion,
 };
+use crate::documents::source::without_source;
 use crate::documents::{join, removals, yaml};
 
 const NO_DOCUMENTS: &str = "there are no documents: add one with `flotilla apply -f FILE` or `flotilla edit KIND/NAME`";
@@ -253,7 +254,13 @@ impl Rollback {
             let to = match self.to {
                 Some(to) => to,
                 None => {
-                    let (current, previous) = self.last_two_versions().await?;
+                    let (current, previous) = self.current_and_previous().await?;
+                    if !self.dry_run {
+                        complain(format_args!(
+                            "note: the previous version of {} is that of revision {}",
+                            self.document, previous.revision
+                        ));
+                    }
                     // After a change in the meantime, another version would be the previous one.
                     condition = Some(if current.deleted {
                         (IF_NONE_MATCH, "*".to_owned())
@@ -303,20 +310,29 @@ impl Rollback {
         })
     }
 
-    /// The newest version, which may be a deletion, and the one before it. Fails if that one has no text to restore.
-    async fn last_two_versions(&self) -> anyhow::Result<(ListedVersion, ListedVersion)> {
+    /// The newest version, which may be a deletion, and the last one that differs from it in more than the comments about its
+    /// source. Fails if that one has no text to restore.
+    async fn current_and_previous(&self) -> anyhow::Result<(ListedVersion, ListedVersion)> {
         let name = &self.document;
         let (DocumentVersions { versions, .. }, _) =
             self.node.get(&format!("/api/v1/documents/{name}/history")).await?;
         let mut versions = versions.into_iter();
-        let (Some(current), Some(previous)) = (versions.next(), versions.next()) else {
-            bail!("{name} has no earlier version");
-        };
-        ensure!(
-            !previous.deleted,
-            "{name} did not exist before its last change: choose a revision from `flotilla history {name}` with --to"
-        );
-        Ok((current, previous))
+        let Some(current) = versions.next() else { bail!("{name} has no earlier version") };
+        let mut current_text = String::new();
+        if !current.deleted {
+            current_text = without_source(&text_at(&self.node, name, current.revision).await?);
+        }
+        for previous in versions {
+            ensure!(
+                !previous.deleted,
+                "{name} did not exist before its last change: choose a revision from `flotilla history {name}` with --to"
+            );
+            let text = without_source(&text_at(&self.node, name, previous.revision).await?);
+            if text.trim_end() != current_text.trim_end() {
+                return Ok((current, previous));
+            }
+        }
+        bail!("{name} has no earlier version that differs from the current one")
     }
 }
 

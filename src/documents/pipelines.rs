@@ -30,7 +30,7 @@ pub(crate) struct Pipeline {
     /// The Git repository of the files, such as `acme/platform`.
     #[serde(skip_serializing_if = "Option::is_none")]
     repository: Option<String>,
-    /// The path of the files in that repository, or else their absolute path. `None` for standard input and for earlier clients.
+    /// The path of the files in that repository, or else their absolute path. `None` for a pipe and for earlier clients.
     #[serde(skip_serializing_if = "Option::is_none")]
     path: Option<String>,
 }
@@ -49,6 +49,8 @@ pub(crate) struct PipelineRun<'a> {
     pub(crate) pipeline: &'a Pipeline,
     /// Whether its deletions have been confirmed.
     pub(crate) is_forced: bool,
+    /// Whether its client has `--force-prune`.
+    pub(crate) can_force: bool,
     /// Whether it declares `[]`, which says that everything is to be deleted.
     pub(crate) declares_none: bool,
 }
@@ -71,12 +73,10 @@ impl Pipeline {
             return PipelineMatch::Other;
         }
         let (Some(own_path), Some(other_path)) = (&self.path, &other.path) else { return PipelineMatch::Unknown };
-        let own_name = last_name(own_path);
-        let other_name = last_name(other_path);
-        // The path of a checkout often has the number of its build.
-        if without_digits(own_name) != without_digits(other_name) {
+        // A number in a path may be that of a build, or that of a pipeline.
+        if without_digits(last_name(own_path)) != without_digits(last_name(other_path)) {
             PipelineMatch::Other
-        } else if own_name == other_name && without_digits(own_path) == without_digits(other_path) {
+        } else if own_path == other_path {
             PipelineMatch::Same
         } else {
             PipelineMatch::Unknown
@@ -109,10 +109,17 @@ impl PipelineRun<'_> {
             return Ok(());
         }
         let Some(reason) = self.objection(registry, plan, is_copy)? else { return Ok(()) };
+        let confirmation = if !self.can_force {
+            "upgrade the command line, which cannot confirm it yet, or use `flotilla delete` first"
+        } else if self.pipeline.path.is_none() {
+            "run this with --force-prune, or use `flotilla delete` first. Each rename needs this option, unless the files \
+             are in a directory"
+        } else {
+            "run this once with --force-prune, or use `flotilla delete` first"
+        };
         Err(SyncError::Refused(format!(
             "nothing was changed: {reason}. Check that --file names all documents of the source. If another pipeline \
-             uses this source, give each a --source of its own. If the deletion is intended, run this once with \
-             --force-prune, or use `flotilla delete` first"
+             uses this source, give each a --source of its own. If the deletion is intended, {confirmation}"
         )))
     }
 
@@ -185,9 +192,11 @@ impl PipelineRun<'_> {
             )));
         }
         if is_in_doubt && !added.is_empty() && !passes_secret_on {
+            let has_only_path = self.pipeline.repository.is_none() && self.pipeline.path.is_some();
+            let hint = if has_only_path { " (without a Git checkout, the path has to stay the same)" } else { "" };
             return Ok(Some(format!(
                 "this would add {} and delete {deleted}, and nothing shows that the earlier runs of the source {source} \
-                 came from the same place",
+                 came from the same place{hint}",
                 listed(&added, NAMED_MAX)
             )));
         }
@@ -247,7 +256,8 @@ mod tests {
             (git("a", "acme/one", "registry"), git("a", "acme/two", "registry"), Other),
             (git("a", "acme/one", "team1"), git("a", "acme/one", "team2"), Other),
             (git("a", "acme/one", "registry"), folder("a", "/registry"), Unknown),
-            (folder("a", "/build-9/registry"), folder("a", "/build-10/registry"), Same),
+            (folder("a", "/_work/1/a/registry"), folder("a", "/_work/1/a/registry"), Same),
+            (folder("a", "/_work/1/a/registry"), folder("a", "/_work/2/a/registry"), Unknown),
             (folder("a", "/registry"), folder("b", "/registry"), Other),
             (folder("a", "/ci/platform"), folder("a", "/ci/shop"), Other),
             (folder("a", "/platform/registry"), folder("a", "/shop/registry"), Unknown),

@@ -67,15 +67,18 @@ impl From<anyhow::Error> for SyncError {
 }
 
 impl DocumentSource {
-    pub(crate) fn new(name: &str) -> Result<Self, String> {
+    /// The source with this name. The login of a URL is left out.
+    pub(crate) fn new(given: &str) -> Result<Self, String> {
+        let name = name_without_login(given);
         if name.is_empty() {
             return Err(
                 "the name of the source is empty: if it comes from a variable, check that this is set".to_owned()
             );
         }
+        let text = name.as_str();
         let is_valid =
-            (1..=NAME_MAX).contains(&name.len()) && name.trim() == name && crate::values::escape::line(name) == name;
-        is_valid.then(|| Self(name.to_owned())).ok_or_else(|| format!("a source is one line of 1 to {NAME_MAX} bytes"))
+            (1..=NAME_MAX).contains(&text.len()) && text.trim() == text && crate::values::escape::line(text) == text;
+        if is_valid { Ok(Self(name)) } else { Err(format!("a source is one line of 1 to {NAME_MAX} bytes")) }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -117,6 +120,16 @@ impl DocumentSource {
         }
         plan.renamed = renamed(registry, &plan)?;
         Ok(plan)
+    }
+}
+
+/// The name of a source without the login of its URL, which may be the token of a job. An `@` in the path is part of the name.
+pub(crate) fn name_without_login(name: &str) -> String {
+    let Some((scheme, address)) = name.split_once("://") else { return name.to_owned() };
+    let (authority, rest) = address.split_at(address.find(['/', ' ']).unwrap_or(address.len()));
+    match authority.rsplit_once('@') {
+        Some((_, host)) => format!("{scheme}://{host}{rest}"),
+        None => name.to_owned(),
     }
 }
 
@@ -209,10 +222,10 @@ pub(crate) fn for_another_site(name: &DocumentName, text: String) -> String {
     if marked.len() <= DOCUMENT_MAX { marked } else { bare }
 }
 
-/// The source that the text of a document names.
+/// The source that the text of a document names. Earlier releases have stored it with its login.
 pub(crate) fn source_in(name: &DocumentName, text: &str) -> Option<String> {
     let comment = comment(name);
-    text.lines().find_map(|line| line.strip_prefix(&comment)).map(str::to_owned)
+    text.lines().find_map(|line| line.strip_prefix(&comment)).map(name_without_login)
 }
 
 /// The current text of a document; `None` if it does not exist.
@@ -267,6 +280,16 @@ fn of_block(declared: &Block, current: &Block) -> Result<Option<&'static str>, S
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_source_only_loses_the_login_of_its_url() {
+        for given in ["https://git.example/a@main", "https://job:hunter2@git.example/a@main"] {
+            assert_eq!(DocumentSource::new(given).unwrap().name(), "https://git.example/a@main");
+        }
+        for name in ["acme/a@main", "git@git.example:acme/a", "https://git.example for team@acme"] {
+            assert_eq!(name_without_login(name), name);
+        }
+    }
 
     #[test]
     fn only_an_explicit_list_means_no_documents() {

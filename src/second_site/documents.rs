@@ -25,6 +25,7 @@ use super::protocol::{SourceDocuments, SourceEnded, TEXTS_MAX};
 use crate::documents::block::Block;
 use crate::documents::former_tag::FormerTag;
 use crate::documents::revocations::{NO_REVOCATIONS, Revocations, revocations_name};
+use crate::documents::source::name_without_login;
 use crate::documents::{self, Document, account_changes, readable};
 use crate::process::blocking::blocking;
 
@@ -195,8 +196,10 @@ impl CopyRound<'_> {
         let copies = self.unchanged_copies(&own, stored.as_deref().unwrap_or_default()).await?;
 
         let differs = |name: &&DocumentName| {
+            // A site of an earlier release lists a source with its login.
+            let listed_source = listed.sources.get(name).map(|source| name_without_login(source));
             own.get(name) != listed.digests.get(name)
-                || (has_current_rules && own_sources.get(name) != listed.sources.get(name))
+                || (has_current_rules && own_sources.get(name) != listed_source.as_ref())
         };
         let mut wanted = Vec::from_iter(listed.digests.keys().filter(differs).cloned());
         wanted.sort_by_key(Offer::urgency);

@@ -7,14 +7,14 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use chaos_tests::client::{Client, Way};
+use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::Image;
 use chaos_tests::tools;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 
-use crate::fixture::{ZEROS, command, flotilla, on_cluster_with, on_own_cluster, succeeds};
+use crate::fixture::{ZEROS, command, flotilla, on_cluster_with, on_own_cluster, succeeds, want};
 
 fn policy(name: &str) -> String {
     format!("{{kind: policy, name: {name}, mode: warn, default: approve}}")
@@ -136,6 +136,7 @@ fn a_second_pipeline_with_the_same_source_deletes_nothing() -> Result<()> {
             ("shop", vec![a, settings]),
             ("shop", vec!["[]"]),
             ("shop/registry", vec![c, settings]),
+            ("build-2/registry", vec![b, c, settings]),
             ("build-1/registry", vec![c]),
             ("build-1/registry", vec![a]),
             ("build-1/registry", vec![blocked.as_str()]),
@@ -148,9 +149,10 @@ fn a_second_pipeline_with_the_same_source_deletes_nothing() -> Result<()> {
         ensure!(sync_from(cluster, "build-2/registry", &[a, b, settings], "--yes").await?.0);
         ensure!(has(&client, all).await? == before);
 
-        // The first pipeline can replace its policies, and has to confirm a move only once.
+        // The first pipeline can delete policies in any build, replace them from the same path, and confirms a move only once.
         for (folder, documents, option) in [
-            ("build-3/registry", vec![b, c, other_settings], "--yes"),
+            ("build-3/registry", vec![b, settings], "--yes"),
+            ("build-1/registry", vec![a, c, other_settings], "--yes"),
             ("moved", vec![c, other_settings], "--force-prune"),
             ("moved", vec![other_settings], "--yes"),
         ] {
@@ -161,6 +163,56 @@ fn a_second_pipeline_with_the_same_source_deletes_nothing() -> Result<()> {
         synced(cluster, "helm", &[a, settings]).await?;
         synced(cluster, "helm", &[b]).await?;
         has(&client, "policy/b").await.map(drop)
+    })
+}
+
+#[test]
+fn a_refusal_only_advises_what_the_client_can_do() -> Result<()> {
+    on_one_node(async |cluster| {
+        let client = cluster.client();
+        synced(cluster, "git", &[&policy("a")]).await?;
+        for (query, advice) in [("", "upgrade the command line"), ("&force=false", "Each rename needs this option")] {
+            let route = format!("/api/v1/documents/sync?source=git{query}");
+            let said = want(&client, Method::POST, &route, &[], policy("b"), &[400]).await?.text();
+            ensure!(said.contains(advice) && !said.contains("once with"), "{said}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn the_login_in_a_source_is_neither_stored_nor_compared() -> Result<()> {
+    on_one_node(async |cluster| {
+        let client = cluster.client();
+        let [a, b] = ["a", "b"].map(policy);
+        for name in ["a", "b"] {
+            let comment = format!("# flotilla: the source of policy/{name} is https://job:hunter1@git.example/a");
+            client.apply(&format!("{}\n{comment}\n", policy(name))).await?;
+        }
+        let said = synced(cluster, "https://job:hunter2@git.example/a", &[&a]).await?;
+        let stored = client.get("/api/v1/documents/policy/a").await?.text();
+        ensure!(said.contains("policy/b deleted") && !said.contains("hunter"), "{said}");
+        ensure!(stored.contains("is https://git.example/a") && !stored.contains("hunter"), "{stored}");
+        let (done, said) = sync(cluster, "https://job:hunter3@git.example/a", &[&b]).await?;
+        ensure!(!done && said.contains("the source https://git.example/a has had"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_rollback_skips_versions_that_only_have_another_source() -> Result<()> {
+    on_one_node(async |cluster| {
+        let client = cluster.client();
+        client.apply("kind: settings\nhistory: 1d\n").await?;
+        let first = has(&client, "settings/default").await?;
+        for source in ["git", "other"] {
+            synced(cluster, source, &["kind: settings\nhistory: 2d"]).await?;
+        }
+        let said = succeeds(cluster, &["rollback", "settings"]).await?;
+        ensure!(said.contains(&format!("is that of revision {}", first[0])), "{said}");
+        let stored = client.get("/api/v1/documents/settings/default").await?.text();
+        ensure!(stored.contains("history: 1d"), "{stored}");
+        Ok(())
     })
 }
 

@@ -126,6 +126,7 @@ async fn apply(
         is_dry_run,
         postpones: true,
         is_forced: false,
+        can_force: false,
     };
     let planned = sync(node, documents.clone(), terms(true)).await?;
     let last = last_applied(node, installation).await?;

@@ -15,9 +15,13 @@ pub(super) struct FilesPlace {
 }
 
 impl FilesPlace {
-    /// The place of a file or a directory. Does blocking I/O.
+    /// The place of a file or a directory. A pipe has none. Does blocking I/O.
     pub(super) fn of(file: &Path) -> Self {
         let Some(file) = resolved(file) else { return Self::default() };
+        // All pipelines have the same /dev/stdin, even if it leads to a regular file.
+        if file.starts_with("/dev") || file.starts_with("/proc") || !(file.is_file() || file.is_dir()) {
+            return Self::default();
+        }
         if let Some(root) = file.ancestors().find(|folder| folder.join(".git").exists())
             && let Some(repository) = repository_at(root)
             && let Ok(inner) = file.strip_prefix(root)
@@ -90,6 +94,13 @@ mod tests {
         }
         assert_eq!(repository_in("/mirrors/platform.git").as_deref(), Some("platform"));
         assert_eq!(repository_in("https://job:hunter2@git.example"), None);
+    }
+
+    #[test]
+    fn a_pipe_has_no_place() {
+        for name in ["/dev/stdin", "/dev/fd/63", "/proc/self/status", "/no-such-file"] {
+            assert_eq!(FilesPlace::of(Path::new(name)), FilesPlace::default(), "{name}");
+        }
     }
 
     #[test]
