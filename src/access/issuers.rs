@@ -241,11 +241,10 @@ fn refusal_of(error: &TokenError, issuer: Option<&Issuer>) -> TokenRefusal {
         (ErrorKind::ImmatureSignature, _) => {
             TokenRefusal::fixable("it is not valid yet", "Compare the clocks of the issuer and the nodes")
         }
-        (ErrorKind::InvalidAudience, Some(Issuer { name, audience, .. })) => TokenRefusal::fixable(
+        (ErrorKind::InvalidAudience, Some(Issuer { audience, .. })) => TokenRefusal::fixable(
             format!("it was not issued for the audience {audience:?}"),
-            format!(
-                "Ask the issuer for a token with this audience, or add an issuer like issuer/{name} with the token's `aud`"
-            ),
+            // Anybody can get such a token from a public issuer, so the remedy must not be to accept it.
+            "Ask the issuer for a token with this audience",
         ),
         (ErrorKind::InvalidAudience, None) => TokenRefusal::fixable(
             format!("it was not issued for the audience {AUDIENCE:?}"),
@@ -494,6 +493,13 @@ mod tests {
             *keys.tried.lock().await = None;
             *keys.tried_at.lock() = Instant::now().checked_sub(2 * KEYS_IDLE_MAX);
         }
+    }
+
+    #[test]
+    fn nobody_is_advised_to_accept_another_audience() {
+        let issuer = Issuer::parse("kind: issuer\nname: ci\nurl: https://ci.example\naudience: registry\n").unwrap();
+        let refusal = refusal_of(&TokenError::from(ErrorKind::InvalidAudience), Some(&issuer));
+        assert_eq!(refusal.remedy.as_deref(), Some("Ask the issuer for a token with this audience"));
     }
 
     #[test]

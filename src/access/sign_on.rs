@@ -305,7 +305,7 @@ impl Access {
     }
 
     fn refuse_id_token(&self, issuer: &Issuer, refusal: &TokenRefusal) -> LoginError {
-        self.0.refusals.note_token(&issuer.url, refusal);
+        self.0.refusals.note_sign_on_token(&issuer.url, refusal);
         refused(format!("the token of {} is refused: {refusal}", issuer.name))
     }
 
