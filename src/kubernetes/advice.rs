@@ -4,6 +4,7 @@ use std::error::Error;
 use std::io;
 
 use anyhow::anyhow;
+use kube::client::AuthError;
 
 /// What to do about an error status, as a text to append to it; empty if it says nothing about the configuration.
 pub(super) fn for_status(code: u16) -> &'static str {
@@ -21,9 +22,12 @@ pub(super) fn for_status(code: u16) -> &'static str {
 
 /// Adds what to do to the error of a request that got no usable response.
 pub(super) fn unanswered(error: &anyhow::Error) -> anyhow::Error {
+    // If a token cannot be renewed, kube reports that as the error of a layer.
+    if let Some(failure) = error.chain().find_map(|cause| cause.downcast_ref::<AuthError>()) {
+        return without_login(failure);
+    }
     // The other causes of kube's errors only name its layers.
     let cause = match error.downcast_ref::<kube::Error>() {
-        Some(kube::Error::Auth(error)) => return without_login(error),
         Some(_) => error.root_cause().to_string(),
         None => format!("{error:#}"),
     };
@@ -43,9 +47,15 @@ pub(super) fn unanswered(error: &anyhow::Error) -> anyhow::Error {
 }
 
 /// The error for a user of a kubeconfig file whose token cannot be had.
-pub(super) fn without_login(error: &kube::client::AuthError) -> anyhow::Error {
+pub(super) fn without_login(error: &AuthError) -> anyhow::Error {
+    // kube quotes the output of a plugin, which may have a token.
+    let cause = match error {
+        AuthError::AuthExecRun { cmd, out } => format!("the plugin {cmd} has failed ({})", out.status),
+        AuthError::AuthExecParse(_) => "the output of the plugin is not an ExecCredential".to_owned(),
+        other => other.to_string(),
+    };
     anyhow!(
-        "cannot log in to Kubernetes: {error}. Provide the file or the plugin that the user in the kubeconfig needs, or give \
+        "cannot log in to Kubernetes: {cause}. Provide the file or the plugin that the user in the kubeconfig needs, or give \
          that user the token of a ServiceAccount"
     )
 }
@@ -61,7 +71,23 @@ fn tls_error(error: &anyhow::Error) -> Option<&rustls::Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::process::ExitStatusExt as _;
+    use std::process::{ExitStatus, Output};
+
     use super::*;
+
+    #[test]
+    fn the_output_of_a_failing_plugin_is_not_repeated() {
+        let failure = || {
+            let status = ExitStatus::from_raw(3 << 8);
+            let out = Output { status, stdout: b"hunter2".to_vec(), stderr: b"hunter2".to_vec() };
+            AuthError::AuthExecRun { cmd: "get-token".to_owned(), out: Box::new(out) }
+        };
+        for error in [kube::Error::Auth(failure()), kube::Error::Service(Box::new(failure()))] {
+            let said = format!("{:#}", unanswered(&anyhow::Error::new(error)));
+            assert!(said.contains("get-token has failed (exit status: 3)") && !said.contains("hunter2"), "{said}");
+        }
+    }
 
     #[test]
     fn a_wrong_authority_is_told_from_a_wrong_address() {

@@ -11,7 +11,7 @@ const NAME_MAX: usize = 64;
 /// The login of a request that got 401. It is kept in the extensions of the response.
 #[derive(Clone)]
 pub(super) struct SentLogin {
-    /// Such as `the login of ci from FLOTILLA_USER`.
+    /// Such as `the stored login of ci` or `the login from FLOTILLA_USER`.
     pub(super) description: String,
     pub(super) advice: String,
 }
@@ -20,9 +20,9 @@ impl Node {
     /// Describes the login that requests to this URL have; `None` if they have none.
     pub(super) fn sent_login(&self, url: &Url) -> Option<SentLogin> {
         let (name, _) = self.own_login()?;
-        let is_shown = (1..=NAME_MAX).contains(&name.len()) && !is_token(&name);
-        let login = if is_shown { format!("login of {name}") } else { "login".to_owned() };
         let Some(user) = &self.user else {
+            let is_shown = (1..=NAME_MAX).contains(&name.len()) && !is_token(&name);
+            let login = if is_shown { format!("login of {name}") } else { "login".to_owned() };
             // Its name stands for all of its nodes.
             let registry = self.remembered(url).map_or(url.authority(), |known| known.address.name());
             let advice = format!("Run `flotilla login {registry}` to replace it");
@@ -35,7 +35,8 @@ impl Node {
         if self.secret_file().is_some() {
             advice.push_str(&format!("; the cluster secret is only used without {source}"));
         }
-        Some(SentLogin { description: format!("the {login} from {source}"), advice })
+        // Without the name, which is the password if the two were swapped.
+        Some(SentLogin { description: format!("the login from {source}"), advice })
     }
 }
 
@@ -44,13 +45,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_is_named_unless_its_name_is_a_token() {
-        for (user, description) in
-            [("ci:secret", "the login of ci from --user"), ("flotilla-robot-abc:ci", "the login from --user")]
-        {
+    fn no_part_of_a_given_login_is_repeated() {
+        for user in ["ci:secret", "secret:ci", "flotilla-robot-abc:ci"] {
             let node = Node { user: Some(user.into()), ..Node::default() };
             let url = "https://registry.example".parse().unwrap();
-            assert_eq!(node.sent_login(&url).unwrap().description, description);
+            assert_eq!(node.sent_login(&url).unwrap().description, "the login from --user");
         }
     }
 }
