@@ -161,7 +161,8 @@ impl Edit {
             // An earlier attempt that got no answer may have taken effect.
             Some(current) if current.text == edited.text => revision = current.revision,
             Some(current) if current.revision != revision => {
-                bail!(EditConflict(format!("{} has changed {name}", current.actor)));
+                let actor = if current.actor.is_empty() { "somebody" } else { current.actor.as_str() };
+                bail!(EditConflict(format!("{actor} has changed {name}")));
             }
             None if revision != 0 => bail!(EditConflict(format!("{name} was deleted"))),
             _ => {}
