@@ -287,7 +287,17 @@ impl WrittenRule {
         if who.is_empty() {
             return Err("who: name at least one client, such as user:alice or anonymous".to_owned());
         }
-        if let Some((number, _)) = who.iter().enumerate().find(|(_, subject)| !is_subject(subject)) {
+        if let Some((number, subject)) = who.iter().enumerate().find(|(_, subject)| !is_subject(subject)) {
+            if let Some(name) = subject.strip_prefix("user:")
+                && name.contains('@')
+                && !name.contains(['/', ':'])
+                && is_username(name)
+            {
+                return Err(format!(
+                    "who[{number}]: a local user's name cannot contain '@'; for a person who logs in with an issuer, write \
+                     user:ISSUER/{name}"
+                ));
+            }
             return Err(format!(
                 "who[{number}]: expected anonymous, user:NAME, robot:NAME, group:NAME, user:ISSUER/NAME, \
                  serviceaccount:NAMESPACE/NAME or serviceaccount:NAMESPACE/*"
@@ -408,6 +418,7 @@ mod tests {
             ("{who: [alice], may: pull, repositories: [a]}", "rules[0].who[0]: expected anonymous, user:NAME"),
             ("{who: ['group:a/b'], may: pull, repositories: [a]}", "rules[0].who[0]: expected anonymous, user:NAME"),
             ("{who: ['user:corp/'], may: pull, repositories: [a]}", "rules[0].who[0]: expected anonymous, user:NAME"),
+            ("{who: ['user:a@b.example'], may: pull, repositories: [a]}", "write user:ISSUER/a@b.example"),
             ("{who: ['serviceaccount:a'], may: pull, repositories: [a]}", "rules[0].who[0]: expected"),
             ("{who: [anonymous], may: pull}", "rules[0].repositories: name at least one"),
             ("{who: ['user:a'], may: admin, repositories: ['**']}", "admin applies to the whole registry"),

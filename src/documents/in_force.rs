@@ -31,7 +31,7 @@ use super::hook::Hook;
 use super::issuer::Issuer;
 use super::named_files::NamedFile;
 use super::policy::Policy;
-use super::references::{Defined, References};
+use super::references::{Defined, References, WARNINGS_MAX};
 use super::retention::RetentionRules;
 use super::revocations::Revocations;
 use super::settings::Settings;
@@ -261,7 +261,34 @@ impl InForce {
         let mut kept = self.reviews(registry)?;
         kept.retain(|name, _| !deleted.contains(name));
         new.iter().for_each(|document| drop(kept.remove(&document.name)));
-        Ok(Defined::by(kept.values().map(|review| &review.references).chain(new.iter().map(|new| &new.references))))
+        let mut defined =
+            Defined::by(kept.values().map(|review| &review.references).chain(new.iter().map(|new| &new.references)));
+        defined.note_deleted(deleted);
+        Ok(defined)
+    }
+
+    /// Warnings about the access rules that name users of a document that is being deleted, if that is an issuer. The
+    /// `changed` documents are left out, because the same change replaces or deletes them.
+    pub(crate) fn deletion_warnings(
+        &self,
+        registry: &Registry,
+        deleted: &DocumentName,
+        changed: &[DocumentName],
+    ) -> Result<Vec<String>, StorageError> {
+        let mut warnings = Vec::new();
+        if deleted.kind() != DocumentKind::Issuer {
+            return Ok(warnings);
+        }
+        for (name, review) in self.0.access.reviews(registry)? {
+            if changed.contains(&name) {
+                continue;
+            }
+            for warning in review.references.losing_issuer(deleted.name()) {
+                warnings.push(format!("{name}: {warning}"));
+            }
+        }
+        warnings.truncate(WARNINGS_MAX);
+        Ok(warnings)
     }
 
     fn reviews(&self, registry: &Registry) -> Result<BTreeMap<DocumentName, DocumentReview>, StorageError> {

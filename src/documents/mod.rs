@@ -235,6 +235,9 @@ impl Document {
                 level = if issuer.login.is_some() { level::SIGN_ON } else { level };
                 warnings = issuer.warnings();
                 references.define("issuer", [&issuer.name]);
+                if issuer.login.is_some() {
+                    references.define("login", [&issuer.name]);
+                }
                 references.define("group", issuer.group_names());
                 references.files = named_files::of_issuer(&issuer);
                 (format!("{kind}/{}", issuer.name), None)

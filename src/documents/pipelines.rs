@@ -117,9 +117,14 @@ impl PipelineRun<'_> {
         } else {
             "run this once with --force-prune, or use `flotilla delete` first"
         };
+        let about_tokens = if plan.deleted.iter().any(|name| name.kind() == DocumentKind::Robot) {
+            ". The tokens of a deleted robot end for good, unless the same run moves them to another robot"
+        } else {
+            ""
+        };
         Err(SyncError::Refused(format!(
             "nothing was changed: {reason}. Check that --file names all documents of the source. If another pipeline \
-             uses this source, give each a --source of its own. If the deletion is intended, {confirmation}"
+             uses this source, give each a --source of its own. If the deletion is intended, {confirmation}{about_tokens}"
         )))
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_raft::{Registry, RepositoryName};
+use flotilla_raft::{DocumentKind, DocumentName, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 
 use super::named_files::NamedFile;
@@ -10,7 +10,7 @@ use crate::values::name::looks_like_host;
 use crate::values::registry_host::host_of;
 
 /// The most warnings about one document.
-const WARNINGS_MAX: usize = 20;
+pub(super) const WARNINGS_MAX: usize = 20;
 
 /// The most patterns of one document that are compared with the repositories.
 const LOOKUPS_MAX: usize = 1000;
@@ -22,7 +22,7 @@ const SAMPLE_MAX: usize = 20;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct References {
     /// `user:NAME`, `robot:NAME`, `group:NAME`, `issuer:NAME`, `signer:NAME`, and `registry:NAME` for each name of this registry,
-    /// `cache:PATTERN` for each upstream, and `path:DOCUMENT:PATH` for each delegation.
+    /// `login:NAME` for each issuer with `login`, `cache:PATTERN` for each upstream, and `path:DOCUMENT:PATH` for each delegation.
     defines: Vec<String>,
     /// The clients in access rules and the signers in policies, each after its place.
     pub(super) clients: Vec<(String, String)>,
@@ -69,6 +69,19 @@ impl References {
         Ok(warnings)
     }
 
+    /// A warning for each rule that names users of an issuer that is being deleted.
+    pub(super) fn losing_issuer(&self, issuer: &str) -> Vec<String> {
+        let prefix = format!("user:{issuer}/");
+        let mut warnings = Vec::new();
+        for (place, client) in &self.clients {
+            if client.starts_with(&prefix) {
+                warnings.push(format!("{place}: {}", about_deleted_issuer(issuer)));
+            }
+        }
+        warnings.dedup();
+        warnings
+    }
+
     /// The patterns that begin with a name of this registry. They are valid, but nobody has such repositories.
     fn with_registry(&self, is_own: impl Fn(&str) -> bool) -> impl Iterator<Item = String> {
         self.repositories.iter().filter_map(move |(place, pattern)| {
@@ -87,6 +100,13 @@ pub(crate) struct Defined(BTreeSet<String>);
 impl Defined {
     pub(crate) fn by<'a>(documents: impl IntoIterator<Item = &'a References>) -> Self {
         Self(documents.into_iter().flat_map(|references| references.defines.clone()).collect())
+    }
+
+    /// Remembers the issuers that the same change deletes, so that the warnings can say so.
+    pub(super) fn note_deleted(&mut self, deleted: &[DocumentName]) {
+        for issuer in deleted.iter().filter(|name| name.kind() == DocumentKind::Issuer) {
+            self.0.insert(format!("deleted:issuer:{}", issuer.name()));
+        }
     }
 
     /// The first reference that can have no effect.
@@ -163,6 +183,9 @@ impl Defined {
         if self.0.contains(&wanted) {
             return None;
         }
+        if self.0.contains(&format!("deleted:{wanted}")) {
+            return Some(about_deleted_issuer(name));
+        }
 
         let is_other_kind =
             |known: &&String| ["user", "robot", "group"].iter().any(|it| **known == format!("{it}:{name}"));
@@ -174,9 +197,24 @@ impl Defined {
             .map_or_else(String::new, |similar| format!("; did you mean {}?", similar.trim_start_matches("signer:")));
         Some(match kind {
             "group" => format!("nobody is in the group {name} yet{advice}"),
+            "user" if advice.is_empty() && self.0.iter().any(|known| known.starts_with("login:")) => {
+                format!(
+                    "there is no user {name} yet; for a person who logs in with an issuer, write user:ISSUER/{name}"
+                )
+            }
+            "issuer" if advice.is_empty() => {
+                format!("there is no issuer {name} yet; if it was renamed, write the new name into the rule")
+            }
             _ => format!("there is no {kind} {name} yet{advice}"),
         })
     }
+}
+
+fn about_deleted_issuer(issuer: &str) -> String {
+    format!(
+        "this rule names users of the issuer {issuer}, which is being deleted, so they lose their access. If the issuer \
+         was renamed, write the new name into the rule"
+    )
 }
 
 /// The first repositories whose names begin with `folder`. Does blocking I/O.
@@ -189,4 +227,34 @@ fn repositories_in(registry: &Registry, folder: &str, limit: usize) -> Result<Ve
 /// Whether a pattern can only match a path and what is below it. A path has no character that is special in a pattern.
 pub(super) fn is_within(pattern: &str, path: &str) -> bool {
     pattern.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rule_for(clients: &[&str]) -> References {
+        let clients = clients.iter().map(|client| ("rules[0].who".to_owned(), (*client).to_owned())).collect();
+        References { clients, ..References::default() }
+    }
+
+    #[test]
+    fn a_missing_user_may_belong_to_an_issuer_with_a_login() {
+        let rule = rule_for(&["user:alice"]);
+        let mut issuer = References::default();
+        assert_eq!(Defined::by([&issuer]).warnings(&rule, &[]), ["rules[0].who: there is no user alice yet"]);
+        issuer.define("login", [&"corp".to_owned()]);
+        assert!(Defined::by([&issuer]).warnings(&rule, &[])[0].ends_with("write user:ISSUER/alice"));
+    }
+
+    #[test]
+    fn a_rule_for_users_of_a_deleted_issuer_gets_a_warning() {
+        let rule = rule_for(&["user:corp/alice", "user:corp/bob"]);
+        let mut defined = Defined::by([&rule]);
+        assert!(defined.warnings(&rule, &[])[0].contains("there is no issuer corp yet"));
+        defined.note_deleted(&[DocumentName::new(DocumentKind::Issuer, "corp").unwrap()]);
+        assert!(defined.warnings(&rule, &[])[0].contains("corp, which is being deleted"));
+        assert_eq!(rule.losing_issuer("corp").len(), 1);
+        assert!(rule.losing_issuer("co").is_empty());
+    }
 }

@@ -9,12 +9,17 @@ use uuid::Uuid;
 use super::error::FollowError;
 use crate::process::outgoing;
 
+/// What is said about a site whose challenge names another cluster than the one that was followed so far.
+pub(super) const SOURCE_REPLACED: &str = "is not the same cluster as before, and refuses the login";
+
 /// A request to one URL of the other site.
 pub(super) struct FailedRequest<'a> {
     /// The scheme, host and port.
     pub(super) site: &'a str,
     /// The id of this site's cluster.
     pub(super) own: Uuid,
+    /// The id that the other cluster has had so far, if this site follows it.
+    pub(super) source: Option<Uuid>,
     pub(super) has_login: bool,
 }
 
@@ -50,6 +55,10 @@ impl FailedRequest<'_> {
             StatusCode::UNAUTHORIZED if self.is_own_challenge(headers) => FollowError::Denied(format!(
                 "{site} is this cluster itself: put an address into `urls` that always leads to the other site"
             )),
+            StatusCode::UNAUTHORIZED if self.is_challenge_of_stranger(headers) => FollowError::Denied(format!(
+                "{site} {SOURCE_REPLACED} (if `urls` names the wrong site, correct that; if the source has lost its data, \
+                 `flotilla follow take-over` keeps this site's copy)"
+            )),
             StatusCode::UNAUTHORIZED if self.has_login => FollowError::Denied(format!(
                 "{reason} (the file in `credentials_file` needs ROBOT:TOKEN of a robot at that site, and `urls` must name \
                  the right site)"
@@ -75,9 +84,25 @@ impl FailedRequest<'_> {
 
     /// Whether a refused login comes from this cluster. Its challenge is all that names a cluster without a login.
     fn is_own_challenge(&self, headers: &HeaderMap) -> bool {
-        let challenge = headers.get(WWW_AUTHENTICATE).and_then(|value| value.to_str().ok());
-        challenge.is_some_and(|challenge| challenge.contains(&format!("service=\"{}\"", self.own)))
+        challenging_cluster(headers) == Some(self.own)
     }
+
+    /// Whether a refused login comes from another cluster than the one that this site has followed.
+    fn is_challenge_of_stranger(&self, headers: &HeaderMap) -> bool {
+        match (self.source, challenging_cluster(headers)) {
+            // A node that has not joined its cluster yet has no id to name.
+            (Some(source), Some(cluster)) => cluster != source && !cluster.is_nil(),
+            _ => false,
+        }
+    }
+}
+
+/// The id of the cluster in the challenge of a response.
+fn challenging_cluster(headers: &HeaderMap) -> Option<Uuid> {
+    let challenge = headers.get(WWW_AUTHENTICATE)?.to_str().ok()?;
+    let (_, rest) = challenge.split_once("service=\"")?;
+    let (service, _) = rest.split_once('"')?;
+    Uuid::parse_str(service).ok()
 }
 
 /// What to check if a response does not come from Flotilla.
@@ -109,7 +134,7 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(WWW_AUTHENTICATE, challenge.parse().unwrap());
             let body = json!({"errors": [{"message": "wrong name or password"}]});
-            let request = FailedRequest { site: "https://a", own: OWN, has_login };
+            let request = FailedRequest { site: "https://a", own: OWN, source: Some(Uuid::from_u128(2)), has_login };
             let error = request.refused(StatusCode::UNAUTHORIZED, &headers, &body);
             assert!(matches!(error, FollowError::Denied(_)), "{error}");
             error.to_string()
@@ -117,11 +142,13 @@ mod tests {
         assert!(refusal(OWN, true).starts_with("https://a is this cluster itself"));
         assert!(refusal(Uuid::from_u128(2), true).contains("the file in `credentials_file`"));
         assert!(refusal(Uuid::from_u128(2), false).contains("set `credentials_file`"));
+        assert!(refusal(Uuid::from_u128(3), true).contains(SOURCE_REPLACED));
+        assert!(!refusal(Uuid::nil(), true).contains(SOURCE_REPLACED));
     }
 
     #[test]
     fn no_answer_of_a_proxy_stops_a_follower() {
-        let request = FailedRequest { site: "http://a", own: OWN, has_login: true };
+        let request = FailedRequest { site: "http://a", own: OWN, source: None, has_login: true };
         for (status, words) in [(308, "redirects"), (401, "login of its own"), (410, "`urls`"), (502, "nodes run")] {
             let error = request.refused(StatusCode::from_u16(status).unwrap(), &HeaderMap::new(), &Value::Null);
             assert!(matches!(&error, FollowError::Temporary(reason) if reason.contains(words)), "{error}");

@@ -305,7 +305,7 @@ impl SiteLink {
             if let Some(SiteLogin { name, token }) = &login {
                 request = request.basic_auth(name, Some(token));
             }
-            let failed = FailedRequest { site: &site, own: self.own, has_login: login.is_some() };
+            let failed = FailedRequest { site: &site, own: self.own, source: self.source, has_login: login.is_some() };
             reason = match request.send().await {
                 Ok(response) if response.status().is_success() => return Ok(response),
                 Ok(response) => match error_of_response(&failed, response).await {

@@ -7,6 +7,7 @@ use flotilla_raft::second_site::{FollowRecord, FollowRole};
 use flotilla_storage::StorageError;
 
 use super::SecondSites;
+use super::failure::SOURCE_REPLACED;
 use super::role_check::{BOTH_LEAD, FOLLOWS_ITSELF};
 use super::status::{FollowState, FollowStatus};
 use crate::process::problems::{Problem, ProblemKind};
@@ -112,11 +113,27 @@ fn role_problem(status: &FollowStatus, record: &FollowRecord) -> Option<Problem>
         Problem::new(ProblemKind::FollowBehind, name, format!("follow/{name} {what}"), remedy)
     };
     let problem = match (status.state, &record.role) {
-        (_, FollowRole::Stopped(_) | FollowRole::Superseded { .. } | FollowRole::Joining(Some(_))) => stopped(
+        (_, FollowRole::Stopped(_)) => stopped(
+            format!("has stopped: {reason}"),
+            &format!(
+                "If the source has lost data, this site may have the only copy: `flotilla follow take-over {name}` keeps it, \
+                 and makes this site lead. `flotilla follow resume {name}` follows again, but gives up the tags that only \
+                 this site has; with --dry-run, it names them, and how to keep them"
+            ),
+        ),
+        (_, FollowRole::Superseded { .. } | FollowRole::Joining(Some(_))) => stopped(
             format!("has stopped: {reason}"),
             &format!(
                 "`flotilla follow resume {name} --dry-run` names what only this site has, and how to keep it. Without \
                  --dry-run, it gives that up and follows. If this site is to lead, run `flotilla follow take-over {name}`"
+            ),
+        ),
+        (FollowState::Stopped, _) if reason.contains(SOURCE_REPLACED) => stopped(
+            format!("has stopped: {reason}"),
+            &format!(
+                "This site may have the only copy of its images: `flotilla follow take-over {name}` keeps them. Following \
+                 the new cluster needs a robot there, and `flotilla follow resume {name}`, which gives up the tags that only \
+                 this site has"
             ),
         ),
         (FollowState::Stopped, _) => stopped(

@@ -461,9 +461,9 @@ async fn start(node: web::Data<Node>, task: Task) {
     readiness.started();
     task.succeeded();
     tracing::info!(log_index = consensus.applied_index(), "ready");
-    if config.auth != Auth::Off
-        && consensus.registry().kind_revision(DocumentKind::User).is_ok_and(|revision| revision == 0)
-    {
+    let is_unused = |kind: DocumentKind| consensus.registry().kind_revision(kind).is_ok_and(|revision| revision == 0);
+    let login_kinds = [DocumentKind::User, DocumentKind::Robot, DocumentKind::Issuer];
+    if config.auth != Auth::Off && login_kinds.into_iter().all(is_unused) {
         tracing::info!("nobody can log in yet: create the first administrator with `flotilla user add NAME --admin`");
     }
 

@@ -85,7 +85,8 @@ rules:
         bearer.manifest("payments/app", "v1").await?.expect(&[401])?;
         root.apply(&others).await?;
         bearer.manifest("payments/app", "v1").await?.expect(&[200])?;
-        root.delete("/api/v1/documents/issuer/corp").await?.expect(&[200])?;
+        let said = root.delete("/api/v1/documents/issuer/corp").await?.expect(&[200])?.text();
+        ensure!(said.contains("access/default: rules[1].who: this rule names users of the issuer corp"), "{said}");
         bearer.manifest("payments/app", "v1").await?.expect(&[401])?;
         alice.get("/v2/").await?.expect(&[401, 429])?;
 

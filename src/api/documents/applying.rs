@@ -220,6 +220,7 @@ async fn put_once(
         check_follows(&registry, &documents, &gone)?;
         check_unchanged(&registry, &gone, terms.unchanged_since)?;
         let defined = in_force.defined_with(&registry, &documents, &gone)?;
+        let touched = Vec::from_iter(documents.iter().map(|document| &document.name).chain(&gone).cloned());
         let mut changes = Vec::new();
         let mut differing = Vec::new();
         let mut documents = documents;
@@ -273,10 +274,14 @@ async fn put_once(
             let warnings = Vec::from_iter(about_secrets(&name));
             changes.push(ChangedDocument { warnings, ..ChangedDocument::new(name, applied, DocumentResult::Skipped) });
         }
+        for name in &gone {
+            let mut change = ChangedDocument::new(name.clone(), 0, DocumentResult::Deleted);
+            change.warnings = in_force.deletion_warnings(&registry, name, &touched)?;
+            changes.push(change);
+        }
         Ok::<_, HttpError>((changes, differing))
     })
     .await?;
-    changes.extend(deleted.iter().map(|name| ChangedDocument::new(name.clone(), 0, DocumentResult::Deleted)));
     if terms.is_dry_run || (differing.is_empty() && deleted.is_empty()) {
         return Ok(changes);
     }

@@ -319,10 +319,15 @@ async fn delete_document(
     if !copies.results.is_empty() {
         return Ok(removed(&node, end_copies(&node, copies).await?).await);
     }
+    let registry = node.consensus.registry().clone();
+    let in_force = node.documents.clone();
+    let gone = document.clone();
+    let warnings = blocking_http(move || in_force.deletion_warnings(&registry, &gone, &[])).await?;
     let condition = expected.map(DocumentCondition::At);
     let delete = || commit(&node, Vec::new(), vec![document.clone()], condition, SecretTerms::default());
     let revision = replanning(delete).await?;
-    Ok(removed(&node, vec![ChangedDocument::new(document, revision, DocumentResult::Deleted)]).await)
+    let deletion = ChangedDocument { warnings, ..ChangedDocument::new(document, revision, DocumentResult::Deleted) };
+    Ok(removed(&node, vec![deletion]).await)
 }
 
 /// Lists the versions of a document, newest first.

@@ -1,5 +1,6 @@
 //! What `flotilla follow` prints for people.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::api::follows::FollowList;
@@ -11,6 +12,9 @@ use crate::values::timestamp::duration;
 
 pub(super) const NO_DOCUMENT: &str =
     "This site does not follow another one: apply a document with `kind: follow`. To switch sites, each needs one";
+
+/// The most repositories in the pattern of one suggested export. The pattern becomes part of a URL.
+const EXPORTED_MAX: usize = 10;
 
 /// The sites that this one follows, and those that follow it.
 pub(super) fn sites(list: &FollowList) -> String {
@@ -112,13 +116,34 @@ pub(super) fn new_clusters(names: &[String]) -> String {
 
 /// What following the other site would change, and how to keep the images first.
 pub(super) fn plan(found: &OnlyHere) -> String {
-    let Some(image) = found.images.first() else { return losses(found) };
-    let repository = image.name.split([':', '@']).next().unwrap_or_default();
+    if found.images.is_empty() {
+        return losses(found);
+    }
+    let names = Vec::from_iter(found.images.iter().map(|image| image.name.as_str()));
     format!(
-        "{}\nTo keep these images, first copy each of their repositories. Tags that the other site has keep their images \
-         there:\n  here:   flotilla export --repository {repository} rescued\n  there:  flotilla import --keep-tags rescued",
-        losses(found)
+        "{}\nTo keep these images, first copy their repositories. Tags that the other site has keep their images there:\n{}\n\
+         To keep a repository only at this site, narrow `repositories` in the `follow` document instead.",
+        losses(found),
+        rescue_commands(&names)
     )
+}
+
+/// The commands that copy the repositories of these images to the other site.
+fn rescue_commands(images: &[&str]) -> String {
+    let repositories = BTreeSet::from_iter(images.iter().filter_map(|image| image.split([':', '@']).next()));
+    let repositories = Vec::from_iter(repositories);
+    let mut lines = Vec::new();
+    for (index, part) in repositories.chunks(EXPORTED_MAX).enumerate() {
+        let pattern = match part {
+            [only] => (*only).to_owned(),
+            _ => format!("'{{{}}}'", part.join(",")),
+        };
+        // An archive only takes exports with the same pattern.
+        let archive = if index == 0 { "rescued".to_owned() } else { format!("rescued-{}", index + 1) };
+        lines.push(format!("  here:   flotilla export --repository {pattern} {archive}"));
+        lines.push(format!("  there:  flotilla import --keep-tags {archive}"));
+    }
+    lines.join("\n")
 }
 
 /// The result of `resume` for the document `name`.
@@ -177,6 +202,16 @@ pub(super) fn losses(found: &OnlyHere) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_suggested_export_covers_each_repository() {
+        let said = rescue_commands(&["team/app:v1", "team/local:v1", "team/app@sha256:00"]);
+        assert!(said.contains("export --repository '{team/app,team/local}' rescued\n"), "{said}");
+
+        let images = Vec::from_iter((0..=EXPORTED_MAX).map(|number| format!("app{number:03}:v1")));
+        let said = rescue_commands(&Vec::from_iter(images.iter().map(String::as_str)));
+        assert!(said.contains(&format!("export --repository app{EXPORTED_MAX:03} rescued-2\n")), "{said}");
+    }
 
     #[test]
     fn the_way_back_after_a_resume_keeps_what_was_copied() {

@@ -16,7 +16,14 @@ pub(super) struct HookRequest<'a> {
 }
 
 impl HookRequest<'_> {
-    /// The advice if there was no response.
+    /// The advice if the connection was accepted, but no response came in time.
+    pub(super) fn after_slow_response(&self) -> String {
+        let advice = "The receiver must answer within 30 seconds, or the event is sent again, even if it was handled. The \
+                      connection was accepted, so let the receiver answer first, and do slow work afterwards";
+        self.with_proxy(advice.to_owned())
+    }
+
+    /// The advice if there was no response for another reason.
     pub(super) fn after_failure(&self, failure: &ConnectionFailure) -> String {
         use ConnectionFailure::{Closed, Expired, Handshake, NotHttp, NotHttps, Refused, UnknownAuthority, WrongName};
         let url = self.url_field();
@@ -46,10 +53,6 @@ impl HookRequest<'_> {
             }
             Refused => format!("Start the receiver, or correct the port in {url}"),
             Closed => format!("Check the scheme and the port in {url}, and the receiver's log"),
-            ConnectionFailure::NoAnswer => format!(
-                "Check the address in {url}, and that firewalls let the nodes through. The receiver must answer within 30 \
-                 seconds, and do slow work afterwards"
-            ),
             _ => format!("Check the address in {url}, and that firewalls let the nodes through"),
         };
         self.with_proxy(advice)
@@ -240,11 +243,17 @@ mod tests {
     }
 
     #[test]
+    fn a_slow_receiver_is_told_the_limit_first() {
+        let said = advice("", None, |request| request.after_slow_response());
+        assert!(said.starts_with("The receiver must answer within 30 seconds") && said.contains("again"), "{said}");
+    }
+
+    #[test]
     fn a_failed_connection_names_the_field_to_change() {
         for (failure, wanted) in [
             (ConnectionFailure::UnknownAuthority, "`ca`"),
             (ConnectionFailure::NotHttps, "Write http:// in the file of `url_file`"),
-            (ConnectionFailure::NoAnswer, "within 30 seconds"),
+            (ConnectionFailure::NoAnswer, "firewalls"),
         ] {
             let said = advice("", None, |request| request.after_failure(&failure));
             assert!(said.contains(wanted), "{failure}: {said}");

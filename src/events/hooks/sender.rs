@@ -28,6 +28,10 @@ use crate::values::{secret_file, url};
 /// How long a receiver may take for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a connection may take to open. It is shorter than [`REQUEST_TIMEOUT`], so that an unreachable receiver can be told
+/// from a slow one.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(25);
+
 /// How much of a response is read, in bytes.
 const RESPONSE_MAX: usize = 16 << 10;
 
@@ -81,7 +85,11 @@ impl Sender {
     pub(super) async fn new(hook: Arc<Hook>, secrets_dir: &Path) -> anyhow::Result<Self> {
         let authorities = authorities::certificates(hook.ca.as_deref())?;
         let configure = |builder: ClientBuilder| {
-            builder.redirect(Policy::none()).dns_resolver(Arc::new(NoLinkLocal)).timeout(REQUEST_TIMEOUT)
+            builder
+                .redirect(Policy::none())
+                .dns_resolver(Arc::new(NoLinkLocal))
+                .connect_timeout(CONNECT_TIMEOUT)
+                .timeout(REQUEST_TIMEOUT)
         };
         let http = blocking(move || outgoing::client(authorities, configure)).await??;
         Ok(Self { hook, secrets_dir: secrets_dir.join("hooks"), http })
@@ -118,8 +126,10 @@ impl Sender {
             has_proxy: has_proxy(&secrets.url),
         };
         let response = request.body(body.clone()).send().await.map_err(|error| {
+            let is_slow = error.is_timeout() && !error.is_connect();
             let failure = ConnectionFailure::of(&error.without_url());
-            failed(format!("{}. {}", outgoing::explain(&failure), sent.after_failure(&failure)))
+            let advice = if is_slow { sent.after_slow_response() } else { sent.after_failure(&failure) };
+            failed(format!("{}. {advice}", outgoing::explain(&failure)))
         })?;
         let status = response.status();
         let retry_after = retry_after(&response);
