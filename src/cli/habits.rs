@@ -97,7 +97,7 @@ pub(super) fn translated(program: &Command, mut line: Vec<OsString>) -> Result<V
     let mut words = line.split_off(line.len().min(1));
     shared_options::spell_json(&mut words)?;
     let early = shared_options::take_early(program, &mut words);
-    let is_help = shared_options::word(&words, 0) == "help";
+    let is_help = kinds::word(&words, 0) == "help";
     if is_help {
         line.push(words.remove(0));
     }

@@ -6,8 +6,6 @@ use clap::Command;
 use clap::error::ErrorKind;
 use flotilla_raft::{DocumentKind, DocumentName, InvalidName};
 
-use super::shared_options::word;
-
 /// What can be done with each kind. All but `list` are commands of the same name.
 pub(super) const VERBS: [&str; 6] = ["list", "get", "edit", "history", "rollback", "delete"];
 
@@ -236,6 +234,11 @@ fn is_for_former_command(program: &Command, words: &[OsString]) -> bool {
         Ok(_) => true,
         Err(error) => !matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument),
     }
+}
+
+/// The word at a position; empty if there is none, or if it is not text.
+pub(super) fn word(words: &[OsString], position: usize) -> &str {
+    words.get(position).and_then(|word| word.to_str()).unwrap_or_default()
 }
 
 /// Our spelling of a verb.

@@ -4,15 +4,10 @@ use std::ffi::OsString;
 
 use clap::Command;
 
-use super::kinds;
+use super::kinds::{self, word};
 
 /// The options with which other tools choose a format. No command of ours has them.
 pub(super) const FORMAT_OPTIONS: [&str; 3] = ["-o", "--output", "--format"];
-
-/// The word at a position; empty if there is none, or if it is not text.
-pub(super) fn word(words: &[OsString], position: usize) -> &str {
-    words.get(position).and_then(|word| word.to_str()).unwrap_or_default()
-}
 
 /// Replaces `-o json` and its variants by `--json`.
 ///

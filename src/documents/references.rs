@@ -140,6 +140,8 @@ impl Defined {
         registry: &Registry,
     ) -> Result<Vec<String>, StorageError> {
         let mut known = Vec::from_iter(hosts.iter().map(String::as_str));
+        // Copies of images often begin with these, and nobody takes them for this registry.
+        known.extend(["docker.io", "ghcr.io", "quay.io", "gcr.io", "registry.k8s.io"]);
         known.extend(self.0.iter().filter_map(|defined| defined.strip_prefix("registry:")).map(host_of));
         known.extend(self.0.iter().filter_map(|defined| defined.strip_prefix("cache:")?.split('/').next()));
         let mut warnings = Vec::new();

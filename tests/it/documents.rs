@@ -104,7 +104,7 @@ fn a_folder_describes_a_whole_registry() -> Result<()> {
         };
         let checked = run(&["apply", "-f", &place, "--dry-run"], true).await?;
         ensure!(checked.matches("is valid").count() == 3, "{checked}");
-        ensure!(run(&["get"], true).await?.trim().is_empty(), "a dry run changes nothing");
+        ensure!(run(&["get"], true).await?.contains("there are no documents"), "a dry run changes nothing");
         let said = run(&["apply", "-f", &place], true).await?;
         ensure!(said.matches("created").count() == 3, "{said}");
         let said = run(&["apply", "-f", &place], true).await?;

@@ -128,7 +128,10 @@ fn a_reset_leaves_no_time_in_the_future() {
     play(&mut memory, "link app a x; link app unused x; link app gone x; unlink app gone; document cluster/eu - x");
     play(&mut memory, &format!("put app one v1 a; pull app one {FUTURE}; put app two v1 a; put app three v3 a"));
     play(&mut memory, &format!("pull app three {FUTURE}; delete-manifest app three"));
-    play(&mut memory, "link old a x; put old one v1 a; shelve old; link old a x; put old two v2 a; shelve old");
+    for image in ["one", "two"] {
+        play(&mut memory, &format!("link old a x; put old {image} {image} a"));
+        while memory.one(command("shelve old")).result == Ok(Outcome::Unfinished) {}
+    }
     let spaces = std::collections::BTreeSet::from_iter(rows_in_the_future(&memory).iter().map(|key| key.as_bytes()[0]));
     assert_eq!(String::from_utf8_lossy(&Vec::from_iter(spaces)), "Pbdfghlmnort", "the test covers these keyspaces");
 
