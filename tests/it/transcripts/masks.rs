@@ -13,6 +13,7 @@ const MASKS: &[(&str, &str)] = &[
     (r"flotilla-robot-[\w-]+", "[token]"),
     (r"flotilla-edit-[0-9a-f]{16}", "flotilla-edit-[id]"),
     (r"--if-match \d+ -f", "--if-match [n] -f"),
+    (r"(`flotilla [^`]* --(?:to|revision)) \d+", "$1 [n]"),
     (r"cluster [0-9a-f-]{36}", "cluster [id]"),
     (r#""request_id":"[0-9a-f-]+"#, r#""request_id":"[id]"#),
     (r"(revision|term|commit index) \d+", "$1 [n]"),

@@ -18,6 +18,10 @@ const DAY: u64 = GAP_MIN_MS;
 /// A time whose highest bytes can be recognized in any row, for 49 days.
 const FUTURE: u64 = 0x0a7b_7c7d_0000_0000;
 
+/// The time at which the tests begin, and the jump from there to [`FUTURE`].
+const START: u64 = 100 * DAY;
+const JUMP: u64 = FUTURE - START;
+
 fn play(memory: &mut Memory, lines: &str) {
     for line in lines.split("; ") {
         memory.one(command(line)).result.expect(line);
@@ -25,7 +29,7 @@ fn play(memory: &mut Memory, lines: &str) {
 }
 
 fn started() -> Memory {
-    let mut memory = Memory { waited_ms: 100 * DAY, ..Memory::default() };
+    let mut memory = Memory { waited_ms: START, ..Memory::default() };
     play(&mut memory, "level 9");
     memory
 }
@@ -120,7 +124,7 @@ fn a_clock_in_the_future_makes_nothing_due_once_the_nodes_know_better() {
 #[test]
 fn a_reset_leaves_no_time_in_the_future() {
     let mut memory = started();
-    memory.waited_ms += FUTURE;
+    memory.waited_ms += JUMP;
     play(
         &mut memory,
         r#"rules - {"collect_untagged":[{"repositories":"**","after_ms":5000}]}; space {"retained":[],"quotas":[]}; surplus 3"#,
@@ -135,7 +139,7 @@ fn a_reset_leaves_no_time_in_the_future() {
     let spaces = std::collections::BTreeSet::from_iter(rows_in_the_future(&memory).iter().map(|key| key.as_bytes()[0]));
     assert_eq!(String::from_utf8_lossy(&Vec::from_iter(spaces)), "Pbdfghlmnort", "the test covers these keyspaces");
 
-    memory.waited_ms -= FUTURE;
+    memory.waited_ms -= JUMP;
     assert_eq!(reset(&mut memory), 1);
     assert_eq!(rows_in_the_future(&memory), [""; 0]);
     assert_eq!(gaps(&memory), []);
@@ -182,11 +186,11 @@ fn tags_keep_their_order_although_one_was_pushed_again_and_the_clocks_jumped_twi
 #[test]
 fn a_large_state_is_corrected_in_steps_while_the_clock_stands_still() {
     let mut memory = started();
-    memory.waited_ms += FUTURE;
+    memory.waited_ms += JUMP;
     for number in 0..700 {
         play(&mut memory, &format!("put app image{number} t{number} -"));
     }
-    memory.waited_ms -= FUTURE;
+    memory.waited_ms -= JUMP;
     assert_eq!(change(&mut memory, ClockAction::Reset), Outcome::Unfinished);
     let reset_ms = memory.time_ms;
     play(&mut memory, "put app new new -; delete-manifest app image699");
