@@ -371,14 +371,20 @@ impl Revoke {
             Err(error) => return Err(if_robot(&query.node, &name, error).await),
         };
         // The node refuses an unknown local user, but has no list of the users of an issuer.
-        if !name.contains('/') || is_in_audit_log(&query.node, &name).await {
-            query.show(&changed, |_| format!("ended all tokens and sessions of {name}"))?;
-        } else {
-            query.show(&changed, |_| format!("revoked the name {name}, which may belong to nobody"))?;
-            complain(format_args!(
-                "warning: no request of {name} was found in the audit log of the last {SEARCHED_DAYS} days. If the name is \
-                 misspelled, no token has ended: look it up with `flotilla audit --since {SEARCHED_DAYS}d`"
-            ));
+        let is_known = if name.contains('/') { is_in_audit_log(&query.node, &name).await } else { Ok(true) };
+        match is_known {
+            Ok(true) => query.show(&changed, |_| format!("ended all tokens and sessions of {name}"))?,
+            Ok(false) => {
+                query.show(&changed, |_| format!("revoked the name {name}, which may belong to nobody"))?;
+                complain(format_args!(
+                    "warning: no request of {name} was found in the audit log of the last {SEARCHED_DAYS} days. If the name is \
+                     misspelled, no token has ended: look it up with `flotilla audit --since {SEARCHED_DAYS}d`"
+                ));
+            }
+            Err(error) => {
+                query.show(&changed, |_| format!("revoked the name {name}"))?;
+                complain(format_args!("warning: could not look up this name in the audit log: {error:#}"));
+            }
         }
         tell_unconfirmed(&changed, "them");
         if let Ok((list, _)) = query.node.get::<FollowList>("/api/v1/follows").await {
@@ -409,12 +415,12 @@ async fn if_robot(node: &Node, account: &str, error: anyhow::Error) -> anyhow::E
     error
 }
 
-/// Whether a user has made a request recently; `false` if the audit log cannot be searched.
-async fn is_in_audit_log(node: &Node, user: &str) -> bool {
+/// Whether a user has made a request recently.
+async fn is_in_audit_log(node: &Node, user: &str) -> anyhow::Result<bool> {
     let who = format!("user:{}", user.trim_start_matches("user:"));
     let who: String = form_urlencoded::byte_serialize(who.as_bytes()).collect();
-    let found = node.get::<AuditRecords>(&format!("/api/v1/audit?who={who}&since={SEARCHED_DAYS}d")).await;
-    found.is_ok_and(|(found, _)| !found.records.is_empty())
+    let (found, _) = node.get::<AuditRecords>(&format!("/api/v1/audit?who={who}&since={SEARCHED_DAYS}d")).await?;
+    Ok(!found.records.is_empty())
 }
 
 impl NewPassword {
@@ -557,7 +563,11 @@ async fn replace(
 async fn put_text(node: &Node, text: String, revision: Option<String>) -> anyhow::Result<Vec<ChangedDocument>> {
     let response = send_accounts(node, text, revision, false).await?;
     // The new password or token must be printed, even if the response cannot be read.
-    Ok(response.json::<DocumentChanges>().await.map(|done| done.changes).unwrap_or_default())
+    let Ok(done) = response.json::<DocumentChanges>().await else {
+        complain("warning: the change is stored, but the response with its warnings was lost: check `flotilla status`");
+        return Ok(Vec::new());
+    };
+    Ok(done.changes)
 }
 
 /// Sends the next version of this revision of an account, or one or more new ones.

@@ -30,7 +30,7 @@ pub(super) fn explained(ExplainedLogin { claims, missed }: &ExplainedLogin) -> M
                 dl { @for condition in missed { dt { (condition.group) } dd { (reason(condition)) } } }
             }
             None => {
-                p { "The settings for this provider have changed since then. Log out and in again to see which groups you miss." }
+                p { "The settings for this provider have changed since then. Log out and in again to see which groups you are not in." }
             }
         }
     }

@@ -23,8 +23,12 @@ pub(super) async fn warn_of_secrets(node: &Node, changes: &mut [ChangedDocument]
             .warnings
             .push(format!("these nodes may accept ended passwords and tokens until they have caught up: {nodes}"));
     }
-    let followers = node.maintenance.followers().statuses().await.unwrap_or_default();
-    change.warnings.extend(followers.iter().filter_map(follower_warning));
+    match node.maintenance.followers().statuses().await {
+        Ok(followers) => change.warnings.extend(followers.iter().filter_map(follower_warning)),
+        Err(_) => change
+            .warnings
+            .push("cannot tell whether other sites have this change: see `flotilla follow status`".into()),
+    }
 }
 
 /// The warning about a follower that is silent. The others learn of a change within seconds.

@@ -177,7 +177,7 @@ impl Export {
         }
         ensure!(
             self.since.is_none() || has_images_elsewhere(archive).await?,
-            "{archive} has exports already: run this without --after, which only writes what is new, too"
+            "{archive} has exports already: run this without --after; it still writes only what is new"
         );
         let part = index.annotations.get(PART).filter(|part| ![ELSEWHERE, &self.repository].contains(&part.as_str()));
         if let Some(part) = part {

@@ -32,7 +32,9 @@ pub(crate) fn receiver_warnings(document: &Document, secrets_dir: Option<&Path>)
         Destination::Url(url) => Some(url.clone()),
         // A file that cannot be used has a warning of its own.
         Destination::File(name) => {
-            let content = secrets_dir.and_then(|folder| text::read(&folder.join("hooks").join(name)).ok());
+            // Reading a pipe could take forever, and would use up its content.
+            let file = secrets_dir.map(|folder| folder.join("hooks").join(name)).filter(|file| file.is_file());
+            let content = file.and_then(|file| text::read(&file).ok());
             content.and_then(|content| url::receiver(content.trim()).ok())
         }
     };

@@ -101,7 +101,7 @@ fn problem(document: &DocumentName, file: &NamedFile, secrets_dir: &Path) -> Opt
         let message = format!("the credentials for {registry} are unusable: {reason:#}");
         let remedy = "Provide them on every node, or remove `credentials` from the upstream. Until then, requests that need a \
                       login or a token fail";
-        let subject = if file.may_be_secret() { registry } else { &file.name };
+        let subject = if file.hidden_part().is_some() { registry } else { &file.name };
         return Some(Problem::new(ProblemKind::UpstreamFailing, subject, message, remedy));
     }
     let field = &file.field;
