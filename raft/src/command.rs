@@ -12,7 +12,7 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use self::accounts::{AccountsChange, DocumentBatch};
+pub use self::accounts::{AccountsChange, DocumentBatch, OwnerChange};
 pub use self::following::{FirstRole, FollowAction, FollowCommand, FollowStart};
 use crate::clock::ClockAction;
 use crate::cursor::Cursor;
@@ -283,6 +283,8 @@ pub enum Command {
     RecordDeclared(Digest),
     /// Records gaps in the time of the state, or resets its clock. From level 9 on.
     ChangeClock(ClockAction),
+    /// Puts and deletes documents of teams for one of their owners. From level 9 on.
+    ChangeAsOwner(Box<OwnerChange>),
 }
 
 /// The parameters of a [`Command::RollBackTag`].
@@ -476,6 +478,7 @@ impl Command {
             Self::SetSurplus(_) => "set-surplus",
             Self::RecordDeclared(_) => "record-declared",
             Self::ChangeClock(_) => "change-clock",
+            Self::ChangeAsOwner(_) => "change-as-owner",
         }
     }
 
@@ -515,6 +518,7 @@ impl Command {
             Self::SetSurplus(_) => level::SURPLUS_NODES,
             Self::RecordDeclared(_) => level::DECLARED_DOCUMENTS,
             Self::ChangeClock(_) => level::CLOCKS,
+            Self::ChangeAsOwner(_) => level::TEAMS,
             Self::AdoptAccounts { .. } | Self::ChangeAccounts(_) => level::ENDED_SECRETS,
             Self::RollBackTag(_) | Self::DeleteUnneededManifest { .. } => level::PRECONDITIONS,
         }
@@ -551,6 +555,7 @@ impl Command {
             Self::ChangeDelegated { changes, space, .. } => documents_bytes(changes, &space.retained),
             Self::AdoptAccounts { ended, held } => accounts::secrets_bytes(held.as_deref().unwrap_or_default(), ended),
             Self::ChangeAccounts(change) => change.bulk_bytes(),
+            Self::ChangeAsOwner(owners) => owners.change.bulk_bytes(),
             Self::RecordPulls(pulls) => pulls.len() * PULLED_BYTES,
             Self::Collect { orphans: digests, .. } | Self::CollectUntagged { digests, .. } => {
                 digests.len() * DIGEST_BYTES
@@ -617,6 +622,7 @@ impl Command {
             | Self::ChangeDelegated { .. }
             | Self::AdoptAccounts { .. }
             | Self::ChangeAccounts(_)
+            | Self::ChangeAsOwner(_)
             | Self::MoveCursor { .. }
             | Self::ShelveRepository { .. }
             | Self::ResumeDeletion { .. }

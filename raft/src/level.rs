@@ -133,7 +133,7 @@ pub const SURPLUS_NODES: u32 = 8;
 pub const DECLARED_DOCUMENTS: u32 = 8;
 
 /// The last level that has changed what a document can contain. A later level that does so must raise this.
-pub const NEWEST_DOCUMENTS: u32 = 8;
+pub const NEWEST_DOCUMENTS: u32 = 9;
 
 /// Nodes in Kubernetes record the zones of their machines. Earlier releases would erase them at every start.
 pub const LEARNT_ZONES: u32 = 9;
@@ -141,6 +141,10 @@ pub const LEARNT_ZONES: u32 = 9;
 /// The state records gaps in its time, and forgets no history for an hour after one. Its clock can be reset, and while
 /// it is in the future, nothing is deleted because of it.
 pub const CLOCKS: u32 = 9;
+
+/// Delegations can have owners, and robots a team. Their documents have room of their own, [`crate::DELEGABLE_MAX`],
+/// and a named retention document only postpones the deletions within its own paths.
+pub const TEAMS: u32 = 9;
 
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -74,5 +74,5 @@ pub use records::{
     RepositoryDeletion, RepositorySize, TagPush, TagRecord, TagVersion, TotalSize,
 };
 pub use registry::{Holding, PostponedManifest, Registry, Replicas, Untagged, Whereabouts};
-pub use state_machine::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
+pub use state_machine::{BLOCKS_MAX, DELEGABLE_MAX, DOCUMENTS_MAX, DocumentRoom, OWNED_MAX, VERSIONS_MAX};
 pub use tasks::{LONG_ROUND, RoundFailure, SHORT_ROUND, Task, TaskRecord, Tasks};

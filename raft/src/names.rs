@@ -205,6 +205,11 @@ impl DocumentName {
     pub fn name(&self) -> &str {
         self.0.split_once('/').map_or("", |(_, name)| name)
     }
+
+    /// Whether this is the document that has no name of its own, such as `access/default`.
+    pub fn is_default(&self) -> bool {
+        self.kind().has_default() && self.name() == "default"
+    }
 }
 
 impl FromStr for DocumentName {

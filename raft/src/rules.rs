@@ -3,6 +3,8 @@
 
 mod glob;
 
+use std::collections::BTreeMap;
+
 use flotilla_storage::planted::Bug;
 use serde::{Deserialize, Serialize};
 
@@ -128,6 +130,16 @@ pub struct Retained {
     pub history_ms: Option<u64>,
 }
 
+impl Retained {
+    /// The [`Self::history_ms`] of a rule that leaves the history to the other rules, from [`crate::level::TEAMS`] on.
+    /// No document can have this value.
+    pub const NO_SAY: u64 = 0;
+}
+
+/// The patterns of [`SpaceRules::retained`] that are newer than the others, each with the time since which it is in
+/// force, in milliseconds since the Unix epoch.
+pub(crate) type LaterPatterns = BTreeMap<String, u64>;
+
 /// A limit for the size of repositories.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
@@ -173,9 +185,7 @@ pub struct Rules {
     revision: u64,
     replicas: Vec<RepositoryRule<usize>>,
     replace_lost_nodes: bool,
-    /// Each value is a [`Retained::history_ms`].
-    retained: Vec<RepositoryRule<Option<u64>>>,
-    retained_since_ms: u64,
+    retained: Vec<RepositoryRule<RetainedTerms>>,
     quotas: Vec<Quota>,
 }
 
@@ -185,6 +195,14 @@ struct CompiledImmutableTags {
     name: String,
     repositories: GlobMatcher,
     tags: GlobMatcher,
+}
+
+/// What a [`Retained`] says about its repositories.
+#[derive(Debug, Clone, Copy)]
+struct RetainedTerms {
+    history_ms: Option<u64>,
+    /// Since when the rule is in force, in milliseconds since the Unix epoch.
+    since_ms: u64,
 }
 
 /// A compiled rule that sets a value for the repositories that match a pattern.
@@ -207,7 +225,6 @@ impl Default for Rules {
             replicas: Vec::new(),
             replace_lost_nodes: false,
             retained: Vec::new(),
-            retained_since_ms: 0,
             quotas: Vec::new(),
         }
     }
@@ -246,9 +263,19 @@ impl Rules {
     /// error names the first field that is not a valid pattern.
     pub fn with_space(self, space: &SpaceRules, since_ms: u64) -> Result<Self, InvalidRules> {
         let retained = compile_list("rules", &space.retained, |place, rule| {
-            compile_rule(place, &rule.repositories, rule.history_ms)
+            compile_rule(place, &rule.repositories, RetainedTerms { history_ms: rule.history_ms, since_ms })
         })?;
-        Ok(Self { retained, retained_since_ms: since_ms, quotas: space.quotas.clone(), ..self })
+        Ok(Self { retained, quotas: space.quotas.clone(), ..self })
+    }
+
+    /// Sets the times of the rules about space that came later than the others.
+    pub(crate) fn with_later_patterns(mut self, later: &LaterPatterns) -> Self {
+        for rule in &mut self.retained {
+            if let Some(&since_ms) = later.get(rule.repositories.as_str()) {
+                rule.value.since_ms = since_ms;
+            }
+        }
+        self
     }
 
     /// Sets the revision and the time (in milliseconds since the Unix epoch) since which these rules are in force.
@@ -277,23 +304,21 @@ impl Rules {
         if let Some(after_ms) = values_for(&self.collect_untagged, repository).next() {
             return Some(since_ms.max(self.since_ms).saturating_add(after_ms));
         }
-        let is_retained = values_for(&self.retained, repository).next().is_some();
-        if is_retained {
-            return Some(since_ms.max(self.retained_since_ms).saturating_add(self.garbage_grace_ms));
-        }
-        None
+        let retained_ms = values_for(&self.retained, repository).map(|terms| terms.since_ms).max()?;
+        Some(since_ms.max(retained_ms).saturating_add(self.garbage_grace_ms))
     }
 
     /// How long a manifest in a repository must be untagged before it is deleted, in milliseconds; `None` if it stays.
     pub fn untagged_after_ms(&self, repository: &RepositoryName) -> Option<u64> {
-        let since_ms = self.since_ms.max(self.retained_since_ms);
-        self.untagged_due_ms(repository, since_ms).map(|due_ms| due_ms - since_ms)
+        let by_retention = || values_for(&self.retained, repository).next().map(|_| self.garbage_grace_ms);
+        values_for(&self.collect_untagged, repository).next().or_else(by_retention)
     }
 
     /// By how much the rules for a repository shorten [`Rules::history_ms`] for deleted manifests, in milliseconds. If
     /// several rules cover the repository, the longest time applies.
     pub(crate) fn history_reduction_ms(&self, repository: &RepositoryName) -> u64 {
-        let kept_ms = values_for(&self.retained, repository).map(|history_ms| history_ms.unwrap_or(u64::MAX)).max();
+        let times_ms = values_for(&self.retained, repository).map(|terms| terms.history_ms.unwrap_or(u64::MAX));
+        let kept_ms = times_ms.filter(|time_ms| *time_ms != Retained::NO_SAY).max();
         kept_ms.map_or(0, |kept_ms| self.history_ms.saturating_sub(kept_ms))
     }
 

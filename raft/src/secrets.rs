@@ -169,7 +169,7 @@ pub fn has_tokens(account: &DocumentName) -> bool {
 }
 
 /// Whether a change of this document can end a secret or bring one back. From [`crate::level::ENDED_SECRETS`] on, only
-/// [`crate::Command::ChangeAccounts`] changes such a document.
+/// commands with an [`AccountsChange`](crate::command::AccountsChange) change such a document.
 pub fn affects_secrets(document: &DocumentName) -> bool {
     matches!(
         document.kind(),

@@ -477,6 +477,18 @@ fn surplus_members_and_declared_documents_keep_their_form() {
     golden("row-surplus", Kind::Row, &crate::SurplusRecords::from([(0xabc, record)]));
 }
 
+pub(crate) fn owner_commands() -> Vec<Command> {
+    let Some(Command::ChangeAccounts(change)) = account_commands().pop() else { panic!("no accounts") };
+    let forgotten = vec!["robot/old".parse().expect("a name")];
+    vec![Command::ChangeAsOwner(Box::new(crate::command::OwnerChange { change: *change, decided_at: 7, forgotten }))]
+}
+
+#[test]
+fn changes_by_owners_keep_their_form() {
+    golden("commands-owners", Kind::Entry, &owner_commands());
+    golden("row-later-patterns", Kind::Row, &crate::rules::LaterPatterns::from([("pay/**".to_owned(), 5)]));
+}
+
 pub(crate) fn clock_commands() -> Vec<Command> {
     let gaps = vec![ClockGap { from_ms: 5, until_ms: 100_000_000 }];
     [ClockAction::RecordGaps(gaps), ClockAction::Reset, ClockAction::Resume].map(Command::ChangeClock).into()

@@ -17,6 +17,7 @@ use crate::documents::account::{Robot, User, account_secret};
 use crate::documents::in_force::InForce;
 use crate::documents::issuer::{BrowserLogin, Issuer, TOKEN_LIFETIME_MAX};
 use crate::documents::revocations::Revocations;
+use crate::documents::teams::Teams;
 use crate::peers::secret::Secret;
 
 /// The kinds of documents that are read here.
@@ -32,11 +33,18 @@ pub(crate) struct Identity {
     pub(crate) groups: Vec<String>,
     /// Everything that access rules can call it.
     subjects: Vec<String>,
+    /// Whether it is the robot of a team. Owners choose the names of these, so no rule gives them more than `manage`.
+    is_of_team: bool,
 }
 
 impl Identity {
     pub(super) fn new(name: &str, groups: Vec<String>) -> Self {
-        Self { name: name.into(), subjects: subjects(name, &groups), groups }
+        Self { name: name.into(), subjects: subjects(name, &groups), groups, is_of_team: false }
+    }
+
+    /// The highest permission that a rule can give it.
+    fn highest(&self) -> Permission {
+        if self.is_of_team { Permission::Manage } else { Permission::Admin }
     }
 }
 
@@ -59,6 +67,8 @@ pub(super) struct Accounts {
     pub(super) passwords: HashMap<String, String>,
     /// The robot of each token, by the token's hash, and when the token expires.
     pub(super) tokens: HashMap<[u8; 32], (Arc<Identity>, Option<Duration>)>,
+    /// The team of each robot whose delegation is gone, by the hashes of its tokens.
+    pub(super) former_teams: HashMap<[u8; 32], String>,
     /// The issuers, each with the revision of its document.
     issuers: Vec<(u64, Arc<Issuer>)>,
     rules: Arc<AccessRules>,
@@ -79,6 +89,8 @@ pub(crate) enum Reason {
     Rule(usize),
     /// A role in Kubernetes.
     Kubernetes,
+    /// It owns a team, and the resource confines it to that.
+    Owner,
 }
 
 impl Reason {
@@ -90,6 +102,7 @@ impl Reason {
             Self::Admins => ADMINS.into(),
             Self::Rule(number) => format!("rules[{number}]").into(),
             Self::Kubernetes => "kubernetes".into(),
+            Self::Owner => "owner".into(),
         })
     }
 }
@@ -115,14 +128,19 @@ impl Accounts {
 
     /// A `disabled` secret has ended although its account has it, because the document is a copy or another site has ended it.
     fn add_user(&mut self, user: &User, revision: u64, disabled: &BTreeSet<Fingerprint>) {
-        self.add(format!("user:{}", user.name), &user.groups, revision);
+        self.add(Identity::new(&format!("user:{}", user.name), user.groups.clone()), revision);
         if !disabled.contains(&user.secret().named) {
             self.passwords.insert(user.name.clone(), user.password.clone());
         }
     }
 
     fn add_robot(&mut self, robot: &Robot, revision: u64, disabled: &BTreeSet<Fingerprint>) {
-        let identity = self.add(format!("robot:{}", robot.name), &robot.groups, revision);
+        if let Some(team) = robot.team.as_ref().filter(|team| self.rules.teams().get(team).is_none()) {
+            self.former_teams.extend(robot.tokens.iter().filter_map(|token| Some((token.hash()?, team.clone()))));
+            return;
+        }
+        let identity = Identity::new(&format!("robot:{}", robot.name), robot.groups.clone());
+        let identity = self.add(Identity { is_of_team: robot.team.is_some(), ..identity }, revision);
         for token in &robot.tokens {
             if let Some(hash) = token.hash()
                 && !disabled.contains(&account_secret(&robot.name, &hash).named)
@@ -132,9 +150,9 @@ impl Accounts {
         }
     }
 
-    fn add(&mut self, name: String, groups: &[String], revision: u64) -> Arc<Identity> {
-        let identity = Arc::new(Identity::new(&name, groups.to_vec()));
-        self.known.insert(name, Account { revision, identity: identity.clone() });
+    fn add(&mut self, identity: Identity, revision: u64) -> Arc<Identity> {
+        let identity = Arc::new(identity);
+        self.known.insert(identity.name.to_string(), Account { revision, identity: identity.clone() });
         identity
     }
 
@@ -196,7 +214,14 @@ impl Accounts {
 
     /// What the access rules allow a client, as permissions with the pattern that each is for, if any.
     pub(super) fn granted(&self, identity: &Identity) -> BTreeSet<(Permission, Option<&str>)> {
-        self.rules.granted(&identity.subjects)
+        let mut granted = self.rules.granted(&identity.subjects);
+        granted.retain(|(may, _)| *may <= identity.highest());
+        granted
+    }
+
+    /// The teams that a client owns.
+    pub(super) fn teams(&self, identity: &Identity) -> Teams {
+        if identity.is_of_team { Teams::default() } else { self.rules.teams().owned_by(&identity.subjects) }
     }
 
     /// Whether there is no user, robot or issuer.
@@ -269,7 +294,7 @@ impl Accounts {
         if identity.groups.iter().any(|group| group == ADMINS) {
             return Some(Reason::Admins);
         }
-        self.rules.allowing(&identity.subjects, needed, repository).map(Reason::Rule)
+        self.rules.allowing(&identity.subjects, identity.highest(), needed, repository).map(Reason::Rule)
     }
 
     /// What an access rule says.

@@ -10,6 +10,7 @@ use super::accounts::{Accounts, Identity, Reason};
 use super::pass::Pass;
 use super::token::Scopes;
 use crate::documents::access::Permission;
+use crate::documents::teams::Teams;
 
 /// How a client logged in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,6 +112,19 @@ impl Client {
     /// Whether it may do this now, by the access rules.
     pub(crate) fn may(&self, needed: Permission, repository: Option<&RepositoryName>) -> bool {
         self.reason(needed, repository).is_some()
+    }
+
+    /// The teams that it owns. An access token is only for repositories, so its bearer owns none.
+    pub(crate) fn teams(&self) -> Teams {
+        match &self.accounts {
+            Some(accounts) if !self.has_token() => accounts.teams(&self.identity),
+            _ => Teams::default(),
+        }
+    }
+
+    /// The teams to which a resource for owners must confine it; `None` if it has the permission for the whole registry.
+    pub(crate) fn confined_to(&self, needed: Permission) -> Option<Teams> {
+        if self.may(needed, None) { None } else { Some(self.teams()) }
     }
 
     /// Whether its access token, if it uses one, is for this.

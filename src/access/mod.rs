@@ -91,6 +91,11 @@ pub(crate) enum LoginError {
     /// Whoever has the token may know this.
     #[error("this token of robot:{robot} {}; get a new one with `flotilla robot token {robot}`", expiry(*.at))]
     Expired { robot: String, at: Duration },
+    /// Whoever has the token may know this.
+    #[error(
+        "this robot belongs to the team {0}, which the access document does not list in `delegations`; ask an administrator"
+    )]
+    NoTeam(String),
     /// The token of an issuer, used as a password.
     #[error("the token that you used as a password is not accepted: {0}")]
     InvalidIdToken(TokenRefusal),

@@ -69,6 +69,16 @@ impl Access {
         Ok(resumed.map_or(anonymous, Arc::new))
     }
 
+    /// The client of a session by the accounts that are in force now, or an anonymous client if the session has ended.
+    pub(crate) async fn renew_session(&self, client: &Client, address: IpAddr) -> Result<Arc<Client>, LoginError> {
+        let anonymous = self.identify(None, address).await?;
+        let renewed = match (&client.session, anonymous.accounts.clone()) {
+            (Some(pass), Some(accounts)) => self.admit(Pass::clone(pass), Login::Session, accounts).ok(),
+            _ => None,
+        };
+        Ok(renewed.map_or(anonymous, Arc::new))
+    }
+
     /// Makes a personal token for the user of a session. Returns when it expires as well, since the Unix epoch.
     ///
     /// # Errors

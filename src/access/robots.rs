@@ -20,6 +20,9 @@ impl Access {
     pub(super) fn log_in_robot(&self, token: &str, accounts: &Arc<Accounts>) -> Result<Arc<Client>, LoginError> {
         let hash = hash(token);
         let now = Duration::from_millis(self.0.consensus.now_ms());
+        if let Some(team) = accounts.former_teams.get(&hash) {
+            return Err(LoginError::NoTeam(team.clone()));
+        }
         let (robot, expires) = accounts.tokens.get(&hash).ok_or(LoginError::WrongPassword)?;
         match *expires {
             Some(at) if at <= now => {

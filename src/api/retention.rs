@@ -8,14 +8,17 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
-use super::documents::{documents_or_none, refused, retention_with};
+use super::documents::{documents_or_none, owners, refused, retention_with};
 use super::gc::{DeletionPause, deletion_pause};
 use crate::access::fairness;
-use crate::documents::delegation::is_retention;
+use crate::documents::Document;
+use crate::documents::access::Permission;
+use crate::documents::delegation::{has_teams, is_retention};
 use crate::documents::retention::RetentionRules;
+use crate::documents::teams::Paths;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
-use crate::http::request::query_all;
+use crate::http::request::{client, query_all};
 use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::registry::maintenance::Expired;
@@ -24,6 +27,9 @@ use crate::values::timestamp::rfc3339;
 
 /// The maximum number of tags in a plan.
 const PLAN_MAX: usize = 1000;
+
+/// What owners see in the place of the Kubernetes clusters that do not report.
+const UNNAMED_CLUSTER: &str = "(name withheld)";
 
 /// The tags that no retention rule keeps.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -109,20 +115,21 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     routes.service(retention_plan).service(preview_retention).service(run_retention);
 }
 
-/// Lists the tags that no retention rule keeps.
+/// Lists the tags that no retention rule keeps. Owners without the permission `audit` get those in their paths.
 #[utoipa::path(responses((status = 200, body = RetentionPlan)))]
 #[get("/api/v1/retention/plan")]
-async fn retention_plan(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+async fn retention_plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
-    let scans = node.inspector.old_scans(None).await?;
+    let within = client(&request)?.confined_to(Permission::Audit).map(|teams| teams.paths());
+    let rules = rules_for(&node, Vec::new(), Vec::new(), within.as_ref()).await?;
+    let scans = node.inspector.old_scans(Some(rules.clone())).await?;
     let _turn = fairness::turn().await?;
-    let expired = node.maintenance.expired_tags(PLAN_MAX).await?;
-    let rules = node.maintenance.current_rules().await?.content;
-    Ok(at_revision(revision, freshness, &plan_of(&node, rules, expired, scans).await?))
+    let expired = node.maintenance.expired_tags(PLAN_MAX, within.clone()).await?;
+    Ok(at_revision(revision, freshness, &plan_of(&node, rules, expired, scans, within.as_ref()).await?))
 }
 
-/// Lists what these retention rules would delete. Applies nothing.
+/// Lists what these retention rules would delete. Applies nothing. Owners can try the documents of their teams.
 #[utoipa::path(
     params(("delete" = Option<String>, Query, description = "A document that is deleted at the same time. May be repeated. The body may then be `[]`")),
     request_body(content = String, content_type = "application/yaml", description = "Documents of the kind `retention`. Those in force with other names count, too"),
@@ -137,22 +144,44 @@ async fn preview_retention(
     let deleted =
         query_all(&request, "delete").iter().map(|name| name.parse()).collect::<Result<Vec<DocumentName>, _>>()?;
     let documents = documents_or_none(&node, &request, payload, !deleted.is_empty()).await?;
-    if deleted.is_empty() && !documents.iter().any(|document| is_retention(&document.name)) {
+    if deleted.is_empty() && !documents.iter().any(|it| is_retention(&it.name) || has_teams(&it.name)) {
         return Err(refused("the body has no document with `kind: retention`"));
     }
     let freshness = node.catch_up().await?;
-    let (rules, _) = retention_with(&node, documents, deleted).await?;
+    let teams = client(&request)?.confined_to(Permission::Admin);
+    if let Some(teams) = &teams {
+        let documents = documents.clone();
+        let deleted = deleted.clone();
+        owners::ask(&node, teams, move |ownership| Ok(ownership.check(&documents, &deleted)?)).await?;
+    }
+    let within = teams.map(|teams| teams.paths());
+    let rules = rules_for(&node, documents, deleted, within.as_ref()).await?;
     let revision = node.consensus.applied_index();
-    let rules = Arc::new(rules);
     let scans = node.inspector.old_scans(Some(rules.clone())).await?;
     let _turn = fairness::turn().await?;
     let expired = node.maintenance.expired_if(rules.clone(), PLAN_MAX, true).await?;
-    Ok(at_revision(revision, freshness, &plan_of(&node, rules, expired, scans).await?))
+    Ok(at_revision(revision, freshness, &plan_of(&node, rules, expired, scans, within.as_ref()).await?))
+}
+
+/// The rules after a change, for a plan of everything or of an owner's paths.
+async fn rules_for(
+    node: &Node,
+    put: Vec<Document>,
+    deleted: Vec<DocumentName>,
+    within: Option<&Paths>,
+) -> Result<Arc<RetentionRules>, HttpError> {
+    let rules = retention_with(node, put, deleted).await;
+    Ok(Arc::new(match within {
+        Some(paths) => rules.map_err(owners::without_other_documents)?.within(paths.clone()),
+        None => rules?,
+    }))
 }
 
 async fn coverage_of(node: &Node, rules: Arc<RetentionRules>) -> Result<RetentionCoverage, HttpError> {
-    let count = rules.space.retained.len() as u64;
-    Ok(RetentionCoverage { rules: count, repositories: node.maintenance.covered_repositories(rules).await? })
+    let count = rules.space.retained.iter().filter(|rule| rules.looks_at(&rule.repositories)).count() as u64;
+    let repositories = node.maintenance.covered_repositories(rules).await?;
+    // The repositories of an owner may be covered by a wider rule.
+    Ok(RetentionCoverage { rules: count.max(repositories.min(1)), repositories })
 }
 
 async fn plan_of(
@@ -160,8 +189,12 @@ async fn plan_of(
     rules: Arc<RetentionRules>,
     expired: Expired,
     scans: OldScans,
+    within: Option<&Paths>,
 ) -> Result<RetentionPlan, HttpError> {
-    let silent_clusters = node.maintenance.reporters().silent().await?;
+    let mut silent_clusters = node.maintenance.reporters().silent().await?;
+    if within.is_some() && !silent_clusters.is_empty() {
+        silent_clusters = vec![UNNAMED_CLUSTER.to_owned()];
+    }
     let coverage = Some(coverage_of(node, rules).await?);
     let tags = expired.tags.into_iter().map(|one| RetentionTag {
         repository: one.repository.into(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use flotilla_raft::rules::GlobMatcher;
+use flotilla_raft::rules::{GlobMatcher, glob};
 use flotilla_raft::{RepositoryName, level};
 use serde::Deserialize;
 
@@ -13,6 +13,7 @@ use super::issuer::is_username;
 use super::references::References;
 #[cfg(test)]
 use super::stand_ins;
+use super::teams::{Paths, Team, Teams};
 use super::{InvalidDocument, yaml};
 use crate::values::patterns::{self, Names};
 use crate::values::syntax::or_empty;
@@ -156,6 +157,10 @@ impl AccessRules {
     /// It is invalid. The message contains the position.
     pub(super) fn read(text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
         let Written { name, delegations, rules, .. } = yaml(text)?;
+        for (number, delegation) in delegations.iter().flatten().enumerate() {
+            let owners = delegation.owners.as_deref().unwrap_or_default();
+            check_owners(owners).map_err(|reason| InvalidDocument(format!("delegations[{number}].{reason}")))?;
+        }
         let part = Part::new(name, delegations)?;
         let is_global = |rule: &WrittenRule| rule.may > Permission::Manage;
         if part.name.is_some()
@@ -175,7 +180,7 @@ impl AccessRules {
         Ok(Self(rules.collect::<Result<_, _>>()?, part))
     }
 
-    /// The rules of the default document, and then those of the others within their paths.
+    /// The rules of the default document, then those of the others within their paths, and then those for owners.
     pub(super) fn merged(documents: &[&Self]) -> Self {
         let Some(Self(own, default)) = documents.iter().find(|document| document.1.name.is_none()) else {
             return Self::default();
@@ -187,7 +192,28 @@ impl AccessRules {
                 (!repositories.is_empty()).then(|| Rule { repositories, ..rule.clone() })
             })
         });
-        Self(own.iter().cloned().chain(delegated).collect(), Part::default())
+        let for_owners = default.teams.iter().filter_map(Rule::for_owners);
+        Self(own.iter().cloned().chain(delegated).chain(for_owners).collect(), default.clone())
+    }
+
+    /// The delegations of the default document.
+    pub(crate) fn teams(&self) -> &Teams {
+        &self.1.teams
+    }
+
+    /// All clients that the rules and the lists of owners name.
+    pub(super) fn subjects(&self) -> BTreeSet<&str> {
+        let owners = self.teams().iter().flat_map(|team| team.owners.iter().flatten());
+        self.0.iter().flat_map(|rule| &rule.who).chain(owners).map(String::as_str).collect()
+    }
+
+    /// Whether a client is named as an owner, or in a rule that allows more than to manage some of these paths.
+    pub(super) fn names_outside(&self, subject: &str, paths: &Paths) -> bool {
+        let is_within = |rule: &Rule| {
+            rule.may <= Permission::Manage && rule.repositories.iter().all(|glob| paths.covers(glob.as_str()))
+        };
+        self.0.iter().any(|rule| rule.who.contains(subject) && !is_within(rule))
+            || self.teams().iter().any(|team| team.owners.iter().flatten().any(|owner| owner == subject))
     }
 
     /// The lowest level of the state at which all nodes know its permissions.
@@ -250,19 +276,43 @@ impl AccessRules {
     }
 
     /// The number of the first rule that gives one of these subjects a permission. Without a repository, the rule may
-    /// be for any.
+    /// be for any. Rules that give more than `highest` do not count.
     pub(crate) fn allowing(
         &self,
         subjects: &[String],
+        highest: Permission,
         needed: Permission,
         repository: Option<&RepositoryName>,
     ) -> Option<usize> {
         self.0.iter().position(|rule| {
             let is_there = |name: &RepositoryName| rule.repositories.iter().any(|glob| glob.is_match(name.as_str()));
             rule.may.includes(needed)
+                && rule.may <= highest
                 && subjects.iter().any(|subject| rule.who.contains(subject))
                 && (rule.may == Permission::Admin || repository.is_none_or(is_there))
         })
+    }
+}
+
+impl Rule {
+    /// The rule that lets the owners of a team manage its paths; `None` if it has no owners.
+    fn for_owners(team: &Team) -> Option<Self> {
+        let who = team.owners.clone().filter(|owners| !owners.is_empty())?;
+        let repositories = team.paths.patterns().iter().filter_map(|pattern| glob(pattern).ok()).collect();
+        let place = format!("the delegation {} of the document access", team.name);
+        Some(Self { place, who, may: Permission::Manage, repositories })
+    }
+}
+
+fn check_owners(owners: &[String]) -> Result<(), String> {
+    if owners.len() > LIST_MAX {
+        return Err(format!("owners: at most {LIST_MAX} are allowed"));
+    }
+    match owners.iter().position(|owner| owner == ANONYMOUS || !is_subject(owner)) {
+        Some(number) => Err(format!(
+            "owners[{number}]: expected group:NAME, user:NAME, user:ISSUER/NAME, robot:NAME or serviceaccount:NAMESPACE/NAME"
+        )),
+        None => Ok(()),
     }
 }
 
@@ -367,13 +417,30 @@ mod tests {
         assert!(parse("delegations: [{name: pay, path: 'pay/**'}]").unwrap_err().0.contains("without patterns"));
     }
 
+    #[test]
+    fn owners_manage_their_paths_and_nothing_else() {
+        let parse = |entries: &str| AccessRules::parse(&format!("{{kind: access, delegations: [{entries}]}}"));
+        let default = parse("{name: pay, path: pay, owners: ['group:leads']}, {name: web, path: web}").unwrap();
+        let merged = AccessRules::merged(&[&default]);
+        let managed =
+            ["pay", "pay/a/b", "payroll", "web/a"].map(|it| may(&merged, &["group:leads"], Permission::Manage, it));
+        assert_eq!(managed, [true, true, false, false]);
+        for (entries, said) in [
+            ("{name: a, path: a, owners: [anonymous]}", "delegations[0].owners[0]: expected group:NAME"),
+            ("{name: a, path: a, owners: ['user:x']}, {name: a, path: b}", "delegations[1].owners: all entries"),
+            ("{name: a, path: a, public: true}", "delegations[0].public: this only says"),
+        ] {
+            assert!(parse(entries).unwrap_err().0.contains(said), "{entries}");
+        }
+    }
+
     fn names(who: &[&str]) -> Vec<String> {
         who.iter().map(|name| (*name).to_owned()).collect()
     }
 
     fn may(rules: &AccessRules, who: &[&str], needed: Permission, repository: &str) -> bool {
         let repository = repository.parse().expect("a name");
-        rules.allowing(&names(who), needed, Some(&repository)).is_some()
+        rules.allowing(&names(who), Permission::Admin, needed, Some(&repository)).is_some()
     }
 
     #[test]
@@ -407,8 +474,8 @@ mod tests {
         assert!(!may(&rules, &["robot:ci"], Permission::Push, "payments/app/x"));
         assert!(may(&rules, &["user:alice"], Permission::Manage, "any"));
         assert!(!may(&rules, &["user:eve"], Permission::Pull, "public/a"));
-        assert_eq!(rules.allowing(&names(&["user:eve"]), Permission::Audit, None), Some(3));
-        assert_eq!(rules.allowing(&names(&["robot:ci"]), Permission::Push, None), Some(1));
+        assert_eq!(rules.allowing(&names(&["user:eve"]), Permission::Admin, Permission::Audit, None), Some(3));
+        assert_eq!(rules.allowing(&names(&["robot:ci"]), Permission::Admin, Permission::Push, None), Some(1));
     }
 
     #[test]

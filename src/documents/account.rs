@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 use super::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::duration;
-use crate::values::syntax::or_empty;
+use crate::values::syntax::{or_empty, present};
 
 /// The maximum number of groups of an account.
 const GROUPS_MAX: usize = 100;
@@ -51,6 +51,11 @@ pub(crate) struct Robot {
     /// The name of the robot. Access rules refer to it as `robot:NAME`.
     #[cfg_attr(test, schema(value_type = stand_ins::Name))]
     pub(crate) name: String,
+    /// The delegation whose owners look after the robot. Such a robot has no groups, never gets more than `manage`, and
+    /// cannot log in while there is no such delegation.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = Option<stand_ins::Name>))]
+    pub(crate) team: Option<String>,
     /// The groups that the robot belongs to. Members of `admins` may do everything.
     #[serde(default, deserialize_with = "or_empty")]
     #[cfg_attr(test, schema(value_type = Vec<stand_ins::Name>))]
@@ -132,13 +137,27 @@ pub(crate) fn is_bcrypt(hash: &str) -> bool {
 
 impl Robot {
     pub(crate) fn new(name: String, groups: Vec<String>, tokens: Vec<RobotToken>) -> Self {
-        Self { kind: "robot".to_owned(), name, groups, tokens }
+        Self { kind: "robot".to_owned(), name, team: None, groups, tokens }
+    }
+
+    /// A robot of a team.
+    pub(crate) fn of_team(name: String, team: String, tokens: Vec<RobotToken>) -> Self {
+        Self { team: Some(team), ..Self::new(name, Vec::new(), tokens) }
     }
 
     /// Parses the document.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
         let robot: Self = yaml(text)?;
         check(&robot.name, &robot.groups)?;
+        if robot.team.as_deref().is_some_and(|team| !is_name(team)) {
+            return Err(InvalidDocument("team: expected the name of a delegation".to_owned()));
+        }
+        if robot.team.is_some() && !robot.groups.is_empty() {
+            return Err(InvalidDocument(format!(
+                "groups: the robot of a team has none; name robot:{} in the team's access document instead",
+                robot.name
+            )));
+        }
         if robot.tokens.len() > TOKENS_MAX {
             return Err(InvalidDocument(format!("tokens: a robot has at most {TOKENS_MAX}")));
         }

@@ -31,7 +31,9 @@ pub(crate) async fn command(
     terms: SecretTerms,
 ) -> anyhow::Result<Command> {
     let has_accounts = documents.changes.iter().any(|change| affects_secrets(&change.name));
-    if !has_accounts || consensus.level() < level::ENDED_SECRETS {
+    // No older command has this condition without the rules.
+    let has_bare_condition = documents.retention_revision.is_some() && documents.space.is_none();
+    if !(has_accounts || has_bare_condition) || consensus.level() < level::ENDED_SECRETS {
         return Ok(super::plain_command(documents));
     }
     Ok(Command::ChangeAccounts(Box::new(change(consensus, documents, terms).await?)))

@@ -1,14 +1,16 @@
 //! Named documents of access and retention rules. The default document gives each a path, outside which it has no effect.
 
 use flotilla_raft::{DocumentKind, DocumentName, level};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
 use super::InvalidDocument;
 use super::account::is_name;
-use super::references::{References, is_within};
+use super::references::References;
 #[cfg(test)]
 use super::stand_ins;
+use super::teams::{Paths, Team, Teams};
 use crate::values::name;
+use crate::values::syntax::{or_empty, present};
 
 /// The name of the document that has none.
 pub(super) const DEFAULT: &str = "default";
@@ -26,6 +28,19 @@ pub(super) struct Delegation {
     name: String,
     /// The repository with this name, and all below it.
     path: String,
+    /// Only in the access document: the clients that look after this team. They may manage the path, and change the
+    /// access document, the retention document and the robots of the team. With this field, the entry also delegates
+    /// retention.
+    #[serde(default, deserialize_with = "listed_owners")]
+    #[cfg_attr(test, schema(value_type = Option<Vec<stand_ins::Subject>>))]
+    pub(super) owners: Option<Vec<String>>,
+    /// Only with `owners`: whether they may let anonymous clients pull.
+    #[serde(default, deserialize_with = "present")]
+    public: Option<bool>,
+}
+
+fn listed_owners<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
+    or_empty(from).map(Some)
 }
 
 /// The place of a document among those of its kind.
@@ -33,53 +48,104 @@ pub(super) struct Delegation {
 pub(super) struct Part {
     /// `None` for the default document.
     pub(super) name: Option<String>,
-    delegations: Vec<Delegation>,
+    /// What the default document delegates.
+    pub(super) teams: Teams,
     /// Whether it has a field that releases before 0.14 refuse.
     is_new: bool,
 }
 
 impl Part {
     pub(super) fn new(name: Option<String>, delegations: Option<Vec<Delegation>>) -> Result<Self, InvalidDocument> {
-        let refused = |reason: String| Err(InvalidDocument(reason));
         let is_new = name.is_some() || delegations.is_some();
         let name = name.filter(|name| name != DEFAULT);
         let delegations = delegations.unwrap_or_default();
         if name.is_some() && !delegations.is_empty() {
-            return refused("delegations: only the document without a name can have them".into());
+            return Err(InvalidDocument("delegations: only the document without a name can have them".into()));
         }
         if delegations.len() > DELEGATIONS_MAX {
-            return refused(format!("delegations: at most {DELEGATIONS_MAX} are allowed"));
+            return Err(InvalidDocument(format!("delegations: at most {DELEGATIONS_MAX} are allowed")));
         }
-        for (number, Delegation { name, path }) in delegations.iter().enumerate() {
-            if !is_name(name) || name == DEFAULT {
-                return refused(format!("delegations[{number}].name: expected the name of another document"));
-            }
-            if !name::repository(path).is_ok_and(|parsed| parsed.as_str() == path) {
-                return refused(format!(
-                    "delegations[{number}].path: expected a path without patterns, such as team/web"
-                ));
+        let mut teams = Teams::default();
+        for (number, delegation) in delegations.into_iter().enumerate() {
+            let refused = |reason: &str| InvalidDocument(format!("delegations[{number}].{reason}"));
+            if !teams.add(delegation.checked().map_err(refused)?) {
+                return Err(refused("owners: all entries with this name need the same `owners` and `public`"));
             }
         }
-        Ok(Self { name, delegations, is_new })
+        Ok(Self { name, teams, is_new })
     }
 
     /// Whether this default document lets a named one have a pattern for repositories.
     pub(super) fn allows(&self, named: &Self, pattern: &str) -> bool {
-        let is_for = |delegation: &&Delegation| Some(&delegation.name) == named.name.as_ref();
-        self.delegations.iter().filter(is_for).any(|delegation| is_within(pattern, &delegation.path))
+        let team = named.name.as_deref().and_then(|name| self.teams.get(name));
+        team.is_some_and(|team| team.paths.covers(pattern))
     }
 
     /// The full name of the document, and the level that it needs. Adds what it defines and uses to its references.
     pub(super) fn describe(&self, kind: DocumentKind, references: &mut References) -> (String, u32) {
         let name = format!("{kind}/{}", self.name.as_deref().unwrap_or(DEFAULT));
-        let paths = self.delegations.iter().map(|Delegation { name, path }| format!("{kind}/{name}:{path}"));
-        references.define("path", &Vec::from_iter(paths));
+        let mut level = if self.is_new { level::DELEGATIONS } else { level::FIRST };
+        for team in self.teams.iter() {
+            let paths = |kind| Vec::from_iter(team.paths.iter().map(|path| format!("{kind}/{}:{path}", team.name)));
+            references.define("path", &paths(kind));
+            if let Some(owners) = &team.owners {
+                level = level::TEAMS;
+                references.define("path", &paths(DocumentKind::Retention));
+                let place = format!("owners of {}", team.name);
+                references.clients.extend(owners.iter().map(|owner| (place.clone(), owner.clone())));
+            }
+        }
         references.delegated = self.name.is_some().then(|| name.clone());
-        (name, if self.is_new { level::DELEGATIONS } else { level::FIRST })
+        (name, level)
+    }
+}
+
+impl Delegation {
+    fn checked(self) -> Result<Team, &'static str> {
+        let Self { name, path, owners, public } = self;
+        if !is_name(&name) || name == DEFAULT {
+            return Err("name: expected the name of another document");
+        }
+        if !name::repository(&path).is_ok_and(|parsed| parsed.as_str() == path) {
+            return Err("path: expected a path without patterns, such as team/web");
+        }
+        if public.is_some() && owners.is_none() {
+            return Err("public: this only says what owners may do; add `owners`, or remove it");
+        }
+        Ok(Team {
+            name,
+            paths: Paths::from_iter([path.as_str()]),
+            owners: owners.map(|owners| owners.into_iter().collect()),
+            may_publish: public.unwrap_or(false),
+        })
     }
 }
 
 /// Whether a document has retention rules.
 pub(crate) fn is_retention(name: &DocumentName) -> bool {
     name.kind() == DocumentKind::Retention
+}
+
+/// Whether a document is `access/default`, which has the teams.
+pub(crate) fn has_teams(name: &DocumentName) -> bool {
+    name.kind() == DocumentKind::Access && name.is_default()
+}
+
+/// The delegations of retention: those of the `retention` document, and those of the `access` document that have owners.
+/// If both have a name with different paths, only the first counts, so nobody owns that retention document.
+pub(super) fn of_retention(retention: &Teams, access: &Teams) -> Teams {
+    let mut teams = Teams::default();
+    for team in access.iter().filter(|team| team.owners.is_some() && !is_contradicted(team, retention)) {
+        teams.add(team.clone());
+    }
+    for team in retention.iter() {
+        // This adds nothing to a team with owners.
+        teams.add(team.clone());
+    }
+    teams
+}
+
+/// Whether the delegations of the retention document give the name of a team with owners other paths.
+pub(super) fn is_contradicted(team: &Team, retention: &Teams) -> bool {
+    team.owners.is_some() && retention.get(&team.name).is_some_and(|other| other.paths != team.paths)
 }

@@ -14,6 +14,8 @@
 //!
 //! Immutable tags, quotas and blocked digests stay in force in any case, because the state machine has its own copy of them.
 
+mod retention;
+
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, OnceLock};
 
@@ -25,7 +27,6 @@ use super::access::AccessRules;
 use super::account::{Robot, User};
 use super::block::{Block, Blocks};
 use super::cluster::ExpectedCluster;
-use super::delegation::is_retention;
 use super::follow::Follow;
 use super::hook::Hook;
 use super::issuer::Issuer;
@@ -150,34 +151,9 @@ impl InForce {
         Ok(self.0.signers.at(registry, revision)?.iter().filter_map(|stored| stored.parsed.clone().ok()).collect())
     }
 
-    /// The retention rules of all documents together. They count as new when any of these changes or is deleted.
-    pub(crate) fn retention(&self, registry: &Registry) -> Result<Versioned<RetentionRules>, DocumentError> {
-        let revision = registry.kind_revision(RetentionRules::KIND)?;
-        let stored = self.0.retention.at(registry, NOW)?;
-        let since_ms = match stored.iter().find(|stored| stored.revision >= revision) {
-            _ if stored.is_empty() => return Ok(Versioned::default()),
-            Some(newest) => newest.since_ms,
-            None => registry.space_rules_since_ms()?,
-        };
-        Ok(Versioned { content: self.retention_with(registry, &[], &[])?.into(), revision, since_ms })
-    }
-
-    /// The retention rules once some documents have been applied, and others deleted.
-    pub(crate) fn retention_with(
-        &self,
-        registry: &Registry,
-        new: &[Document],
-        deleted: &[DocumentName],
-    ) -> Result<RetentionRules, DocumentError> {
-        let stored = self.0.retention.at(registry, NOW)?;
-        let mut all = BTreeMap::from_iter(stored.iter().map(|stored| (&stored.name, stored.parsed.clone())));
-        all.retain(|name, _| !deleted.contains(name));
-        for Document { name, text, .. } in new.iter().filter(|document| is_retention(&document.name)) {
-            all.insert(name, StoredDocument::new(name.clone(), 0, 0, text.as_str().into()).parsed);
-        }
-        // Without the rules of an unreadable one, tags might be deleted that it keeps.
-        let all = all.into_values().collect::<Result<Vec<_>, _>>()?;
-        Ok(RetentionRules::merged(&Vec::from_iter(all.iter().map(Arc::as_ref))))
+    /// The access rules of each readable document, whether they have an effect or not.
+    pub(super) fn access_documents(&self, registry: &Registry) -> Result<Vec<Arc<AccessRules>>, StorageError> {
+        Ok(self.0.access.readable(registry)?.into_iter().map(|rules| rules.content).collect())
     }
 
     /// The access rules of all documents together.
@@ -484,13 +460,14 @@ impl<T: FromDocument> OfKind<T> {
         // There is only one document with settings, and admission reads it at earlier revisions.
         let names = match T::KIND {
             DocumentKind::Settings => vec![DocumentName::default_of(DocumentKind::Settings)],
-            _ => registry.document_names()?,
+            _ => registry.document_names_of(T::KIND)?,
         };
         let mut found = Vec::new();
-        for name in names.into_iter().filter(|name| name.kind() == T::KIND) {
+        let known = BTreeMap::from_iter(known.iter().map(|stored| (&stored.name, stored)));
+        for name in names {
             let version = registry.document_at(&name, revision.min(changed))?;
             let Some((revision, DocumentVersion { text: Some(text), time_ms, .. })) = version else { continue };
-            let same = known.iter().find(|known| known.revision == revision && known.name == name).cloned();
+            let same = known.get(&name).filter(|known| known.revision == revision).map(|known| Arc::clone(known));
             found.push(same.unwrap_or_else(|| Arc::new(StoredDocument::new(name, revision, time_ms, text.into()))));
         }
         let found: Arc<[_]> = found.into();

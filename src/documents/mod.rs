@@ -35,6 +35,7 @@ mod lookalikes;
 mod mistake_tests;
 pub(crate) mod named_files;
 pub(crate) mod naming;
+pub(crate) mod ownership;
 mod pattern_warnings;
 pub(crate) mod pipelines;
 pub(crate) mod policy;
@@ -55,6 +56,8 @@ mod spelling;
 mod split;
 #[cfg(test)]
 mod stand_ins;
+pub(crate) mod team_review;
+pub(crate) mod teams;
 mod unknown_authority;
 pub(crate) mod upstreams;
 
@@ -224,6 +227,7 @@ impl Document {
             }
             DocumentKind::Robot => {
                 let robot = Robot::parse(padded).map_err(|invalid| at(&invalid))?;
+                level = if robot.team.is_some() { level::TEAMS } else { level };
                 references.define("robot", [&robot.name]);
                 references.define("group", &robot.groups);
                 (format!("{kind}/{}", robot.name), None)
@@ -382,18 +386,25 @@ pub(crate) fn change(
     documents: Vec<Document>,
     deleted: Vec<DocumentName>,
     condition: Option<DocumentCondition>,
-    merged: Option<(SpaceRules, u64)>,
+    merged: Option<SpaceChange>,
 ) -> Command {
     plain_command(batch(documents, deleted, condition, merged))
 }
 
-/// Some documents to apply and others to delete. Once rules can be delegated, a change of those about retention
-/// needs `merged`: the rules about space from all of them, and the revision of the last change that these include.
+/// What a change of documents does to the rules about space, which come from several documents.
+pub(crate) struct SpaceChange {
+    /// The rules after the change; `None` if they stay as they are.
+    rules: Option<SpaceRules>,
+    /// The revision of the last change to retention that this is based on.
+    pub(crate) revision: u64,
+}
+
+/// Some documents to apply and others to delete. `merged` comes from [`in_force::InForce::space_change`].
 pub(crate) fn batch(
     documents: Vec<Document>,
     deleted: Vec<DocumentName>,
     condition: Option<DocumentCondition>,
-    merged: Option<(SpaceRules, u64)>,
+    merged: Option<SpaceChange>,
 ) -> DocumentBatch {
     let deletes = |kind: DocumentKind| deleted.iter().any(|name| name.kind() == kind);
     let rules = documents.iter().find_map(|document| document.rules.clone());
@@ -406,7 +417,7 @@ pub(crate) fn batch(
     let changes = documents.into_iter().map(|Document { name, text, .. }| DocumentChange { name, text: Some(text) });
     let changes = changes.chain(deleted.into_iter().map(|name| DocumentChange { name, text: None })).collect();
     let (space, retention_revision) = match merged {
-        Some((space, revision)) => (Some(Box::new(space)), Some(revision)),
+        Some(SpaceChange { rules, revision }) => (rules.map(Box::new), Some(revision)),
         None => (space, None),
     };
     DocumentBatch { changes, condition, rules, space, blocks, retention_revision }

@@ -18,6 +18,9 @@ const LOOKUPS_MAX: usize = 1000;
 /// How many repositories of a folder are compared with a pattern that ends with a single star.
 const SAMPLE_MAX: usize = 20;
 
+/// What precedes the name that a warning suggests.
+const SUGGESTION: &str = "; did you mean ";
+
 /// What one document defines and uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct References {
@@ -131,6 +134,19 @@ impl Defined {
             .collect()
     }
 
+    /// The clients in the rules of an owner's document that do not exist. Unlike [`Self::warnings`], this suggests no
+    /// names, which may be those of other teams.
+    pub(crate) fn warnings_for_owner(&self, references: &References) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (place, client) in &references.clients {
+            let Some(missing) = self.missing(client) else { continue };
+            let without_advice = missing.split(SUGGESTION).next().unwrap_or_default();
+            warnings.push(format!("{place}: {without_advice}"));
+        }
+        warnings.truncate(WARNINGS_MAX);
+        warnings
+    }
+
     /// Warnings about patterns that seem to begin with a host which is not known as a name of this registry. A repository may
     /// have such a name, so there is none if one does. Does blocking I/O.
     pub(crate) fn unknown_hosts(
@@ -166,7 +182,7 @@ impl Defined {
     fn outside_paths(&self, references: &References) -> Vec<String> {
         let Some(document) = &references.delegated else { return Vec::new() };
         let prefix = format!("path:{document}:");
-        let paths = Vec::from_iter(self.0.iter().filter_map(|defined| defined.strip_prefix(&prefix)));
+        let paths = Vec::from_iter(self.0.range(prefix.clone()..).map_while(|defined| defined.strip_prefix(&prefix)));
         let Some(first) = paths.first() else {
             return vec!["it has no effect until the document without a name lists it in `delegations`".to_owned()];
         };
@@ -196,7 +212,7 @@ impl Defined {
             similar = self.0.iter().find(is_other_kind);
         }
         let advice = similar
-            .map_or_else(String::new, |similar| format!("; did you mean {}?", similar.trim_start_matches("signer:")));
+            .map_or_else(String::new, |similar| format!("{SUGGESTION}{}?", similar.trim_start_matches("signer:")));
         Some(match kind {
             "group" => format!("nobody is in the group {name} yet{advice}"),
             "user" if advice.is_empty() && self.0.iter().any(|known| known.starts_with("login:")) => {
@@ -227,7 +243,7 @@ fn repositories_in(registry: &Registry, folder: &str, limit: usize) -> Result<Ve
 }
 
 /// Whether a pattern can only match a path and what is below it. A path has no character that is special in a pattern.
-pub(super) fn is_within(pattern: &str, path: &str) -> bool {
+fn is_within(pattern: &str, path: &str) -> bool {
     pattern.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 

@@ -8,9 +8,10 @@ use flotilla_raft::rules::{GlobMatcher, QUOTA_DEPTH, Quota, Retained, SpaceRules
 use flotilla_raft::{RepositoryName, Tag, level};
 use serde::Deserialize;
 
-use super::delegation::{Delegation, Part};
+use super::delegation::{self, Delegation, Part};
 #[cfg(test)]
 use super::stand_ins;
+use super::teams::{Paths, Teams};
 use super::{InvalidDocument, check_time, yaml};
 use crate::values::patterns::{self, Names, compile_pattern};
 use crate::values::syntax::or_empty;
@@ -106,7 +107,7 @@ fn optional_duration<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Resul
 }
 
 /// The rules of a document, or those in force of all of them.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct RetentionRules {
     rules: Vec<Rule>,
     /// How many scans are kept in which repositories; `None` if the document does not have the field.
@@ -114,6 +115,10 @@ pub(crate) struct RetentionRules {
     /// The rules that every node must apply in the same way.
     pub(crate) space: SpaceRules,
     pub(super) part: Part,
+    /// The paths outside which nothing is looked at; `None` for no such limit.
+    within: Option<Paths>,
+    /// The paths in which nothing is looked at.
+    except: Paths,
 }
 
 #[derive(Debug, Clone)]
@@ -150,6 +155,11 @@ impl RetentionRules {
     /// It is invalid. The message contains the position.
     pub(super) fn read(text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
         let Written { name, delegations, rules, scans, quotas, .. } = yaml(text)?;
+        if let Some(number) = delegations.iter().flatten().position(|delegation| delegation.owners.is_some()) {
+            return Err(InvalidDocument(format!(
+                "delegations[{number}].owners: name them in the access document, whose entry then also delegates retention"
+            )));
+        }
         let part = Part::new(name, delegations)?;
         if part.name.is_some() && !quotas.is_empty() {
             return Err(InvalidDocument("quotas: only the document without a name can have them".into()));
@@ -177,29 +187,49 @@ impl RetentionRules {
             rule.compiled().map_err(|reason| InvalidDocument(format!("scans[{number}].{reason}")))
         };
         let scans = scans.map(|scans| scans.into_iter().enumerate().map(scan_rule).collect()).transpose()?;
-        Ok(Self { rules, scans, space: SpaceRules { retained, quotas: quotas.collect::<Result<_, _>>()? }, part })
+        let space = SpaceRules { retained, quotas: quotas.collect::<Result<_, _>>()? };
+        Ok(Self { rules, scans, space, part, ..Self::default() })
     }
 
-    /// The rules of the default document, and then those of the others within their paths.
-    pub(super) fn merged(documents: &[&Self]) -> Self {
-        let Some(default) = documents.iter().find(|document| document.part.name.is_none()) else {
-            return Self::default();
-        };
-        let rules = default.rules.clone();
-        let scans = default.scans.clone();
-        let space = default.space.clone();
-        let mut merged = Self { rules, scans, space, part: Part::default() };
-        for Self { rules, scans, space, part } in documents {
-            let scans = scans.iter().flatten().filter(|(pattern, _)| default.part.allows(part, pattern.as_str()));
+    /// The rules of the default document, and then those of the others within their paths. `teams` are those of the
+    /// access document.
+    pub(super) fn merged(documents: &[&Self], teams: &Teams) -> Self {
+        let default = documents.iter().find(|document| document.part.name.is_none());
+        let mut merged = default.map(|default| Self::clone(default)).unwrap_or_default();
+        let teams = delegation::of_retention(&std::mem::take(&mut merged.part).teams, teams);
+        for Self { rules, scans, space, part, .. } in documents {
+            let Some(team) = part.name.as_deref().and_then(|name| teams.get(name)) else { continue };
+            let scans = scans.iter().flatten().filter(|(pattern, _)| team.paths.covers(pattern.as_str()));
             merged.scans.get_or_insert_default().extend(scans.cloned());
             for (rule, retained) in rules.iter().zip(&space.retained) {
-                if default.part.allows(part, &retained.repositories) {
-                    merged.rules.push(rule.clone());
-                    merged.space.retained.push(retained.clone());
+                if !team.paths.covers(&retained.repositories) {
+                    continue;
                 }
+                let mut retained = retained.clone();
+                // The longest history counts, so an owner's rule would override what an administrator has written.
+                if team.owners.is_some() {
+                    retained.history_ms.get_or_insert(Retained::NO_SAY);
+                }
+                merged.rules.push(rule.clone());
+                merged.space.retained.push(retained);
             }
         }
         merged
+    }
+
+    /// The same rules, for a plan that only looks at some paths.
+    pub(crate) fn within(self, paths: Paths) -> Self {
+        Self { within: Some(paths), ..self }
+    }
+
+    /// The same rules, for a run that leaves some paths alone.
+    pub(crate) fn except(self, paths: Paths) -> Self {
+        Self { except: paths, ..self }
+    }
+
+    /// Whether a plan or a run with these rules looks at a repository, or at all that a pattern matches.
+    pub(crate) fn looks_at(&self, pattern: &str) -> bool {
+        self.within.as_ref().is_none_or(|paths| paths.covers(pattern)) && !self.except.covers(pattern)
     }
 
     /// The patterns for repositories, each after its place.
@@ -222,6 +252,9 @@ impl RetentionRules {
 
     /// How many scans of an image are kept in a repository; `None` for all.
     pub(crate) fn kept_scans(&self, repository: &RepositoryName) -> Option<usize> {
+        if !self.looks_at(repository.as_str()) {
+            return None;
+        }
         let covering = self.scans.iter().flatten().filter(|(pattern, _)| pattern.is_match(repository.as_str()));
         covering.map(|(_, newest)| *newest).max()
     }

@@ -294,6 +294,7 @@ impl From<LoginError> for HttpError {
             | LoginError::WrongPasswordWithHint(_)
             | LoginError::NoAccessToken
             | LoginError::Expired { .. }
+            | LoginError::NoTeam(_)
             | LoginError::InvalidIdToken(_)
             | LoginError::NoAccounts
             | LoginError::InvalidPersonalToken

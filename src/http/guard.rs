@@ -73,6 +73,8 @@ struct Admitted {
 struct CheckedPermission {
     permission: Permission,
     repository: Option<RepositoryName>,
+    /// Whether owning a team is enough.
+    is_for_owners: bool,
 }
 
 /// The repository in the path of a request, if the client has the permission for it that the route needs.
@@ -82,7 +84,7 @@ pub(crate) fn checked_repository(request: &HttpRequest) -> Option<RepositoryName
 
 /// Checks again that the client may send this request, because its body took a while to arrive. A user that was
 /// deleted in the meantime must not change anything.
-pub(super) async fn check_again(request: &HttpRequest) -> Result<(), HttpError> {
+pub(crate) async fn check_again(request: &HttpRequest) -> Result<(), HttpError> {
     // Other ports have no accounts.
     let Some(guard) = request.app_data::<web::Data<Guard>>() else { return Ok(()) };
     let client = request.extensions().get::<Arc<Client>>().cloned();
@@ -93,10 +95,14 @@ pub(super) async fn check_again(request: &HttpRequest) -> Result<(), HttpError> 
     }
 
     let authorization = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
-    let client = guard.access.identify(authorization, connection.address).await?;
+    let client = match authorization {
+        None if client.has_session() => guard.access.renew_session(&client, connection.address).await?,
+        _ => guard.access.identify(authorization, connection.address).await?,
+    };
     let needed = request.extensions().get::<CheckedPermission>().cloned();
-    if let Some(CheckedPermission { permission, repository }) = needed {
+    if let Some(CheckedPermission { permission, repository, is_for_owners }) = needed {
         let is_permitted = client.reason(permission, repository.as_ref()).is_some()
+            || (is_for_owners && !client.teams().is_empty())
             || guard.access.role(&client.identity, permission, repository.as_ref()).await?.is_some();
         if !is_permitted {
             let message = format!("{} may not do this any more", client.name());
@@ -196,9 +202,8 @@ impl Guard {
 
         let mut actor = Arc::default();
         if needed.is_some() || resource.is_personal {
-            let repository = route.repository();
             let PermittedClient { client, reason } =
-                self.identify(request, authorization, &connection, needed, repository, record).await?;
+                self.identify(request, authorization, &connection, needed, &route, record).await?;
             actor = client.name().clone();
             record.note(|details| {
                 details.reason = reason;
@@ -206,9 +211,9 @@ impl Guard {
                 details.tags = route.tags(request.query_string());
             });
             if let Some(needed) = needed {
-                request
-                    .extensions_mut()
-                    .insert(CheckedPermission { permission: needed, repository: route.repository().cloned() });
+                let repository = route.repository().cloned();
+                let is_for_owners = resource.is_for_owners;
+                request.extensions_mut().insert(CheckedPermission { permission: needed, repository, is_for_owners });
             }
         }
 

@@ -43,6 +43,9 @@ pub(crate) struct Resource {
     /// Whether the responses depend on the client, although no permission is needed. Clients must log in for such a
     /// resource, unless it is a page.
     pub(crate) is_personal: bool,
+    /// Whether the owners of teams may use it without the permission. Its handlers must then keep to
+    /// [`Client::confined_to`](crate::access::Client::confined_to).
+    pub(crate) is_for_owners: bool,
 }
 
 impl Resource {
@@ -51,11 +54,15 @@ impl Resource {
         availability: Availability,
         methods: &'static [(&'static str, RequiredPermission)],
     ) -> Self {
-        Self { path, availability, methods, is_personal: false }
+        Self { path, availability, methods, is_personal: false, is_for_owners: false }
     }
 
     const fn personal(self) -> Self {
         Self { is_personal: true, ..self }
+    }
+
+    const fn also_for_owners(self) -> Self {
+        Self { is_for_owners: true, ..self }
     }
 
     /// The method's name and the permission that it needs; `None` if the resource does not support it.
@@ -93,7 +100,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/account/password", CaughtUp, &[("PUT", OPEN)]).personal(),
         Resource::new("/api/v1/revocations", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN), ("POST", ADMIN)]),
         Resource::new("/api/v1/access/explain", CaughtUp, &[("GET", OPEN)]).personal(),
-        Resource::new("/api/v1/audit", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/api/v1/audit", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
         Resource::new("/api/v1/cluster", Always, &[("GET", AUDIT)]),
         Resource::new("/api/v1/cluster/confirm-move", Always, &[("POST", ADMIN)]),
         Resource::new("/api/v1/cluster/reset-time", CaughtUp, &[("POST", ADMIN)]),
@@ -108,15 +115,16 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/gc/plan", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/gc/run", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/gc/blobs/{digest}", CaughtUp, &[("GET", AUDIT)]),
-        Resource::new("/api/v1/retention/plan", CaughtUp, &[("GET", AUDIT)]),
-        Resource::new("/api/v1/retention/preview", CaughtUp, &[("POST", ADMIN)]),
+        Resource::new("/api/v1/retention/plan", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
+        Resource::new("/api/v1/retention/preview", CaughtUp, &[("POST", ADMIN)]).also_for_owners(),
         Resource::new("/api/v1/retention/run", CaughtUp, &[("POST", ADMIN)]),
-        Resource::new("/api/v1/documents", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN)]),
+        Resource::new("/api/v1/documents", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN)]).also_for_owners(),
         Resource::new("/api/v1/documents/sync", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/documents/config-map", CaughtUp, &[("POST", ADMIN)]),
-        Resource::new("/api/v1/documents/{kind}/{name}", CaughtUp, &[("GET", AUDIT), ("DELETE", ADMIN)]),
-        Resource::new("/api/v1/documents/{kind}/{name}/history", CaughtUp, &[("GET", AUDIT)]),
-        Resource::new("/api/v1/documents/{kind}/{name}/rollback", CaughtUp, &[("POST", ADMIN)]),
+        Resource::new("/api/v1/documents/{kind}/{name}", CaughtUp, &[("GET", AUDIT), ("DELETE", ADMIN)])
+            .also_for_owners(),
+        Resource::new("/api/v1/documents/{kind}/{name}/history", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
+        Resource::new("/api/v1/documents/{kind}/{name}/rollback", CaughtUp, &[("POST", ADMIN)]).also_for_owners(),
         Resource::new("/api/v1/admission/explain", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/blocks/plan", CaughtUp, &[("GET", ADMIN)]),
         Resource::new("/api/v1/blocks/tags", CaughtUp, &[("GET", AUDIT)]),
@@ -130,7 +138,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/repositories/{repository}", CaughtUp, &[("DELETE", MANAGE)]),
         Resource::new("/api/v1/deleted-repositories", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/deleted-repositories/{repository}/restore", CaughtUp, &[("POST", MANAGE)]),
-        Resource::new("/api/v1/undo", CaughtUp, &[("POST", ADMIN)]),
+        Resource::new("/api/v1/undo", CaughtUp, &[("POST", ADMIN)]).also_for_owners(),
         Resource::new("/api/v1/clusters", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/clusters/{name}/report", CaughtUp, &[("GET", REPORT), ("PUT", REPORT)]),
         Resource::new("/api/v1/follows", CaughtUp, &[("GET", OPEN)]).personal(),
@@ -176,7 +184,7 @@ pub(crate) static PAGES: &[Resource] = {
         Resource::new("/ui/cluster", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/ui/rules", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/ui/running", CaughtUp, &[("GET", AUDIT)]),
-        Resource::new("/ui/audit", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/ui/audit", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
         Resource::new("/ui/static/{file}", CaughtUp, &[("GET", OPEN)]),
         Resource::new("/ui/attachments/{repository}", CaughtUp, &[("GET", PULL)]),
         Resource::new("/ui/repositories/{repository}", CaughtUp, &[("GET", PULL)]),

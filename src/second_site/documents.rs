@@ -316,7 +316,16 @@ impl CopyRound<'_> {
         }
         let names = put.iter().map(|document| &document.name).chain(&deleted);
         let origins = names.map(|name| (name.clone(), self.origin(name, listed))).collect();
-        let batch = documents::batch(put, deleted, Some(DocumentCondition::UnchangedSince(self.read_at)), None);
+        // The teams of the access document decide which of this site's retention documents count.
+        let in_force = self.site.maintenance.documents().clone();
+        let registry = self.here.registry.clone();
+        let level = self.site.consensus.level();
+        let condition = Some(DocumentCondition::UnchangedSince(self.read_at));
+        let batch = blocking(move || {
+            let space = in_force.space_change(&registry, level, &put, &deleted)?;
+            anyhow::Ok(documents::batch(put, deleted, condition, space))
+        });
+        let batch = batch.await??;
         let consensus = &self.site.consensus;
         if !self.site.is_upgraded() {
             let command = account_changes::command(consensus, batch, self.terms()).await?;

@@ -160,6 +160,11 @@ pub(crate) fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>
     Option::deserialize(from).map(Option::unwrap_or_default)
 }
 
+/// Reads a field that may be missing, but not null. Earlier releases refuse the field whatever its value is.
+pub(crate) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(from).map(Some)
+}
+
 /// Reads JSON. An error repeats no value, which could be a password.
 pub(crate) fn json<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     serde_json::from_str(text).map_err(|error| match text.lines().position(is_comment) {

@@ -352,21 +352,22 @@ fn blocks_and_signers_are_refused_while_a_node_runs_release_0_11() -> Result<()>
     })
 }
 
-/// Applies as many accounts as there may be documents.
+/// Applies as many policies as there may be documents.
 async fn use_up_documents(client: &Client) -> Result<()> {
-    let robot = |number| format!("{{kind: robot, name: r{number}, tokens: []}}\n");
-    client.apply(&Vec::from_iter((0..DOCUMENTS_MAX).map(robot)).join("---\n")).await?;
+    let policy =
+        |number| format!("{{kind: policy, name: p{number}, namespaces: [n{number}], mode: warn, default: deny}}\n");
+    client.apply(&Vec::from_iter((0..DOCUMENTS_MAX).map(policy)).join("---\n")).await?;
     Ok(())
 }
 
 #[test]
-fn accounts_leave_room_for_blocks() -> Result<()> {
+fn other_documents_leave_room_for_blocks() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         push_small(cluster, "app", "v1").await?;
         use_up_documents(&cluster.client()).await?;
         block(cluster, "app:v1").await?;
         is_blocked(&cluster.client(), "/v2/app/manifests/v1").await?;
-        let (done, said) = command(cluster, &["robot", "add", "another"]).await?;
+        let (done, said) = command(cluster, &["user", "add", "another"]).await?;
         ensure!(!done && said.contains("delete some first") && !said.contains("upgrade"), "{said}");
         Ok(())
     })

@@ -1,4 +1,4 @@
-//! The command that changes accounts.
+//! The commands that change accounts.
 
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
@@ -44,6 +44,18 @@ pub struct AccountsChange {
     /// Secrets that end, and stop working, although their accounts keep them. Each fingerprint includes the name of its
     /// account.
     pub disabled: Vec<Fingerprint>,
+}
+
+/// A change of the documents of teams, which the proposing node has found to be within the rights of an owner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnerChange {
+    /// The documents, with the secrets of the robots among them.
+    pub change: AccountsChange,
+    /// The revision at which the node decided. The change is refused if one of its documents or a delegation has
+    /// changed since, or if it creates a robot and any robot has.
+    pub decided_at: u64,
+    /// Deleted robots whose history is forgotten, so that their team stays within its share.
+    pub forgotten: Vec<DocumentName>,
 }
 
 /// The approximate size of the secrets of an account, or of a revocation, in bytes.

@@ -37,10 +37,19 @@ impl Registry {
 
     /// The names of all documents in byte order, including deleted ones whose history is kept.
     pub fn document_names(&self) -> Result<Vec<DocumentName>, StorageError> {
+        self.document_names_within(&keys::documents())
+    }
+
+    /// As [`Self::document_names`], for one kind.
+    pub fn document_names_of(&self, kind: DocumentKind) -> Result<Vec<DocumentName>, StorageError> {
+        self.document_names_within(&keys::documents_of(kind))
+    }
+
+    fn document_names_within(&self, range: &[u8]) -> Result<Vec<DocumentName>, StorageError> {
         let prefix = keys::documents();
         let mut names = Vec::new();
         let mut after = None;
-        while let Some((key, _)) = self.store.scan(&prefix, after.as_deref(), 1)?.pop() {
+        while let Some((key, _)) = self.store.scan(range, after.as_deref(), 1)?.pop() {
             let name: DocumentName = keys::name_of_version(&key, prefix.len())?;
             after = Some(keys::after_versions(&prefix, name.as_str()));
             names.push(name);

@@ -135,6 +135,8 @@ impl Registry {
             self.verify_as::<RulesRecord>(key, stored)
         } else if is(keys::space_rules()) {
             self.verify_as::<SpaceRecord>(key, stored)
+        } else if is(keys::later_patterns()) {
+            self.verify_as::<crate::rules::LaterPatterns>(key, stored)
         } else if is(keys::layout()) {
             self.verify_as::<ClusterLayout>(key, stored)
         } else if is(keys::total_size()) {

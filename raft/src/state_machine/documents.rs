@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 
+use super::document_room::make_room;
 use super::{Applied, Reader, State, blocks, cursors, garbage, keys, long_rows, other_clusters, read_only};
 use crate::actor;
 use crate::answer::{Outcome, Refusal};
@@ -14,18 +15,9 @@ use crate::document_kind::DocumentKind;
 use crate::level;
 use crate::names::DocumentName;
 use crate::records::{DocumentVersion, RulesRecord, SpaceRecord};
-use crate::rules::{RuleSet, Rules, SpaceRules};
+use crate::rules::{LaterPatterns, RuleSet, Rules, SpaceRules};
 use crate::secrets::affects_secrets;
 use crate::wire::{self, Kind};
-
-/// The largest number of documents. Blocks do not count from [`level::BLOCK_ROOM`] on, and the document `revocations`
-/// does not count from [`level::ENDED_SECRETS`] on. The history of a deleted document is kept until a new document
-/// needs its room.
-pub const DOCUMENTS_MAX: usize = 1000;
-
-/// The largest number of blocks, from [`level::BLOCK_ROOM`] on. Blocks are written in an emergency, so no other
-/// document may take their room.
-pub const BLOCKS_MAX: usize = 1000;
 
 /// The largest number of versions that are kept of a document.
 pub const VERSIONS_MAX: usize = 100;
@@ -53,7 +45,13 @@ pub(super) fn change_batch(state: &mut State<'_>, batch: &DocumentBatch) -> Appl
     {
         return Ok(Err(refusal));
     }
-    write(state, changes, *condition, rules.as_deref(), space.as_deref(), blocks)
+    let result = write(state, changes, *condition, rules.as_deref(), space.as_deref(), blocks)?;
+    // The delegations of `access/default` decide which retention documents count. Whatever was planned with the former
+    // ones must be refused.
+    if result.is_ok() && retention_revision.is_some() && state.level()? >= level::TEAMS {
+        state.put(keys::kind_revision(DocumentKind::Retention), &state.index())?;
+    }
+    Ok(result)
 }
 
 /// Puts and deletes documents: all of them or none.
@@ -98,7 +96,7 @@ fn write(
     for (block, digests) in blocked {
         blocks::set(state, block, digests)?;
     }
-    write_rules(state, rules, space)?;
+    write_rules(state, changes, rules, space)?;
     Ok(Ok(Outcome::Done))
 }
 
@@ -119,14 +117,18 @@ fn write_version(state: &mut State<'_>, change: &DocumentChange) -> Result<(), S
 }
 
 /// Stores the rules that a command carries, if any, and puts them in force.
-fn write_rules(state: &mut State<'_>, rules: Option<&RuleSet>, space: Option<&SpaceRules>) -> Result<(), StorageError> {
+fn write_rules(
+    state: &mut State<'_>,
+    changes: &[DocumentChange],
+    rules: Option<&RuleSet>,
+    space: Option<&SpaceRules>,
+) -> Result<(), StorageError> {
     if let Some(rules) = rules {
         let record = RulesRecord { rules: rules.clone(), revision: state.index(), time_ms: state.time_ms() };
         state.replace(keys::rules(), &record)?;
     }
     if let Some(space) = space {
-        let record = SpaceRecord { rules: space.clone(), time_ms: state.time_ms() };
-        state.replace(keys::space_rules(), &record)?;
+        write_space_rules(state, changes, space)?;
     }
     if rules.is_some() || space.is_some() {
         put_rules_in_force(state)?;
@@ -135,11 +137,50 @@ fn write_rules(state: &mut State<'_>, rules: Option<&RuleSet>, space: Option<&Sp
     Ok(())
 }
 
+/// Stores the rules about space. They all count as new, unless only named documents have changed. With many teams, some
+/// document would always be new, and no untagged image would ever be due.
+fn write_space_rules(
+    state: &mut State<'_>,
+    changes: &[DocumentChange],
+    space: &SpaceRules,
+) -> Result<(), StorageError> {
+    let now_ms = state.time_ms();
+    let mut record = SpaceRecord { rules: space.clone(), time_ms: now_ms };
+    if state.level()? < level::TEAMS {
+        return state.replace(keys::space_rules(), &record);
+    }
+
+    let has_delegations = |name: &DocumentName| {
+        name.is_default() && matches!(name.kind(), DocumentKind::Access | DocumentKind::Retention)
+    };
+    let mut later = LaterPatterns::new();
+    if !changes.iter().any(|change| has_delegations(&change.name))
+        && let Some(former) = state.get::<SpaceRecord>(&keys::space_rules())?
+    {
+        record.time_ms = former.time_ms;
+        let former_later: LaterPatterns = state.get(&keys::later_patterns())?.unwrap_or_default();
+        let former_patterns = BTreeSet::from_iter(former.rules.retained.iter().map(|rule| &rule.repositories));
+        for pattern in space.retained.iter().map(|rule| &rule.repositories) {
+            if !former_patterns.contains(pattern) {
+                later.insert(pattern.clone(), now_ms);
+            } else if let Some(&since_ms) = former_later.get(pattern) {
+                later.insert(pattern.clone(), since_ms);
+            }
+        }
+    }
+    state.delete_long(keys::later_patterns())?;
+    if !later.is_empty() {
+        state.put(keys::later_patterns(), &later)?;
+    }
+    state.replace(keys::space_rules(), &record)
+}
+
 /// Makes the stored rules those of the following commands.
 pub(super) fn put_rules_in_force(state: &mut State<'_>) -> Result<(), StorageError> {
     let rules = state.get(&keys::rules())?;
     let space = state.get(&keys::space_rules())?;
-    state.set_rules(compiled(rules, space)?);
+    let later = state.get(&keys::later_patterns())?.unwrap_or_default();
+    state.set_rules(compiled(rules, space)?.with_later_patterns(&later));
     Ok(())
 }
 
@@ -172,7 +213,8 @@ pub(super) fn stale_retention(
 pub(crate) fn load_rules(reader: &dyn Reader) -> Result<Rules, StorageError> {
     let rules = stored(reader, &keys::rules())?;
     let space = stored(reader, &keys::space_rules())?;
-    compiled(rules, space)
+    let later = stored(reader, &keys::later_patterns())?.unwrap_or_default();
+    Ok(compiled(rules, space)?.with_later_patterns(&later))
 }
 
 fn stored<T: DeserializeOwned>(reader: &dyn Reader, key: &[u8]) -> Result<Option<T>, StorageError> {
@@ -196,7 +238,7 @@ fn compiled(rules: Option<RulesRecord>, space: Option<SpaceRecord>) -> Result<Ru
 }
 
 /// The revision of a document's current version; 0 if there is no such document.
-fn revision(state: &State<'_>, name: &DocumentName) -> Result<u64, StorageError> {
+pub(super) fn revision(state: &State<'_>, name: &DocumentName) -> Result<u64, StorageError> {
     match state.first_after(&keys::document(name), None)? {
         Some((key, row)) if !is_deleted(&row)? => keys::revision_of_version(&key),
         _ => Ok(0),
@@ -204,7 +246,7 @@ fn revision(state: &State<'_>, name: &DocumentName) -> Result<u64, StorageError>
 }
 
 /// The revision at which a document was last put or deleted; 0 if it never was.
-fn last_change(state: &State<'_>, name: &DocumentName) -> Result<u64, StorageError> {
+pub(super) fn last_change(state: &State<'_>, name: &DocumentName) -> Result<u64, StorageError> {
     match state.first_after(&keys::document(name), None)? {
         Some((key, _)) => keys::revision_of_version(&key),
         None => Ok(0),
@@ -212,73 +254,15 @@ fn last_change(state: &State<'_>, name: &DocumentName) -> Result<u64, StorageErr
 }
 
 /// Whether a stored version says that the document was deleted. Such a version is never a long row.
-fn is_deleted(row: &[u8]) -> Result<bool, StorageError> {
+pub(super) fn is_deleted(row: &[u8]) -> Result<bool, StorageError> {
     if wire::is_kind(Kind::LongRow, row) {
         return Ok(false);
     }
     Ok(wire::decode::<DocumentVersion>(Kind::Row, row)?.text.is_none())
 }
 
-/// Makes room for new documents by forgetting deleted documents, oldest deletion first. Changes nothing if that would
-/// not free enough room.
-fn make_room(state: &mut State<'_>, created: &BTreeSet<&DocumentName>) -> Result<Result<(), Refusal>, StorageError> {
-    let has_block_room = state.level()? >= level::BLOCK_ROOM;
-    let counts_as_block = |name: &DocumentName| has_block_room && name.kind() == DocumentKind::Block;
-    let has_revocation_room = state.level()? >= level::ENDED_SECRETS;
-    let is_exempt = |name: &DocumentName| has_revocation_room && name.kind() == DocumentKind::Revocations;
-    let counts_as_document = |name: &DocumentName| !counts_as_block(name) && !is_exempt(name);
-
-    let Some(documents) = displaced(state, created, DOCUMENTS_MAX, counts_as_document)? else {
-        return Ok(Err(Refusal::DocumentsFull { limit: DOCUMENTS_MAX as u32 }));
-    };
-    let Some(blocks) = displaced(state, created, BLOCKS_MAX, counts_as_block)? else {
-        return Ok(Err(Refusal::BlocksFull { limit: BLOCKS_MAX as u32 }));
-    };
-    for name in documents.iter().chain(&blocks) {
-        forget_versions(state, name, 0)?;
-    }
-    Ok(Ok(()))
-}
-
-/// The deleted documents that must be forgotten to stay within `limit`; `None` if there are too few of them. `counts`
-/// says which documents count towards the limit.
-fn displaced(
-    state: &State<'_>,
-    created: &BTreeSet<&DocumentName>,
-    limit: usize,
-    counts: impl Fn(&DocumentName) -> bool,
-) -> Result<Option<Vec<DocumentName>>, StorageError> {
-    let mut total = created.iter().filter(|name| counts(name)).count();
-    if total == 0 {
-        return Ok(Some(Vec::new()));
-    }
-
-    let prefix = keys::documents();
-    let mut deleted = Vec::new();
-    let mut after = None;
-    while let Some((key, row)) = state.first_after(&prefix, after.as_deref())? {
-        let name: DocumentName = keys::name_of_version(&key, prefix.len())?;
-        after = Some(keys::after_versions(&prefix, name.as_str()));
-        if created.contains(&name) || !counts(&name) {
-            continue;
-        }
-        total += 1;
-        if is_deleted(&row)? {
-            deleted.push((keys::revision_of_version(&key)?, name));
-        }
-    }
-
-    let excess = total.saturating_sub(limit);
-    if deleted.len() < excess {
-        return Ok(None);
-    }
-    deleted.sort();
-    let oldest = deleted.into_iter().take(excess).map(|(_, name)| name).collect();
-    Ok(Some(oldest))
-}
-
 /// Forgets all but the newest `kept` versions of a document.
-fn forget_versions(state: &mut State<'_>, name: &DocumentName, kept: usize) -> Result<(), StorageError> {
+pub(super) fn forget_versions(state: &mut State<'_>, name: &DocumentName, kept: usize) -> Result<(), StorageError> {
     let newest_first = state.scan_some(&keys::document(name), None, VERSIONS_MAX + 1)?;
     for (key, _) in newest_first.into_iter().skip(kept) {
         if name.kind() == DocumentKind::Block && state.level()? >= level::BLOCKS_FLOOR {

@@ -113,6 +113,11 @@ pub(crate) fn documents() -> Vec<u8> {
     key(Keyspace::Document, &[])
 }
 
+/// The prefix of the versions of all documents of a kind.
+pub(crate) fn documents_of(kind: DocumentKind) -> Vec<u8> {
+    key(Keyspace::Document, &[kind.as_str().as_bytes(), b"/"])
+}
+
 /// The prefix of a document's versions.
 pub(crate) fn document(name: &DocumentName) -> Vec<u8> {
     key(Keyspace::Document, &[name.as_str().as_bytes(), NAME_END])
@@ -403,6 +408,11 @@ pub(crate) fn folder(path: &str) -> Vec<u8> {
 /// The row with the rules about space.
 pub(crate) fn space_rules() -> Vec<u8> {
     key(Keyspace::Meta, &[b"space"])
+}
+
+/// The row with the patterns that named documents have added to the rules about space.
+pub(crate) fn later_patterns() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"later-patterns"])
 }
 
 /// The row with the checksum of all other rows, and the log index of that checksum.

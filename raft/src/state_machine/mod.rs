@@ -10,6 +10,7 @@ mod blobs;
 mod blocks;
 mod clock;
 mod cursors;
+mod document_room;
 mod documents;
 pub(crate) mod eras;
 mod followed_images;
@@ -24,6 +25,7 @@ mod listings;
 pub(crate) mod long_rows;
 mod manifests;
 mod other_clusters;
+mod owners;
 mod pulls;
 mod read_only;
 mod reader;
@@ -44,8 +46,9 @@ mod tests;
 
 use flotilla_storage::StorageError;
 
+pub use document_room::{BLOCKS_MAX, DELEGABLE_MAX, DOCUMENTS_MAX, DocumentRoom, OWNED_MAX};
+pub use documents::VERSIONS_MAX;
 pub(crate) use documents::load_rules;
-pub use documents::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
 pub(crate) use layout::ClusterLayout;
 pub(crate) use listings::ALL_LISTED;
 pub(crate) use reader::Reader;
@@ -118,6 +121,7 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         }
         Command::AdoptAccounts { ended, held } => accounts::adopt(state, ended, held.as_deref()),
         Command::ChangeAccounts(change) => accounts::change(state, change),
+        Command::ChangeAsOwner(change) => owners::change(state, change),
         Command::DeleteRepository { repository } => repositories::erase(state, repository),
         Command::ShelveRepository { repository } => repositories::shelve(state, repository),
         Command::ResumeDeletion { repository } => repositories::resume(state, repository),

@@ -93,6 +93,7 @@ pub(super) fn refusal(state: &State<'_>, command: &Command) -> Result<Option<Ref
         | Command::ChangeBlocks { changes, .. }
         | Command::ChangeDelegated { changes, .. } => return document_refusal(state, changes),
         Command::ChangeAccounts(change) => return document_refusal(state, &change.documents.changes),
+        Command::ChangeAsOwner(owners) => return document_refusal(state, &owners.change.documents.changes),
         _ => return Ok(None),
     };
     for record in records(state)? {

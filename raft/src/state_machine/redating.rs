@@ -20,6 +20,7 @@ use crate::records::{
     BlobRecord, Candidate, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, RepositoryDeletion,
     RepositoryRecord, RulesRecord, SpaceRecord, TagRecord, TagVersion,
 };
+use crate::rules::LaterPatterns;
 use crate::second_site::{FollowLag, FollowerRecord};
 use crate::second_site_records::FollowRecords;
 
@@ -177,6 +178,7 @@ fn begin(state: &mut State<'_>, from_ms: u64, right_until_ms: u64) -> Result<(),
     let limit = |time_ms: &mut u64| *time_ms = now_ms.min(*time_ms);
     edit(state, &keys::rules(), |record: &mut RulesRecord| limit(&mut record.time_ms))?;
     edit(state, &keys::space_rules(), |record: &mut SpaceRecord| limit(&mut record.time_ms))?;
+    edit(state, &keys::later_patterns(), |patterns: &mut LaterPatterns| patterns.values_mut().for_each(limit))?;
     documents::put_rules_in_force(state)?;
     edit(state, &keys::pulls_recorded(), limit)?;
     edit(state, &keys::surplus(), |records: &mut SurplusRecords| {

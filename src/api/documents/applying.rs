@@ -17,21 +17,24 @@ use tokio::sync::Mutex;
 use super::copies::{CopyChanges, CopyHandling};
 use super::{ChangedDocument, DocumentResult, refused};
 use crate::api::{propose, require_level};
-use crate::documents::delegation::is_retention;
+use crate::documents::delegation::{has_teams, is_retention};
 use crate::documents::follow::Follow;
 use crate::documents::in_force::{DocumentError, InForce};
 use crate::documents::issuer::redirect_note_for;
+use crate::documents::ownership::Ownership;
 use crate::documents::retention::RetentionRules;
 use crate::documents::revocations::Revocations;
 use crate::documents::screening::Screened;
 use crate::documents::source::{SyncWarning, keep_declared_secrets};
-use crate::documents::{self, Document, account_changes};
+use crate::documents::team_review::TeamReview;
+use crate::documents::teams::Teams;
+use crate::documents::{self, Document, SpaceChange, account_changes};
 use crate::events::hooks::{filter_warning, receiver_warnings};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::node::Node;
 
 /// How often a change of retention rules is tried while other nodes change other documents with such rules.
-const ATTEMPTS_MAX: usize = 50;
+pub(super) const ATTEMPTS_MAX: usize = 50;
 
 /// How often a change is planned while others change the same passwords and tokens.
 const PLANS_MAX: usize = 3;
@@ -80,7 +83,8 @@ pub(super) async fn commit(
     let propose_batch = |batch: DocumentBatch| async move {
         change(node, account_changes::command(&node.consensus, batch, secrets).await.map_err(unavailable)?).await
     };
-    let has_retention = put.iter().map(|document| &document.name).chain(&deleted).any(is_retention);
+    let bears_on_retention = |name: &DocumentName| is_retention(name) || has_teams(name);
+    let has_retention = put.iter().map(|document| &document.name).chain(&deleted).any(bears_on_retention);
     if !has_retention || !node.consensus.reaches_level(level::DELEGATIONS).await {
         return propose_batch(documents::batch(put, deleted, condition, None)).await;
     }
@@ -88,13 +92,13 @@ pub(super) async fn commit(
     let mut refusal = None;
     for _ in 0..ATTEMPTS_MAX {
         node.consensus.read_barrier().await?;
-        let (rules, known) = retention_with(node, put.clone(), deleted.clone()).await?;
+        let space = space_change(node, &put, &deleted).await?;
+        let known = space.as_ref().map(|space| space.revision);
         // Nothing else has changed, so the request's own condition has failed.
         if let Some((_, error)) = refusal.take_if(|(before, _)| *before == known) {
             return Err(error);
         }
-        match propose_batch(documents::batch(put.clone(), deleted.clone(), condition, Some((rules.space, known)))).await
-        {
+        match propose_batch(documents::batch(put.clone(), deleted.clone(), condition, space)).await {
             Err(error) if error.status_code() == StatusCode::PRECONDITION_FAILED => refusal = Some((known, error)),
             result => return result,
         }
@@ -102,23 +106,36 @@ pub(super) async fn commit(
     Err(HttpError::unavailable("other retention rules keep changing; try again"))
 }
 
-/// The retention rules after a change, and the revision of the last change to such rules that they include.
+/// What a change does to the rules about space.
+pub(super) async fn space_change(
+    node: &Node,
+    put: &[Document],
+    deleted: &[DocumentName],
+) -> Result<Option<SpaceChange>, HttpError> {
+    let registry = node.consensus.registry().clone();
+    let in_force = node.documents.clone();
+    let level = node.consensus.level();
+    let put = put.to_vec();
+    let deleted = deleted.to_vec();
+    blocking_http(move || in_force.space_change(&registry, level, &put, &deleted).map_err(unknown_retention)).await
+}
+
+/// The retention rules after a change.
 pub(in crate::api) async fn retention_with(
     node: &Node,
     put: Vec<Document>,
     deleted: Vec<DocumentName>,
-) -> Result<(RetentionRules, u64), HttpError> {
+) -> Result<RetentionRules, HttpError> {
     let registry = node.consensus.registry().clone();
     let in_force = node.documents.clone();
-    blocking_http(move || {
-        let known = registry.kind_revision(DocumentKind::Retention)?;
-        match in_force.retention_with(&registry, &put, &deleted) {
-            Ok(rules) => Ok((rules, known)),
-            Err(DocumentError::Storage(error)) => Err(error.into()),
-            Err(unreadable) => Err(HttpError::conflict(format!("{unreadable}: correct or delete it first"))),
-        }
-    })
-    .await
+    blocking_http(move || in_force.retention_with(&registry, &put, &deleted).map_err(unknown_retention)).await
+}
+
+fn unknown_retention(error: DocumentError) -> HttpError {
+    match error {
+        DocumentError::Storage(error) => error.into(),
+        unreadable => HttpError::conflict(format!("{unreadable}: correct or delete it first")),
+    }
 }
 
 /// The response to a refusal, with the upgrade as a way out where it is one.
@@ -199,24 +216,28 @@ pub(super) async fn end_copies(node: &Node, copies: CopyChanges) -> Result<Vec<C
     Ok(copies.results)
 }
 
-async fn put_once(
+/// Compares a change with the documents in force. Returns what the client is told, and the documents that differ. `owned`
+/// has the teams of a client that is no administrator, and must not learn about others.
+pub(super) async fn plan(
     node: &Node,
     documents: Vec<Document>,
-    deleted: Vec<DocumentName>,
+    gone: Vec<DocumentName>,
     terms: Terms,
-) -> Result<Vec<ChangedDocument>, HttpError> {
-    node.consensus.read_barrier().await?;
+    owned: Option<Teams>,
+) -> Result<(Vec<ChangedDocument>, Vec<Document>), HttpError> {
     let registry = node.consensus.registry().clone();
     let in_force = node.documents.clone();
     let config = node.config.clone();
     let members = node.consensus.members();
     let now_ms = node.consensus.now_ms();
-    let gone = deleted.clone();
-    // Revocations are merged with those in force, so apply must refuse them if another one comes in between.
     let applied = node.consensus.applied_index();
-    let merged_at = documents.iter().any(|it| it.name.kind() == DocumentKind::Revocations).then_some(applied);
-    let terms = Terms { unchanged_since: terms.unchanged_since.or(merged_at), ..terms };
-    let (mut changes, differing) = blocking_http(move || {
+    blocking_http(move || {
+        let teams = TeamReview::of(&registry, &in_force, &documents, &gone)?;
+        if let Some(contradiction) = teams.contradiction()
+            && !terms.is_restored
+        {
+            return Err(refused(contradiction));
+        }
         check_follows(&registry, &documents, &gone)?;
         check_unchanged(&registry, &gone, terms.unchanged_since)?;
         let defined = in_force.defined_with(&registry, &documents, &gone)?;
@@ -231,6 +252,14 @@ async fn put_once(
         }
         let Screened { documents, rewritten, skipped, warnings: mut about_secrets } =
             Screened::new(&registry, documents, &gone, terms.secrets())?;
+        if owned.is_some()
+            && let Some(name) = about_secrets.keys().next()
+        {
+            // The warnings name other robots, and options for administrators.
+            let robot = name.name();
+            let advice = format!("`flotilla robot token {robot}` or `flotilla robot add` creates a new one");
+            return Err(refused(format_args!("{name}: a token has ended or belongs to another robot; {advice}")));
+        }
         let mut about_secrets = |name: &DocumentName| about_secrets.remove(name).unwrap_or_default();
         for mut document in documents {
             if document.name.kind() == DocumentKind::Revocations {
@@ -250,10 +279,20 @@ async fn put_once(
                 _ => {}
             }
             let (revision, result) = compare(&registry, &document, terms)?;
-            let warnings = flaw.into_iter().chain(defined.warnings(&document.references, &config.tls.names));
             let mut change = ChangedDocument::new(document.name.clone(), revision, result);
-            change.warnings.extend(warnings.chain(document.references.folders(&registry)?));
-            change.warnings.extend(defined.unknown_hosts(&document.references, &config.tls.names, &registry)?);
+            change.warnings.extend(flaw);
+            if let Some(teams) = &owned {
+                change.warnings.extend(defined.warnings_for_owner(&document.references));
+                change
+                    .warnings
+                    .extend(Ownership { registry: &registry, in_force: &in_force, teams }.warnings(&document)?);
+                change.warnings.extend(document.references.folders(&registry)?);
+            } else {
+                change.warnings.extend(defined.warnings(&document.references, &config.tls.names));
+                change.warnings.extend(document.references.folders(&registry)?);
+                change.warnings.extend(defined.unknown_hosts(&document.references, &config.tls.names, &registry)?);
+                change.warnings.extend(teams.warnings(&document.name, Some(&document.text))?);
+            }
             change.warnings.append(&mut document.warnings);
             change.warnings.extend(filter_warning(&document, &registry, &in_force)?);
             change.warnings.extend(receiver_warnings(&document, Some(config.secrets_dir.as_path())));
@@ -277,18 +316,32 @@ async fn put_once(
         for name in &gone {
             let mut change = ChangedDocument::new(name.clone(), 0, DocumentResult::Deleted);
             change.warnings = in_force.deletion_warnings(&registry, name, &touched)?;
+            change.warnings.extend(teams.warnings(name, None)?);
             changes.push(change);
         }
         Ok::<_, HttpError>((changes, differing))
     })
-    .await?;
+    .await
+}
+
+async fn put_once(
+    node: &Node,
+    documents: Vec<Document>,
+    deleted: Vec<DocumentName>,
+    terms: Terms,
+) -> Result<Vec<ChangedDocument>, HttpError> {
+    node.consensus.read_barrier().await?;
+    // Revocations are merged with those in force, so apply must refuse them if another one comes in between.
+    let applied = node.consensus.applied_index();
+    let merged_at = documents.iter().any(|it| it.name.kind() == DocumentKind::Revocations).then_some(applied);
+    let terms = Terms { unchanged_since: terms.unchanged_since.or(merged_at), ..terms };
+    let (mut changes, differing) = plan(node, documents, deleted.clone(), terms, None).await?;
     if terms.is_dry_run || (differing.is_empty() && deleted.is_empty()) {
         return Ok(changes);
     }
 
     require_level(node, differing.iter().map(|document| document.level).max().unwrap_or_default()).await?;
-    let is_made = |result| !matches!(result, DocumentResult::Unchanged | DocumentResult::Skipped);
-    let made: Vec<_> = changes.iter_mut().filter(|change| is_made(change.result)).collect();
+    let made: Vec<_> = changes.iter_mut().filter(|change| change.result.is_made()).collect();
     let condition = match (terms.expected, terms.unchanged_since, made.as_slice()) {
         (Some(expected), ..) => Some(DocumentCondition::At(expected)),
         (_, Some(_), [only]) if deleted.is_empty() => Some(DocumentCondition::At(only.revision)),

@@ -61,7 +61,7 @@ pub(super) async fn apply_config_map(node: web::Data<Node>, request: HttpRequest
              annotation {DOCUMENTS_ANNOTATION} names it"
         )));
     };
-    for change in changes.iter_mut().filter(|change| is_dry_run && is_made(change)) {
+    for change in changes.iter_mut().filter(|change| is_dry_run && change.result.is_made()) {
         change.warnings.push(what_was_done(change).to_owned());
         change.result = DocumentResult::Skipped;
     }
@@ -134,18 +134,14 @@ async fn apply(
         return Ok(planned);
     }
     // If this node fails after the change, and Git returns to the earlier content, that must not count as applied.
-    if last.is_some_and(|last| last != digest) && planned.changes.iter().any(is_made) {
+    if last.is_some_and(|last| last != digest) && planned.changes.iter().any(|change| change.result.is_made()) {
         record(node, installation, nothing()).await?;
     }
     let synced = sync(node, documents, terms(false)).await?;
     record(node, installation, digest).await?;
-    let changed = synced.changes.iter().filter(|change| is_made(change)).count();
+    let changed = synced.changes.iter().filter(|change| change.result.is_made()).count();
     tracing::info!(config_map = declaration.name, changed, "applied the declared documents");
     Ok(synced)
-}
-
-fn is_made(change: &ChangedDocument) -> bool {
-    !matches!(change.result, DocumentResult::Unchanged | DocumentResult::Skipped)
 }
 
 /// Lets the nodes apply the declared documents again, because a restore has brought earlier ones.
@@ -250,7 +246,7 @@ fn not_in_force(Synced { changes, postponed, is_dry_run }: &Synced) -> Vec<Probl
                 change.warnings.join("; "),
                 "Change or remove it in the chart's values. Applying the same again would not help",
             )
-        } else if *is_dry_run && is_made(change) {
+        } else if *is_dry_run && change.result.is_made() {
             let remedy = "Make the same change in the chart's values, or undo it with `flotilla apply --config-map`";
             (what_was_done(change).to_owned(), remedy)
         } else {

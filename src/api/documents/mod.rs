@@ -4,12 +4,12 @@ mod applying;
 mod copies;
 pub(crate) mod declared;
 mod file_warnings;
+pub(super) mod owners;
 mod sync;
 pub(crate) mod unconfirmed;
 
 use std::time::Duration;
 
-use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, delete, get, post, put, web};
 use flotilla_raft::json::Object;
@@ -23,7 +23,9 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use crate::documents::access::Permission;
 use crate::documents::account::is_account;
 use crate::documents::revocations::shown_text;
-use crate::documents::source::is_empty_list;
+use crate::documents::source::{is_empty_list, without_source};
+use crate::documents::team_review::TeamReview;
+use crate::documents::teams::Teams;
 use crate::documents::{CHANGE_MAX, Document, parse_stored};
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -139,6 +141,13 @@ pub(crate) enum DocumentResult {
     Skipped,
 }
 
+impl DocumentResult {
+    /// Whether something was written, or would be.
+    pub(crate) fn is_made(self) -> bool {
+        !matches!(self, Self::Unchanged | Self::Skipped)
+    }
+}
+
 /// The version to restore.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -147,7 +156,7 @@ pub(crate) struct DocumentRollback {
     pub(crate) revision: u64,
 }
 
-/// Lists the documents in force, by name.
+/// Lists the documents in force, by name. Owners without the permission `audit` get those of their teams.
 #[utoipa::path(
     params(("revision" = Option<u64>, Query, description = "List the documents that were in force at this revision")),
     responses((status = 200, body = DocumentVersions)),
@@ -157,17 +166,20 @@ async fn list_documents(node: web::Data<Node>, request: HttpRequest) -> Result<H
     let freshness = node.catch_up().await?;
     let registry = node.consensus.registry().clone();
     let revision = wanted_revision(&node, &request).await?;
-    let versions = blocking_http(move || {
+    let mut versions = blocking_http(move || {
         let names = registry.document_names()?.into_iter();
         let in_force = names.map(|name| Ok(registry.document_at(&name, revision)?.map(|found| listed(name, found))));
         in_force.filter_map(Result::transpose).collect::<Result<Vec<_>, StorageError>>()
     })
     .await?;
+    if let Some(teams) = client(&request)?.confined_to(Permission::Audit) {
+        versions = owners::listed(&node, &teams, versions).await?;
+    }
     Ok(at_revision(revision, freshness, &DocumentVersions { revision, versions }))
 }
 
 /// Applies one or more documents: all of them or none. Other documents do not change. Passwords and tokens that have ended are
-/// left out with a warning.
+/// left out with a warning. Owners may apply the documents of their teams.
 #[utoipa::path(
     params(
         ("if-match" = Option<String>, Header, description = "Only change the documents if each has this `ETag`"),
@@ -200,11 +212,19 @@ async fn put_documents(
     let terms =
         Terms { expected, unchanged_since, is_restored, revives_secrets: revives(&request), ..Terms::default() };
     let documents = documents_in(&node, &request, payload).await?;
+    if owned(&request)?.is_some() {
+        return Ok(changed(&node, owners::change(&node, &request, documents, Vec::new(), terms).await?).await);
+    }
     let changes = put_on_terms(&node, documents, Vec::new(), terms).await?;
     if is_restored {
         declared::forget(&node).await;
     }
     Ok(applied(&node, changes).await)
+}
+
+/// The teams to which the changes of a client are confined; `None` for an administrator.
+fn owned(request: &HttpRequest) -> Result<Option<Teams>, HttpError> {
+    Ok(client(request)?.confined_to(Permission::Admin))
 }
 
 fn revives(request: &HttpRequest) -> bool {
@@ -273,12 +293,18 @@ async fn get_document(
     path: web::Path<(String, String)>,
 ) -> Result<HttpResponse, HttpError> {
     let name = name(path)?;
-    if is_account(&name) && !client(&request)?.may(Permission::Admin, None) {
-        return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "only administrators can read accounts"));
+    let needed = if is_account(&name) { Permission::Admin } else { Permission::Audit };
+    let teams = client(&request)?.confined_to(needed);
+    if teams.as_ref().is_some_and(Teams::is_empty) {
+        return Err(owners::denied("only administrators can read accounts"));
     }
     let freshness = node.catch_up().await?;
     let revision = wanted_revision(&node, &request).await?;
-    let (began, text) = text_at(&node, &name, revision).await?.ok_or_else(|| freshness.missing(unknown(&name)))?;
+    let found = match teams {
+        Some(teams) => owners::text_at(&node, &teams, &name, revision).await?,
+        None => text_at(&node, &name, revision).await?,
+    };
+    let (began, text) = found.ok_or_else(|| freshness.missing(unknown(&name)))?;
     let mut answer = answer(began, freshness);
     answer.insert_header((ETAG, revision::etag(began))).insert_header((CONTENT_TYPE, "application/yaml"));
     Ok(answer.body(text))
@@ -305,6 +331,10 @@ async fn delete_document(
 ) -> Result<HttpResponse, HttpError> {
     let document = name(path)?;
     let expected = revision::expected(&request)?;
+    if owned(&request)?.is_some() {
+        let terms = Terms { expected, ..Terms::default() };
+        return Ok(changed(&node, owners::change(&node, &request, Vec::new(), vec![document], terms).await?).await);
+    }
     if document.kind() == DocumentKind::Revocations && node.consensus.level() >= level::ENDED_SECRETS {
         node.consensus.read_barrier().await?;
         let stored = text_at(&node, &document, node.consensus.applied_index()).await?;
@@ -322,7 +352,12 @@ async fn delete_document(
     let registry = node.consensus.registry().clone();
     let in_force = node.documents.clone();
     let gone = document.clone();
-    let warnings = blocking_http(move || in_force.deletion_warnings(&registry, &gone, &[])).await?;
+    let warnings = blocking_http(move || {
+        let mut warnings = in_force.deletion_warnings(&registry, &gone, &[])?;
+        warnings.extend(TeamReview::of(&registry, &in_force, &[], std::slice::from_ref(&gone))?.warnings(&gone, None)?);
+        Ok::<_, StorageError>(warnings)
+    })
+    .await?;
     let condition = expected.map(DocumentCondition::At);
     let delete = || commit(&node, Vec::new(), vec![document.clone()], condition, SecretTerms::default());
     let revision = replanning(delete).await?;
@@ -339,13 +374,21 @@ async fn delete_document(
     )
 )]
 #[get("/api/v1/documents/{kind}/{name}/history")]
-async fn document_history(node: web::Data<Node>, path: web::Path<(String, String)>) -> Result<HttpResponse, HttpError> {
+async fn document_history(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    path: web::Path<(String, String)>,
+) -> Result<HttpResponse, HttpError> {
     let name = name(path)?;
     let freshness = node.catch_up().await?;
     let registry = node.consensus.registry().clone();
     let revision = node.consensus.applied_index();
     let wanted = name.clone();
-    let versions = blocking_http(move || {
+    let teams = client(&request)?.confined_to(Permission::Audit);
+    if let Some(teams) = &teams {
+        owners::check_readable(&node, teams, &name).await?;
+    }
+    let mut versions = blocking_http(move || {
         let mut versions = Vec::new();
         let mut before = None;
         // Versions are read one by one, so that only one text is in memory at a time.
@@ -356,6 +399,9 @@ async fn document_history(node: web::Data<Node>, path: web::Path<(String, String
         Ok::<_, StorageError>(versions)
     })
     .await?;
+    if let Some(teams) = &teams {
+        versions = owners::listed(&node, teams, versions).await?;
+    }
     if versions.is_empty() {
         return Err(freshness.missing(unknown(&name)));
     }
@@ -393,9 +439,15 @@ async fn roll_document_back(
         .map_err(|error| refused(format_args!("expected {{\"revision\": N}}: {error}")))?;
     past::wait_for(&node.oci, revision).await?;
     let missing = || HttpError::not_found(Code::Unsupported, format!("{name} did not exist at revision {revision}"));
+    let terms = Terms { expected, revives_secrets: revives(&request), ..Terms::default() };
+    if let Some(teams) = owned(&request)? {
+        let (_, text) = owners::text_at(&node, &teams, &name, revision).await?.ok_or_else(missing)?;
+        // The version no longer belongs to the source that it may have come from.
+        let documents = blocking_http(move || parse_stored(&without_source(&text)).map_err(refused)).await?;
+        return Ok(changed(&node, owners::change(&node, &request, documents, Vec::new(), terms).await?).await);
+    }
     let (_, text) = text_at(&node, &name, revision).await?.ok_or_else(missing)?;
     let documents = blocking_http(move || parse_stored(&text).map_err(refused)).await?;
-    let terms = Terms { expected, revives_secrets: revives(&request), ..Terms::default() };
     Ok(applied(&node, put_on_terms(&node, documents, Vec::new(), terms).await?).await)
 }
 
@@ -422,8 +474,9 @@ async fn changed(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse
     let follows = node.second_sites.clone();
     let copies = blocking_http(move || follows.copies()).await.unwrap_or_default();
     for change in &mut changes {
-        let is_made = !matches!(change.result, DocumentResult::Unchanged | DocumentResult::Skipped);
-        if is_made && let Some(follow) = copies.get(&change.document) {
+        if change.result.is_made()
+            && let Some(follow) = copies.get(&change.document)
+        {
             change.warnings.push(format!(
                 "{follow} copies this document, and will bring the other site's version back: change it there"
             ));

@@ -191,7 +191,7 @@ impl AccountInUse {
     fn is_admin(&self, rules: &str) -> bool {
         let rules = AccessRules::parse(rules).unwrap_or_default();
         self.groups.iter().any(|group| group == ADMINS)
-            || rules.allowing(&subjects(&self.name, &self.groups), Permission::Admin, None).is_some()
+            || rules.allowing(&subjects(&self.name, &self.groups), Permission::Admin, Permission::Admin, None).is_some()
     }
 }
 

@@ -6,7 +6,6 @@ use actix_web::dev::ServiceRequest;
 use actix_web::http::header::{COOKIE, HeaderValue, WWW_AUTHENTICATE};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpMessage as _, ResponseError as _};
-use flotilla_raft::RepositoryName;
 
 use super::{Guard, PAGE_CHALLENGE};
 use crate::access::{Client, LoginError, OPERATOR, Reason, credentials, token};
@@ -33,9 +32,10 @@ impl Guard {
         authorization: Option<&[u8]>,
         connection: &Connection,
         needed: Option<Permission>,
-        repository: Option<&RepositoryName>,
+        route: &Route,
         record: &mut Record,
     ) -> Result<PermittedClient, HttpError> {
+        let repository = route.repository();
         let is_password = authorization.is_some_and(|value| credentials(value, "basic").is_some());
         if is_password && self.access.is_required() {
             self.check_password_is_private(connection)?;
@@ -106,6 +106,9 @@ impl Guard {
         let Some(needed) = needed else { return Ok(PermittedClient { client, reason: None }) };
         if let Some(reason) = client.reason(needed, repository) {
             return Ok(PermittedClient { client, reason: Some(reason) });
+        }
+        if route.resource().is_for_owners && !client.teams().is_empty() {
+            return Ok(PermittedClient { client, reason: Some(Reason::Owner) });
         }
 
         let what = match repository {

@@ -1,7 +1,7 @@
 //! Problems in the replicated state, which all nodes see alike.
 
 use bytesize::ByteSize;
-use flotilla_raft::{BLOCKS_MAX, DOCUMENTS_MAX, DocumentKind, WholeState as _, level};
+use flotilla_raft::{BLOCKS_MAX, DOCUMENTS_MAX, DocumentName, DocumentRoom, OWNED_MAX, WholeState as _, level};
 use flotilla_storage::StorageError;
 
 use super::EXPIRES_SOON;
@@ -40,12 +40,7 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
         let remedy = format!("Correct what `flotilla get {name}` prints, and apply it again");
         found.push(Problem::new(ProblemKind::DocumentIneffective, &name, format!("{name}: {flaw}"), remedy));
     }
-    let mut names = node.documents.names(node.consensus.registry())?;
-    if node.consensus.level() >= level::ENDED_SECRETS {
-        names.retain(|name| name.kind() != DocumentKind::Revocations);
-    }
-    let blocks = names.iter().filter(|name| name.kind() == DocumentKind::Block).count();
-    found.extend(document_limits(names.len() - blocks, blocks, node.consensus.level()));
+    found.extend(document_limits(&node.documents.names(node.consensus.registry())?, node.consensus.level()));
     found.extend(node.consensus.upgrade_waits_for().map(|reason| {
         let remedy =
             "Once all nodes run the new release, `flotilla cluster upgrade` completes it. After that, no node can be downgraded";
@@ -87,23 +82,26 @@ fn outdated_roots(node: &Node) -> Result<Vec<Problem>, StorageError> {
     Ok(outdated.collect())
 }
 
-/// The limits of which more than 90 % are used. `others` is the number of documents that are not blocks.
-fn document_limits(others: usize, blocks: usize, level: u32) -> Vec<Problem> {
-    let check = |subject: &str, count: usize, limit: usize, remedy: &str| {
-        let message = format!("there are {count} {subject}; beyond {limit}, new ones are refused");
-        (count > limit - limit / 10).then(|| Problem::new(ProblemKind::DocumentsNearlyFull, subject, message, remedy))
-    };
-    let delete = "Delete users, robots or policies that are no longer needed: `flotilla get` lists them";
+/// The limits of which these documents use more than 90 %.
+fn document_limits(names: &[DocumentName], level: u32) -> Vec<Problem> {
+    let mut delete = "Delete documents that are no longer needed: `flotilla get` lists them".to_owned();
     if level < level::BLOCK_ROOM {
-        let remedy =
-            format!("{delete}. Until the upgrade is complete, this limit can also keep you from blocking an image");
-        return Vec::from_iter(check("documents", others + blocks, DOCUMENTS_MAX, &remedy));
+        delete.push_str(". Until the upgrade is complete, this limit can also keep you from blocking an image");
     }
     let unblock = "Lift blocks that are no longer needed with `flotilla unblock`";
-    [check("documents", others, DOCUMENTS_MAX, delete), check("blocks", blocks, BLOCKS_MAX, unblock)]
-        .into_iter()
-        .flatten()
-        .collect()
+    let mut found = Vec::new();
+    for (room, subject, limit, remedy) in [
+        (DocumentRoom::General, "documents", DOCUMENTS_MAX, delete.as_str()),
+        (DocumentRoom::Blocks, "blocks", BLOCKS_MAX, unblock),
+        (DocumentRoom::Delegable, "robots and documents of teams", OWNED_MAX, delete.as_str()),
+    ] {
+        let count = names.iter().filter(|name| DocumentRoom::of(name, level) == Some(room)).count();
+        if count > limit - limit / 10 {
+            let message = format!("there are {count} {subject}; beyond {limit}, new ones are refused");
+            found.push(Problem::new(ProblemKind::DocumentsNearlyFull, subject, message, remedy));
+        }
+    }
+    found
 }
 
 fn quotas(node: &Node) -> Result<Vec<Problem>, StorageError> {
@@ -129,10 +127,13 @@ mod tests {
     #[test]
     fn blocks_count_apart_from_other_documents_once_they_have_room_of_their_own() {
         let subjects = |others, blocks, level| -> Vec<String> {
-            document_limits(others, blocks, level).into_iter().map(|problem| problem.subject).collect()
+            let names = |name: &str, count| vec![name.parse::<DocumentName>().unwrap(); count];
+            let names = [names("robot/a", others), names("block/a", blocks)].concat();
+            document_limits(&names, level).into_iter().map(|problem| problem.subject).collect()
         };
         assert_eq!(subjects(500, 401, level::BLOCK_ROOM - 1), ["documents"]);
         assert!(subjects(900, 900, level::BLOCK_ROOM).is_empty());
         assert_eq!(subjects(901, 901, level::BLOCK_ROOM), ["documents", "blocks"]);
+        assert_eq!(subjects(901, 901, level::TEAMS), ["blocks"]);
     }
 }

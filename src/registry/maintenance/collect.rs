@@ -9,7 +9,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, MissedTickBehavior};
 use uuid::Uuid;
 
-use super::retention::{NOTICE, RunBy};
+use super::retention::RunBy;
 use super::{CollectError, Maintenance};
 use crate::process::blocking::blocking;
 
@@ -222,10 +222,9 @@ impl Maintenance {
         }
     }
 
-    /// Whether this node applies the retention rules by itself now: it is the leader, and the rules are not new.
-    pub(crate) async fn is_due_to_retain(&self) -> Result<bool, CollectError> {
-        let is_its_turn = self.consensus.quorum_reachable() && self.may_collect()?;
-        Ok(is_its_turn && self.is_in_force_for(&self.current_rules().await?, NOTICE))
+    /// Whether this node applies the retention rules by itself now, because it is the leader.
+    pub(crate) fn is_due_to_retain(&self) -> Result<bool, StorageError> {
+        Ok(self.consensus.quorum_reachable() && self.may_collect()?)
     }
 
     /// Keeps the clock of the state running, if this node is the leader.

@@ -9,6 +9,7 @@ mod confirmation;
 mod delete_repository;
 mod error;
 mod in_use;
+mod notice;
 mod overview;
 mod pulls;
 mod repair;

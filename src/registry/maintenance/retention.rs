@@ -17,15 +17,14 @@ use uuid::Uuid;
 
 use super::companions::TagRole;
 use super::in_use::{COMMAND_TIMEOUT, InUse, LEADER_TIMEOUT};
+use super::notice::NOTICE;
 use super::{CollectError, Maintenance};
 use crate::documents::in_force::Versioned;
 use crate::documents::retention::{Kept, RetentionRules};
+use crate::documents::teams::Paths;
 use crate::peers::client::PeerError;
 use crate::process::blocking::blocking;
 use crate::registry::image::ImageGraph;
-
-/// Changed rules delete nothing by themselves before this time has passed, so that a mistake can be noticed.
-pub(super) const NOTICE: Duration = Duration::from_secs(60 * 60);
 
 /// How much older than the actual last pull of a manifest its recorded pull may be.
 const PULLS_LATE: Duration = Duration::from_secs(2 * 60 * 60);
@@ -105,21 +104,20 @@ pub(crate) struct Expired {
 }
 
 impl Maintenance {
-    /// The retention rules in force.
-    pub(crate) async fn current_rules(&self) -> Result<Versioned<RetentionRules>, CollectError> {
-        let maintenance = self.clone();
-        let mut rules = blocking(move || maintenance.documents().retention(maintenance.consensus.registry())).await??;
-        // The documents may have been read before a reset of the clock.
-        rules.since_ms = self.consensus.registry().clock_history()?.corrected_ms(rules.revision, rules.since_ms);
-        Ok(rules)
-    }
-
-    /// The tags that no rule keeps now, with up to `limit` of them in the list.
-    pub(crate) async fn expired_tags(&self, limit: usize) -> Result<Expired, CollectError> {
+    /// The tags that no rule keeps now, with up to `limit` of them in the list. `within` limits the search to some paths.
+    pub(crate) async fn expired_tags(&self, limit: usize, within: Option<Paths>) -> Result<Expired, CollectError> {
         let in_force = self.current_rules().await?;
-        let is_new = in_force.revision > 0 && !self.is_in_force_for(&in_force, NOTICE);
-        let notice_ends_ms = is_new.then(|| in_force.since_ms + NOTICE.as_millis() as u64);
-        Ok(Expired { notice_ends_ms, ..self.expired_if(in_force.content, limit, false).await? })
+        let changes = self.rule_changes(&in_force).await?;
+        let mut rules = Arc::unwrap_or_clone(in_force.content);
+        if let Some(paths) = within {
+            rules = rules.within(paths);
+        }
+        let last_end_ms = changes.last_notice_ends_ms(|paths| paths.iter().any(|path| rules.looks_at(path)));
+        let expired = self.expired_if(Arc::new(rules), limit, false).await?;
+        let first_end_ms = expired.tags.iter().map(|tag| changes.notice_ends_ms(&tag.repository)).min();
+        let end_ms = first_end_ms.unwrap_or(last_end_ms);
+        let is_new = end_ms > self.consensus.agreed_now_ms();
+        Ok(Expired { notice_ends_ms: is_new.then_some(end_ms), ..expired })
     }
 
     /// The tags that `rules` would not keep, with up to `limit` of them in the list. If `are_new` is set, the rules
@@ -190,7 +188,8 @@ impl Maintenance {
         self.delete_expired_by(in_force, RunBy::Person).await
     }
 
-    async fn delete_expired_by(&self, in_force: Versioned<RetentionRules>, by: RunBy) -> Result<u64, CollectError> {
+    async fn delete_expired_by(&self, mut in_force: Versioned<RetentionRules>, by: RunBy) -> Result<u64, CollectError> {
+        let run_began = Instant::now();
         let mut deleted = 0;
         loop {
             let mut found = self.expired_by(in_force.content.clone(), FOUND_MAX, false).await?;
@@ -202,12 +201,21 @@ impl Maintenance {
             }
             let mut round = 0;
             for tags in found.tags.chunks(ONE_ENTRY) {
-                let changed_at = self.consensus.registry().kind_revision(DocumentKind::Retention)?;
-                if changed_at != in_force.revision || !self.may_continue(by)? {
+                if self.consensus.registry().kind_revision(DocumentKind::Retention)? != in_force.revision {
+                    // With many teams, some document changes during every run. What was found elsewhere still holds.
+                    let unchanged = match by {
+                        RunBy::Leader => self.rules_older_than(NOTICE + run_began.elapsed()).await?,
+                        RunBy::Person => None,
+                    };
+                    let Some(unchanged) = unchanged else { return Ok(deleted + round) };
+                    in_force = unchanged;
+                }
+                if !self.may_continue(by)? {
                     return Ok(deleted + round);
                 }
                 let began = Instant::now();
-                round += self.delete_tags(tags.to_vec()).await?;
+                let tags = tags.iter().filter(|tag| in_force.content.looks_at(tag.repository.as_str()));
+                round += self.delete_tags(tags.cloned().collect()).await?;
                 // Leave half of the time to other writes.
                 tokio::time::sleep(began.elapsed()).await;
             }
@@ -284,15 +292,10 @@ impl Maintenance {
         Ok(by == RunBy::Person || self.consensus.timeline()?.allows_deletions())
     }
 
-    pub(super) fn is_in_force_for(&self, rules: &Versioned<RetentionRules>, time: Duration) -> bool {
-        let known_ms = self.consensus.agreed_now_ms().saturating_sub(rules.since_ms);
-        Duration::from_millis(known_ms) >= time
-    }
-
     /// Deletes expired tags if the rules have been in force for long enough. Returns how many tags were deleted.
     pub(super) async fn retain(&self) -> Result<u64, CollectError> {
-        let in_force = self.current_rules().await?;
-        if in_force.revision == 0 || !self.is_in_force_for(&in_force, NOTICE) {
+        let Some(in_force) = self.noticed_rules().await? else { return Ok(0) };
+        if in_force.content.space.retained.is_empty() {
             return Ok(0);
         }
         self.report_pulls().await?;
@@ -309,6 +312,9 @@ impl Maintenance {
         let registry = self.consensus.registry();
         for repository in registry.walk_repositories() {
             let repository = repository?;
+            if !rules.looks_at(repository.as_str()) {
+                continue;
+            }
             let kept = rules.kept(&repository);
             let is_covered = kept.is_some() || self.consensus.rules().untagged_after_ms(&repository).is_some();
             if is_covered && registry.follow_of(&repository)?.is_none() {

@@ -53,9 +53,13 @@ impl Maintenance {
 
     async fn due_images(&self, notice: Duration) -> Result<DueImages, CollectError> {
         self.report_pulls().await?;
-        let (in_force, in_use) = futures::try_join!(self.current_rules(), self.in_use())?;
+        let (noticed, in_use) = futures::try_join!(self.rules_older_than(notice), self.in_use())?;
+        let is_noticed = noticed.is_some();
+        let in_force = match noticed {
+            Some(rules) => rules,
+            None => self.current_rules().await?,
+        };
         let maintenance = self.clone();
-        let is_noticed = self.is_in_force_for(&in_force, notice);
         let found = blocking(move || {
             let mut due = DueImages::default();
             let rules = maintenance.consensus.rules();

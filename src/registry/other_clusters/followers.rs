@@ -204,7 +204,8 @@ impl Followers {
         let groups = match follower.account.split_once(':') {
             Some(("robot", name)) => {
                 let robot = self.documents.robots(registry)?.into_iter().find(|robot| robot.content.name == name);
-                robot.map(|robot| robot.content.groups.clone())
+                // No rule lets the robot of a team follow.
+                robot.filter(|robot| robot.content.team.is_none()).map(|robot| robot.content.groups.clone())
             }
             Some(("user", name)) if !name.contains('/') => {
                 let user = self.documents.users(registry)?.into_iter().find(|user| user.content.name == name);
@@ -216,7 +217,7 @@ impl Followers {
         let subjects = groups.map(|groups| subjects(&follower.account, &groups)).unwrap_or_default();
         let rules = self.documents.access(registry)?;
         Ok(move |repository: Option<&RepositoryName>| {
-            may_all || rules.allowing(&subjects, Permission::Follow, repository).is_some()
+            may_all || rules.allowing(&subjects, Permission::Admin, Permission::Follow, repository).is_some()
         })
     }
 

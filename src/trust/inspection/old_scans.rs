@@ -16,6 +16,7 @@ use super::search::{Search, SearchResult, Wanted};
 use super::series::Series;
 use super::{Examiner, Inspector};
 use crate::documents::demand::short_type;
+use crate::documents::in_force::Versioned;
 use crate::documents::retention::RetentionRules;
 use crate::http::error::HttpError;
 use crate::registry::image::ImageGraph;
@@ -46,8 +47,10 @@ impl Inspector {
     /// Starts the task that deletes old scans.
     pub(crate) fn start(&self, tasks: &Tasks) {
         tasks.every_within("old scans", LOOK_EVERY, LONG_ROUND, self, |this| async move {
-            if this.0.maintenance.is_due_to_retain().await? {
-                let deleted = this.delete_old_scans().await?;
+            if this.0.maintenance.is_due_to_retain()?
+                && let Some(rules) = this.0.maintenance.noticed_rules().await?
+            {
+                let deleted = this.delete_scans_by(rules).await?;
                 if deleted > 0 {
                     tracing::info!(deleted, "deleted scans that no rule keeps");
                 }
@@ -74,8 +77,11 @@ impl Inspector {
     /// # Errors
     /// Fails without a quorum.
     pub(crate) async fn delete_old_scans(&self) -> Result<u64, HttpError> {
+        self.delete_scans_by(self.0.maintenance.current_rules().await?).await
+    }
+
+    async fn delete_scans_by(&self, rules: Versioned<RetentionRules>) -> Result<u64, HttpError> {
         let consensus = &self.0.consensus;
-        let rules = self.0.maintenance.current_rules().await?;
         let blocks_revision = consensus.registry().kind_revision(DocumentKind::Block)?;
         let mut deleted = 0;
         for (repository, digest) in self.old_scans(Some(rules.content)).await?.manifests {

@@ -59,8 +59,17 @@ const COMMANDS: &[(&str, &str)] = &[
 
 /// Limits, with the file and the constant that set them.
 const LIMITS: &[(&str, &str, &str)] = &[
-    ("Users, robots, policies and other documents together", "raft/src/state_machine/documents.rs", "DOCUMENTS_MAX"),
-    ("Blocks, in addition to those", "raft/src/state_machine/documents.rs", "BLOCKS_MAX"),
+    ("Users, policies, hooks and other documents together", "raft/src/state_machine/document_room.rs", "DOCUMENTS_MAX"),
+    ("Blocks, in addition to those", "raft/src/state_machine/document_room.rs", "BLOCKS_MAX"),
+    (
+        "Robots and named access and retention documents, in addition",
+        "raft/src/state_machine/document_room.rs",
+        "DELEGABLE_MAX",
+    ),
+    ("Those among them that owners can fill", "raft/src/state_machine/document_room.rs", "OWNED_MAX"),
+    ("Robots of a team that its owners can create", "src/documents/ownership.rs", "TEAM_ROBOTS_MAX"),
+    ("Size of an owner's document", "src/documents/ownership.rs", "OWNED_TEXT_MAX"),
+    ("Patterns for repositories in an owner's document", "src/documents/ownership.rs", "OWNED_PATTERNS_MAX"),
     ("Versions of a document that are kept", "raft/src/state_machine/documents.rs", "VERSIONS_MAX"),
     ("Size of a document", "src/documents/mod.rs", "DOCUMENT_MAX"),
     ("Size of all documents in one `apply`", "src/documents/mod.rs", "CHANGE_MAX"),

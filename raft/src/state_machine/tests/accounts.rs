@@ -21,7 +21,7 @@ fn secret(account: &str, hash: char) -> AccountSecret {
 }
 
 /// `robot/ci=ab` gives an account the secrets `a` and `b`, and `robot/ci=` deletes it.
-fn accounts(words: &str) -> AccountsChange {
+pub(super) fn accounts(words: &str) -> AccountsChange {
     let mut change = AccountsChange::default();
     for (account, hashes) in words.split(' ').map(|word| word.split_once('=').unwrap()) {
         let text = if hashes.is_empty() { None } else { Some(hashes.to_owned()) };

@@ -4,6 +4,7 @@ mod accounts;
 mod clock;
 mod follows;
 mod memory;
+mod owners;
 mod preconditions;
 mod replicas;
 mod scenario;
@@ -15,8 +16,8 @@ use bytes::Bytes;
 use flotilla_storage::{Algorithm, Digest, Keyspace, StorageError};
 use uuid::Uuid;
 
-use super::documents::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
 use super::journal::{CHANGES, REQUESTS, envelopes};
+use super::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
 use super::{ClusterLayout, Reader, Requests, State, apply, keys};
 use crate::answer::{Answer, Outcome, Refusal};
 use crate::command::{Body, Command, INLINE_BODY_MAX, Proposal};

@@ -1,0 +1,164 @@
+//! What an administrator's change of documents does to teams. Everything here does blocking I/O.
+
+use std::collections::BTreeMap;
+
+use flotilla_raft::{DocumentKind, DocumentName, Registry};
+use flotilla_storage::StorageError;
+
+use super::Document;
+use super::access::{ANONYMOUS, AccessRules};
+use super::account::Robot;
+use super::delegation::{self, has_teams};
+use super::in_force::InForce;
+use super::references::WARNINGS_MAX;
+use super::source::text_in_force;
+use super::teams::{Team, Teams};
+
+/// The teams before and after a change.
+pub(crate) struct TeamReview<'a> {
+    registry: &'a Registry,
+    before: Teams,
+    after: Teams,
+    /// The delegations of the default retention document, before and after.
+    retention_before: Teams,
+    retention_after: Teams,
+    /// The team of each robot that the change leaves alone.
+    robots: BTreeMap<String, String>,
+    /// The documents that the change applies or deletes.
+    touched: Vec<DocumentName>,
+}
+
+impl<'a> TeamReview<'a> {
+    /// Compares the teams in force with those after a change.
+    pub(crate) fn of(
+        registry: &'a Registry,
+        in_force: &InForce,
+        put: &[Document],
+        deleted: &[DocumentName],
+    ) -> Result<Self, StorageError> {
+        let touched = Vec::from_iter(put.iter().map(|document| &document.name).chain(deleted).cloned());
+        let mut robots = BTreeMap::new();
+        for robot in in_force.robots(registry)? {
+            if let Some(team) = &robot.content.team {
+                robots.insert(robot.content.name.clone(), team.clone());
+            }
+        }
+        for name in touched.iter().filter(|name| name.kind() == DocumentKind::Robot) {
+            robots.remove(name.name());
+        }
+        Ok(Self {
+            registry,
+            before: in_force.access(registry)?.teams().clone(),
+            after: in_force.teams_with(registry, put, deleted)?.unwrap_or_default(),
+            retention_before: in_force.retention_delegations(registry, &[], &[])?,
+            retention_after: in_force.retention_delegations(registry, put, deleted)?,
+            robots,
+            touched,
+        })
+    }
+
+    /// Why the change must be refused: it would give a team with owners other paths for retention than for access.
+    pub(crate) fn contradiction(&self) -> Option<String> {
+        let was_contradicted = |name: &str| {
+            self.before.get(name).is_some_and(|team| delegation::is_contradicted(team, &self.retention_before))
+        };
+        let mut teams = self.after.iter();
+        let Team { name, paths, .. } = teams
+            .find(|team| delegation::is_contradicted(team, &self.retention_after) && !was_contradicted(&team.name))?;
+        Some(format!(
+            "delegations: {name} has owners, so the access document also delegates its retention for {paths}, but the \
+             retention document gives it other paths: remove {name} from the delegations there, or rename one of the two"
+        ))
+    }
+
+    /// The warnings about a document that is applied, or deleted if it has no `text`.
+    pub(crate) fn warnings(&self, name: &DocumentName, text: Option<&str>) -> Result<Vec<String>, StorageError> {
+        let mut warnings = Vec::new();
+        if has_teams(name) {
+            self.warn_of_former_teams(&mut warnings)?;
+            self.warn_of_new_teams(&mut warnings);
+        }
+        match (name.kind(), text) {
+            (DocumentKind::Access, Some(text)) => self.warn_of_robots(name, text, &mut warnings)?,
+            (DocumentKind::Robot, Some(text)) => {
+                if let Some(team) = Robot::parse(text).ok().and_then(|robot| robot.team)
+                    && self.after.get(&team).is_none()
+                {
+                    warnings.push(format!("it cannot log in until the access document lists {team} in `delegations`"));
+                }
+            }
+            _ => {}
+        }
+        warnings.truncate(WARNINGS_MAX);
+        Ok(warnings)
+    }
+
+    fn warn_of_former_teams(&self, warnings: &mut Vec<String>) -> Result<(), StorageError> {
+        let retention = delegation::of_retention(&self.retention_after, &self.after);
+        for Team { name, owners, may_publish, .. } in self.before.iter() {
+            let now = self.after.get(name);
+            if let (None, Some(robots)) = (now, self.robots_of(name)) {
+                warnings.push(format!("the delegation {name} is gone, so its robots can no longer log in: {robots}"));
+            }
+            if owners.is_some() && retention.get(name).is_none() && self.kept(DocumentKind::Retention, name)?.is_some()
+            {
+                warnings.push(format!(
+                    "retention/{name} no longer has any effect, so other rules may delete what it kept. `owners: []` keeps it \
+                     in force without owners"
+                ));
+            }
+            if *may_publish
+                && now.is_some_and(|team| !team.may_publish)
+                && let Some(Ok(rules)) = self.kept(DocumentKind::Access, name)?.as_deref().map(AccessRules::parse)
+                && !rules.granted(&[ANONYMOUS.to_owned()]).is_empty()
+            {
+                warnings.push(format!("what access/{name} has made public stays so: remove `anonymous` there"));
+            }
+        }
+        Ok(())
+    }
+
+    fn warn_of_new_teams(&self, warnings: &mut Vec<String>) {
+        for Team { name, .. } in self.after.iter().filter(|team| self.before.get(&team.name).is_none()) {
+            if let Some(robots) = self.robots_of(name) {
+                warnings.push(format!(
+                    "the robots of the team {name} can log in from now on: {robots}. Delete them if they are those of a \
+                     former team with this name"
+                ));
+            }
+        }
+    }
+
+    /// Whoever writes the name of a robot may not know that owners have taken it.
+    fn warn_of_robots(&self, name: &DocumentName, text: &str, warnings: &mut Vec<String>) -> Result<(), StorageError> {
+        let Ok(rules) = AccessRules::parse(text) else { return Ok(()) };
+        let former = text_in_force(self.registry, name)?.and_then(|text| AccessRules::parse(&text).ok());
+        for subject in rules.subjects() {
+            let robot = subject.strip_prefix("robot:").and_then(|robot| self.robots.get(robot));
+            let Some(team) = robot.and_then(|team| self.after.get(team)) else { continue };
+            let is_outside = |rules: &AccessRules| rules.names_outside(subject, &team.paths);
+            if is_outside(&rules) && !former.as_ref().is_some_and(is_outside) {
+                warnings.push(format!(
+                    "{subject} belongs to the team {}, whose owners can use its rights. It never gets more than `manage`, and \
+                     owns no team",
+                    team.name
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// The robots of a team, separated by commas; `None` if it has none.
+    fn robots_of(&self, team: &str) -> Option<String> {
+        let robots = self.robots.iter().filter(|(_, its_team)| *its_team == team).map(|(robot, _)| robot.as_str());
+        Some(Vec::from_iter(robots).join(", ")).filter(|robots| !robots.is_empty())
+    }
+
+    /// The text of a team's document, if it exists and the change leaves it alone.
+    fn kept(&self, kind: DocumentKind, team: &str) -> Result<Option<String>, StorageError> {
+        match DocumentName::new(kind, team) {
+            Ok(name) if !self.touched.contains(&name) => text_in_force(self.registry, &name),
+            _ => Ok(None),
+        }
+    }
+}

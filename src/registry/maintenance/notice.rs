@@ -1,0 +1,74 @@
+//! Changed retention rules delete nothing by themselves for a while, so that a mistake can be noticed. A named document
+//! only has this effect within its paths.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_raft::{RepositoryName, WholeState as _};
+
+use super::{CollectError, Maintenance};
+use crate::documents::in_force::Versioned;
+use crate::documents::retention::RetentionRules;
+use crate::documents::teams::Paths;
+use crate::process::blocking::blocking;
+
+/// How long rules must have been in force before the leader applies them.
+pub(super) const NOTICE: Duration = Duration::from_secs(60 * 60);
+
+/// When the rules for each repository last changed, in milliseconds since the Unix epoch.
+pub(super) struct RuleChanges {
+    everywhere_ms: u64,
+    named: Vec<(Paths, u64)>,
+}
+
+impl RuleChanges {
+    /// When the notice ends for a repository.
+    pub(super) fn notice_ends_ms(&self, repository: &RepositoryName) -> u64 {
+        self.last_notice_ends_ms(|paths| paths.contains(repository))
+    }
+
+    /// When the notice ends for all of the named documents whose paths `counts` accepts.
+    pub(super) fn last_notice_ends_ms(&self, counts: impl Fn(&Paths) -> bool) -> u64 {
+        let named = self.named.iter().filter(|(paths, _)| counts(paths)).map(|(_, time_ms)| *time_ms);
+        named.fold(self.everywhere_ms, u64::max).saturating_add(NOTICE.as_millis() as u64)
+    }
+}
+
+impl Maintenance {
+    /// The retention rules in force.
+    pub(crate) async fn current_rules(&self) -> Result<Versioned<RetentionRules>, CollectError> {
+        let maintenance = self.clone();
+        Ok(blocking(move || maintenance.documents().retention(maintenance.consensus.registry())).await??)
+    }
+
+    /// The rules that the leader applies by itself now; `None` if all are new.
+    pub(crate) async fn noticed_rules(&self) -> Result<Option<Versioned<RetentionRules>>, CollectError> {
+        self.rules_older_than(NOTICE).await
+    }
+
+    /// The rules for those repositories whose rules have not changed within some time; `None` if all have.
+    pub(super) async fn rules_older_than(
+        &self,
+        time: Duration,
+    ) -> Result<Option<Versioned<RetentionRules>>, CollectError> {
+        // In this order, so that a change in between makes the rules look newer.
+        let rules = self.current_rules().await?;
+        let changes = self.rule_changes(&rules).await?;
+        let now_ms = self.consensus.agreed_now_ms();
+        let is_new = |since_ms: u64| Duration::from_millis(now_ms.saturating_sub(since_ms)) < time;
+        if is_new(changes.everywhere_ms) {
+            return Ok(None);
+        }
+        let new = changes.named.iter().filter(|(_, since_ms)| is_new(*since_ms)).flat_map(|(paths, _)| paths.iter());
+        let content = Arc::new(Arc::unwrap_or_clone(rules.content).except(new.collect()));
+        Ok(Some(Versioned { content, ..rules }))
+    }
+
+    pub(super) async fn rule_changes(&self, rules: &Versioned<RetentionRules>) -> Result<RuleChanges, CollectError> {
+        let maintenance = self.clone();
+        let named = blocking(move || maintenance.documents().retention_changes(maintenance.consensus.registry()));
+        let named = named.await??;
+        let everywhere_ms = rules.since_ms.max(self.consensus.registry().space_rules_since_ms()?);
+        Ok(RuleChanges { everywhere_ms, named })
+    }
+}
