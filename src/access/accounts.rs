@@ -301,6 +301,11 @@ impl Accounts {
     pub(super) fn sentence(&self, rule: usize) -> Option<String> {
         self.rules.sentence(rule)
     }
+
+    /// The team whose document has an access rule.
+    pub(super) fn team_of(&self, rule: usize) -> Option<&str> {
+        self.rules.team_of(rule)
+    }
 }
 
 #[cfg(test)]

@@ -109,6 +109,12 @@ impl Client {
         accounts.reason(&self.identity, needed, repository)
     }
 
+    /// Where the access rule is that gave it a permission, and what it says; `None` for any other reason.
+    pub(crate) fn rule(&self, reason: Reason) -> Option<String> {
+        let Reason::Rule(number) = reason else { return None };
+        self.accounts.as_ref()?.sentence(number)
+    }
+
     /// Whether it may do this now, by the access rules.
     pub(crate) fn may(&self, needed: Permission, repository: Option<&RepositoryName>) -> bool {
         self.reason(needed, repository).is_some()
@@ -213,6 +219,11 @@ impl Client {
     /// Whether it is a person, of this registry or of an issuer.
     pub(crate) fn is_user(&self) -> bool {
         self.name().starts_with("user:")
+    }
+
+    /// Whether it is a person who can log in with a browser, unlike the CI job of an issuer.
+    pub(crate) fn can_have_personal_tokens(&self) -> bool {
+        self.is_user() && self.accounts.as_ref().is_some_and(|accounts| accounts.token_lifetime(self.name()).is_some())
     }
 
     /// Whether it is a browser with a session.

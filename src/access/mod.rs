@@ -184,6 +184,8 @@ pub(crate) struct Explained {
     pub(crate) exists: bool,
     /// What the access rule says that allows it.
     pub(crate) rule: Option<String>,
+    /// The team whose document has that rule.
+    pub(crate) team: Option<String>,
     /// As [`Client::near_miss`].
     pub(crate) near_miss: String,
     /// If only its issuer knows its groups: those of the issuer that would allow it.
@@ -474,6 +476,7 @@ impl Access {
                 reason: Some(Reason::Open),
                 exists: true,
                 rule: None,
+                team: None,
                 near_miss: String::new(),
                 issuer_groups: None,
             });
@@ -498,13 +501,17 @@ impl Access {
             Some(Reason::Rule(number)) => accounts.sentence(number),
             _ => None,
         };
+        let team = match reason {
+            Some(Reason::Rule(number)) => accounts.team_of(number).map(str::to_owned),
+            _ => None,
+        };
         let issuer_groups = match accounts.issuer_of(name) {
             Some(issuer) if reason.is_none() && name != &**asking.name() => {
                 Some(accounts.groups_allowing(issuer, needed, repository))
             }
             _ => None,
         };
-        Ok(Explained { reason, exists, rule, near_miss: client.near_miss(needed, repository), issuer_groups })
+        Ok(Explained { reason, exists, rule, team, near_miss: client.near_miss(needed, repository), issuer_groups })
     }
 }
 

@@ -2,11 +2,12 @@
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, get, web};
-use flotilla_raft::RepositoryName;
+use flotilla_raft::{DocumentKind, DocumentName, RepositoryName};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::access::{ADMINS, Explained, OPERATOR, Reason};
+use super::documents::owners;
+use crate::access::{ADMINS, Client, Explained, OPERATOR, Reason};
 use crate::documents::access::Permission;
 use crate::http::error::{Code, HttpError};
 use crate::http::guard::Guard;
@@ -25,7 +26,8 @@ pub(crate) struct ExplainedAccess {
     pub(crate) allowed_for: Vec<String>,
 }
 
-/// Explains whether an account may do something. Without the permission `audit`, a client can only ask about itself.
+/// Explains whether an account may do something. Without the permission `audit`, a client can only ask about itself,
+/// or as an owner about the repositories in its paths.
 #[utoipa::path(
     params(
         ("who" = Option<String>, Query,
@@ -38,7 +40,13 @@ pub(crate) struct ExplainedAccess {
 #[get("/api/v1/access/explain")]
 pub(super) async fn explain_access(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
-    let explained = explain(&node.guard, &request).await?;
+    let asking = client(&request)?;
+    let is_owner = asking.confined_to(Permission::Audit).is_some_and(|teams| !teams.is_empty());
+    let explained = if is_owner && *subject(&request, &asking) != **asking.name() {
+        explain_to_owner(&node, &request, &asking).await?
+    } else {
+        explain(&node.guard, &request).await?
+    };
     Ok(at_revision(node.consensus.applied_index(), freshness, &explained))
 }
 
@@ -47,25 +55,20 @@ pub(super) async fn explain_access(node: web::Data<Node>, request: HttpRequest) 
 /// # Errors
 /// A parameter is missing or invalid, or Kubernetes does not answer.
 pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<ExplainedAccess, HttpError> {
-    let refused = |message: &str| HttpError::bad_request(Code::Unsupported, message);
     let asking = client(request)?;
-    let who = query(request, "who").map_or_else(|| asking.name().to_string(), |who| full_name(&who));
+    let who = subject(request, &asking);
     let is_self = *who == **asking.name();
     let may_audit = asking.may(Permission::Audit, None);
     if !is_self && !may_audit {
         let message = format!("{} may only ask about itself: others need the permission audit", asking.name());
         return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
     }
-    let needed = query(request, "may").and_then(|name| clap::ValueEnum::from_str(&name, false).ok());
-    let needed: Permission = needed
-        .ok_or_else(|| refused("may must be pull, push, manage, follow, follow-accounts, report, audit or admin"))?;
-    let repository = query(request, "repository").filter(|name| !name.is_empty());
-    let repository = repository.map(|name| name.parse::<RepositoryName>()).transpose()?;
-    let Explained { reason, exists, rule, near_miss, issuer_groups } =
+    let needed = permission(request)?;
+    let repository = repository(request)?;
+    let Explained { reason, exists, rule, near_miss, issuer_groups, .. } =
         guard.access().explain(&asking, &who, needed, repository.as_ref()).await?;
-    if let Some(ended) = guard.access().robot_expiries().get(&*who).filter(|ends| **ends <= now()) {
-        let reason = format!("its last token {}", expiry(*ended));
-        return Ok(ExplainedAccess { allowed: false, reason, allowed_for: Vec::new() });
+    if let Some(expired) = if_expired(guard, &who) {
+        return Ok(expired);
     }
     let allowed_for = Vec::from_iter(issuer_groups.iter().flatten().map(|group| format!("group:{group}")));
     Ok(ExplainedAccess {
@@ -90,6 +93,67 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
         },
         allowed_for,
     })
+}
+
+/// Explains to an owner what another client may do in their paths. The reason only quotes the owner's documents, and does
+/// not depend on whether the account exists.
+async fn explain_to_owner(node: &Node, request: &HttpRequest, asking: &Client) -> Result<ExplainedAccess, HttpError> {
+    let teams = asking.teams();
+    let paths = teams.paths();
+    let who = subject(request, asking);
+    let needed = permission(request)?;
+    let repository = repository(request)?;
+    if needed > Permission::Manage || !repository.as_ref().is_some_and(|name| paths.contains(name)) {
+        let message =
+            format!("as an owner, you can ask whether others may pull, push or manage a repository in {paths}");
+        return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+    }
+
+    let Explained { reason, rule, team, .. } =
+        node.guard.access().explain(asking, &who, needed, repository.as_ref()).await?;
+    if let Some(name) = who.strip_prefix("robot:")
+        && let Ok(robot) = DocumentName::new(DocumentKind::Robot, name)
+        && owners::ask(node, &teams, move |ownership| Ok(ownership.has(&robot)?)).await?
+        && let Some(expired) = if_expired(&node.guard, &who)
+    {
+        return Ok(expired);
+    }
+    let is_own_rule = team.is_some_and(|team| teams.get(&team).is_some());
+    Ok(ExplainedAccess {
+        allowed: reason.is_some(),
+        reason: match reason {
+            Some(_) if is_own_rule => rule.unwrap_or_default(),
+            Some(_) => "that is granted outside the access document of your team".to_owned(),
+            None if who.starts_with("user:") && who.contains('/') => {
+                "no rule allows it by name, and only the issuer knows its groups: ask about group:NAME".to_owned()
+            }
+            None => "no access rule allows it".to_owned(),
+        },
+        allowed_for: Vec::new(),
+    })
+}
+
+/// The answer for a robot whose tokens have all expired.
+fn if_expired(guard: &Guard, who: &str) -> Option<ExplainedAccess> {
+    let ended = guard.access().robot_expiries().remove(who).filter(|ends| *ends <= now())?;
+    let reason = format!("its last token {}", expiry(ended));
+    Some(ExplainedAccess { allowed: false, reason, allowed_for: Vec::new() })
+}
+
+/// The full name of the client that a request asks about.
+fn subject(request: &HttpRequest, asking: &Client) -> String {
+    query(request, "who").map_or_else(|| asking.name().to_string(), |who| full_name(&who))
+}
+
+fn permission(request: &HttpRequest) -> Result<Permission, HttpError> {
+    let message = "may must be pull, push, manage, follow, follow-accounts, report, audit or admin";
+    let needed = query(request, "may").and_then(|name| clap::ValueEnum::from_str(&name, false).ok());
+    needed.ok_or_else(|| HttpError::bad_request(Code::Unsupported, message))
+}
+
+fn repository(request: &HttpRequest) -> Result<Option<RepositoryName>, HttpError> {
+    let name = query(request, "repository").filter(|name| !name.is_empty());
+    Ok(name.map(|name| name.parse::<RepositoryName>()).transpose()?)
 }
 
 /// The name of a client as access rules write it; empty for an anonymous one.

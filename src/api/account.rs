@@ -1,22 +1,29 @@
 //! What people can do about their own account, and the revocation of their tokens.
 
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, get, post, put, web};
 use flotilla_raft::json::Object;
 use flotilla_raft::{DocumentKind, DocumentName, level};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::documents::unconfirmed::follower_warning;
 use super::documents::{change, put_all, refused, text_at, unavailable};
 use crate::access::passwords::hashed;
 use crate::access::{Client, Login, LoginError};
-use crate::documents::access::ANONYMOUS;
+use crate::documents::access::{ANONYMOUS, Permission};
 use crate::documents::account::User;
+use crate::documents::account_changes::{self, RevokedBy};
+use crate::documents::parse_stored;
 use crate::documents::revocations::{Revocations, is_user};
-use crate::documents::{account_changes, parse_stored};
+use crate::documents::teams::Team;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
@@ -35,9 +42,15 @@ const ATTEMPTS_MAX: usize = 20;
 /// A hash takes 19 MiB, so a node makes one at a time.
 static HASHING: Semaphore = Semaphore::const_new(1);
 
+/// How often a user may end their own tokens at one node. Each time, all nodes read all accounts again.
+const OWN_REVOCATION_EVERY: Duration = Duration::from_secs(10);
+
+/// The users who have done that lately, and when.
+static OWN_REVOCATIONS: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
+
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
-    routes.service(get_account).service(change_password).service(revoke_user);
+    routes.service(get_account).service(change_password).service(revoke_own).service(revoke_user);
 }
 
 /// Who a client is, and what it may do.
@@ -53,6 +66,37 @@ pub(crate) struct Profile {
     pub(crate) expires: Option<String>,
     /// What the access rules allow it, such as `push payments/**`. Roles in Kubernetes may allow more.
     pub(crate) permissions: Vec<String>,
+    /// Whether it has the permission `admin`.
+    #[serde(default)]
+    pub(crate) is_admin: bool,
+    /// Whether it has the permission `audit`, which `admin` includes.
+    #[serde(default)]
+    pub(crate) may_audit: bool,
+    /// The teams that it owns.
+    #[serde(default)]
+    pub(crate) teams: Vec<OwnedTeam>,
+}
+
+/// A delegation that names a client among its owners.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct OwnedTeam {
+    /// The name of its documents, and the `team` of its robots.
+    pub(crate) name: String,
+    /// Each stands for the repository with this name, and all below it.
+    pub(crate) paths: Vec<String>,
+}
+
+impl OwnedTeam {
+    /// Describes a team.
+    pub(crate) fn of(team: &Team) -> Self {
+        Self { name: team.name.clone(), paths: team.paths.iter().map(str::to_owned).collect() }
+    }
+
+    /// Such as `the team payments, with the path payments`.
+    pub(crate) fn phrase(&self) -> String {
+        let noun = if self.paths.len() == 1 { "path" } else { "paths" };
+        format!("the team {}, with the {noun} {}", self.name, self.paths.join(", "))
+    }
 }
 
 impl Profile {
@@ -64,6 +108,9 @@ impl Profile {
             login: client.login.name().map(str::to_owned),
             expires: client.expires_ms().map(rfc3339),
             permissions: client.permissions(),
+            is_admin: client.may(Permission::Admin, None),
+            may_audit: client.may(Permission::Audit, None),
+            teams: client.teams().iter().map(OwnedTeam::of).collect(),
         }
     }
 }
@@ -94,6 +141,19 @@ pub(crate) struct AccountChanged {
     /// The nodes that have not confirmed the change, and may still accept the former password or the tokens.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unconfirmed: Vec<String>,
+}
+
+/// The result of ending one's own tokens and sessions.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct OwnRevocation {
+    /// The revision at which it took effect.
+    pub(crate) revision: u64,
+    /// The nodes that have not confirmed the change, and may still accept the tokens.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unconfirmed: Vec<String>,
+    /// About the sites that follow this one, if they may still accept tokens.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Says who the client is and what it may do.
@@ -148,6 +208,90 @@ async fn change_password(
     Ok(at_revision(revision, Freshness::Current, &AccountChanged { revision, unconfirmed }))
 }
 
+/// Ends all personal tokens, access tokens and sessions of the user who sends the request. The user can log in again.
+#[utoipa::path(
+    responses(
+        (status = 200, body = OwnRevocation),
+        (status = 400, description = "The client is no person"),
+        (status = 409, description = "The upgrade to 0.15 is not complete"),
+        (status = 429, description = "The user has asked for this within the last 10 seconds"),
+    )
+)]
+#[post("/api/v1/account/revoke")]
+async fn revoke_own(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let client = client(&request)?;
+    let done = end_own_tokens(&node, &client).await?;
+    Ok(at_revision(done.revision, Freshness::Current, &done))
+}
+
+/// Ends all personal tokens, access tokens and sessions of a client.
+///
+/// # Errors
+/// 400 unless it is a person, 409 until the upgrade to 0.15 is complete, 429 if it has just asked for this.
+pub(crate) async fn end_own_tokens(node: &Node, client: &Client) -> Result<OwnRevocation, HttpError> {
+    let user = own_user(client)?;
+    let revision = if client.may(Permission::Admin, None) {
+        revoke(node, user).await?
+    } else {
+        node.consensus.read_barrier().await?;
+        if node.consensus.level() < level::ENDED_SECRETS {
+            return Err(HttpError::conflict(
+                "until the upgrade of this registry is complete, only administrators can end tokens: ask one to run \
+                 `flotilla user revoke` with your name",
+            ));
+        }
+        check_pace(user)?;
+        let command = account_changes::revocation(&node.consensus, user, RevokedBy::SameUser).await;
+        change(node, command.map_err(unavailable)?).await?
+    };
+    let unconfirmed = node.consensus.wait_applied_everywhere(revision).await;
+    Ok(OwnRevocation { revision, unconfirmed, warnings: warnings_of_sites(node, client).await })
+}
+
+/// The name of a person, as `NAME` or `ISSUER/NAME`.
+fn own_user(client: &Client) -> Result<&str, HttpError> {
+    if let Some(robot) = client.name().strip_prefix("robot:") {
+        return Err(refused(format_args!(
+            "{robot} is a robot: an administrator or an owner of its team ends its tokens with `flotilla robot token \
+             {robot} --revoke`"
+        )));
+    }
+    // Each name gets a row for good, and CI jobs can have any number of names.
+    let is_allowed = client.can_have_personal_tokens() || client.may(Permission::Admin, None);
+    match client.name().strip_prefix("user:") {
+        Some(user) if is_allowed && is_user(&user.to_lowercase()) => Ok(user),
+        _ => Err(refused(
+            "this login has no personal tokens or sessions: log in as a person, or name one with `flotilla user revoke NAME`",
+        )),
+    }
+}
+
+/// Refuses a user who has ended their tokens at this node a moment ago, or has tried to.
+fn check_pace(user: &str) -> Result<(), HttpError> {
+    let mut recent = OWN_REVOCATIONS.lock();
+    recent.retain(|_, asked| asked.elapsed() < OWN_REVOCATION_EVERY);
+    if recent.contains_key(user) {
+        let seconds = OWN_REVOCATION_EVERY.as_secs();
+        return Err(HttpError::busy(format!("you have just asked to end your tokens: try again in {seconds} s")));
+    }
+    recent.insert(user.to_owned(), Instant::now());
+    Ok(())
+}
+
+/// Warns of the sites that may not learn of a revocation soon. Only auditors get their names.
+async fn warnings_of_sites(node: &Node, client: &Client) -> Vec<String> {
+    let warnings = match node.maintenance.followers().statuses().await {
+        Ok(followers) => Vec::from_iter(followers.iter().filter_map(follower_warning)),
+        Err(_) => return vec!["cannot tell whether other sites have this change".to_owned()],
+    };
+    if warnings.is_empty() || client.may(Permission::Audit, None) {
+        return warnings;
+    }
+    vec![
+        "a second site is out of contact, and accepts the tokens that you made there until it has caught up".to_owned(),
+    ]
+}
+
 /// Ends all personal tokens, access tokens and sessions of a user. The user can log in again.
 #[utoipa::path(
     request_body(content = Revocation),
@@ -170,23 +314,29 @@ async fn revoke_user(
         let message = format!("there is no {owner}. Users of an issuer are named ISSUER/NAME, as in the audit log");
         return Err(HttpError::not_found(Code::Unsupported, message));
     }
+    let revision = revoke(&node, user).await?;
+    let unconfirmed = node.consensus.wait_applied_everywhere(revision).await;
+    Ok(at_revision(revision, Freshness::Current, &AccountChanged { revision, unconfirmed }))
+}
+
+/// Revokes a user for an administrator. Returns the revision.
+async fn revoke(node: &Node, user: &str) -> Result<u64, HttpError> {
     let mut attempts = 1;
-    let revision = loop {
-        match add_revocation(&node, user).await {
+    loop {
+        match add_revocation(node, user).await {
             Err(error) if error.status_code() == StatusCode::PRECONDITION_FAILED && attempts < ATTEMPTS_MAX => {
                 attempts += 1
             }
-            result => break result?,
+            result => return result,
         }
-    };
-    let unconfirmed = node.consensus.wait_applied_everywhere(revision).await;
-    Ok(at_revision(revision, Freshness::Current, &AccountChanged { revision, unconfirmed }))
+    }
 }
 
 async fn add_revocation(node: &Node, user: &str) -> Result<u64, HttpError> {
     node.consensus.read_barrier().await?;
     if node.consensus.level() >= level::ENDED_SECRETS {
-        return change(node, account_changes::revocation(&node.consensus, user).await.map_err(unavailable)?).await;
+        let command = account_changes::revocation(&node.consensus, user, RevokedBy::Administrator).await;
+        return change(node, command.map_err(unavailable)?).await;
     }
     let stored =
         text_at(node, &DocumentName::default_of(DocumentKind::Revocations), node.consensus.applied_index()).await?;

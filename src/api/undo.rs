@@ -10,15 +10,17 @@ use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::access::full_name;
 use super::documents::refused;
+use crate::documents::access::Permission;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
+use crate::http::guard::check_again;
 use crate::http::record::HandlerNotes;
-use crate::http::request::query;
+use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::registry::maintenance::{EVICTION_ACTOR, RETENTION_ACTOR};
-use crate::registry::undo::{self, Incident, UndoReport};
+use crate::registry::undo::{self, Incident, OwnedScope, UndoReport};
 use crate::registry::view::{Repository, View};
 use crate::values::text::bare;
 use crate::values::timestamp::{now, rfc3339};
@@ -56,7 +58,7 @@ pub(crate) struct UndoRequest {
 }
 
 impl UndoRequest {
-    fn incident(&self) -> Result<Incident, HttpError> {
+    fn incident(&self, owned: Option<OwnedScope>) -> Result<Incident, HttpError> {
         let time = |field: &str, text: &str| match duration::point_in_time(text, now()) {
             Ok(time) => Ok(time.as_millis() as u64),
             Err(reason) => Err(refused(format_args!("{field}: {reason}"))),
@@ -76,18 +78,20 @@ impl UndoRequest {
         };
         let repositories = self.repositories.iter().map(|text| patterns::filter(text)).collect::<Result<_, _>>();
         let repositories = repositories.map_err(|reason| refused(format_args!("repositories: {reason}")))?;
-        Ok(Incident { actor: Some(actor), times_ms, revisions: 0..=self.revision.unwrap_or(u64::MAX), repositories })
+        let revisions = 0..=self.revision.unwrap_or(u64::MAX);
+        Ok(Incident { actor: Some(actor), times_ms, revisions, repositories, owned })
     }
 }
 
 /// Takes back what an account did to tags, manifests and repositories.
 ///
-/// This takes several revisions. If it is interrupted, the same request does the rest.
+/// This takes several revisions. If it is interrupted, the same request does the rest. For owners, it only covers the
+/// paths and documents of their teams.
 #[utoipa::path(
     request_body = UndoRequest,
     responses(
         (status = 200, body = UndoReport),
-        (status = 409, description = "Retention would delete the tags again, or the upgrade to 0.14 is not complete"),
+        (status = 409, description = "Retention would delete the tags again, an owner would exceed a quota, or the upgrade to 0.14 is not complete"),
     )
 )]
 #[post("/api/v1/undo")]
@@ -99,9 +103,11 @@ async fn undo_changes(
     let mut memory = node.oci.bodies.share();
     let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
     let Object::<UndoRequest>(asked) = serde_json::from_slice(&body).map_err(refused)?;
-    let incident = asked.incident()?;
-    let is_in_future = *incident.times_ms.start() > node.consensus.now_ms();
     require_upgrade(&node).await?;
+    // This node has caught up now, and may have learned that the client owns less.
+    check_again(&request).await?;
+    let incident = asked.incident(client(&request)?.confined_to(Permission::Admin).map(OwnedScope::of))?;
+    let is_in_future = *incident.times_ms.start() > node.consensus.now_ms();
     let mut report = undo::undo(&node.consensus, &node.maintenance, incident, asked.dry_run).await?;
     if is_in_future {
         report.warnings.push("since is in the future: a time without an offset is UTC".to_owned());
@@ -215,6 +221,7 @@ async fn restore_repository(node: web::Data<Node>, request: HttpRequest) -> Resu
         times_ms: 0..=u64::MAX,
         revisions: deletion.began..=deletion.ended,
         repositories: vec![name],
+        owned: None,
     };
     Ok(respond(&node, &request, &undo::undo(&node.consensus, &node.maintenance, incident, false).await?))
 }

@@ -20,8 +20,8 @@ pub(super) enum AccessCommand {
 
 /// Print whether somebody may do something, and which rule allows it.
 ///
-/// Everyone may ask about themselves, also as `me`. Exit status: 0 if it is allowed, 1 if not or if that depends on groups
-/// that only an issuer knows, 4 if there is no answer.
+/// Everyone may ask about themselves, also as `me`, and owners about the repositories of their teams. Exit status: 0 if it
+/// is allowed, 1 if not or if that depends on groups that only an issuer knows, 4 if there is no answer.
 ///
 /// Example: `flotilla access can alice push payments/app`
 #[derive(Debug, clap::Args)]

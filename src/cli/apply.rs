@@ -1,8 +1,8 @@
 //! `flotilla apply`: compares documents with those in force, says what they remove, and applies them.
 
 mod checkout;
-mod lockout;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -13,9 +13,11 @@ use serde_json::json;
 use similar::TextDiff;
 
 use super::api::{self, NoAnswer, Node};
-use super::documents::{reviving, show_changes, tell_warnings, text_at};
+use super::documents::{reviving, show_changes, tell_warnings, text_at, texts_at};
+use super::lockout::{self, PendingChange, rollback_command};
 use super::output::{Format, complain, say, say_lines};
 use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without};
+use super::teams::{self, TeamOwner};
 use super::{confirm, input, retention};
 use crate::api::documents::{
     ChangedDocument, DocumentChanges, DocumentResult, DocumentVersions, FLOTILLA_PRUNE_CHECK, ListedVersion,
@@ -29,7 +31,6 @@ use crate::documents::{Document, files, join, parse_stored, removals};
 use crate::events::hooks::receiver_warnings;
 use crate::values::text;
 use checkout::FilesPlace;
-use lockout::{PendingChange, rollback_command};
 
 /// The most documents that one line names.
 const LISTED_MAX: usize = 20;
@@ -39,7 +40,8 @@ const LISTED_MAX: usize = 20;
 ///
 /// Each replaces the whole document with its name; other documents only change with --prune. In a terminal, the command asks before
 /// it removes immutable tags, quotas, retention rules, access rules, or parts of an enforced policy, before it
-/// stops images that run in Kubernetes from starting again, and before it applies retention rules that delete something.
+/// stops images that run in Kubernetes from starting again, before it applies retention rules that delete something, and before it
+/// locks out the account in use. The owners of a team can apply its access rules, retention rules and robots.
 ///
 /// Example: `flotilla apply -f settings.yaml --diff`
 #[derive(Debug, Default, clap::Args)]
@@ -242,7 +244,11 @@ impl Apply {
 
     async fn apply(&self, documents: &[Document], source: Option<&PruneSource>) -> anyhow::Result<()> {
         let (DocumentVersions { revision, versions }, _) = self.node.get("/api/v1/documents").await?;
+        let owner = TeamOwner::of(&self.node).await?;
         for document in documents {
+            if let Some(owner) = &owner {
+                owner.check_readable(&self.node, &document.name).await?;
+            }
             if let Some(flaw) = &document.flaw {
                 ensure!(self.was_in_force(document).await?, "{flaw}");
             }
@@ -254,6 +260,8 @@ impl Apply {
         let mut new_rules = Vec::new();
         let mut deleted_rules = Vec::new();
         let mut pending = Vec::new();
+        let all_names = versions.iter().map(|it| &it.document).chain(documents.iter().map(|it| &it.name));
+        let all_names = Vec::from_iter(all_names);
         let body =
             if documents.is_empty() { "[]".to_owned() } else { join(documents.iter().map(|it| it.text.clone())) };
         let PrunePlan { changes: planned, refusal } = match source {
@@ -265,10 +273,13 @@ impl Apply {
             pending.push(PendingChange { name: name.clone(), text: None });
             show_stopped_without(&self.node, name, &[]).await;
             is_asked = true;
-            if name.kind() == DocumentKind::Retention {
+            if retention::depends_on(&self.node, name, "", &all_names).await {
                 deleted_rules.push(name);
             }
         }
+        let in_force = BTreeSet::from_iter(versions.iter().map(|version| &version.document));
+        let existing = documents.iter().map(|document| &document.name).filter(|name| in_force.contains(name));
+        let mut stored_texts = BTreeMap::from_iter(texts_at(&self.node, existing.cloned().collect(), revision).await?);
         for Document { name, text: declared, .. } in documents {
             let plan = planned.iter().find(|change| change.document == *name);
             let text = match plan {
@@ -276,24 +287,25 @@ impl Apply {
                 Some(ChangedDocument { text: Some(instead), .. }) => &without_source(instead),
                 _ => &without_source(declared),
             };
-            let stored = match versions.iter().any(|version| version.document == *name) {
-                true => Some(text_at(&self.node, name, revision).await?),
-                false => None,
-            };
+            let stored = stored_texts.remove(name);
             let old = stored.as_deref().map(without_source);
             let differs =
                 plan.map_or(stored.as_ref() != Some(declared), |plan| plan.result != DocumentResult::Unchanged);
+            // An auditor may look at the differences of any document.
+            if differs && owner.as_ref().is_some_and(|owner| !(self.diff && owner.may_audit)) {
+                teams::check_no_source(name, stored.as_deref().unwrap_or_default())?;
+            }
             if self.diff && differs && old.as_ref() == Some(text) {
                 tell_new_source(name, stored.as_deref(), source);
                 is_asked = true;
             }
-            is_asked |= self.show(name, old.as_deref(), text);
+            is_asked |= self.show(name, old.as_deref(), text, owner.is_some());
             let is_changed = old.as_ref() != Some(text);
             if differs {
                 pending.push(PendingChange { name: name.clone(), text: Some(text.clone()) });
                 self.warn_of_source(name, stored.as_deref(), is_changed);
             }
-            if is_changed && name.kind() == DocumentKind::Retention {
+            if is_changed && retention::depends_on(&self.node, name, text, &all_names).await {
                 new_rules.push(text.clone());
             }
             if is_changed && decides_on_pods(name) {
@@ -334,7 +346,7 @@ impl Apply {
         let response = match source {
             Some(source) => self.sync(source, &body, revision, SyncStep::Apply).await?,
             None => {
-                let fill = |request: RequestBuilder| reviving(fill(request), self.revive_secrets);
+                let fill = |request: RequestBuilder| reviving(fill(request), self.revive_secrets).timeout(api::RETRY_TIMEOUT);
                 self.node.send(Method::PUT, "/api/v1/documents", fill).await?
             }
         };
@@ -395,7 +407,7 @@ impl Apply {
     }
 
     /// Prints what changes. Returns whether that should be confirmed.
-    fn show(&self, name: &DocumentName, old: Option<&str>, new: &str) -> bool {
+    fn show(&self, name: &DocumentName, old: Option<&str>, new: &str, is_owner: bool) -> bool {
         if old == Some(new) {
             return false;
         }
@@ -412,8 +424,9 @@ impl Apply {
         for removal in &removals {
             complain(format_args!("{name}: this removes or replaces {}", removal.what));
         }
-        // Only the node knows what has ended. With --prune, its plan has shown that already.
-        if is_account(name) && !self.prune && !self.revive_secrets && (self.diff || !removals.is_empty()) {
+        // Only the node knows what has ended. With --prune, its plan has shown that already. An owner is refused instead.
+        let may_leave_out = is_account(name) && !self.prune && !self.revive_secrets && !is_owner;
+        if may_leave_out && (self.diff || !removals.is_empty()) {
             complain(format_args!("{name}: if this has a password or token that has ended, that part is left out"));
         }
         self.diff || removals.iter().any(|removal| removal.is_protective)

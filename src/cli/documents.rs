@@ -5,22 +5,28 @@ use std::process::ExitCode;
 use anyhow::{bail, ensure};
 use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::{DocumentKind, DocumentName};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
 
 use super::api::{self, Node};
+use super::lockout::{self, PendingChange};
 use super::output::{Format, complain, say, say_document, say_empty, table, time};
-use super::retention::show_deletions;
 use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without};
-use super::{confirm, input, kinds};
+use super::teams::{self, TeamOwner};
+use super::{confirm, input, kinds, retention};
 use crate::api::documents::{
     ChangedDocument, DocumentChanges, DocumentResult, DocumentRollback, DocumentVersions, ListedVersion,
 };
+use crate::api::follows::FollowList;
 use crate::documents::source::without_source;
 use crate::documents::{join, removals, yaml};
 
 const NO_DOCUMENTS: &str = "there are no documents: add one with `flotilla apply -f FILE` or `flotilla edit KIND/NAME`";
+
+/// How many documents are fetched at a time.
+const FETCHES_MAX: usize = 16;
 
 /// The commands for documents of any kind.
 #[derive(Debug, clap::Subcommand)]
@@ -44,6 +50,8 @@ impl DocumentsCommand {
 }
 
 /// Print documents as they were written.
+///
+/// For the access or retention document of a team that has none yet, this prints a skeleton.
 ///
 /// Example: `flotilla get policy/production`
 #[derive(Debug, clap::Args)]
@@ -85,7 +93,8 @@ pub(super) struct History {
 
 /// Restore an earlier version of a document.
 ///
-/// Without --to, the document returns to its previous version. So a second rollback undoes the first one.
+/// Without --to, the document returns to its previous version. So a second rollback undoes the first one. In a terminal, the
+/// command asks in the same cases as `flotilla apply`.
 ///
 /// Example: `flotilla rollback policy/production --to 12`
 #[derive(Debug, clap::Args)]
@@ -158,11 +167,34 @@ impl Get {
     fn run(self) -> anyhow::Result<()> {
         let what = self.what.as_deref().map(|what| kinds::singular(what.trim_end_matches('/')));
         let what = what.as_deref();
-        let texts = api::run(texts(&self.node, what, self.revision))?;
+        api::run(self.print(what))
+    }
+
+    async fn print(&self, what: Option<&str>) -> anyhow::Result<()> {
+        let mut texts = texts(&self.node, what, self.revision).await?;
         if what.is_some_and(|what| what.starts_with("issuer")) && !self.format.is_json() {
             super::access::tell_redirect_uris(&texts);
         }
-        let texts = if texts.is_empty() { Vec::from_iter(what.and_then(template)) } else { texts };
+        let name = what.filter(|what| what.contains('/')).and_then(|what| what.parse::<DocumentName>().ok());
+        if texts.is_empty()
+            && self.revision.is_none()
+            && let Some(name) = &name
+            && let Some(skeleton) = teams::skeleton(&self.node, name).await
+        {
+            complain(format_args!(
+                "note: {name} does not exist yet. Add rules to this text, or use `flotilla edit {name}`"
+            ));
+            texts.push(skeleton);
+        }
+        if texts.is_empty()
+            && let Some(owner) = TeamOwner::with_short_list(&self.node).await?
+        {
+            let reason = self.why_empty_for(&owner, what, name.as_ref()).await?;
+            return say_empty(&json!({ "documents": [] }), self.format.is_json(), reason);
+        }
+        if texts.is_empty() {
+            texts.extend(what.and_then(template));
+        }
         if texts.is_empty() {
             return say_empty(&json!({ "documents": [] }), self.format.is_json(), self.why_empty(what)?);
         }
@@ -172,6 +204,25 @@ impl Get {
         }
         say_document(join(texts).trim_end());
         Ok(())
+    }
+
+    /// As [`Self::why_empty`], for an owner who does not see all documents. `name` is set if `what` is a single one.
+    async fn why_empty_for(
+        &self,
+        owner: &TeamOwner,
+        what: Option<&str>,
+        name: Option<&DocumentName>,
+    ) -> anyhow::Result<String> {
+        if let Some(name) = name {
+            let at = self.revision.map_or_else(String::new, |revision| format!("?revision={revision}"));
+            // The node's refusal says whose it is.
+            self.node.send(Method::GET, &format!("/api/v1/documents/{name}{at}"), |request| request).await?;
+        }
+        let reason = self.why_empty(what)?;
+        match self.revision {
+            Some(_) => Ok(format!("in your teams, {reason}")),
+            None => owner.absence(what.and_then(kinds::named)),
+        }
     }
 
     /// Why a list is empty. Fails if `what` is a single document, or no kind.
@@ -204,17 +255,34 @@ fn template(what: &str) -> Option<String> {
     Some(format!("# {meaning}.\nkind: {kind}"))
 }
 
-/// Gets the text of one document, of all documents of a kind, or of all documents: at a revision, or now.
+/// Gets the text of one document, of all documents of a kind, or of all documents: at a revision, or now. An owner
+/// only gets those of their teams, and an error for a kind that teams do not have.
 pub(super) async fn texts(node: &Node, what: Option<&str>, revision: Option<u64>) -> anyhow::Result<Vec<String>> {
     let at = revision.map_or_else(String::new, |revision| format!("?revision={revision}"));
     let (DocumentVersions { revision, versions }, _) = node.get(&format!("/api/v1/documents{at}")).await?;
-    let mut texts = Vec::new();
-    for document in versions.into_iter().map(|version| version.document) {
-        if what.is_none_or(|what| what == document.kind_text() || what == document.as_str()) {
-            texts.push(text_at(node, &document, revision).await?);
-        }
+    let mut names = Vec::from_iter(versions.into_iter().map(|version| version.document));
+    names.retain(|name| what.is_none_or(|what| what == name.kind_text() || what == name.as_str()));
+    let texts = Vec::from_iter(texts_at(node, names, revision).await?.into_iter().map(|(_, text)| text));
+    if texts.is_empty()
+        && let Some(kind) = what.and_then(kinds::named)
+        && let Some(owner) = TeamOwner::with_short_list(node).await?
+    {
+        owner.check_kind(kind)?;
     }
     Ok(texts)
+}
+
+/// Gets the texts of some documents at a revision, in the same order. With teams, there may be thousands.
+pub(super) async fn texts_at(
+    node: &Node,
+    names: Vec<DocumentName>,
+    revision: u64,
+) -> anyhow::Result<Vec<(DocumentName, String)>> {
+    let fetches = stream::iter(names).map(|name| async move {
+        let text = text_at(node, &name, revision).await?;
+        anyhow::Ok((name, text))
+    });
+    fetches.buffered(FETCHES_MAX).try_collect().await
 }
 
 pub(super) async fn text_at(node: &Node, document: &DocumentName, revision: u64) -> anyhow::Result<String> {
@@ -224,13 +292,20 @@ pub(super) async fn text_at(node: &Node, document: &DocumentName, revision: u64)
 
 impl History {
     fn run(self) -> anyhow::Result<()> {
+        api::run(self.print())
+    }
+
+    async fn print(self) -> anyhow::Result<()> {
         let path = self.document.map_or_else(String::new, |document| format!("/{document}/history"));
-        let (mut found, _): (DocumentVersions, _) = api::run(self.node.get(&format!("/api/v1/documents{path}")))?;
+        let (mut found, _): (DocumentVersions, _) = self.node.get(&format!("/api/v1/documents{path}")).await?;
         if let Some(kind) = self.kind {
             found.versions.retain(|version| version.document.kind() == kind);
         }
         if found.versions.is_empty() {
-            let reason = self.kind.map_or_else(|| NO_DOCUMENTS.to_owned(), kinds::absence);
+            let reason = match TeamOwner::with_short_list(&self.node).await? {
+                Some(owner) => owner.absence(self.kind)?,
+                None => self.kind.map_or_else(|| NO_DOCUMENTS.to_owned(), kinds::absence),
+            };
             return say_empty(&found, self.format.is_json(), reason);
         }
         found.versions.sort_by_key(|version| std::cmp::Reverse(version.revision));
@@ -279,24 +354,22 @@ impl Rollback {
                 Some(text) => show_removed_rules(&self.node, &self.document, text).await?,
                 None => false,
             };
-            let mut rules = Vec::new();
+            let mut has_risk = false;
             let mut deciding = Vec::new();
             if let Some(text) = text {
-                if self.document.kind() == DocumentKind::Retention {
-                    rules.push(text.clone());
-                }
+                // A node accepts no source in the text of an owner.
+                has_risk = show_risks(&self.node, &self.document, Some(without_source(&text))).await;
                 if decides_on_pods(&self.document) {
                     deciding.push((self.document.clone(), text));
                 }
             }
-            let deletes = show_deletions(&self.node, rules, &[]).await;
             let stops = show_stopped(&self.node, deciding).await;
             if self.dry_run {
                 say(format_args!("{} would be restored as it was at revision {to}", self.document));
                 warn_of_copy(&self.node, &self.document).await?;
                 return self.format.report(&json!({ "changes": [] }));
             }
-            if (removes || deletes || stops) && !self.yes {
+            if (removes || has_risk || stops) && !self.yes {
                 ensure!(confirm::ask("Restore it?", false).await? != Some(false), "Nothing was changed");
             }
             let fill = |request: RequestBuilder| {
@@ -345,14 +418,13 @@ impl Delete {
             if self.dry_run || current.status() == StatusCode::NOT_FOUND {
                 api::accepted(current).await?;
             }
+            if let Some(owner) = TeamOwner::of(&self.node).await? {
+                owner.check_readable(&self.node, &self.document).await?;
+            }
             let is_signer = self.document.kind() == DocumentKind::Signer;
             let policies = if is_signer { texts(&self.node, Some("policy"), None).await? } else { Vec::new() };
             let empty = format!("kind: {}", self.document.kind_text());
             let removes = show_removed_rules(&self.node, &self.document, &empty).await?;
-            let mut rules = Vec::new();
-            if self.document.kind() == DocumentKind::Retention {
-                rules.push(&self.document);
-            }
             let is_cluster = self.document.kind() == DocumentKind::Cluster;
             if is_cluster {
                 complain(format_args!(
@@ -360,14 +432,14 @@ impl Delete {
                     self.document
                 ));
             }
-            let deletes = show_deletions(&self.node, Vec::new(), &rules).await;
+            let has_risk = show_risks(&self.node, &self.document, None).await;
             let stops = show_stopped_without(&self.node, &self.document, &policies).await;
             if self.dry_run {
                 say(format_args!("{} would be deleted", self.document));
                 warn_of_copy(&self.node, &self.document).await?;
                 return self.format.report(&json!({ "changes": [] }));
             }
-            if (removes || is_cluster || deletes || stops) && !self.yes {
+            if (removes || is_cluster || has_risk || stops) && !self.yes {
                 ensure!(confirm::ask("Delete it?", false).await? != Some(false), "Nothing was changed");
             }
             show_changes(self.node.send(Method::DELETE, &path, |request| request).await?, self.format).await
@@ -375,13 +447,41 @@ impl Delete {
     }
 }
 
+/// Prints what retention would delete if a document got this text or none, and warns if that locks out the account in use.
+/// Returns whether either is the case, or may be.
+async fn show_risks(node: &Node, name: &DocumentName, text: Option<String>) -> bool {
+    let mut versions = Vec::new();
+    // If there is no list, the change itself will fail.
+    if lockout::matters(name)
+        && let Ok((list, _)) = node.get::<DocumentVersions>("/api/v1/documents").await
+    {
+        versions = list.versions;
+    }
+    let all_names = Vec::from_iter(versions.iter().map(|version| &version.document));
+    let mut deletes = false;
+    if retention::depends_on(node, name, text.as_deref().unwrap_or_default(), &all_names).await {
+        deletes = match &text {
+            Some(text) => retention::show_deletions(node, vec![text.clone()], &[]).await,
+            None => retention::show_deletions(node, Vec::new(), &[name]).await,
+        };
+    }
+    let locks_out = lockout::warn(node, &[PendingChange { name: name.clone(), text }], &versions).await;
+    deletes || locks_out
+}
+
 /// Says what a dry run cannot know: a site that follows another one refuses to change its copies of accounts and rules.
 async fn warn_of_copy(node: &Node, name: &DocumentName) -> anyhow::Result<()> {
     if !is_account_document(name) {
         return Ok(());
     }
-    let (DocumentVersions { versions, .. }, _) = node.get("/api/v1/documents").await?;
-    if versions.iter().any(|version| version.document.kind() == DocumentKind::Follow) {
+    let follows = if TeamOwner::with_short_list(node).await?.is_some() {
+        let (list, _): (FollowList, _) = node.get("/api/v1/follows").await?;
+        !list.follows.is_empty()
+    } else {
+        let (DocumentVersions { versions, .. }, _) = node.get("/api/v1/documents").await?;
+        versions.iter().any(|version| version.document.kind() == DocumentKind::Follow)
+    };
+    if follows {
         complain(format_args!(
             "note: a dry run does not check whether {name} is a copy from a site that this one follows. A copy stays as it \
              is: change it at that site"

@@ -13,6 +13,7 @@ use super::api::{self, NoAnswer, Node};
 use super::apply::Apply;
 use super::documents::text_at;
 use super::output::{complain, complain_of, path_argument, say};
+use super::teams::{self, TeamOwner};
 use super::{confirm, kinds};
 use crate::api::documents::DocumentVersions;
 use crate::documents::files;
@@ -61,10 +62,7 @@ struct EditedFile {
 impl Edit {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let editor = editor()?;
-        let (revision, before) = match api::run(self.in_force())? {
-            Some(VersionInForce { revision, text, .. }) => (revision, text),
-            None => (0, self.new_document()?),
-        };
+        let (revision, before) = api::run(self.beginning())?;
         self.warn_of_source(&before)?;
 
         let file = EditedFile::create(self.document.kind(), &before)?;
@@ -100,6 +98,22 @@ impl Edit {
                 ensure!(!error.is::<NoAnswer>(), NoAnswer(format!("your text is kept: {apply}")));
                 bail!("your text is kept: correct the file, then {apply}");
             }
+        }
+    }
+
+    /// The text to edit, and its revision; 0 if the document does not exist. Fails if an owner could not apply it.
+    async fn beginning(&self) -> anyhow::Result<(u64, String)> {
+        let current = self.in_force().await?;
+        if let Some(owner) = TeamOwner::of(&self.node).await? {
+            owner.check_readable(&self.node, &self.document).await?;
+            teams::check_no_source(&self.document, current.as_ref().map_or("", |current| current.text.as_str()))?;
+        }
+        if let Some(VersionInForce { revision, text, .. }) = current {
+            return Ok((revision, text));
+        }
+        match teams::skeleton(&self.node, &self.document).await {
+            Some(skeleton) => Ok((0, skeleton)),
+            None => Ok((0, self.new_document()?)),
         }
     }
 

@@ -58,7 +58,7 @@ pub(super) struct Logout {
     registry: Option<Address>,
 }
 
-/// Print which registry commands use, who you are there, and what you may do.
+/// Print which registry commands use, who you are there, which teams you own, and what you may do.
 ///
 /// Example: `flotilla whoami`
 #[derive(Debug, clap::Args)]
@@ -297,13 +297,14 @@ impl Whoami {
 }
 
 fn described(ProfileAt { url, profile }: &ProfileAt) -> String {
-    let Profile { name, groups, login, expires, permissions } = profile;
+    let Profile { name, groups, login, expires, permissions, teams, .. } = profile;
     let mut lines = vec![format!("{name} at {url}")];
     lines.extend(login.iter().map(|login| format!("  login    {login}")));
     lines.extend(expires.iter().map(|expires| format!("  expires  {expires}")));
     if !groups.is_empty() {
         lines.push(format!("  groups   {}", groups.join(", ")));
     }
+    lines.extend(teams.iter().map(|team| format!("  owns     {}", team.phrase())));
     lines.extend(permissions.iter().map(|permission| format!("  may      {permission}")));
     if permissions.is_empty() {
         lines.push("  may      nothing yet: ask an administrator".to_owned());

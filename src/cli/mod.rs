@@ -38,6 +38,7 @@ mod inspect;
 mod json_tests;
 mod kinds;
 mod legacy;
+mod lockout;
 mod login;
 mod node;
 mod node_setup;
@@ -64,6 +65,7 @@ mod stopped_images;
 mod surface_tests;
 mod tag;
 mod tag_list;
+mod teams;
 mod undo;
 mod watch;
 
@@ -236,7 +238,7 @@ pub(crate) fn run() -> ExitCode {
 
 /// Whether the command reads documents in order to change them. For a preview, the permission to read may be enough.
 fn changes_documents(arguments: &ArgMatches) -> bool {
-    let Some(("apply" | "edit" | "delete" | "unblock" | "import", options)) = arguments.subcommand() else {
+    let Some(("apply" | "edit" | "rollback" | "delete" | "unblock" | "import", options)) = arguments.subcommand() else {
         return false;
     };
     let has = |flag: &str| matches!(options.try_get_one::<bool>(flag), Ok(Some(true)));

@@ -5,14 +5,17 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use bytesize::ByteSize;
-use flotilla_raft::{DocumentKind, DocumentName};
+use flotilla_raft::DocumentName;
 use reqwest::{Method, StatusCode};
 
 use super::api::{self, Node, Query};
 use super::confirm::NoQuestion;
 use super::gc::paused;
 use super::output::{complain, counted, progress, table, time};
+use super::teams::{self, TeamOwner};
 use crate::api::retention::{RetentionCoverage, RetentionPlan, RetentionReport};
+use crate::documents::delegation::{has_teams, is_retention};
+use crate::documents::teams::{Paths, Teams};
 use crate::documents::{files, parse_stored};
 use crate::values::text;
 
@@ -76,9 +79,15 @@ impl Plan {
             true => parse_stored(&text::read_stdin()?).context("standard input")?,
             false => files::read(&file)?,
         };
-        let rules =
-            Vec::from_iter(documents.into_iter().filter(|document| document.name.kind() == DocumentKind::Retention));
+        let (mut rules, others): (Vec<_>, Vec<_>) = documents.into_iter().partition(|it| is_retention(&it.name));
         ensure!(!rules.is_empty(), "{} has no document with `kind: retention`", file.display());
+        // Its teams decide where their rules count. A node would refuse it from an owner.
+        if let Some(access) = others.into_iter().find(|document| has_teams(&document.name))
+            && teams::declared_in(&access.text).iter().any(|team| team.owners.is_some())
+            && TeamOwner::of(&self.query.node).await?.is_none()
+        {
+            rules.push(access);
+        }
         rules.iter().flat_map(|rules| &rules.flaw).for_each(|flaw| complain(format_args!("warning: {flaw}")));
         let body = crate::documents::join(rules.into_iter().map(|rules| rules.text));
         let fill = |request: reqwest::RequestBuilder| request.body(body).timeout(api::RETRY_TIMEOUT);
@@ -91,8 +100,33 @@ impl Plan {
     }
 }
 
-/// Prints what would be deleted, and when, if these retention documents were applied and deleted. Returns whether that is
-/// anything, or may be.
+/// Whether the new text of a document changes the retention rules. That of the default access document does if it changes
+/// where a team's rules count. For a deletion, the text is empty. `documents` are those that exist or are about to.
+pub(super) async fn depends_on(
+    node: &Node,
+    changed: &DocumentName,
+    new_text: &str,
+    documents: &[&DocumentName],
+) -> bool {
+    if !has_teams(changed) {
+        return is_retention(changed);
+    }
+    let named = Vec::from_iter(documents.iter().filter(|name| is_retention(name) && !name.is_default()));
+    if named.is_empty() {
+        return false;
+    }
+    let before = teams::declared_in(&teams::access_text(node, "default").await.unwrap_or_default());
+    let after = teams::declared_in(new_text);
+    named.iter().any(|name| delegated_paths(&before, name) != delegated_paths(&after, name))
+}
+
+/// The paths that the teams of the access document give to a retention document.
+fn delegated_paths<'a>(teams: &'a Teams, document: &DocumentName) -> Option<&'a Paths> {
+    teams.get(document.name()).filter(|team| team.owners.is_some()).map(|team| &team.paths)
+}
+
+/// Prints what would be deleted, and when, if these documents were applied and deleted. They are retention documents, or the
+/// default access document. Returns whether that is anything, or may be.
 pub(super) async fn show_deletions(node: &Node, applied: Vec<String>, deleted: &[&DocumentName]) -> bool {
     if applied.is_empty() && deleted.is_empty() {
         return false;
@@ -103,7 +137,7 @@ pub(super) async fn show_deletions(node: &Node, applied: Vec<String>, deleted: &
         let fill = |request: reqwest::RequestBuilder| request.query(&query).body(body).timeout(api::RETRY_TIMEOUT);
         let response = node.open(Method::POST, "/api/v1/retention/preview", fill).await?;
         // An earlier release, or a refusal that the next request will get as well.
-        if response.status().is_client_error() {
+        if response.status().is_client_error() && response.status() != StatusCode::TOO_MANY_REQUESTS {
             return anyhow::Ok(None);
         }
         Ok(Some(api::accepted(response).await?.json::<RetentionPlan>().await?))

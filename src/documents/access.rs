@@ -136,6 +136,8 @@ pub(crate) struct AccessRules(Vec<Rule>, pub(super) Part);
 struct Rule {
     /// Where it is written, as in `rules[0] of the document access`.
     place: String,
+    /// Among the rules in force: the name of its document, unless that is the default one.
+    team: Option<String>,
     who: BTreeSet<String>,
     may: Permission,
     /// For `report`, these are the clusters. Their names are valid for repositories, too.
@@ -189,7 +191,7 @@ impl AccessRules {
             rules.iter().filter_map(move |rule| {
                 let within = rule.repositories.iter().filter(|glob| default.allows(part, glob.as_str()));
                 let repositories: Vec<_> = within.cloned().collect();
-                (!repositories.is_empty()).then(|| Rule { repositories, ..rule.clone() })
+                (!repositories.is_empty()).then(|| Rule { repositories, team: part.name.clone(), ..rule.clone() })
             })
         });
         let for_owners = default.teams.iter().filter_map(Rule::for_owners);
@@ -208,7 +210,7 @@ impl AccessRules {
     }
 
     /// Whether a client is named as an owner, or in a rule that allows more than to manage some of these paths.
-    pub(super) fn names_outside(&self, subject: &str, paths: &Paths) -> bool {
+    pub(crate) fn names_outside(&self, subject: &str, paths: &Paths) -> bool {
         let is_within = |rule: &Rule| {
             rule.may <= Permission::Manage && rule.repositories.iter().all(|glob| paths.covers(glob.as_str()))
         };
@@ -250,11 +252,16 @@ impl AccessRules {
 
     /// Where a rule is and what it says, such as `group:payments, robot:ci may push payments/**`. Long lists are cut.
     pub(crate) fn sentence(&self, number: usize) -> Option<String> {
-        let Rule { place, who, may, repositories } = self.0.get(number)?;
+        let Rule { place, who, may, repositories, .. } = self.0.get(number)?;
         let who: Vec<_> = who.iter().map(String::as_str).collect();
         let repositories: Vec<_> = repositories.iter().map(|glob| glob.as_str()).collect();
         let sentence = format!("{} may {may} {}", first_few(&who), first_few(&repositories));
         Some(format!("{place} says “{}”", sentence.trim_end()))
+    }
+
+    /// The team in whose document a rule in force is written; `None` for the default document.
+    pub(crate) fn team_of(&self, number: usize) -> Option<&str> {
+        self.0.get(number)?.team.as_deref()
     }
 
     /// What the rules allow one of these subjects, as permissions with the pattern that each is for, if any.
@@ -300,7 +307,7 @@ impl Rule {
         let who = team.owners.clone().filter(|owners| !owners.is_empty())?;
         let repositories = team.paths.patterns().iter().filter_map(|pattern| glob(pattern).ok()).collect();
         let place = format!("the delegation {} of the document access", team.name);
-        Some(Self { place, who, may: Permission::Manage, repositories })
+        Some(Self { place, team: None, who, may: Permission::Manage, repositories })
     }
 }
 
@@ -368,7 +375,8 @@ impl WrittenRule {
             patterns::compile(Names::Repositories, pattern, is_new)
                 .map_err(|reason| format!("{list}[{number}]: {reason}"))
         });
-        Ok(Rule { place, repositories: compiled.collect::<Result<_, _>>()?, who: who.into_iter().collect(), may })
+        let repositories = compiled.collect::<Result<_, _>>()?;
+        Ok(Rule { place, team: None, repositories, who: who.into_iter().collect(), may })
     }
 }
 

@@ -54,19 +54,33 @@ pub(crate) async fn change(
     blocking(move || describe(&registry, documents, change)).await?
 }
 
-/// The command that ends the personal tokens and sessions of a user, who is named `NAME` or `ISSUER/NAME`. It also adds a
-/// version to the document `revocations`, whose history says who has revoked when. Needs [`level::ENDED_SECRETS`].
+/// Who ends the tokens of a user.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RevokedBy {
+    /// This adds a version to the document `revocations`, whose history says who has revoked when.
+    Administrator,
+    /// This adds none to an existing document. Otherwise, any user could push the others out of its history.
+    SameUser,
+}
+
+/// The command that ends the personal tokens and sessions of a user, who is named `NAME` or `ISSUER/NAME`. Needs
+/// [`level::ENDED_SECRETS`].
 ///
 /// # Errors
 /// There is no quorum, or the document is unreadable.
-pub(crate) async fn revocation(consensus: &Consensus, user: &str) -> anyhow::Result<Command> {
+pub(crate) async fn revocation(consensus: &Consensus, user: &str, by: RevokedBy) -> anyhow::Result<Command> {
     adopt(consensus).await?;
     let registry = consensus.registry().clone();
-    if let Some(text) = blocking(move || text_in_force(&registry, &revocations_name())).await?? {
-        // All personal tokens are refused while it is unreadable, and replacing it would let the revoked ones in again.
-        Revocations::parse(&text).context("the document revocations is unreadable: apply a corrected one first")?;
+    let stored = blocking(move || text_in_force(&registry, &revocations_name())).await??;
+    let mut changes = Vec::new();
+    // People read the revocations through the document, so it has to exist.
+    if by == RevokedBy::Administrator || stored.is_none() {
+        if let Some(text) = stored {
+            // All personal tokens are refused while it is unreadable, and replacing it would let the revoked ones in again.
+            Revocations::parse(&text).context("the document revocations is unreadable: apply a corrected one first")?;
+        }
+        changes.push(DocumentChange { name: revocations_name(), text: Some(NO_REVOCATIONS.to_owned()) });
     }
-    let changes = vec![DocumentChange { name: revocations_name(), text: Some(NO_REVOCATIONS.to_owned()) }];
     Ok(Command::ChangeAccounts(Box::new(AccountsChange {
         documents: DocumentBatch { changes, ..DocumentBatch::default() },
         revoked: vec![format!("user/{}", user.to_lowercase())],

@@ -46,6 +46,8 @@ pub(crate) struct Resource {
     /// Whether the owners of teams may use it without the permission. Its handlers must then keep to
     /// [`Client::confined_to`](crate::access::Client::confined_to).
     pub(crate) is_for_owners: bool,
+    /// Whether it reads as much as a list does, although its method is not GET.
+    is_search: bool,
 }
 
 impl Resource {
@@ -54,7 +56,7 @@ impl Resource {
         availability: Availability,
         methods: &'static [(&'static str, RequiredPermission)],
     ) -> Self {
-        Self { path, availability, methods, is_personal: false, is_for_owners: false }
+        Self { path, availability, methods, is_personal: false, is_for_owners: false, is_search: false }
     }
 
     const fn personal(self) -> Self {
@@ -63,6 +65,10 @@ impl Resource {
 
     const fn also_for_owners(self) -> Self {
         Self { is_for_owners: true, ..self }
+    }
+
+    const fn search(self) -> Self {
+        Self { is_search: true, ..self }
     }
 
     /// The method's name and the permission that it needs; `None` if the resource does not support it.
@@ -98,6 +104,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/token", CaughtUp, &[("GET", OPEN), ("POST", OPEN)]),
         Resource::new("/api/v1/account", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/account/password", CaughtUp, &[("PUT", OPEN)]).personal(),
+        Resource::new("/api/v1/account/revoke", CaughtUp, &[("POST", OPEN)]).personal(),
         Resource::new("/api/v1/revocations", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN), ("POST", ADMIN)]),
         Resource::new("/api/v1/access/explain", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/audit", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
@@ -116,7 +123,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/gc/run", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/gc/blobs/{digest}", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/retention/plan", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
-        Resource::new("/api/v1/retention/preview", CaughtUp, &[("POST", ADMIN)]).also_for_owners(),
+        Resource::new("/api/v1/retention/preview", CaughtUp, &[("POST", ADMIN)]).also_for_owners().search(),
         Resource::new("/api/v1/retention/run", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/documents", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN)]).also_for_owners(),
         Resource::new("/api/v1/documents/sync", CaughtUp, &[("POST", ADMIN)]),
@@ -138,7 +145,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/repositories/{repository}", CaughtUp, &[("DELETE", MANAGE)]),
         Resource::new("/api/v1/deleted-repositories", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/deleted-repositories/{repository}/restore", CaughtUp, &[("POST", MANAGE)]),
-        Resource::new("/api/v1/undo", CaughtUp, &[("POST", ADMIN)]).also_for_owners(),
+        Resource::new("/api/v1/undo", CaughtUp, &[("POST", ADMIN)]).also_for_owners().search(),
         Resource::new("/api/v1/clusters", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/clusters/{name}/report", CaughtUp, &[("GET", REPORT), ("PUT", REPORT)]),
         Resource::new("/api/v1/follows", CaughtUp, &[("GET", OPEN)]).personal(),
@@ -179,6 +186,7 @@ pub(crate) static PAGES: &[Resource] = {
         Resource::new("/login/callback/{issuer}", CaughtUp, &[("GET", OPEN)]),
         Resource::new("/logout", CaughtUp, &[("POST", OPEN)]).personal(),
         Resource::new("/ui/account", CaughtUp, &[("GET", OPEN)]).personal(),
+        Resource::new("/ui/account/revoke", CaughtUp, &[("POST", OPEN)]).personal(),
         Resource::new("/ui/account/token", CaughtUp, &[("POST", OPEN)]).personal(),
         Resource::new("/ui/ca.crt", CaughtUp, &[("GET", OPEN)]),
         Resource::new("/ui/cluster", CaughtUp, &[("GET", AUDIT)]),
@@ -208,7 +216,7 @@ pub(crate) fn is_page(path: &str) -> bool {
     matches!(path, "/" | "/login" | "/logout") || path.starts_with("/ui/") || path.starts_with("/login/")
 }
 
-/// Whether a path accepts the session cookie of a browser. No such path changes the registry.
+/// Whether a path accepts the session cookie of a browser. No such path changes an image or a rule.
 pub(crate) fn accepts_session(path: &str) -> bool {
     is_page(path) || path == "/api/v1/watch"
 }
@@ -299,7 +307,8 @@ impl Route {
     /// Whether the blocking work of a request takes turns with that of other clients. All reads do, including any new
     /// list or page, except for the reads that a pull or a push needs.
     pub(crate) fn takes_turns(&self, method: &Method) -> bool {
-        method.is_safe() && !matches!(self, Self::Base | Self::Manifest(..) | Self::Blob(..) | Self::Upload(..))
+        let is_transfer = matches!(self, Self::Base | Self::Manifest(..) | Self::Blob(..) | Self::Upload(..));
+        self.resource().is_search || (method.is_safe() && !is_transfer)
     }
 
     /// The repository in the path, if any.

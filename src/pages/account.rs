@@ -1,4 +1,4 @@
-//! The page that shows people who they are and what they may do, and gives them a personal token.
+//! The page that shows people who they are and what they may do, gives them a personal token, and ends all of them.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use maud::{Markup, html};
 
 use super::login::{check_form, proof_field, see};
-use super::{Live, Page, claims, host, is_plain, public_url};
+use super::{HTML, Live, Page, capitalized, claims, host, is_plain, layout, public_url};
 use crate::access::{Client, ExplainedLogin, LoginError};
-use crate::api::account::Profile;
+use crate::api::account::{OwnRevocation, Profile, end_own_tokens};
 use crate::http::cookies::Cookie;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
@@ -28,7 +28,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     if client.is_anonymous() || client.has_token() {
         return Err(HttpError::unauthorized("log in first"));
     }
-    let Profile { name, groups, permissions, .. } = Profile::of(&client);
+    let Profile { name, groups, permissions, teams, .. } = Profile::of(&client);
     let content = html! {
         h1 { "Your account" }
         @if client.lacks_groups {
@@ -50,6 +50,9 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
                 @if permissions.is_empty() { "Nothing yet. An administrator can add your name or a group to the access rules." }
                 @for permission in &permissions { div { (permission) } }
             }
+            @if !teams.is_empty() {
+                dt { "You own" } dd { @for team in &teams { div { (team.phrase()) } } }
+            }
         }
         @if client.is_user() {
             h2 { "Push and pull" }
@@ -68,6 +71,11 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
             h2 { "This browser" }
             p { "Logging out ends this browser's session. Your tokens keep working." }
             form method="post" action="/logout" { (proof_field(&request)) button { "Log out" } }
+        }
+        @if client.has_session() && client.can_have_personal_tokens() {
+            h2 { "All tokens and sessions" }
+            p { "If a token has leaked or a device is lost, end all your tokens and sessions. This also logs you out here." }
+            form method="post" action="/ui/account/revoke" { (proof_field(&request)) button { "End all tokens and sessions" } }
         }
         @if let Some(login) = explained_login(&node, &request, &client) { (claims::explained(&login)) }
     };
@@ -99,7 +107,34 @@ pub(super) async fn make_token(
         repository: client.pushable_example(),
         image_host: &self::host(&request).await?,
     };
-    Ok(page("Your token", &client, &instructions.markup(client.name())))
+    Ok(page("Your token", &client, &instructions.markup()))
+}
+
+/// `POST /ui/account/revoke`
+pub(super) async fn revoke(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    if !client(&request)?.has_session() {
+        return Err(HttpError::unauthorized("log in first"));
+    }
+    check_form(&node, &request, payload).await?;
+    let client = client(&request)?;
+    let OwnRevocation { unconfirmed, warnings, .. } = end_own_tokens(&node, &client).await?;
+    let title = "Your tokens and sessions have ended";
+    let content = html! {
+        h1 { (title) }
+        @if !unconfirmed.is_empty() { p.notice { "Some nodes accept them until they have caught up." } }
+        @for warning in &warnings { p.notice { (capitalized(warning)) "." } }
+        p { a href="/login?next=/ui/account" { "Log in again" } " to create a new token." }
+    };
+    let url = public_url(&request);
+    Ok(HttpResponse::Ok()
+        .append_header(Cookie::session(&url).delete())
+        .append_header(Cookie::claims(&url).delete())
+        .content_type(HTML)
+        .body(layout(title, Live::No, None, &content)))
 }
 
 /// `GET /ui/ca.crt`
@@ -149,7 +184,7 @@ struct Instructions<'a> {
 }
 
 impl Instructions<'_> {
-    fn markup(&self, user: &str) -> Markup {
+    fn markup(&self) -> Markup {
         let host = escape::argument(self.host);
         let token = self.token;
         let log_in = |command: &str, option: &str| {
@@ -188,10 +223,7 @@ impl Instructions<'_> {
                     pre { code { "helm push CHART.tgz " (escape::argument(&format!("oci://{}/{path}", self.host))) (for_helm) } }
                 }
             }
-            p.count {
-                "If a token leaks, ask an administrator to run "
-                code { "flotilla user revoke " (escape::argument(user.trim_start_matches("user:"))) } "."
-            }
+            p.count { "If a token leaks, end all your tokens on " a href="/ui/account" { "your account page" } "." }
         }
     }
 

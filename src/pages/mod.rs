@@ -92,6 +92,7 @@ pub(crate) fn configure(routes: &mut web::ServiceConfig) {
     let others = web::scope("/ui")
         .wrap(Compress::default())
         .route("/account", web::get().to(account::show))
+        .route("/account/revoke", web::post().to(account::revoke))
         .route("/account/token", web::post().to(account::make_token))
         .route("/ca.crt", web::get().to(account::authority))
         .route("/cluster", web::get().to(cluster::show))

@@ -12,6 +12,7 @@ use crate::api::documents::{DocumentChanges, DocumentResult, DocumentVersions};
 use crate::cli::api::Query;
 use crate::cli::documents::tell_warnings;
 use crate::cli::output::complain;
+use crate::cli::teams::TeamOwner;
 use crate::documents::account::{User, is_bcrypt, is_name, user_name};
 use crate::documents::join;
 use crate::values::{path, text};
@@ -52,6 +53,9 @@ impl Import {
         flaws.iter().for_each(complain);
         ensure!(flaws.is_empty(), "no user was created: correct or remove these lines, and run this again");
         ensure!(!users.is_empty(), "{} contains no users", file.display());
+        if let Some(owner) = TeamOwner::with_short_list(&query.node).await? {
+            owner.check_kind(DocumentKind::User)?;
+        }
         let (known, _) = query.node.get::<DocumentVersions>("/api/v1/documents").await.map_err(if_not_admin)?;
         let known =
             known.versions.iter().map(|version| &version.document).filter(|name| name.kind() == DocumentKind::User);

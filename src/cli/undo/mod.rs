@@ -24,7 +24,7 @@ use crate::values::escape;
 /// Take back what one account did: its tags, deletions and signatures.
 ///
 /// The command shows a plan, and asks. Tags that somebody else has changed since are left alone. The images and documents that the
-/// account has added are listed. If the command is interrupted, run it again.
+/// account has added are listed. If the command is interrupted, run it again. For the owners of teams, it only covers their paths.
 ///
 /// Example: `flotilla undo --by robot:ci --since 2026-03-19T17:00Z`
 #[derive(Debug, clap::Args)]
@@ -45,7 +45,7 @@ pub(super) struct Undo {
     #[arg(long, value_name = "GLOB", value_parser = input::repositories)]
     repository: Vec<String>,
 
-    /// Also block the images that the account has pushed, except those that it only copied
+    /// Also block the images that the account has pushed, except those that it only copied. Only for administrators
     #[arg(long)]
     block: bool,
 
@@ -70,7 +70,14 @@ impl Undo {
 
     async fn undo(&self) -> anyhow::Result<()> {
         let (mut report, _) = self.send(None).await?;
+        ensure!(
+            !self.block || report.paths.is_none(),
+            "Nothing was changed, because only administrators can block images: leave out --block"
+        );
         say_answer(&report, false, text::plan)?;
+        if let Some(paths) = &report.paths {
+            complain(format_args!("note: as an owner, you only see and undo the changes in {}", paths.join(", ")));
+        }
         report.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
         if self.dry_run || report.refusal.is_some() {
             self.format.report(&report)?;
@@ -138,6 +145,10 @@ impl Undo {
             .filter(|one| !one.is_copy && (one.kind != PushedKind::Attachment || !one.used_by.is_empty()));
         let digests = Vec::from_iter(BTreeSet::from_iter(own.map(|one| one.digest)));
         if digests.is_empty() {
+            return Ok(());
+        }
+        if report.paths.is_some() {
+            say("The images that the account has pushed stay. An administrator can block them.");
             return Ok(());
         }
         if !self.block

@@ -83,15 +83,19 @@ impl Maintenance {
     pub(crate) async fn finish_deletions(&self) -> Result<(), CollectError> {
         let registry = self.consensus.registry().clone();
         for repository in blocking(move || registry.deletions()).await?? {
-            let name = repository.to_string();
-            match self.delete_from(self.resume_command(&repository), &repository).await?.result {
-                Ok(_) => tracing::info!(repository = name, "finished the deletion of a repository"),
-                // The node that began the deletion has finished it first.
-                Err(Refusal::RepositoryUnknown) => {}
-                Err(refusal) => {
-                    tracing::warn!(repository = name, %refusal, "cannot finish the deletion of a repository")
-                }
-            }
+            self.finish_deletion(&repository).await?;
+        }
+        Ok(())
+    }
+
+    /// Continues the deletion of one repository.
+    pub(crate) async fn finish_deletion(&self, repository: &RepositoryName) -> Result<(), CollectError> {
+        let name = repository.to_string();
+        match self.delete_from(self.resume_command(repository), repository).await?.result {
+            Ok(_) => tracing::info!(repository = name, "finished the deletion of a repository"),
+            // The node that began the deletion has finished it first.
+            Err(Refusal::RepositoryUnknown) => {}
+            Err(refusal) => tracing::warn!(repository = name, %refusal, "cannot finish the deletion of a repository"),
         }
         Ok(())
     }

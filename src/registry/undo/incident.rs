@@ -8,6 +8,7 @@ use flotilla_raft::{Change, Changed, Place, Provenance, Registry, RepositoryName
 use flotilla_storage::{Digest, StorageError};
 
 use crate::documents::access::ANONYMOUS;
+use crate::documents::teams::{Paths, Teams};
 use crate::http::error::{Code, HttpError};
 
 /// How many changes, tags or repositories are read at a time.
@@ -30,6 +31,21 @@ pub(crate) struct Incident {
     pub(crate) revisions: RangeInclusive<u64>,
     /// The repositories in which the changes were made; empty for all repositories.
     pub(crate) repositories: Vec<GlobMatcher>,
+    /// Set if an owner asks, who must neither change nor learn anything beyond it.
+    pub(crate) owned: Option<OwnedScope>,
+}
+
+/// What belongs to an owner who is no administrator.
+#[derive(Clone)]
+pub(crate) struct OwnedScope {
+    pub(super) teams: Teams,
+    pub(super) paths: Paths,
+}
+
+impl OwnedScope {
+    pub(crate) fn of(teams: Teams) -> Self {
+        Self { paths: teams.paths(), teams }
+    }
 }
 
 impl Incident {
@@ -56,7 +72,13 @@ impl Incident {
     }
 
     pub(super) fn covers(&self, repository: &RepositoryName) -> bool {
-        self.repositories.is_empty() || self.repositories.iter().any(|pattern| pattern.is_match(repository.as_str()))
+        let matches = |pattern: &GlobMatcher| pattern.is_match(repository.as_str());
+        !self.hides(repository) && (self.repositories.is_empty() || self.repositories.iter().any(matches))
+    }
+
+    /// Whether a repository is outside the paths of the owner who asks.
+    fn hides(&self, repository: &RepositoryName) -> bool {
+        self.owned.as_ref().is_some_and(|owned| !owned.paths.contains(repository))
     }
 }
 
@@ -135,6 +157,9 @@ impl Touched {
 
     fn add(&mut self, incident: &Incident, revision: u64, change: Change) {
         let Change { what, repository, tag, digest, actor, time_ms, notes, .. } = change;
+        if incident.hides(&repository) {
+            return;
+        }
         let is_covered = incident.covers(&repository);
         let is_selected = incident.includes_copy(revision, time_ms, &actor, notes.provenance);
         let is_included = is_covered && is_selected;

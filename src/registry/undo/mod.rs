@@ -3,12 +3,15 @@
 //! `incident.rs` finds what was touched, `plan.rs` compares that with the current state, and the state machine checks
 //! each step again. Nothing is stored about an undo itself: after an interruption, the next plan has the remaining
 //! steps.
+//!
+//! The undo of an owner **never** changes or names anything outside the paths and documents of their teams.
 
 mod dates;
 mod documents;
 mod incident;
 mod plan;
 mod pushed;
+mod quotas;
 mod skipped;
 mod summary;
 mod versions;
@@ -18,10 +21,11 @@ use std::time::Duration;
 use flotilla_raft::{Command, Consensus, Outcome, UndoStep, WholeState as _, actor};
 use uuid::Uuid;
 
+use crate::access::fairness;
 use crate::http::error::{HttpError, blocking_http};
-use crate::registry::maintenance::{Maintenance, RETENTION_ACTOR};
+use crate::registry::maintenance::{CollectError, Maintenance, RETENTION_ACTOR};
 use crate::values::timestamp::rfc3339;
-pub(crate) use incident::Incident;
+pub(crate) use incident::{Incident, OwnedScope};
 use incident::{Touched, account};
 use plan::UndoPlan;
 pub(crate) use summary::{PushedKind, PushedManifest, Reversal, UndoReport};
@@ -35,7 +39,8 @@ const RETENTION_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Plans the undo of an incident, and carries it out unless `is_dry_run` is set.
 ///
 /// # Errors
-/// 400 if the undo is too large, 409 if retention would delete the tags again, 503 without a quorum.
+/// 400 if the undo is too large, 409 if retention would delete the tags again or an owner would exceed a quota, 503
+/// without a quorum.
 pub(crate) async fn undo(
     consensus: &Consensus,
     maintenance: &Maintenance,
@@ -44,12 +49,17 @@ pub(crate) async fn undo(
 ) -> Result<UndoReport, HttpError> {
     consensus.read_barrier().await?;
     // Nothing can be restored in a repository while the repository is being deleted.
-    maintenance.finish_deletions().await?;
+    let registry = consensus.registry().clone();
+    for repository in blocking_http(move || registry.deletions()).await? {
+        if incident.covers(&repository) {
+            maintenance.finish_deletion(&repository).await?;
+        }
+    }
     consensus.read_barrier().await?;
 
     let last_revision = consensus.applied_index().min(*incident.revisions.end());
     incident.revisions = *incident.revisions.start()..=last_revision;
-    let mut plan = make_plan(consensus, &incident).await?;
+    let mut plan = make_plan(consensus, maintenance, &incident).await?;
     check_retention(maintenance, &incident, &mut plan).await?;
     let UndoPlan { steps, mut report, .. } = plan;
     if is_dry_run {
@@ -71,7 +81,7 @@ pub(crate) async fn undo(
     report.reversal = Some(Reversal { by, since, until });
 
     // Whatever a new plan still contains was skipped.
-    let remaining = make_plan(consensus, &incident).await?;
+    let remaining = make_plan(consensus, maintenance, &incident).await?;
     let registry = consensus.registry().clone();
     let rules = consensus.rules();
     let conflicts = blocking_http(move || skipped::conflicts(&registry, &rules, remaining)).await?;
@@ -94,14 +104,26 @@ async fn has_continued(consensus: &Consensus, incident: &Incident) -> Result<boo
     .await
 }
 
-async fn make_plan(consensus: &Consensus, incident: &Incident) -> Result<UndoPlan, HttpError> {
+async fn make_plan(
+    consensus: &Consensus,
+    maintenance: &Maintenance,
+    incident: &Incident,
+) -> Result<UndoPlan, HttpError> {
     let consensus = consensus.clone();
+    let in_force = maintenance.documents().clone();
     let incident = incident.clone();
     blocking_http(move || {
-        let mut plan = UndoPlan::of(consensus.registry(), &consensus.rules(), &incident)?;
+        let registry = consensus.registry();
+        let rules = consensus.rules();
+        let mut plan = UndoPlan::of(registry, &rules, &incident)?;
         // A repository is restored by revisions.
         if incident.actor.is_some() {
-            plan.report.warnings.extend(dates::warning(consensus.registry(), &consensus.timeline()?, &incident)?);
+            plan.report.documents = documents::changed_by(registry, &in_force, &incident)?;
+            plan.report.warnings.extend(dates::warning(registry, &consensus.timeline()?, &incident)?);
+        }
+        if let Some(owned) = &incident.owned {
+            plan.report.paths = Some(owned.paths.iter().map(str::to_owned).collect());
+            plan.report.refusal = quotas::refusal(registry, &rules, &plan.steps)?;
         }
         Ok::<_, HttpError>(plan)
     })
@@ -111,9 +133,10 @@ async fn make_plan(consensus: &Consensus, incident: &Incident) -> Result<UndoPla
 /// Adds a refusal or a warning to the plan if the retention rules in force would delete some of the restored tags.
 async fn check_retention(maintenance: &Maintenance, incident: &Incident, plan: &mut UndoPlan) -> Result<(), HttpError> {
     let is_retention = incident.actor.as_deref() == Some(RETENTION_ACTOR);
+    let _turn = fairness::turn().await?;
     let expired = maintenance.expired_after(std::mem::take(&mut plan.tags));
     let expired = if is_retention {
-        expired.await?
+        expired.await.map_err(|error| retention_failure(incident, error))?
     } else {
         // A failure or a timeout only costs the warning.
         match tokio::time::timeout(RETENTION_CHECK_TIMEOUT, expired).await {
@@ -130,6 +153,16 @@ async fn check_retention(maintenance: &Maintenance, incident: &Incident, plan: &
         plan.report.warnings.push(text);
     }
     Ok(())
+}
+
+/// The response if it is not known what retention keeps. The reason names clusters and documents, so owners do not get it.
+fn retention_failure(incident: &Incident, error: CollectError) -> HttpError {
+    match incident.owned {
+        Some(_) => HttpError::unavailable(
+            "cannot tell whether retention would delete these tags again: try again later, or ask an administrator",
+        ),
+        None => error.into(),
+    }
 }
 
 /// Proposes the steps in batches, and waits for the nodes to apply them.

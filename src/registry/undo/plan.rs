@@ -9,9 +9,9 @@ use flotilla_raft::{
 use flotilla_storage::{Digest, StorageError};
 
 use super::incident::{Incident, ManifestHistory, PAGE, Touched, account};
+use super::pushed;
 use super::summary::{PushedManifest, RevertedTag, UndoConflict, UndoReport};
 use super::versions::Untouched;
-use super::{documents, pushed};
 use crate::http::error::HttpError;
 use crate::registry::image::ImageGraph;
 use crate::registry::maintenance::{PlannedTags, RETENTION_ACTOR};
@@ -132,6 +132,7 @@ impl UndoPlanner<'_> {
         plan: impl FnOnce(&mut Self) -> Result<PlanOutcome, StorageError>,
     ) -> Result<PlanOutcome, StorageError> {
         match self.registry.follow_of(repository)? {
+            Some(_) if self.incident.owned.is_some() => Ok(PlanOutcome::Conflict("it follows another site".to_owned())),
             Some(record) => Ok(PlanOutcome::Conflict(format!("it follows another site ({})", record.name))),
             None => plan(self),
         }
@@ -380,7 +381,9 @@ impl UndoPlanner<'_> {
         let mut blocked = Vec::new();
         for ((repository, digest), tags) in &self.returning {
             if let Some(block) = self.registry.blocked_by(digest)? {
-                blocked.extend(tags.iter().map(|tag| format!("{repository}:{tag} ({block})")));
+                // The name of a block may be that of another team's image.
+                let block = if self.incident.owned.is_some() { String::new() } else { format!(" ({block})") };
+                blocked.extend(tags.iter().map(|tag| format!("{repository}:{tag}{block}")));
             }
         }
         if let Some(first) = blocked.first() {
@@ -396,16 +399,17 @@ impl UndoPlanner<'_> {
     fn describe_account(&mut self) -> Result<(), StorageError> {
         self.plan.report.pushed = self.pushed_manifests()?;
         self.warn_of_restored_images();
-        self.plan.report.documents = documents::changed_by(self.registry, self.incident)?;
         self.warn_of_short_history()?;
-        self.warn_of_unknown_account()?;
+        if self.incident.owned.is_none() {
+            self.warn_of_unknown_account()?;
+        }
         self.warn_if_nothing_changed();
         Ok(())
     }
 
     /// Lists the manifests that the account has pushed, each with the tags that will point at it after the undo.
     fn pushed_manifests(&self) -> Result<Vec<PushedManifest>, StorageError> {
-        let mut pushed = pushed::list(self.registry, self.touched)?;
+        let mut pushed = pushed::list(self.registry, self.incident, self.touched)?;
         for manifest in &mut pushed {
             manifest.tags = self.tags_after(&manifest.repository, manifest.digest)?;
             // Somebody may have promoted the image to other repositories, and a block would stop their tags, too.
@@ -443,9 +447,13 @@ impl UndoPlanner<'_> {
         if let Some(time_ms) = self.touched.known_since_ms
             && *self.incident.times_ms.start() < kept_since_ms.max(self.rules.since_ms())
         {
+            // The oldest known change may be another team's.
+            let beginning = match self.incident.owned {
+                Some(_) => "after --since".to_owned(),
+                None => format!("at {}", to_second(time_ms / 1000)),
+            };
             self.plan.report.warnings.push(format!(
-                "the history begins at {}: earlier changes cannot be undone, and may not be listed",
-                to_second(time_ms / 1000)
+                "the history begins {beginning}: earlier changes cannot be undone, and may not be listed"
             ));
         }
         Ok(())
@@ -475,13 +483,15 @@ impl UndoPlanner<'_> {
             return;
         }
         let warnings = &mut self.plan.report.warnings;
+        let place = if self.incident.owned.is_some() { "in your paths, " } else { "" };
         if let Some(other) = &touched.uncovered_repository {
             warnings.push(format!(
-                "this account only changed other repositories, such as {other}: a pattern for all below a path ends with /**"
+                "{place}this account only changed other repositories, such as {other}: a pattern for all below a path ends \
+                 with /**"
             ));
         } else if !touched.other_accounts.is_empty() {
             let others = Vec::from_iter(touched.other_accounts.iter().map(String::as_str)).join(", ");
-            warnings.push(format!("this account changed no image in that time, but these did: {others}"));
+            warnings.push(format!("{place}this account changed no image in that time, but these did: {others}"));
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use flotilla_raft::{Registry, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
 
-use super::incident::Touched;
+use super::incident::{Incident, Touched};
 use super::summary::{PushedKind, PushedManifest};
 use crate::registry::image::ImageGraph;
 
@@ -14,8 +14,13 @@ const TAGS_READ: usize = 20;
 
 /// Lists the manifests that an incident has pushed, without their tags and the workloads that use them. Manifests that
 /// the incident has only restored from the history are left out. Does blocking I/O.
-pub(super) fn list(registry: &Registry, touched: &Touched) -> Result<Vec<PushedManifest>, StorageError> {
-    let copies = copies(registry, touched)?;
+pub(super) fn list(
+    registry: &Registry,
+    incident: &Incident,
+    touched: &Touched,
+) -> Result<Vec<PushedManifest>, StorageError> {
+    // An owner cannot block, and must not learn which images other repositories have.
+    let copies = if incident.owned.is_some() { BTreeSet::new() } else { copies(registry, touched)? };
     let mut pushed = Vec::new();
     let mut index_entries = BTreeSet::new();
     for ((repository, digest), history) in &touched.manifests {

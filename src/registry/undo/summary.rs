@@ -16,6 +16,9 @@ pub(crate) struct UndoReport {
     pub(crate) unchanged_since: String,
     /// False for a dry run.
     pub(crate) applied: bool,
+    /// For an owner who is no administrator: the paths to which everything here is limited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) paths: Option<Vec<String>>,
     pub(crate) tags: Vec<RevertedTag>,
     /// The deleted manifests that return, as `REPOSITORY@DIGEST`.
     pub(crate) restored: Vec<String>,
@@ -67,7 +70,7 @@ pub(crate) struct PushedManifest {
     #[schema(value_type = String)]
     pub(crate) digest: Digest,
     pub(crate) kind: PushedKind,
-    /// Whether another repository had it before. A block would stop it there as well.
+    /// Whether another repository had it before. A block would stop it there as well. Always false for an owner.
     pub(crate) is_copy: bool,
     /// Some of the tags that still point at it after the undo; as `REPOSITORY:TAG` where somebody else has copied it.
     pub(crate) tags: Vec<String>,

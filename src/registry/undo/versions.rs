@@ -69,8 +69,13 @@ mod tests {
     /// The versions have the revisions 1, 2, …. Each is its actor, and `=N` if it repeats another. Returns 0 for no
     /// version.
     fn untouched(actor: &str, versions: &str, floor: u64) -> Option<u64> {
-        let incident =
-            Incident { actor: Some(actor.into()), times_ms: 0..=9, revisions: 0..=9, repositories: Vec::new() };
+        let incident = Incident {
+            actor: Some(actor.into()),
+            times_ms: 0..=9,
+            revisions: 0..=9,
+            repositories: Vec::new(),
+            owned: None,
+        };
         let all = Vec::from_iter((1..).zip(versions.split(' ')).map(|(revision, word)| {
             let (actor, repeats) = word.split_once('=').unwrap_or((word, ""));
             let mut version =

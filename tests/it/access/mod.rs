@@ -8,6 +8,7 @@ mod self_service;
 mod sign_on;
 mod visitor;
 mod withheld;
+mod without_administrators;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -47,6 +48,7 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("DELETE", "/v2/{repository}/blobs/uploads/{id}", "push"),
     ("GET", "/api/v1/account", "login"),
     ("PUT", "/api/v1/account/password", "login"),
+    ("POST", "/api/v1/account/revoke", "login"),
     ("GET", "/api/v1/revocations", "audit"),
     ("PUT", "/api/v1/revocations", "admin"),
     ("POST", "/api/v1/revocations", "admin"),

@@ -17,5 +17,6 @@ mod names;
 mod nodes;
 mod options;
 mod sign_on;
+mod teams;
 mod transcript;
 mod usage;

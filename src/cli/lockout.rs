@@ -3,16 +3,17 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::{DocumentKind, DocumentName};
+use reqwest::Method;
 use sha2::{Digest as _, Sha256};
 
+use super::api::Node;
+use super::output::complain;
 use crate::access::OPERATOR;
 use crate::api::account::Profile;
 use crate::api::documents::ListedVersion;
-use crate::cli::api::Node;
-use crate::cli::documents::text_at;
-use crate::cli::output::complain;
 use crate::documents::access::{ADMINS, AccessRules, Permission, subjects};
 use crate::documents::account::{Robot, User, is_account};
+use crate::documents::delegation::has_teams;
 use crate::documents::issuer::Issuer;
 
 /// A document that is about to change.
@@ -30,6 +31,8 @@ struct AccountInUse {
     groups: Vec<String>,
     /// The hash of its token, if it is a robot and the token is known.
     token: Option<[u8; 32]>,
+    /// Whether it is the robot of a team, to which no rule can give `admin`.
+    is_of_team: bool,
 }
 
 /// How a change locks the account out.
@@ -37,7 +40,7 @@ struct AccountInUse {
 enum Lockout {
     /// The access rules no longer give it `admin`.
     Rule,
-    /// It leaves the group that has `admin`.
+    /// It leaves the group that has `admin`, or becomes the robot of a team.
     Group,
     /// Its new name lacks `admin`.
     Renamed,
@@ -47,19 +50,25 @@ enum Lockout {
     Token,
 }
 
+/// Whether a change of this document can lock an administrator out.
+pub(super) fn matters(name: &DocumentName) -> bool {
+    has_teams(name) || is_account(name) || name.kind() == DocumentKind::Issuer
+}
+
 /// Prints a warning if these changes lock out the account in use, and returns whether they do. `versions` are those in force.
 pub(super) async fn warn(node: &Node, changes: &[PendingChange], versions: &[ListedVersion]) -> bool {
     let access = DocumentName::default_of(DocumentKind::Access);
-    let matters = |name: &DocumentName| *name == access || is_account(name) || name.kind() == DocumentKind::Issuer;
     if !changes.iter().any(|change| matters(&change.name)) {
         return false;
     }
     // Releases before 0.14 cannot say who the client is.
     let Ok((profile, _)) = node.get::<Profile>("/api/v1/account").await else { return false };
-    if profile.login.is_none() || profile.name == OPERATOR {
+    // An owner can change neither the delegations nor an account that owns a team.
+    let is_only_owner = !profile.is_admin && !profile.teams.is_empty();
+    if profile.login.is_none() || profile.name == OPERATOR || is_only_owner {
         return false;
     }
-    let mut account = AccountInUse { name: profile.name, groups: profile.groups, token: None };
+    let mut account = AccountInUse { name: profile.name, groups: profile.groups, token: None, is_of_team: false };
     let own = account.document();
     let Some(rules) = in_force(node, versions, Some(&access)).await else { return false };
     let Some(own_text) = in_force(node, versions, own.as_ref()).await else { return false };
@@ -97,10 +106,11 @@ pub(super) fn rollback_command(version: &ListedVersion, ends_secrets: bool) -> S
 
 /// The text of a document, which is empty if it does not exist. `None` if it cannot be read.
 async fn in_force(node: &Node, versions: &[ListedVersion], name: Option<&DocumentName>) -> Option<String> {
-    match versions.iter().find(|version| Some(&version.document) == name) {
-        Some(version) => text_at(node, &version.document, version.revision).await.ok(),
-        None => Some(String::new()),
-    }
+    let Some(version) = versions.iter().find(|version| Some(&version.document) == name) else {
+        return Some(String::new());
+    };
+    let path = format!("/api/v1/documents/{}?revision={}", version.document, version.revision);
+    node.send(Method::GET, &path, |request| request).await.ok()?.text().await.ok()
 }
 
 /// The hash of what the command sends as its password.
@@ -157,7 +167,8 @@ impl AccountInUse {
         if let Some(hash) = &self.token
             && let Some(robot) = texts.find_map(|text| robot_with(text, hash))
         {
-            return Ok(Self { name: format!("robot:{}", robot.name), groups: robot.groups, token: self.token });
+            let name = format!("robot:{}", robot.name);
+            return Ok(Self { name, groups: robot.groups, token: self.token, is_of_team: robot.team.is_some() });
         }
         let mut after = self.clone();
         let own = self.document();
@@ -171,6 +182,7 @@ impl AccountInUse {
         }
         if let Ok(robot) = Robot::parse(text) {
             after.groups = robot.groups;
+            after.is_of_team = robot.team.is_some();
         } else if let Ok(user) = User::parse(text) {
             after.groups = user.groups;
         }
@@ -185,10 +197,13 @@ impl AccountInUse {
         let (_, user) = self.name.split_once('/')?;
         // Whether its claims meet changed conditions is not known here.
         let groups = new.groups_among(|group| self.groups.iter().any(|own| own == group));
-        Some(Self { name: format!("user:{}/{user}", new.name), groups, token: None })
+        Some(Self { name: format!("user:{}/{user}", new.name), groups, token: None, is_of_team: false })
     }
 
     fn is_admin(&self, rules: &str) -> bool {
+        if self.is_of_team {
+            return false;
+        }
         let rules = AccessRules::parse(rules).unwrap_or_default();
         self.groups.iter().any(|group| group == ADMINS)
             || rules.allowing(&subjects(&self.name, &self.groups), Permission::Admin, Permission::Admin, None).is_some()
@@ -203,7 +218,8 @@ mod tests {
 
     fn lockout(account: &str, own_text: &str, name: &str, text: Option<&str>) -> Option<Lockout> {
         let token = if account.starts_with("robot:") { Some([0xaa; 32]) } else { None };
-        let account = AccountInUse { name: account.to_owned(), groups: vec!["ops".to_owned()], token };
+        let account =
+            AccountInUse { name: account.to_owned(), groups: vec!["ops".to_owned()], token, is_of_team: false };
         account.lockout(
             RULES,
             own_text,
@@ -230,6 +246,14 @@ mod tests {
         ] {
             assert_eq!(lockout("robot:ci", &robot("ci", "ops", "a"), name, text.as_deref()), wanted, "{text:?}");
         }
+    }
+
+    #[test]
+    fn no_rule_makes_the_robot_of_a_team_an_administrator() {
+        let global = format!("{{kind: robot, name: other, tokens: [{{sha256: '{}'}}]}}", "a".repeat(64));
+        let after = |text: &str| lockout("robot:other", &global, "robot/other", Some(text));
+        assert_eq!(after(&global), None);
+        assert_eq!(after(&global.replace("tokens", "team: pay, tokens")), Some(Lockout::Group));
     }
 
     #[test]

@@ -1,0 +1,292 @@
+//! `flotilla robot`: accounts for programs.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use flotilla_raft::DocumentKind;
+use reqwest::{Method, StatusCode};
+use serde_json::json;
+
+use super::{GroupChange, create, current, name, replace, show_groups};
+use crate::access::token::new_robot_token;
+use crate::api::documents::DocumentVersions;
+use crate::cli::api::{self, Node, Query, if_not_admin};
+use crate::cli::confirm::NoQuestion;
+use crate::cli::documents::tell_warnings;
+use crate::cli::output::{complain, progress, say_empty, table, time};
+use crate::cli::teams::{self, TeamOwner};
+use crate::documents::access::AccessRules;
+use crate::documents::account::{Robot, RobotToken, TOKENS_MAX};
+use crate::values::timestamp::{now, rfc3339};
+
+/// Manage robots, their groups and tokens
+///
+/// A robot is an account for a program. `flotilla delete robot/NAME` deletes one.
+#[derive(Debug, clap::Subcommand)]
+pub(in crate::cli) enum RobotCommand {
+    Add(AddRobot),
+    /// Print the robots, their teams and groups, and when their tokens expire
+    ///
+    /// Example: `flotilla robot list`
+    List(Query),
+    Token(Token),
+    Groups(RobotGroups),
+}
+
+/// Create a robot and print its token.
+///
+/// Example: `flotilla robot add ci --group builders`, or as an owner `flotilla robot add payments.ci --team payments`
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct AddRobot {
+    /// The name of the robot
+    #[arg(value_parser = name)]
+    name: String,
+
+    /// A group of the robot, for access rules. May be repeated
+    #[arg(long = "group", value_name = "GROUP", value_parser = name)]
+    groups: Vec<String>,
+
+    /// The team whose owners look after the robot. It then has no groups. Default: none, or for the owner of one team, that one
+    #[arg(long, value_name = "TEAM", value_parser = name, conflicts_with = "groups")]
+    team: Option<String>,
+
+    /// Contact no node. Print the document, for Git, and write the token to standard error, for a secret store
+    #[arg(long)]
+    print: bool,
+
+    #[command(flatten)]
+    lifetime: Lifetime,
+
+    #[command(flatten)]
+    query: Query,
+}
+
+/// Print or change the groups of a robot.
+///
+/// Example: `flotilla robot groups ci --add builders`
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct RobotGroups {
+    /// The name of the robot
+    #[arg(value_parser = name)]
+    name: String,
+
+    #[command(flatten)]
+    change: GroupChange,
+
+    #[command(flatten)]
+    query: Query,
+}
+
+/// Print a new token for a robot. Without --revoke, the current token keeps working until you run this command again.
+///
+/// Example: `flotilla robot token ci --expires 90d`
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Token {
+    /// The name of the robot
+    #[arg(value_parser = name)]
+    name: String,
+
+    /// End all earlier tokens of the robot at once, for example because one has leaked
+    #[arg(long)]
+    revoke: bool,
+
+    #[command(flatten)]
+    lifetime: Lifetime,
+
+    #[command(flatten)]
+    _yes: NoQuestion,
+
+    #[command(flatten)]
+    query: Query,
+}
+
+#[derive(Debug, clap::Args)]
+struct Lifetime {
+    /// How long the token is valid, such as 90d; default: forever
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    expires: Option<Duration>,
+}
+
+fn lifetime(text: &str) -> Result<Duration, &'static str> {
+    let years = Duration::from_secs(10 * 365 * 24 * 60 * 60);
+    let duration = crate::cli::input::duration(text).ok().filter(|duration| !duration.is_zero() && *duration <= years);
+    duration.ok_or("expected a duration such as 90d, at most ten years; without this option, the token never expires")
+}
+
+impl RobotCommand {
+    pub(in crate::cli) fn run(self) -> anyhow::Result<ExitCode> {
+        api::run(async {
+            match self {
+                Self::Add(add) => add.run().await,
+                Self::List(query) => list_robots(&query).await,
+                Self::Groups(groups) => groups.change().await,
+                Self::Token(token) => token.run().await,
+            }
+        })?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl AddRobot {
+    async fn run(self) -> anyhow::Result<()> {
+        let team = match &self.team {
+            None if !self.print => self.own_team().await?,
+            team => team.clone(),
+        };
+        let Self { name, groups, print, lifetime, query, .. } = self;
+        let (token, stored) = lifetime.new_token();
+        let mut created = json!({ "name": name, "team": team, "token": token, "expires": stored.expires });
+        let robot = match &team {
+            Some(team) => Robot::of_team(name.clone(), team.clone(), vec![stored]),
+            None => Robot::new(name.clone(), groups, vec![stored]),
+        };
+        if print {
+            let document = serde_saphyr::to_string(&robot)?;
+            if !query.json {
+                complain(format_args!("token: {token}"));
+            }
+            created["document"] = json!(document);
+            return query.show(&created, |_| document.trim_end().to_owned());
+        }
+
+        let changes = create(&query.node, &robot).await.map_err(if_without_teams)?;
+        let of_team = team.as_ref().map_or_else(String::new, |team| format!(" of the team {team}"));
+        query.show(&created, |_| format!("created robot {name}{of_team}\ntoken: {token}"))?;
+        changes.iter().for_each(tell_warnings);
+        if let Some(team) = &team {
+            suggest_rule(&query.node, &name, team).await;
+        }
+        Ok(())
+    }
+
+    /// The team of an owner who has named none; `None` for other clients.
+    async fn own_team(&self) -> anyhow::Result<Option<String>> {
+        let Some(owner) = TeamOwner::of(&self.query.node).await? else { return Ok(None) };
+        ensure!(
+            self.groups.is_empty(),
+            "the robot of a team has no groups: leave out --group, and name robot:{} in `flotilla edit access/{}`",
+            self.name,
+            owner.example()
+        );
+        if let [only] = owner.teams.as_slice() {
+            return Ok(Some(only.name.clone()));
+        }
+        let choices = Vec::from_iter(owner.teams.iter().map(|team| format!("--team {}", team.name)));
+        bail!("you own several teams: add {}", choices.join(" or "))
+    }
+}
+
+/// Explains the refusal of a release before 0.16.
+fn if_without_teams(error: anyhow::Error) -> anyhow::Error {
+    if error.to_string().contains("unknown field `team`") {
+        return anyhow::anyhow!(
+            "this node runs an earlier release, which has no teams: upgrade it, or leave out --team"
+        );
+    }
+    error
+}
+
+/// Says how the new robot of a team gets rights, unless a rule names it.
+async fn suggest_rule(node: &Node, robot: &str, team: &str) {
+    let subject = format!("robot:{robot}");
+    for document in [team, "default"] {
+        let rules = AccessRules::parse(&teams::access_text(node, document).await.unwrap_or_default());
+        if rules.is_ok_and(|rules| !rules.granted(std::slice::from_ref(&subject)).is_empty()) {
+            return;
+        }
+    }
+    let Some(found) = teams::find(node, team).await else { return };
+    complain(format_args!(
+        "note: it has no rights until a rule names it. With `flotilla edit access/{team}`, add one like:"
+    ));
+    progress(teams::example_rule(&found, &subject));
+}
+
+impl Token {
+    async fn run(self) -> anyhow::Result<()> {
+        let Self { name, revoke, lifetime, query, .. } = self;
+        let (text, revision) = current(&query.node, "robot", &name).await?;
+        let mut robot = Robot::parse(&text)?;
+        let (token, stored) = lifetime.new_token();
+        let created = json!({ "name": name, "token": token, "expires": stored.expires });
+        if revoke {
+            robot.tokens.clear();
+        }
+        robot.tokens.push(stored);
+        let excess = robot.tokens.len().saturating_sub(TOKENS_MAX);
+        robot.tokens.drain(..excess);
+        let changes = replace(&query.node, &robot, &text, revision).await?;
+        let ended = if revoke { format!("ended all earlier tokens of {name}\n") } else { String::new() };
+        query.show(&created, |_| format!("{ended}token: {token}"))?;
+        changes.iter().for_each(tell_warnings);
+        Ok(())
+    }
+}
+
+impl Lifetime {
+    fn new_token(&self) -> (String, RobotToken) {
+        let (token, sha256) = new_robot_token();
+        let expires = self.expires.map(|lifetime| rfc3339((now() + lifetime).as_millis() as u64));
+        (token, RobotToken { sha256, expires })
+    }
+}
+
+impl RobotGroups {
+    async fn change(self) -> anyhow::Result<()> {
+        let Self { name, change, query } = self;
+        let (text, revision) = current(&query.node, "robot", &name).await?;
+        let mut robot = Robot::parse(&text)?;
+        if let Some(team) = &robot.team {
+            ensure!(
+                change.add.is_empty(),
+                "the robot of a team has no groups: name robot:{name} in `flotilla edit access/{team}`"
+            );
+        }
+        if change.apply(&name, &mut robot.groups) {
+            replace(&query.node, &robot, &text, revision).await?.iter().for_each(tell_warnings);
+        }
+        show_groups(&query, &name, &robot.groups)
+    }
+}
+
+async fn list_robots(query: &Query) -> anyhow::Result<()> {
+    let mut table = table(["robot", "team", "groups", "newest token", "previous token"]);
+    let mut robots = Vec::new();
+    for Robot { name, team, groups, tokens, .. } in readable_robots(&query.node).await.map_err(if_not_admin)? {
+        let expiries = tokens.iter().rev().map(expiry);
+        table.add_row([name.clone(), team.clone().unwrap_or_default(), groups.join(", ")].into_iter().chain(expiries));
+        let tokens: Vec<_> = tokens.iter().map(|token| json!({ "expires": token.expires })).collect();
+        robots.push(json!({ "name": name, "team": team, "groups": groups, "tokens": tokens }));
+    }
+    let answer = json!({ "robots": robots });
+    if table.is_empty() {
+        let reason = match TeamOwner::of(&query.node).await? {
+            Some(owner) => owner.absence(Some(DocumentKind::Robot))?,
+            None => "there are no robots. `flotilla robot add NAME` creates one".to_owned(),
+        };
+        return say_empty(&answer, query.json, reason);
+    }
+    query.show(&answer, |_| table.trim_fmt())
+}
+
+/// All robots, or for an owner those of their teams.
+async fn readable_robots(node: &Node) -> anyhow::Result<Vec<Robot>> {
+    let (DocumentVersions { revision, versions }, _) = node.get("/api/v1/documents").await?;
+    let mut robots = Vec::new();
+    for version in versions.iter().filter(|version| version.document.kind() == DocumentKind::Robot) {
+        let path = format!("/api/v1/documents/{}?revision={revision}", version.document);
+        let response = node.open(Method::GET, &path, |request| request.timeout(api::RETRY_TIMEOUT)).await?;
+        // An owner with the permission `audit` gets the names of all robots, but only the texts of their own.
+        if response.status() != StatusCode::NOT_FOUND {
+            robots.push(Robot::parse(&api::accepted(response).await?.text().await?)?);
+        }
+    }
+    Ok(robots)
+}
+
+fn expiry(token: &RobotToken) -> String {
+    let Some(end) = token.expires_at() else { return "never expires".to_owned() };
+    let verb = if end <= now() { "expired" } else { "expires" };
+    format!("{verb} {}", time(&rfc3339(end.as_millis() as u64)))
+}
