@@ -141,6 +141,7 @@ fn record_contact(node: &Node, request: &HttpRequest, offer: &Offer, asked: &Fol
         blocks_revision: asked.documents.unwrap_or(0),
         reported: asked.reported.unwrap_or(0),
         is_older: !offer.has_current_rules(),
+        lacks_teams: offer.has_accounts && offer.level < level::TEAMS && node.consensus.level() >= level::TEAMS,
     };
     // The requests of one follower may overtake each other, so these revisions never go back.
     if let Some(last) = node.maintenance.contacts().follower(&key).filter(|last| last.age < SILENT_AFTER) {
@@ -403,8 +404,7 @@ async fn source_ended(node: web::Data<Node>, request: HttpRequest) -> Result<web
     account_changes::adopt(&node.consensus).await.map_err(unavailable)?;
     let after = query(&request, "after").unwrap_or_default().to_string();
     let records = account_changes::records_after(&node.consensus, after).await?;
-    let accounts = blocking_http(move || offer.ended(records)).await?;
-    Ok(web::Json(SourceEnded { accounts }))
+    blocking_http(move || offer.ended(records).map(web::Json)).await
 }
 
 /// For followers: says which of their images and documents this site has had. It changes nothing.

@@ -346,7 +346,8 @@ impl Apply {
         let response = match source {
             Some(source) => self.sync(source, &body, revision, SyncStep::Apply).await?,
             None => {
-                let fill = |request: RequestBuilder| reviving(fill(request), self.revive_secrets).timeout(api::RETRY_TIMEOUT);
+                let fill =
+                    |request: RequestBuilder| reviving(fill(request), self.revive_secrets).timeout(api::RETRY_TIMEOUT);
                 self.node.send(Method::PUT, "/api/v1/documents", fill).await?
             }
         };

@@ -220,6 +220,11 @@ pub(crate) fn is_account(name: &DocumentName) -> bool {
     matches!(name.kind(), DocumentKind::User | DocumentKind::Robot)
 }
 
+/// The team in the text of a robot; `None` if it is global or unreadable.
+pub(crate) fn team_in(text: &str) -> Option<String> {
+    Robot::parse(text).ok()?.team
+}
+
 /// The password or the tokens in a document; `None` if it is no valid account.
 pub(crate) fn secrets_in(name: &DocumentName, text: &str) -> Option<Vec<AccountSecret>> {
     match name.kind() {

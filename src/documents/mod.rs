@@ -36,6 +36,7 @@ mod mistake_tests;
 pub(crate) mod named_files;
 pub(crate) mod naming;
 pub(crate) mod ownership;
+pub(crate) mod parts;
 mod pattern_warnings;
 pub(crate) mod pipelines;
 pub(crate) mod policy;

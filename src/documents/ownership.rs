@@ -8,7 +8,7 @@ use flotilla_raft::{DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 
 use super::access::{ANONYMOUS, AccessRules, Permission};
-use super::account::Robot;
+use super::account::team_in;
 use super::in_force::InForce;
 use super::retention::RetentionRules;
 use super::source::{MARK, source_in, text_in_force};
@@ -221,11 +221,6 @@ fn unavailable(name: &DocumentName, team: &Team) -> String {
         team.name,
         name.name().strip_prefix(&format!("{}.", team.name)).unwrap_or(name.name()),
     )
-}
-
-/// The team in the text of a robot; `None` if it is global or unreadable.
-fn team_in(text: &str) -> Option<String> {
-    Robot::parse(text).ok()?.team
 }
 
 /// The text of a document, or the last one that it had before its deletion.

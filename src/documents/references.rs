@@ -105,6 +105,11 @@ impl Defined {
         Self(documents.into_iter().flat_map(|references| references.defines.clone()).collect())
     }
 
+    /// What is defined with this prefix, without it.
+    fn after(&self, prefix: String) -> impl Iterator<Item = &str> {
+        self.0.range(prefix.clone()..).map_while(move |defined| defined.strip_prefix(prefix.as_str()))
+    }
+
     /// Remembers the issuers that the same change deletes, so that the warnings can say so.
     pub(super) fn note_deleted(&mut self, deleted: &[DocumentName]) {
         for issuer in deleted.iter().filter(|name| name.kind() == DocumentKind::Issuer) {
@@ -121,7 +126,7 @@ impl Defined {
     pub(crate) fn warnings(&self, references: &References, hosts: &[String]) -> Vec<String> {
         let clients =
             references.clients.iter().filter_map(|(place, client)| Some(format!("{place}: {}", self.missing(client)?)));
-        let listed = || self.0.iter().filter_map(|defined| defined.strip_prefix("registry:")).map(host_of);
+        let listed = || self.after("registry:".to_owned()).map(host_of);
         let is_own = |name: &str| {
             hosts.iter().map(String::as_str).chain(listed()).any(|host| host == name)
                 && !self.0.contains(&format!("registry:{name}"))
@@ -158,8 +163,8 @@ impl Defined {
         let mut known = Vec::from_iter(hosts.iter().map(String::as_str));
         // Copies of images often begin with these, and nobody takes them for this registry.
         known.extend(["docker.io", "ghcr.io", "quay.io", "gcr.io", "registry.k8s.io"]);
-        known.extend(self.0.iter().filter_map(|defined| defined.strip_prefix("registry:")).map(host_of));
-        known.extend(self.0.iter().filter_map(|defined| defined.strip_prefix("cache:")?.split('/').next()));
+        known.extend(self.after("registry:".to_owned()).map(host_of));
+        known.extend(self.after("cache:".to_owned()).filter_map(|pattern| pattern.split('/').next()));
         let mut warnings = Vec::new();
         for (place, pattern) in references.repositories.iter().take(LOOKUPS_MAX) {
             let Some((host, _)) = pattern.split_once('/') else { continue };
@@ -181,8 +186,7 @@ impl Defined {
 
     fn outside_paths(&self, references: &References) -> Vec<String> {
         let Some(document) = &references.delegated else { return Vec::new() };
-        let prefix = format!("path:{document}:");
-        let paths = Vec::from_iter(self.0.range(prefix.clone()..).map_while(|defined| defined.strip_prefix(&prefix)));
+        let paths = Vec::from_iter(self.after(format!("path:{document}:")));
         let Some(first) = paths.first() else {
             return vec!["it has no effect until the document without a name lists it in `delegations`".to_owned()];
         };
@@ -205,17 +209,18 @@ impl Defined {
             return Some(about_deleted_issuer(name));
         }
 
-        let is_other_kind =
-            |known: &&String| ["user", "robot", "group"].iter().any(|it| **known == format!("{it}:{name}"));
-        let mut similar = self.0.iter().find(|known| strsim::osa_distance(known, &wanted) == 1);
+        // There may be thousands of robots, and the length rules most of them out.
+        let is_close = |known: &&str| known.len().abs_diff(name.len()) <= 1 && strsim::osa_distance(known, name) == 1;
+        let mut similar = self.after(format!("{kind}:")).find(is_close).map(|known| format!("{kind}:{known}"));
         if similar.is_none() && kind != "signer" && kind != "issuer" {
-            similar = self.0.iter().find(is_other_kind);
+            let mut others = ["group", "robot", "user"].into_iter().map(|other| format!("{other}:{name}"));
+            similar = others.find(|other| self.0.contains(other));
         }
         let advice = similar
             .map_or_else(String::new, |similar| format!("{SUGGESTION}{}?", similar.trim_start_matches("signer:")));
         Some(match kind {
             "group" => format!("nobody is in the group {name} yet{advice}"),
-            "user" if advice.is_empty() && self.0.iter().any(|known| known.starts_with("login:")) => {
+            "user" if advice.is_empty() && self.after("login:".to_owned()).next().is_some() => {
                 format!(
                     "there is no user {name} yet; for a person who logs in with an issuer, write user:ISSUER/{name}"
                 )

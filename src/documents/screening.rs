@@ -27,7 +27,7 @@ pub(crate) struct Screened {
     pub(crate) documents: Vec<Document>,
     /// The names of the documents to apply whose text is not the declared one.
     pub(crate) rewritten: BTreeSet<DocumentName>,
-    /// The accounts that are not created, because they would have no secret.
+    /// The accounts that are left out, because they would have no secret.
     pub(crate) skipped: Vec<DocumentName>,
     /// What their author should know about each account.
     pub(crate) warnings: BTreeMap<DocumentName, BTreeSet<String>>,
@@ -192,7 +192,8 @@ fn without(declared: &Document, refused: &[AccountSecret], current: Option<&str>
         let is_refused = |hash: [u8; 32]| refused.contains(&account_secret(declared.name.name(), &hash));
         robot.tokens.retain(|token| !token.hash().is_some_and(is_refused));
         if robot.tokens.is_empty() {
-            robot.tokens = Robot::parse(current?).ok()?.tokens;
+            // Owners know the tokens of their robot, so these must not pass to a global one or to another team.
+            robot.tokens = Robot::parse(current?).ok().filter(|current| current.team == robot.team)?.tokens;
         }
         serde_saphyr::to_string(&robot).ok()?
     } else {
@@ -227,5 +228,12 @@ mod tests {
             };
             assert_eq!(stored.map(digits).as_deref(), wanted, "{declared} {current:?}");
         }
+    }
+
+    #[test]
+    fn a_global_robot_does_not_inherit_the_tokens_of_a_team() {
+        let global = Document::parse(1, &robot("a")).unwrap();
+        let revoked = secrets_in(&global.name, &global.text).unwrap();
+        assert_eq!(without(&global, &revoked, Some(&robot("b").replace("ci,", "ci, team: pay,"))), None);
     }
 }

@@ -7,11 +7,11 @@ use flotilla_storage::StorageError;
 
 use super::Document;
 use super::access::{ANONYMOUS, AccessRules};
-use super::account::Robot;
+use super::account::{Robot, team_in};
 use super::delegation::{self, has_teams};
 use super::in_force::InForce;
 use super::references::WARNINGS_MAX;
-use super::source::text_in_force;
+use super::source::{SyncWarning, text_in_force};
 use super::teams::{Team, Teams};
 
 /// The teams before and after a change.
@@ -93,6 +93,52 @@ impl<'a> TeamReview<'a> {
         Ok(warnings)
     }
 
+    /// The warnings about an access document from a backup, whose text nobody has looked at.
+    pub(crate) fn restore_warnings(&self, name: &DocumentName, text: &str) -> Result<Vec<String>, StorageError> {
+        let mut warnings = Vec::new();
+        self.warn_of_robots(name, text, &mut warnings)?;
+        if has_teams(name) {
+            warnings.extend(self.contradiction());
+        }
+        // In a new registry, all teams are new.
+        if has_teams(name) && text_in_force(self.registry, name)?.is_some() {
+            self.warn_of_other_owners(&mut warnings);
+            self.warn_of_former_teams(&mut warnings)?;
+            self.warn_of_new_teams(&mut warnings);
+        }
+        if warnings.len() > WARNINGS_MAX {
+            let more = warnings.len() - WARNINGS_MAX;
+            warnings.truncate(WARNINGS_MAX);
+            warnings
+                .push(format!("{more} more warnings about teams: compare the versions in `flotilla history {name}`"));
+        }
+        Ok(warnings)
+    }
+
+    fn warn_of_other_owners(&self, warnings: &mut Vec<String>) {
+        let owners = |team: Option<&Team>| match team.and_then(|team| team.owners.as_ref()) {
+            Some(owners) if !owners.is_empty() => Vec::from_iter(owners.iter().map(String::as_str)).join(", "),
+            _ => "nobody".to_owned(),
+        };
+        for team in self.after.iter() {
+            let former = self.before.get(&team.name);
+            let Team { name, paths, .. } = team;
+            if owners(former) != owners(Some(team)) {
+                warnings.push(format!(
+                    "the team {name} is now owned by {}, instead of {}",
+                    owners(Some(team)),
+                    owners(former)
+                ));
+            }
+            if let Some(former) = former
+                && team.owners.is_some()
+                && former.paths != *paths
+            {
+                warnings.push(format!("the owners of {name} now manage {paths}, instead of {}", former.paths));
+            }
+        }
+    }
+
     fn warn_of_former_teams(&self, warnings: &mut Vec<String>) -> Result<(), StorageError> {
         let retention = delegation::of_retention(&self.retention_after, &self.after);
         for Team { name, owners, may_publish, .. } in self.before.iter() {
@@ -161,4 +207,28 @@ impl<'a> TeamReview<'a> {
             _ => Ok(None),
         }
     }
+}
+
+/// Takes those robots out of a backup that have another team now, or none. Owners would otherwise get a global robot, or
+/// keep a token of one.
+pub(crate) fn keep_teams(registry: &Registry, restored: &mut Vec<Document>) -> Result<Vec<SyncWarning>, StorageError> {
+    let described =
+        |team: Option<String>| team.map_or_else(|| "global".to_owned(), |team| format!("in the team {team}"));
+    let mut kept = Vec::new();
+    for Document { name, text, .. } in restored.iter().filter(|document| document.name.kind() == DocumentKind::Robot) {
+        let Some(current) = text_in_force(registry, name)? else { continue };
+        let now = team_in(&current);
+        let then = team_in(text);
+        if now != then {
+            let reason = format!(
+                "it stays as it is, because it is {} now, and was {} in the backup. To restore it, change its `team` with \
+                 `flotilla edit {name}`, and import again",
+                described(now),
+                described(then)
+            );
+            kept.push(SyncWarning { document: name.clone(), reason });
+        }
+    }
+    restored.retain(|document| kept.iter().all(|warning| warning.document != document.name));
+    Ok(kept)
 }

@@ -194,6 +194,10 @@ impl<'a> Advance<'a> {
     /// while it waited in the backlog.
     async fn accept_hand_over(&self, position: SourcePosition) -> Result<(), FollowError> {
         let follower = self.follower;
+        // The source has seen the new level, but the documents here may still lack what the former one could not have.
+        if follower.link.level != follower.site.consensus.level() {
+            return Err(FollowError::Outdated("the upgrade of this site has just been completed".to_owned()));
+        }
         let current = follower.retry(FollowerTask::Applying, || follower.read_changes(position, false)).await?;
         let known_number = follower.site.reread(&follower.record)?.lead().number;
         let source_number = current.terms.as_ref().map_or(known_number, |terms| terms.lead().number);

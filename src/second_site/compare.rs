@@ -15,6 +15,9 @@ use super::offer::Offer;
 use super::protocol::{EntryKey, FormerImage, FormerItems, SiteInfo, SourceDocuments, SourceEntry, SourceInventory};
 use crate::process::blocking::blocking;
 
+/// The most documents that one request asks the source about. With the longest names, they fit into its body.
+const ASKED_DOCUMENTS_MAX: usize = 1000;
+
 /// A tag or manifest that differs between the sites.
 pub(super) struct Difference {
     /// The change that makes this site equal to the source.
@@ -185,12 +188,15 @@ impl DocumentDifferences {
         own.retain(|name, digest| name.kind() != DocumentKind::Revocations && theirs.digests.get(name) != Some(digest));
         let documents = Vec::from_iter(own);
 
-        let has_had = if has_current_rules && !documents.is_empty() {
-            let items = FormerItems { images: Vec::new(), documents: documents.clone() };
-            link.has_had(&items).await?.documents
+        let mut has_had = Vec::new();
+        if has_current_rules {
+            for part in documents.chunks(ASKED_DOCUMENTS_MAX) {
+                let items = FormerItems { images: Vec::new(), documents: part.to_vec() };
+                has_had.extend(link.has_had(&items).await?.documents);
+            }
         } else {
-            vec![false; documents.len()]
-        };
+            has_had.resize(documents.len(), false);
+        }
 
         let mut found = Self::default();
         for ((name, _), has_had) in documents.into_iter().zip(has_had) {

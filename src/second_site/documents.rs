@@ -11,7 +11,7 @@ use flotilla_raft::secrets::{
     AccountOrigin, ENDED_MAX, EndedRecord, EndedRecords, SecretIndex as _, SecretTerms, UNKNOWN_ACCOUNT,
 };
 use flotilla_raft::{
-    ChangeNotes, CopyOrigin, DocumentChange, DocumentCondition, DocumentKind, DocumentName, Provenance, Registry,
+    ChangeNotes, CopyOrigin, DocumentChange, DocumentCondition, DocumentKind, DocumentName, Provenance, Registry, level,
 };
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
@@ -22,15 +22,18 @@ use super::error::FollowError;
 use super::link::SiteLink;
 use super::offer::Offer;
 use super::protocol::{SourceDocuments, SourceEnded, TEXTS_MAX};
+use super::team_robots::{OwnAccess, spare_own_tokens};
 use crate::documents::block::Block;
 use crate::documents::former_tag::FormerTag;
+use crate::documents::parts::in_changes;
 use crate::documents::revocations::{NO_REVOCATIONS, Revocations, revocations_name};
 use crate::documents::source::name_without_login;
 use crate::documents::{self, Document, account_changes, readable};
 use crate::process::blocking::blocking;
 
-/// How many documents one log entry writes. Four documents of the maximum size fill an entry.
-const DOCUMENTS_PER_ENTRY: usize = 4;
+/// The most documents that one log entry writes or deletes. Apply looks at all accounts for each entry, so thousands of
+/// robots must not take thousands of entries.
+const DOCUMENTS_PER_ENTRY: usize = 100;
 
 /// Which documents a site copies from the other one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,13 +61,25 @@ pub(super) struct DocumentCopier {
     last_round: Option<CopiedRevisions>,
     /// The revision of the other site up to which its ended secrets have been copied.
     ended: Option<u64>,
-    unreadable: BTreeSet<DocumentName>,
+    uncopied: UncopiedDocuments,
+}
+
+/// The documents of the other site that are not here as they are there.
+#[derive(Default)]
+pub(super) struct UncopiedDocuments {
+    /// Those that this release can only read in part, or not at all.
+    pub(super) unreadable: Vec<DocumentName>,
+    /// The robots of teams that would reach what this site has of its own, each with the reason.
+    pub(super) refused_robots: Vec<(DocumentName, String)>,
 }
 
 impl DocumentCopier {
-    /// The documents of the other site that this release can only read in part, or not at all.
-    pub(super) fn unreadable(&self) -> Vec<DocumentName> {
-        self.unreadable.iter().take(TEXTS_MAX).cloned().collect()
+    /// The first few documents that the last round has not copied.
+    pub(super) fn uncopied(&self) -> UncopiedDocuments {
+        UncopiedDocuments {
+            unreadable: self.uncopied.unreadable.iter().take(TEXTS_MAX).cloned().collect(),
+            refused_robots: self.uncopied.refused_robots.iter().take(TEXTS_MAX).cloned().collect(),
+        }
     }
 
     /// Copies what has changed. `theirs` is the revision at which a document last changed at the other site.
@@ -90,12 +105,13 @@ impl DocumentCopier {
         // Ended secrets are copied after the list and before the texts, so that no account here is newer than the
         // records of its ended secrets.
         if listed.known.is_some() && round.here.has_accounts && self.ended != Some(listed.ended) {
-            round.copy_ended_secrets().await?;
-            self.ended = Some(listed.ended);
+            let is_complete = round.copy_ended_secrets().await?;
+            // What was spared counts as soon as the robot here is deleted, or turns out to be a copy.
+            self.ended = if is_complete { Some(listed.ended) } else { None };
         }
         // By the rules of release 0.14, accounts are copied at once, without a comparison.
         if selection == Selection::Everything || listed.known.is_none() {
-            self.unreadable = round.mirror(listed).await?;
+            self.uncopied = round.mirror(listed).await?;
         } else {
             round.add_blocks(&listed).await?;
         }
@@ -135,19 +151,29 @@ enum DocumentUpdate {
 }
 
 impl CopyRound<'_> {
-    /// Adds the other site's records of ended secrets to those here, page by page.
-    async fn copy_ended_secrets(&self) -> Result<(), FollowError> {
+    /// Adds the other site's records of ended secrets to those here, page by page. Returns `false` if some were left
+    /// out to spare this site's own robots.
+    async fn copy_ended_secrets(&self) -> Result<bool, FollowError> {
+        let mut is_complete = true;
         let mut after = String::new();
         while !Bug::IgnoreEndedSecrets.is_planted() {
-            let SourceEnded { accounts } = self.link.get_json("ended", None, &[("after", after.clone())]).await?;
+            let SourceEnded { accounts, by_owners } =
+                self.link.get_json("ended", None, &[("after", after.clone())]).await?;
             match accounts.keys().next_back() {
                 Some(last) if *last > after => after.clone_from(last),
                 _ => break,
             }
 
             account_changes::adopt(&self.site.consensus).await?;
-            let registry = self.here.registry.clone();
-            let ended = blocking(move || new_records(&registry, accounts)).await??;
+            let here = self.here.clone();
+            let follow = self.record.name.clone();
+            let read = move || {
+                let mut ended = new_records(&here.registry, accounts)?;
+                let has_spared = spare_own_tokens(&here, &follow, &by_owners, &mut ended)?;
+                Ok::<_, StorageError>((ended, has_spared))
+            };
+            let (ended, has_spared) = blocking(read).await??;
+            is_complete &= !has_spared;
             if ended.is_empty() {
                 continue;
             }
@@ -162,7 +188,7 @@ impl CopyRound<'_> {
             }
             self.propose(change, Vec::new()).await?;
         }
-        Ok(())
+        Ok(is_complete)
     }
 
     /// Adds the blocks that are missing here, unless this site has lifted them since they were made.
@@ -180,9 +206,8 @@ impl CopyRound<'_> {
         self.put_all(&wanted, listed, &BTreeSet::new(), Selection::Restrictions).await.map(drop)
     }
 
-    /// Makes the documents here equal to those in the list. Returns the names of those that could not be read
-    /// completely.
-    async fn mirror(&self, listed: SourceDocuments) -> Result<BTreeSet<DocumentName>, FollowError> {
+    /// Makes the documents here equal to those in the list. Returns the exceptions.
+    async fn mirror(&self, listed: SourceDocuments) -> Result<UncopiedDocuments, FollowError> {
         let here = self.here.clone();
         let has_current_rules = self.known.is_some();
         let name = self.record.name.clone();
@@ -193,7 +218,7 @@ impl CopyRound<'_> {
             Ok::<_, StorageError>((own, own_sources, stored))
         };
         let (own, own_sources, stored) = blocking(read).await??;
-        let copies = self.unchanged_copies(&own, stored.as_deref().unwrap_or_default()).await?;
+        let mut copies = self.unchanged_copies(&own, stored.as_deref().unwrap_or_default()).await?;
 
         let differs = |name: &&DocumentName| {
             // A site of an earlier release lists a source with its login.
@@ -208,22 +233,29 @@ impl CopyRound<'_> {
         deleted.retain(|name| !listed.digests.contains_key(name) && name.kind() != DocumentKind::Revocations);
         // The other site may have deleted documents before this one began to follow.
         if stored.is_none() {
-            deleted.extend(DocumentDifferences::of(self.link, &self.here, &listed).await?.deleted);
+            let differences = DocumentDifferences::of(self.link, &self.here, &listed).await?;
+            deleted.extend(differences.deleted);
+            copies.extend(differences.outdated);
         }
 
         // Accounts are deleted first, to make room. Blocks are deleted last, because a block may have been replaced by
         // another one, which must be here before.
         let (deleted_blocks, deleted_accounts) =
             deleted.into_iter().partition(|name| name.kind() == DocumentKind::Block);
-        self.change(Vec::new(), deleted_accounts, &listed).await?;
-        let unreadable = self.put_all(&wanted, &listed, &copies, Selection::Everything).await?;
-        self.change(Vec::new(), deleted_blocks, &listed).await?;
+        self.delete(deleted_accounts, &listed).await?;
+        let uncopied = self.put_all(&wanted, &listed, &copies, Selection::Everything).await?;
+        self.delete(deleted_blocks, &listed).await?;
 
-        let copied = Vec::from_iter(listed.digests);
+        // The next round would replace whatever is recorded as a copy, and nobody here could change it.
+        let mut copied = listed.digests;
+        for (name, _) in uncopied.refused_robots.iter().filter(|(name, _)| !copies.contains(name)) {
+            copied.remove(name);
+        }
+        let copied = Vec::from_iter(copied);
         if stored.as_ref() != Some(&copied) {
             self.site.act(&self.record, FollowAction::Copied(copied)).await?;
         }
-        Ok(unreadable)
+        Ok(uncopied)
     }
 
     /// The documents here that were copied, and that nobody has changed since. `own` has the current digests, and
@@ -250,52 +282,113 @@ impl CopyRound<'_> {
         Ok(copies)
     }
 
-    /// Fetches and stores the other site's versions of some documents. `copies` are the documents here that may simply
-    /// be replaced. Returns the names of those that could not be read completely.
+    /// Fetches and stores the other site's versions of some documents, in this order. `copies` are the documents here
+    /// that may simply be replaced. Returns the exceptions.
     async fn put_all(
         &self,
         names: &[DocumentName],
         listed: &SourceDocuments,
         copies: &BTreeSet<DocumentName>,
         selection: Selection,
-    ) -> Result<BTreeSet<DocumentName>, FollowError> {
-        let mut unreadable = BTreeSet::new();
+    ) -> Result<UncopiedDocuments, FollowError> {
+        let mut unreadable = Vec::new();
+        let mut team_robots = Vec::new();
+        // A block must not wait until the accounts have been fetched.
+        let kinds = names.chunk_by(|one, other| one.kind() == other.kind());
+        let parts: Vec<&[DocumentName]> = kinds.flat_map(|names| names.chunks(DOCUMENTS_PER_ENTRY)).collect();
+        for part in parts {
+            let mut put = Vec::new();
+            let mut dropped = Vec::new();
+            for version in self.fetch(part, listed).await? {
+                let name = version.name.clone();
+                let here = self.here.clone();
+                let replaces = copies.contains(&name);
+                let now_ms = self.site.consensus.now_ms();
+                let decision = blocking(move || version.decide(&here, selection, replaces, now_ms)).await??;
+                match decision.update {
+                    DocumentUpdate::Unchanged => {}
+                    DocumentUpdate::Put(robot) if name.kind() == DocumentKind::Robot && robot.level >= level::TEAMS => {
+                        team_robots.push(*robot);
+                    }
+                    DocumentUpdate::Put(document) => put.push(*document),
+                    DocumentUpdate::Dropped => dropped.push(name.clone()),
+                }
+                if !decision.is_fully_read {
+                    unreadable.push(name);
+                }
+            }
+            self.delete(dropped, listed).await?;
+            self.put(put, listed).await?;
+        }
+        // These come last, because owners can take a name as soon as the rules at their own site no longer have it.
+        let refused_robots = self.put_team_robots(team_robots, listed, copies).await?;
+        Ok(UncopiedDocuments { unreadable, refused_robots })
+    }
+
+    /// Fetches the other site's versions of some documents, as far as they still exist.
+    async fn fetch(&self, names: &[DocumentName], listed: &SourceDocuments) -> Result<Vec<OtherVersion>, FollowError> {
+        let mut versions = Vec::new();
         for chunk in names.chunks(TEXTS_MAX) {
             let mut fetched = self.link.documents(chunk).await?;
             if fetched.digests.iter().any(|(name, digest)| listed.digests.get(name) != Some(digest)) {
                 return Err(FollowError::Temporary("the documents of the other site keep changing".to_owned()));
             }
-
-            let mut put = Vec::new();
-            let mut dropped = Vec::new();
             for name in chunk {
                 let Some(text) = fetched.texts.remove(name) else { continue };
-                let version = OtherVersion {
+                versions.push(OtherVersion {
                     name: name.clone(),
                     text,
                     former_tags: fetched.former_tags.remove(name).unwrap_or_default(),
                     made_ms: listed.origins.get(name).map_or(0, |origin| origin.time_ms),
-                };
-                let here = self.here.clone();
-                let replaces = copies.contains(name);
-                let now_ms = self.site.consensus.now_ms();
-                let decision = blocking(move || version.decide(&here, selection, replaces, now_ms)).await??;
-                match decision.update {
-                    DocumentUpdate::Unchanged => {}
-                    DocumentUpdate::Put(document) => put.push(*document),
-                    DocumentUpdate::Dropped => dropped.push(name.clone()),
-                }
-                if !decision.is_fully_read {
-                    unreadable.insert(name.clone());
-                }
-            }
-
-            self.change(Vec::new(), dropped, listed).await?;
-            for put in put.chunks(DOCUMENTS_PER_ENTRY) {
-                self.change(put.to_vec(), Vec::new(), listed).await?;
+                });
             }
         }
-        Ok(unreadable)
+        Ok(versions)
+    }
+
+    /// Stores the robots of the other site's teams. Returns those that are refused, each with the reason.
+    async fn put_team_robots(
+        &self,
+        robots: Vec<Document>,
+        listed: &SourceDocuments,
+        copies: &BTreeSet<DocumentName>,
+    ) -> Result<Vec<(DocumentName, String)>, FollowError> {
+        if robots.is_empty() {
+            return Ok(Vec::new());
+        }
+        let here = self.here.clone();
+        let in_force = self.site.maintenance.documents().clone();
+        let copies = copies.clone();
+        let names = BTreeSet::from_iter(listed.digests.keys().cloned());
+        let decide = move || {
+            let own = OwnAccess::read(here, &in_force, copies, &names)?;
+            let mut accepted = Vec::new();
+            let mut refused = Vec::new();
+            for robot in robots {
+                match own.objection(&robot)? {
+                    Some(reason) => refused.push((robot.name, reason)),
+                    None => accepted.push(robot),
+                }
+            }
+            Ok::<_, StorageError>((accepted, refused))
+        };
+        let (accepted, refused) = blocking(decide).await??;
+        self.put(accepted, listed).await?;
+        Ok(refused)
+    }
+
+    async fn put(&self, documents: Vec<Document>, listed: &SourceDocuments) -> Result<(), FollowError> {
+        for part in in_changes(documents, DOCUMENTS_PER_ENTRY) {
+            self.change(part, Vec::new(), listed).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete(&self, names: Vec<DocumentName>, listed: &SourceDocuments) -> Result<(), FollowError> {
+        for part in names.chunks(DOCUMENTS_PER_ENTRY) {
+            self.change(Vec::new(), part.to_vec(), listed).await?;
+        }
+        Ok(())
     }
 
     /// The rules by which apply treats the secrets of the copied accounts.
@@ -311,9 +404,6 @@ impl CopyRound<'_> {
         deleted: Vec<DocumentName>,
         listed: &SourceDocuments,
     ) -> Result<(), FollowError> {
-        if put.is_empty() && deleted.is_empty() {
-            return Ok(());
-        }
         let names = put.iter().map(|document| &document.name).chain(&deleted);
         let origins = names.map(|name| (name.clone(), self.origin(name, listed))).collect();
         // The teams of the access document decide which of this site's retention documents count.

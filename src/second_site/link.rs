@@ -74,7 +74,7 @@ pub(super) struct SiteLink {
     /// The id of this cluster.
     pub(super) own: Uuid,
     /// The level of this cluster's state.
-    level: u32,
+    pub(super) level: u32,
     /// The id that the other cluster must have; `None` accepts any cluster.
     pub(super) source: Option<Uuid>,
     /// The latest point that must be part of the other cluster's history. It is only updated while `source` is set.

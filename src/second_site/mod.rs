@@ -40,6 +40,7 @@ pub(crate) mod saved;
 mod status;
 mod sweep;
 mod switch;
+mod team_robots;
 mod usage;
 mod worker;
 
@@ -95,6 +96,8 @@ struct Declared {
     record: Option<FollowRecord>,
     /// The paths of this site's upstreams within the document's scope; `None` until the upgrade to level 8 is complete.
     caches: Option<FollowScope>,
+    /// The level of this site's state.
+    level: u32,
 }
 
 impl Declared {
@@ -143,10 +146,11 @@ impl SecondSites {
     /// All `follow` documents, with their records. Does blocking I/O.
     fn declared(&self) -> Result<Vec<Declared>, StorageError> {
         let registry = self.consensus.registry();
+        let level = self.consensus.level();
         let mut all = Vec::new();
         for (name, follow) in self.maintenance.documents().follows(registry)? {
             let caches = if self.is_upgraded() { Some(self.offer(&follow.content).caches()?) } else { None };
-            all.push(Declared { record: registry.follow(&name)?, name, follow, caches });
+            all.push(Declared { record: registry.follow(&name)?, name, follow, caches, level });
         }
         Ok(all)
     }

@@ -264,6 +264,7 @@ impl Offer {
             documents: self.documents_revision()?,
             asked: self.registry.followers_asked()?,
             bookkeeping: following.map(|record| record.advanced).collect(),
+            level: self.level,
         }))
     }
 

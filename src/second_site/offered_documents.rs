@@ -8,11 +8,12 @@ use flotilla_raft::{DocumentKind, DocumentName, Place, level};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
 use super::offer::Offer;
-use super::protocol::SourceOrigin;
+use super::protocol::{EndedByOwners, SourceEnded, SourceOrigin};
+use crate::documents::account::team_in;
 use crate::documents::block::Block;
 use crate::documents::readable;
 use crate::documents::revocations::{revocations_name, shown_text};
-use crate::documents::source::{for_another_site, original_source_in, without_source};
+use crate::documents::source::{for_another_site, keeping_source, original_source_in, without_source};
 
 /// The kinds of documents that are copied, the most urgent first. Only blocks are copied without `accounts`.
 const KINDS: [DocumentKind; 6] = [
@@ -75,10 +76,29 @@ impl Offer {
             return if has_current_rules { Ok(None) } else { shown_text(&self.registry, text) };
         }
         if self.level < level::NEWEST_DOCUMENTS {
-            text = text.and_then(|text| Some(readable::at_level(name, &text, self.level)?.text));
+            // A reduced text has no comments. Without that about its source, the follower would fetch it in every round.
+            let reduced =
+                |text: String| Some(keeping_source(&readable::at_level(name, &text, self.level)?.text, &text));
+            text = text.and_then(reduced);
         }
         // With release 0.14, a run from Git would prune the copy.
         Ok(text.map(|text| if has_current_rules { for_another_site(name, text) } else { without_source(&text) }))
+    }
+
+    /// The documents of the copied kinds that a site at this level gets only in part, or not at all.
+    pub(super) fn too_new_for(&self, level: u32) -> Result<Vec<DocumentName>, StorageError> {
+        let mut found = Vec::new();
+        if level >= self.level.min(level::NEWEST_DOCUMENTS) {
+            return Ok(found);
+        }
+        for name in self.registry.document_names()? {
+            if self.offers_document(&name)
+                && self.stored_text(&name)?.is_some_and(|text| readable::is_above(&text, level))
+            {
+                found.push(name);
+            }
+        }
+        Ok(found)
     }
 
     /// The digest of each document, by the current rules or by those of release 0.14.
@@ -119,7 +139,7 @@ impl Offer {
         let site = self.registry.cluster_id()?.unwrap_or_default();
         let mut blocks_by_revision = BTreeMap::<u64, u32>::new();
         let mut origins = BTreeMap::new();
-        for name in self.registry.document_names()?.into_iter().filter(|name| name.kind() == DocumentKind::Block) {
+        for name in self.registry.document_names_of(DocumentKind::Block)? {
             let mut before = None;
             while let Some((revision, version)) = self.registry.document_version(&name, before)? {
                 let count = blocks_by_revision.entry(revision).or_default();
@@ -174,10 +194,16 @@ impl Offer {
 
     /// Prepares records of ended secrets for the other site. Secrets that still work here are left out: earlier
     /// releases and backups have left such records behind.
-    pub(crate) fn ended(&self, records: Vec<(String, EndedRecord)>) -> Result<EndedRecords, StorageError> {
+    pub(crate) fn ended(&self, records: Vec<(String, EndedRecord)>) -> Result<SourceEnded, StorageError> {
         let disabled = self.registry.disabled_secrets()?;
         let mut offered = EndedRecords::new();
-        for (account, record) in records {
+        let mut by_owners = EndedByOwners::default();
+        for (account, mut record) in records {
+            self.note_team(&account, &mut by_owners)?;
+            // An older site has no such robot, and would let its owners end the tokens of other robots.
+            if self.level < level::TEAMS && by_owners.teams.contains_key(&account) {
+                record.fingerprints.clear();
+            }
             let mut fingerprints = Vec::new();
             for fingerprint in record.fingerprints {
                 if !self.works_although_ended(fingerprint, &disabled)? {
@@ -186,7 +212,32 @@ impl Offer {
             }
             offered.insert(account, EndedRecord { fingerprints, ..record });
         }
-        Ok(offered)
+        Ok(SourceEnded { accounts: offered, by_owners })
+    }
+
+    /// Notes an account if it is a robot that has a team, or may have had one. A robot that an administrator has moved
+    /// into its team is left out, because the other site may still have it as it was before.
+    fn note_team(&self, account: &str, by_owners: &mut EndedByOwners) -> Result<(), StorageError> {
+        let Ok(robot) = account.parse::<DocumentName>() else { return Ok(()) };
+        if robot.kind() != DocumentKind::Robot {
+            return Ok(());
+        }
+        let mut newest_first = Vec::new();
+        let mut before = None;
+        while let Some((revision, version)) = self.registry.document_version(&robot, before)? {
+            newest_first.extend(version.text);
+            before = Some(revision);
+        }
+        let (Some(newest), Some(oldest)) = (newest_first.first(), newest_first.last()) else {
+            by_owners.unknown.insert(account.to_owned());
+            return Ok(());
+        };
+        if let Some(team) = team_in(newest)
+            && team_in(oldest).as_ref() == Some(&team)
+        {
+            by_owners.teams.insert(account.to_owned(), team);
+        }
+        Ok(())
     }
 
     /// Whether a secret is recorded as ended, but an account here can still log in with it.

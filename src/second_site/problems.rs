@@ -86,6 +86,12 @@ impl SecondSites {
             let message = format!("{name} has left out the parts of {document} that this release cannot read");
             found.push(Problem::new(ProblemKind::DocumentIneffective, document, message, "Upgrade this site"));
         }
+        for (robot, reason) in &contact.refused_robots {
+            let message = format!("{name} does not copy {robot} of a team at the other site, because {reason}");
+            let remedy = "Ask the team to replace it with a robot that has another name and a new token. Or rename or delete \
+                          what this site has: the robot is then copied";
+            found.push(Problem::new(ProblemKind::DocumentIneffective, robot, message, remedy));
+        }
         let difference_ms = contact.clock_ahead_ms.unsigned_abs();
         if difference_ms >= CLOCKS_DIFFER_MS {
             let direction = if contact.clock_ahead_ms > 0 { "ahead" } else { "behind" };

@@ -1,13 +1,14 @@
 //! The requests of a follower, and the responses of its source. The sites may run different releases, so fields are
 //! only ever added.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::command::{FollowAction, FollowStart};
 use flotilla_raft::second_site::{FollowScope, HistoryMark, Lead, Mirrored, SourcePosition};
 use flotilla_raft::secrets::EndedRecords;
 use flotilla_raft::{
     ChangeNotes, CopyOrigin, DocumentName, OriginalChange, Place, Provenance, RepositoryName, Tag, TagPush, actor,
+    level,
 };
 use flotilla_storage::{Algorithm, Digest};
 use serde::{Deserialize, Serialize};
@@ -118,6 +119,11 @@ impl SiteInfo {
         self.terms.as_ref().map(SiteTerms::lead).unwrap_or_default()
     }
 
+    /// The highest level that both sites have reached.
+    pub(super) fn common_level(&self) -> u32 {
+        self.terms.as_ref().map_or(level::FOLLOWS, |terms| terms.level.max(level::SITES))
+    }
+
     /// The paths of the site's upstreams among the repositories.
     pub(super) fn caches(&self) -> FollowScope {
         self.terms.as_ref().map(|terms| terms.caches.clone()).unwrap_or_default()
@@ -153,6 +159,9 @@ pub(crate) struct SiteTerms {
     pub(crate) asked: u64,
     /// Revisions at which it has only followed another site itself.
     pub(crate) bookkeeping: Vec<u64>,
+    /// The level of its state, or that of the asking site if it is lower. Release 0.15 leaves it out.
+    #[serde(default)]
+    pub(crate) level: u32,
 }
 
 impl SiteTerms {
@@ -487,6 +496,17 @@ pub(crate) struct SourceEnded {
     /// By name, each with `revoked_ms` and `fingerprints`. A page without any is the last.
     #[schema(value_type = BTreeMap<String, Object>)]
     pub(crate) accounts: EndedRecords,
+    #[serde(default)]
+    pub(crate) by_owners: EndedByOwners,
+}
+
+/// The robots in a page of ended secrets whose tokens the owners of a team may have chosen.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct EndedByOwners {
+    /// The team of each robot that has one, by `robot/NAME`.
+    pub(crate) teams: BTreeMap<String, String>,
+    /// The robots whose documents are no longer kept.
+    pub(crate) unknown: BTreeSet<String>,
 }
 
 /// Things that a follower has, and that its source may once have had.

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use super::advance::Advance;
 use super::backlog::{BacklogSummary, FollowerTask};
+use super::documents::UncopiedDocuments;
 use super::error::FollowError;
 use super::follower::Follower;
 use super::protocol::SOURCE_HAS_STOPPED;
@@ -123,7 +124,7 @@ impl Follower {
 
     /// Records in memory that the source has just answered, so that every node can show it without a log entry.
     async fn record_contact(&self, now_ms: u64, clock_ahead_ms: i64, is_account_circle: bool) {
-        let unreadable = self.documents.lock().await.copier.unreadable();
+        let UncopiedDocuments { unreadable, refused_robots } = self.documents.lock().await.copier.uncopied();
         let mut backlog = self.backlog.lock();
         backlog.contact_ms = Some(now_ms);
         let contact = SourceContact {
@@ -131,6 +132,7 @@ impl Follower {
             reached: backlog.idle_until,
             clock_ahead_ms,
             unreadable,
+            refused_robots,
             is_account_circle,
         };
         self.site.maintenance.contacts().hear_source(self.record.name.clone(), contact);

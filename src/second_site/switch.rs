@@ -19,6 +19,7 @@ use super::protocol::{SOURCE_HAS_STOPPED, SiteInfo};
 use super::status::{FollowStatus, SiteSwitch};
 use super::{Declared, FIRST_ANSWER_WITHIN, SecondSites};
 use crate::documents::follow::Follow;
+use crate::documents::source::listed;
 use crate::http::error::{Code, HttpError, blocking_http};
 
 /// How long a take-over waits for the other site to report the number of its lead.
@@ -42,6 +43,9 @@ pub(super) const POLL_EVERY: Duration = Duration::from_millis(100);
 /// The maximum number of images that `resume` lists.
 const NAMED_MAX: usize = 100_000;
 
+/// The maximum number of documents that a refused hand-over names.
+const NAMED_DOCUMENTS_MAX: usize = 3;
+
 /// What this site has, and the one that it is to follow lacks.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct OnlyHere {
@@ -57,6 +61,9 @@ pub(crate) struct OnlyHere {
     /// Blocks and accounts that the other site has deleted. Following deletes them here.
     #[serde(default)]
     pub(crate) deleted_documents: Vec<String>,
+    /// Accounts and access rules that the other site cannot have as they are here, because its upgrade is not complete.
+    #[serde(default)]
+    pub(crate) too_new_documents: Vec<String>,
 }
 
 /// How to resume.
@@ -279,6 +286,7 @@ impl SecondSites {
             };
             let here = self.offer(&link.follow);
             check_caches(&here, &site).await?;
+            check_level(&here, &site).await?;
 
             let applied = self.consensus.applied_index();
             let ChangePage { revisions: missing, end } =
@@ -365,6 +373,8 @@ impl SecondSites {
         found.documents = names(&documents.kept);
         found.replaced_documents = [names(&documents.replaced), names(&documents.outdated)].concat();
         found.deleted_documents = names(&documents.deleted);
+        let level = source.common_level();
+        found.too_new_documents = names(&blocking_http(move || here.too_new_for(level)).await?);
         Ok(found)
     }
 }
@@ -382,6 +392,23 @@ async fn check_caches(here: &Offer, other: &SiteInfo) -> Result<(), HttpError> {
             entry.repository
         ))),
     }
+}
+
+/// Refuses a hand-over to an older site that lacks some documents, or parts of them. Following it would remove those parts
+/// here as well.
+async fn check_level(here: &Offer, other: &SiteInfo) -> Result<(), HttpError> {
+    let copies_accounts = other.terms.as_ref().is_some_and(|terms| terms.copies_your_accounts);
+    let copied = Offer { has_accounts: here.has_accounts || copies_accounts, ..here.clone() };
+    let level = other.common_level();
+    let too_new = blocking_http(move || copied.too_new_for(level)).await?;
+    if too_new.is_empty() {
+        return Ok(());
+    }
+    Err(HttpError::conflict(format!(
+        "the other site is too old for the owners and robots of teams, as in {}: upgrade it, and run \
+         `flotilla cluster upgrade` there",
+        listed(&too_new, NAMED_DOCUMENTS_MAX)
+    )))
 }
 
 /// Refuses to follow a site that depends on this one, or that this one has replaced.

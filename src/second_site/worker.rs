@@ -29,6 +29,8 @@ pub(super) struct RoleVersion {
     role: Option<u64>,
     /// The paths of this site's upstreams within the document's scope.
     caches: Option<FollowScope>,
+    /// The level of this site's state, which decides in which form the source offers its documents.
+    level: u32,
 }
 
 impl Worker for SiteWorker {
@@ -41,9 +43,9 @@ impl Worker for SiteWorker {
     }
 
     fn version(&self) -> RoleVersion {
-        let Declared { follow, record, caches, .. } = &self.declared;
+        let Declared { follow, record, caches, level, .. } = &self.declared;
         let role = record.as_ref().map(|record| record.since);
-        RoleVersion { document: follow.revision, role, caches: caches.clone() }
+        RoleVersion { document: follow.revision, role, caches: caches.clone(), level: *level }
     }
 
     async fn work(&mut self, transfers: &Transfers) -> anyhow::Result<()> {

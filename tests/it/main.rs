@@ -92,6 +92,7 @@ mod storage_limit;
 mod strict_tls;
 mod surface;
 mod tags;
+mod team_backups;
 mod tooling;
 mod transcripts;
 mod undo;

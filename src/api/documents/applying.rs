@@ -26,7 +26,7 @@ use crate::documents::retention::RetentionRules;
 use crate::documents::revocations::Revocations;
 use crate::documents::screening::Screened;
 use crate::documents::source::{SyncWarning, keep_declared_secrets};
-use crate::documents::team_review::TeamReview;
+use crate::documents::team_review::{TeamReview, keep_teams};
 use crate::documents::teams::Teams;
 use crate::documents::{self, Document, SpaceChange, account_changes};
 use crate::events::hooks::{filter_warning, receiver_warnings};
@@ -232,6 +232,11 @@ pub(super) async fn plan(
     let now_ms = node.consensus.now_ms();
     let applied = node.consensus.applied_index();
     blocking_http(move || {
+        let mut documents = documents;
+        let mut kept = if terms.is_restored { keep_teams(&registry, &mut documents)? } else { Vec::new() };
+        if terms.is_restored && !terms.revives_secrets {
+            kept.extend(keep_declared_secrets(&registry, &mut documents)?);
+        }
         let teams = TeamReview::of(&registry, &in_force, &documents, &gone)?;
         if let Some(contradiction) = teams.contradiction()
             && !terms.is_restored
@@ -244,11 +249,8 @@ pub(super) async fn plan(
         let touched = Vec::from_iter(documents.iter().map(|document| &document.name).chain(&gone).cloned());
         let mut changes = Vec::new();
         let mut differing = Vec::new();
-        let mut documents = documents;
-        if terms.is_restored && !terms.revives_secrets {
-            for SyncWarning { document, reason } in keep_declared_secrets(&registry, &mut documents)? {
-                changes.push(ChangedDocument::skipped(document, applied, reason));
-            }
+        for SyncWarning { document, reason } in kept {
+            changes.push(ChangedDocument::skipped(document, applied, reason));
         }
         let Screened { documents, rewritten, skipped, warnings: mut about_secrets } =
             Screened::new(&registry, documents, &gone, terms.secrets())?;
@@ -287,6 +289,11 @@ pub(super) async fn plan(
                     .warnings
                     .extend(Ownership { registry: &registry, in_force: &in_force, teams }.warnings(&document)?);
                 change.warnings.extend(document.references.folders(&registry)?);
+            } else if terms.is_restored && matches!(document.name.kind(), DocumentKind::Access | DocumentKind::Robot) {
+                // A large backup arrives in several parts, so what these documents refer to may be in a later one.
+                if document.name.kind() == DocumentKind::Access {
+                    change.warnings.extend(teams.restore_warnings(&document.name, &document.text)?);
+                }
             } else {
                 change.warnings.extend(defined.warnings(&document.references, &config.tls.names));
                 change.warnings.extend(document.references.folders(&registry)?);

@@ -155,6 +155,7 @@ async fn attempt(
 
     let copies = CopyChanges::take(node, &mut put, &mut deleted, CopyHandling::EndOrRefuse).await?;
     let (mut changes, differing) = plan(node, put, deleted.clone(), terms, Some(teams)).await?;
+    check_no_robot_at_follower(node, &changes)?;
     if !terms.is_dry_run && (!differing.is_empty() || !deleted.is_empty()) {
         let space = space_change(node, &differing, &deleted).await.map_err(without_other_documents)?;
         let batch = documents::batch(differing, deleted, None, space);
@@ -172,6 +173,19 @@ async fn attempt(
     }
     changes.extend(if terms.is_dry_run { copies.results } else { end_copies(node, copies).await? });
     Ok(Some(changes))
+}
+
+/// Refuses a new robot at a site that copies its accounts. The other site would not know that the name is taken, and the
+/// rules that it writes for that name would count here.
+fn check_no_robot_at_follower(node: &Node, changes: &[ChangedDocument]) -> Result<(), HttpError> {
+    let creates_robot = changes
+        .iter()
+        .any(|change| change.document.kind() == DocumentKind::Robot && change.result == DocumentResult::Created);
+    let records = node.consensus.registry().follows()?;
+    if creates_robot && records.iter().any(|record| record.role.copies() && record.standing.copies_accounts) {
+        return Err(denied("this site copies its accounts from another one: create the robot there"));
+    }
+    Ok(())
 }
 
 /// An error about retention that does not name the unreadable document, which may be another team's.

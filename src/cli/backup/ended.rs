@@ -12,7 +12,7 @@ use super::layout::{Descriptor, ENDED};
 use crate::api::documents::DocumentVersions;
 use crate::api::ended::{EndedAccount, EndedAccounts};
 use crate::cli::api::{self, Node};
-use crate::cli::documents::text_at;
+use crate::cli::documents::texts_at;
 use crate::cli::output::complain;
 use crate::documents::Document;
 use crate::documents::account::{is_account, secrets_in};
@@ -67,12 +67,10 @@ pub(super) async fn outdated_accounts(
     let restored = BTreeSet::from_iter(documents.iter().map(|document| &document.name));
     let valid = documents.iter().filter_map(|document| secrets_in(&document.name, &document.text)).flatten();
     let valid = BTreeSet::from_iter(valid.map(|secret| secret.plain));
-    let (DocumentVersions { revision, versions }, _) = node.get("/api/v1/documents").await?;
-    for version in versions {
-        let name = version.document;
-        if !is_account(&name) || restored.contains(&name) {
-            continue;
-        }
+    let (DocumentVersions { revision, mut versions }, _) = node.get("/api/v1/documents").await?;
+    versions.retain(|version| is_account(&version.document) && !restored.contains(&version.document));
+    let names = versions.iter().map(|version| version.document.clone()).collect();
+    for ((name, text), version) in texts_at(node, names, revision).await?.into_iter().zip(versions) {
         let has_ended = |secret: &AccountSecret| {
             let is_named = ended.contains(&secret.named.to_string());
             if !has_tokens(&name) {
@@ -80,7 +78,7 @@ pub(super) async fn outdated_accounts(
             }
             !valid.contains(&secret.plain) && (is_named || ended.contains(&secret.plain.to_string()))
         };
-        let secrets = secrets_in(&name, &text_at(node, &name, revision).await?).unwrap_or_default();
+        let secrets = secrets_in(&name, &text).unwrap_or_default();
         if !secrets.is_empty() && secrets.iter().all(has_ended) {
             found.push((name, version.revision));
         }

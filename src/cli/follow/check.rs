@@ -16,7 +16,7 @@ use crate::api::follows::FollowList;
 use crate::api::secret_files::SecretFiles;
 use crate::api::status::ClusterStatus;
 use crate::cli::api::Node;
-use crate::cli::documents::text_at;
+use crate::cli::documents::texts_at;
 use crate::documents::follow::Follow;
 use crate::documents::settings::Settings;
 use crate::documents::signer::Signer;
@@ -203,12 +203,8 @@ async fn documents(
     is_wanted: impl Fn(&DocumentName) -> bool,
 ) -> anyhow::Result<Vec<(DocumentName, String)>> {
     let (DocumentVersions { revision, versions }, _) = node.get("/api/v1/documents").await?;
-    let mut found = Vec::new();
-    for name in versions.into_iter().map(|version| version.document).filter(is_wanted) {
-        let text = text_at(node, &name, revision).await?;
-        found.push((name, text));
-    }
-    Ok(found)
+    let names = versions.into_iter().map(|version| version.document).filter(is_wanted).collect();
+    texts_at(node, names, revision).await
 }
 
 async fn follows_of(node: &Node) -> anyhow::Result<Vec<Follow>> {

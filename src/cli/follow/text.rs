@@ -71,7 +71,14 @@ fn followers(followers: &[FollowerStatus]) -> String {
             note,
         ]);
     }
-    table.trim_fmt()
+    let mut lines = vec![table.trim_fmt()];
+    for follower in followers.iter().filter(|follower| follower.lacks_teams) {
+        lines.push(format!(
+            "{}: owners and robots of teams are left out until the upgrade to 0.16 is complete there.",
+            follower.name()
+        ));
+    }
+    lines.join("\n")
 }
 
 /// Up to which revision of the other site everything has arrived.
@@ -195,6 +202,14 @@ pub(super) fn losses(found: &OnlyHere) -> String {
         if !names.is_empty() {
             lines.push(format!("{text}: {}.", names.join(", ")));
         }
+    }
+    if !found.too_new_documents.is_empty() {
+        lines.push(
+            "The other site is too old for teams, so following it removes their owners here, and the retention rules of \
+             their paths with them. Their robots stay. To keep the owners, first upgrade that site, and apply the access \
+             document of this one there."
+                .to_owned(),
+        );
     }
     lines.join("\n")
 }

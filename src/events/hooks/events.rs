@@ -185,7 +185,7 @@ pub(super) fn pending(
 /// numbered from 0, in the order of the blocks' names.
 fn block_events(registry: &Registry, after: Place, end: Place) -> Result<Vec<HookEvent>, StorageError> {
     let mut events: Vec<HookEvent> = Vec::new();
-    for name in registry.document_names()?.into_iter().filter(|name| name.kind() == DocumentKind::Block) {
+    for name in registry.document_names_of(DocumentKind::Block)? {
         let mut before = end.revision.checked_add(1);
         while let Some((revision, version)) = registry.document_version(&name, before)?
             && Place::after(revision) > after

@@ -38,6 +38,8 @@ pub(crate) struct SourceContact {
     pub(crate) clock_ahead_ms: i64,
     /// The documents of the source that this release can only read in part, or not at all.
     pub(crate) unreadable: Vec<DocumentName>,
+    /// The robots of the source's teams that are not copied, each with the reason.
+    pub(crate) refused_robots: Vec<(DocumentName, String)>,
     /// Whether each site copies the accounts of the other, so that neither can change them.
     pub(crate) is_account_circle: bool,
 }
@@ -56,6 +58,9 @@ pub(crate) struct FollowerContact {
     pub(crate) reported: u64,
     /// Whether the follower asks by the rules of release 0.14, and therefore sends no reports.
     pub(crate) is_older: bool,
+    /// Whether the follower copies the accounts, but at a level without teams.
+    #[serde(default)]
+    pub(crate) lacks_teams: bool,
 }
 
 /// A contact, and how long ago it was.

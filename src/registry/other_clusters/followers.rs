@@ -81,6 +81,9 @@ pub(crate) struct FollowerStatus {
     pub(crate) silent: bool,
     /// Whether the rules of release 0.14 apply, because its upgrade is not complete. It then reports nothing.
     pub(crate) upgrade_pending: bool,
+    /// Whether it copies the accounts without the owners and robots of teams, because its upgrade is not complete.
+    #[serde(default)]
+    pub(crate) lacks_teams: bool,
 }
 
 impl FollowerStatus {
@@ -142,6 +145,7 @@ impl KnownFollower {
             last_contact: rfc3339(now_ms.saturating_sub(age_ms)),
             silent,
             upgrade_pending: contact.is_some_and(|contact| contact.is_older),
+            lacks_teams: contact.is_some_and(|contact| contact.lacks_teams),
         }
     }
 }

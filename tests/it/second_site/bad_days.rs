@@ -16,7 +16,7 @@ use crate::stand_in::{Proxy, status};
 use crate::upstreams::settings;
 
 /// Lets each site ask the other. The first one leads.
-async fn pair(source: &Cluster, follower: &Cluster, more: &str) -> Result<()> {
+pub(super) async fn pair(source: &Cluster, follower: &Cluster, more: &str) -> Result<()> {
     push_small(source, APP, "v1").await?;
     follow(follower, source, more).await?;
     catch_up(follower, &source.client()).await?;

@@ -3,6 +3,7 @@
 
 mod bad_days;
 mod mistakes;
+mod teams;
 
 use anyhow::{Context as _, Result, ensure};
 use chaos_tests::client::{Client, Method, Way};

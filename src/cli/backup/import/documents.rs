@@ -4,8 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::{Context as _, bail, ensure};
-use flotilla_raft::DocumentKind;
 use flotilla_raft::rules::glob;
+use flotilla_raft::second_site::is_account_document;
+use flotilla_raft::{DocumentKind, level};
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Algorithm, Digest};
 use reqwest::{Method, RequestBuilder};
@@ -13,17 +14,43 @@ use reqwest::{Method, RequestBuilder};
 use super::options::Import;
 use crate::api::blocks::BlockedTags;
 use crate::api::documents::DocumentChanges;
-use crate::cli::api::Failure;
+use crate::api::status::ClusterStatus;
+use crate::cli::api::{self, Failure};
 use crate::cli::backup::layout::{BLOCKED_TAGS, Descriptor, Destination};
 use crate::cli::backup::store::Archive;
 use crate::cli::backup::{ended, roles};
 use crate::cli::block;
 use crate::cli::documents::{reviving, tell_warnings};
 use crate::cli::output::{complain, counted, say};
-use crate::documents::account::is_account;
 use crate::documents::block::{Block, DIGESTS_MAX};
 use crate::documents::former_tag::FormerTag;
-use crate::documents::{join, parse_stored, split};
+use crate::documents::parts::in_changes;
+use crate::documents::{Document, join, parse_stored, split};
+
+/// The order in which documents are applied if they are too many for one change.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum RestoreStep {
+    /// A registry that is too old for teams refuses these before anything else has changed.
+    TeamRobots,
+    /// The default retention rules must not be in force without those of the teams, which may keep more.
+    NamedRules,
+    Others,
+    /// These may end the login of the import itself.
+    Logins,
+    DefaultRules,
+}
+
+impl RestoreStep {
+    fn of(document: &Document) -> Self {
+        match document.name.kind() {
+            DocumentKind::Robot if document.level >= level::TEAMS => Self::TeamRobots,
+            DocumentKind::Access | DocumentKind::Retention if document.name.is_default() => Self::DefaultRules,
+            DocumentKind::Access | DocumentKind::Retention => Self::NamedRules,
+            DocumentKind::Robot | DocumentKind::User | DocumentKind::Issuer | DocumentKind::Revocations => Self::Logins,
+            _ => Self::Others,
+        }
+    }
+}
 
 impl Import {
     /// Applies the blocks of some images before these arrive, so that they can never be pulled.
@@ -84,23 +111,53 @@ impl Import {
         }
         ended::restore(&self.node, records).await.context("cannot restore the revocations")?;
         roles::restore(&self.node, entry).await.context("cannot restore the roles of the follow documents")?;
-        if !others.is_empty() {
-            let text = join(others.into_iter().map(|document| document.text));
-            let fill = |request: RequestBuilder| reviving(request.body(text), self.revive_secrets);
-            let put = self.node.send(Method::PUT, "/api/v1/documents?restore=true", fill);
-            let DocumentChanges { changes, .. } = put.await.context("cannot apply the documents")?.json().await?;
-            let with_secret_files = [DocumentKind::Follow, DocumentKind::Hook, DocumentKind::Issuer];
-            changes
-                .iter()
-                .filter(|change| is_account(&change.document) || with_secret_files.contains(&change.document.kind()))
-                .for_each(tell_warnings);
-        }
+        self.put_documents(others).await?;
         // Last, because this user may be among them.
         for (account, revision) in outdated {
             ended::delete_outdated(&self.node, &account, revision).await;
         }
         say("Applied users, access rules, policies and settings.");
         Ok(())
+    }
+
+    /// Applies documents other than blocks, in as few changes as possible.
+    async fn put_documents(&self, mut documents: Vec<Document>) -> anyhow::Result<()> {
+        let has_teams = documents.iter().any(|document| document.level >= level::TEAMS);
+        documents.sort_by_key(RestoreStep::of);
+        for (number, part) in in_changes(documents, usize::MAX).into_iter().enumerate() {
+            let Err(error) = self.put_part(part).await else { continue };
+            let what = if number == 0 { "the documents" } else { "the rest of the documents" };
+            if has_teams && self.lacks_teams().await {
+                return Err(error.context(format!(
+                    "cannot apply {what}, because they have teams with owners or robots: upgrade all nodes to 0.16 or \
+                     later, run `flotilla cluster upgrade`, and import again"
+                )));
+            }
+            return Err(error.context(format!("cannot apply {what}")));
+        }
+        Ok(())
+    }
+
+    /// Applies documents in one change, and prints the warnings about accounts, teams and secret files.
+    async fn put_part(&self, documents: Vec<Document>) -> anyhow::Result<()> {
+        let text = join(documents.into_iter().map(|document| document.text));
+        let fill =
+            |request: RequestBuilder| reviving(request.body(text), self.revive_secrets).timeout(api::LONG_TIMEOUT);
+        let response = self.node.send(Method::PUT, "/api/v1/documents?restore=true", fill).await?;
+        let DocumentChanges { changes, .. } = response.json().await?;
+        for change in &changes {
+            let name = &change.document;
+            if is_account_document(name) || matches!(name.kind(), DocumentKind::Follow | DocumentKind::Hook) {
+                tell_warnings(change);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the registry is known to be too old for teams.
+    async fn lacks_teams(&self) -> bool {
+        let status = self.node.get::<ClusterStatus>("/api/v1/cluster").await;
+        status.is_ok_and(|(status, _)| status.level < level::TEAMS)
     }
 
     /// Creates a block, or adds its digests to the one with its name. If one block cannot stop what both do, it gets
@@ -185,4 +242,19 @@ fn can_merge(one: &Block, other: &Block) -> bool {
         && one.stops_any_digest() == other.stops_any_digest()
         && one.digests.is_empty() == other.digests.is_empty()
         && digests.len() <= DIGESTS_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_can_lock_the_import_out_is_applied_last() {
+        let text = "{kind: access}\n---\n{kind: access, name: pay}\n---\n{kind: robot, name: backup, tokens: []}\n---\n\
+                    {kind: robot, name: ci, team: pay, tokens: []}\n---\n{kind: settings}\n";
+        let mut documents = parse_stored(text).unwrap();
+        documents.sort_by_key(RestoreStep::of);
+        let names = Vec::from_iter(documents.iter().map(|document| document.name.as_str()));
+        assert_eq!(names, ["robot/ci", "access/pay", "settings/default", "robot/backup", "access/default"]);
+    }
 }

@@ -1,0 +1,140 @@
+//! Keeps the owners of teams at the other site away from the robots and rules of this one (invariant I49). Owners choose
+//! the names and the hashes of their robots, and their own site can only compare these with what it has itself.
+//!
+//! Everything here does blocking I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_raft::secrets::{EndedRecords, SecretIndex as _};
+use flotilla_raft::{DocumentKind, DocumentName};
+use flotilla_storage::StorageError;
+
+use super::offer::Offer;
+use super::protocol::EndedByOwners;
+use crate::documents::Document;
+use crate::documents::access::AccessRules;
+use crate::documents::account::{Robot, team_in};
+use crate::documents::in_force::InForce;
+use crate::documents::teams::{Paths, Teams};
+
+/// How many robots with the same token are looked at.
+const HOLDERS_MAX: usize = 10;
+
+/// What this site has that the robots of the other site's teams must not reach.
+pub(super) struct OwnAccess {
+    here: Offer,
+    /// The documents here that came from the other site.
+    copies: BTreeSet<DocumentName>,
+    /// The access documents that the other site does not have.
+    rules: BTreeMap<DocumentName, AccessRules>,
+    teams: Teams,
+}
+
+impl OwnAccess {
+    /// Reads it, once the other site's access documents have been copied. `listed` are the names of all its documents.
+    pub(super) fn read(
+        here: Offer,
+        in_force: &InForce,
+        copies: BTreeSet<DocumentName>,
+        listed: &BTreeSet<DocumentName>,
+    ) -> Result<Self, StorageError> {
+        let mut rules = BTreeMap::new();
+        for name in here.registry.document_names_of(DocumentKind::Access)? {
+            if !listed.contains(&name)
+                && let Some(Ok(parsed)) = here.stored_text(&name)?.as_deref().map(AccessRules::parse)
+            {
+                rules.insert(name, parsed);
+            }
+        }
+        let teams = in_force.access(&here.registry)?.teams().clone();
+        Ok(Self { here, copies, rules, teams })
+    }
+
+    /// Why a robot of the other site must not be stored here; `None` if it may.
+    pub(super) fn objection(&self, document: &Document) -> Result<Option<String>, StorageError> {
+        let Ok(robot) = Robot::parse(&document.text) else { return Ok(None) };
+        let Some(team) = robot.team.as_deref() else { return Ok(None) };
+        if is_own_robot(&self.here, &self.copies, &document.name, Some(team))? {
+            return Ok(Some(format!("this site has a robot with that name outside the team {team}")));
+        }
+        for secret in robot.secrets() {
+            for holder in self.here.registry.holders(secret.plain, HOLDERS_MAX)? {
+                if is_own_robot(&self.here, &self.copies, &holder, Some(team))? {
+                    return Ok(Some(format!("it has a token of this site's {holder}")));
+                }
+            }
+        }
+        // Whoever names a robot that exists is warned that it belongs to a team.
+        if self.here.stored_text(&document.name)?.is_some() {
+            return Ok(None);
+        }
+        let subject = format!("robot:{}", robot.name);
+        let no_paths = Paths::default();
+        let paths = self.teams.get(team).map_or(&no_paths, |team| &team.paths);
+        for (name, rules) in &self.rules {
+            if name.name() != team && rules.names_outside(&subject, paths) {
+                return Ok(Some(format!("this site's {name} gives it rights outside the paths of the team {team}")));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Removes from the other site's `records` what owners there may have aimed at the robots of this site. `follow` is the
+/// document that copies them. Returns whether anything was removed.
+pub(super) fn spare_own_tokens(
+    here: &Offer,
+    follow: &DocumentName,
+    by_owners: &EndedByOwners,
+    records: &mut EndedRecords,
+) -> Result<bool, StorageError> {
+    let copied = here.registry.follow_copied(follow)?;
+    let knows_copies = copied.is_some();
+    let copies = BTreeSet::from_iter(copied.into_iter().flatten().map(|(name, _)| name));
+    let mut has_spared = false;
+    for (account, mut record) in std::mem::take(records) {
+        let team = by_owners.teams.get(&account).map(String::as_str);
+        // Without the list of copies, any robot here may be one whose token an administrator has ended there.
+        let is_doubtful = knows_copies && by_owners.unknown.contains(&account);
+        if team.is_none() && !is_doubtful {
+            records.insert(account, record);
+            continue;
+        }
+        // These marks would also displace those of the robot here, whose ended tokens could then come back.
+        if let Ok(robot) = account.parse::<DocumentName>()
+            && is_own_robot(here, &copies, &robot, team)?
+        {
+            has_spared = true;
+            continue;
+        }
+        for fingerprint in std::mem::take(&mut record.fingerprints) {
+            let mut is_own = false;
+            for holder in here.registry.holders(fingerprint, HOLDERS_MAX)? {
+                is_own |= is_own_robot(here, &copies, &holder, team)?;
+            }
+            if is_own {
+                has_spared = true;
+            } else {
+                record.fingerprints.push(fingerprint);
+            }
+        }
+        if !record.fingerprints.is_empty() {
+            records.insert(account, record);
+        }
+    }
+    Ok(has_spared)
+}
+
+/// Whether this site has a robot with this name that is no copy, and does not belong to the team `except`.
+fn is_own_robot(
+    here: &Offer,
+    copies: &BTreeSet<DocumentName>,
+    name: &DocumentName,
+    except: Option<&str>,
+) -> Result<bool, StorageError> {
+    if name.kind() != DocumentKind::Robot || copies.contains(name) {
+        return Ok(false);
+    }
+    let Some(text) = here.stored_text(name)? else { return Ok(false) };
+    Ok(except.is_none() || team_in(&text).as_deref() != except)
+}

@@ -1,0 +1,161 @@
+//! Teams at two sites: what their owners can reach through a copy, and what an older site gets.
+
+use anyhow::{Context as _, Result, ensure};
+use chaos_tests::client::{Client, Method};
+use chaos_tests::cluster::{Cluster, Options, binary};
+use chaos_tests::tools;
+use chaos_tests::wait::until_ok;
+
+use super::bad_days::pair;
+use super::{catch_up, follow, on_sites, single, status_when};
+use crate::fixture::{SOON, add, command, on_cluster_with, push_small, succeeds, tags_of, want};
+
+const TEAMS: &str =
+    "{kind: access, delegations: [{name: pay, path: pay, owners: ['user:lead']}, {name: web, path: web}]}";
+
+/// A robot with one token, whose hash repeats a digit.
+fn robot(name: &str, team: Option<&str>, digit: &str) -> String {
+    let team = team.map_or_else(String::new, |team| format!("team: {team}, "));
+    format!("{{kind: robot, name: {name}, {team}tokens: [{{sha256: '{}'}}]}}", digit.repeat(64))
+}
+
+/// Waits until a request for a document has this status. Returns the body.
+async fn document_when(site: &Client, name: &str, status: u16) -> Result<String> {
+    let path = format!("/api/v1/documents/{name}");
+    until_ok(SOON, &format!("{name} has the status {status}"), async || {
+        Ok(site.get(&path).await?.expect(&[status])?.text())
+    })
+    .await
+}
+
+#[test]
+fn the_robots_of_teams_leave_the_followers_own_robots_and_rules_alone() -> Result<()> {
+    on_sites(async |a, b| {
+        let there = a.client();
+        let here = b.client();
+        let own_rule =
+            "{kind: access, name: web, rules: [{who: ['robot:later'], may: push, repositories: ['web/**']}]}";
+        let retention = "{kind: retention, name: pay, rules: [{repositories: 'pay/**', keep_newest: 1}]}";
+        for document in [robot("deploy", None, "1").as_str(), robot("mirror", None, "2").as_str(), own_rule, retention]
+        {
+            here.apply(document).await?;
+        }
+        follow(b, a, "repositories: [team/**]\naccounts: true").await?;
+        catch_up(b, &there).await?;
+
+        there.apply(TEAMS).await?;
+        for (name, digit) in [("deploy", "1"), ("thief", "2"), ("later", "3"), ("pay.ci", "4")] {
+            there.apply(&robot(name, Some("pay"), digit)).await?;
+        }
+        document_when(&here, "robot/pay.ci", 200).await?;
+        until_ok(SOON, "each robot that is left out is a problem", async || {
+            let (_, said) = command(b, &["status"]).await?;
+            let reasons = ["a robot with that name", "a token of this site's robot/mirror", "access/web gives it"];
+            ensure!(reasons.iter().all(|reason| said.contains(reason)), "{said}");
+            Ok(())
+        })
+        .await?;
+        for name in ["robot/thief", "robot/later"] {
+            document_when(&here, name, 404).await?;
+        }
+
+        for name in ["deploy", "thief", "pay.ci"] {
+            there.delete(&format!("/api/v1/documents/robot/{name}")).await?.expect(&[200])?;
+        }
+        document_when(&here, "robot/pay.ci", 404).await?;
+        let ended = here.get("/api/v1/revocations").await?.text();
+        ensure!(ended.contains("robot/pay.ci") && !ended.contains("disabled"), "{ended}");
+        ensure!(document_when(&here, "robot/deploy", 200).await?.trim() == robot("deploy", None, "1"));
+
+        here.delete("/api/v1/documents/access/web").await?.expect(&[200])?;
+        document_when(&here, "robot/later", 200).await?;
+
+        // The copied delegation has put this site's retention document in force.
+        for tag in ["v1", "v2"] {
+            push_small(b, "pay/app", tag).await?;
+        }
+        succeeds(b, &["retention", "run"]).await?;
+        ensure!(tags_of(&here, "pay/app").await? == ["v2"]);
+        Ok(())
+    })
+}
+
+#[test]
+fn an_owner_creates_robots_only_at_the_site_that_leads() -> Result<()> {
+    let secrets = tempfile::tempdir()?;
+    let arguments = ["--secrets-dir", secrets.path().to_str().context("a path")?];
+    let options = Options { nodes: 1, auth: true, ..Options::with_args(arguments) };
+    on_cluster_with(options.clone(), async |a| {
+        let b = &Cluster::start(options).await?;
+        let root_password = add(a, &["user", "add", "root", "--admin"]).await?;
+        let lead_password = add(a, &["user", "add", "lead"]).await?;
+        let admin_here = b.client().logged_in("own", &add(b, &["user", "add", "own", "--admin"]).await?);
+        a.client().logged_in("root", &root_password).apply(TEAMS).await?;
+        a.client().logged_in("lead", &lead_password).apply(&robot("pay.ci", Some("pay"), "1")).await?;
+        std::fs::create_dir(secrets.path().join("follow"))?;
+        std::fs::write(secrets.path().join("follow/a"), format!("root:{root_password}"))?;
+        let document = format!("{{kind: follow, name: a, urls: {:?}, credentials_file: a, accounts: true}}", a.urls());
+        admin_here.apply(&document).await?;
+        document_when(&admin_here, "robot/pay.ci", 200).await?;
+
+        let lead_here = b.client().logged_in("lead", &lead_password);
+        let squatter = robot("web.ci", Some("pay"), "2");
+        let said = want(&lead_here, Method::PUT, "/api/v1/documents", &[], squatter, &[403]).await?.text();
+        ensure!(said.contains("create the robot there"), "{said}");
+        admin_here.post("/api/v1/follows/a/take-over").await?.expect(&[200])?;
+        b.judged(lead_here.apply(&robot("pay.deploy", Some("pay"), "3")).await.map(drop))
+    })
+}
+
+#[test]
+#[ignore = "needs an earlier release"]
+fn an_older_follower_gets_the_rules_at_once_and_the_owners_with_its_upgrade() -> Result<()> {
+    let former = Options { binary: Some(tools::release("0.15.0")?), ..single() };
+    on_cluster_with(single(), async |a| {
+        let b = &Cluster::start(former).await?;
+        let there = a.client();
+        let here = b.client();
+        there.apply(TEAMS).await?;
+        there.apply(&robot("pay.ci", Some("pay"), "1")).await?;
+        pair(a, b, "accounts: true").await?;
+        there.apply(&robot("global", None, "2")).await?;
+        document_when(&here, "robot/global", 200).await?;
+        document_when(&here, "robot/pay.ci", 404).await?;
+        let reduced = document_when(&here, "access/default", 200).await?;
+        ensure!(reduced.contains("pay") && !reduced.contains("lead"), "{reduced}");
+        let history = here.get("/api/v1/documents/access/default/history").await?.json();
+        ensure!(history["versions"][1].is_null(), "it was copied again: {history}");
+
+        let said = succeeds(a, &["follow", "status"]).await?;
+        ensure!(said.contains("owners and robots of teams are left out"), "{said}");
+        let (is_done, said) = command(a, &["follow", "hand-over"]).await?;
+        ensure!(!is_done && said.contains("access/default, robot/pay.ci"), "{said}");
+        succeeds(b, &["follow", "take-over", "--yes"]).await?;
+        status_when(a, |status| status["takes_pushes"] == false).await?;
+        let said = succeeds(a, &["follow", "resume", "--dry-run"]).await?;
+        ensure!(said.contains("removes their owners here"), "{said}");
+        succeeds(a, &["follow", "take-over", "--yes"]).await?;
+        status_when(b, |status| status["takes_pushes"] == false).await?;
+        succeeds(b, &["follow", "resume", "--yes"]).await?;
+
+        b.node(0).stop().await?;
+        b.node(0).set_program(&binary()?);
+        b.node(0).restart()?;
+        b.wait_ready(SOON).await?;
+        // The worker has to begin at the former level.
+        there.apply(&robot("another", None, "3")).await?;
+        document_when(&here, "robot/another", 200).await?;
+        until_ok(SOON, "the level is raised", async || {
+            Ok(here.post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
+        })
+        .await?;
+        document_when(&here, "robot/pay.ci", 200).await?;
+        catch_up(b, &there).await?;
+        succeeds(a, &["follow", "hand-over"]).await?;
+        catch_up(a, &here).await?;
+        for site in [&there, &here] {
+            ensure!(document_when(site, "access/default", 200).await?.trim() == TEAMS);
+        }
+        b.judged(Ok(()))
+    })
+}
