@@ -162,6 +162,11 @@ impl Timeline {
         self.history.pausing_gap(self.now_ms)
     }
 
+    /// The last gap, if there has been any.
+    pub fn last_gap(&self) -> Option<ClockGap> {
+        self.history.gaps.last().copied()
+    }
+
     /// Whether things may be deleted automatically because of their age.
     pub fn allows_deletions(&self) -> bool {
         !self.is_ahead() && !self.is_resetting && self.pausing_gap().is_none()

@@ -20,6 +20,7 @@ use crate::level;
 use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::other_clusters::ReportChange;
+use crate::pull_counts::PullReport;
 use crate::referrer::Referrer;
 use crate::rules::{Retained, RuleSet, SpaceRules};
 use crate::second_site::FollowersAction;
@@ -285,6 +286,8 @@ pub enum Command {
     ChangeClock(ClockAction),
     /// Puts and deletes documents of teams for one of their owners. From level 9 on.
     ChangeAsOwner(Box<OwnerChange>),
+    /// Adds to the counts of pulls. From level 9 on.
+    CountPulls(PullReport),
 }
 
 /// The parameters of a [`Command::RollBackTag`].
@@ -479,6 +482,7 @@ impl Command {
             Self::RecordDeclared(_) => "record-declared",
             Self::ChangeClock(_) => "change-clock",
             Self::ChangeAsOwner(_) => "change-as-owner",
+            Self::CountPulls(_) => "count-pulls",
         }
     }
 
@@ -514,11 +518,12 @@ impl Command {
             Self::ShelveRepository { .. } | Self::ResumeDeletion { .. } | Self::Undo(_) => level::UNDO,
             Self::ChangeReport(_) | Self::RequestReports => level::REPORTERS,
             Self::Follow(command) => command.action.level(),
-            Self::ChangeFollowers(_) => level::SITES,
+            Self::ChangeFollowers(action) => action.level(),
             Self::SetSurplus(_) => level::SURPLUS_NODES,
             Self::RecordDeclared(_) => level::DECLARED_DOCUMENTS,
             Self::ChangeClock(_) => level::CLOCKS,
             Self::ChangeAsOwner(_) => level::TEAMS,
+            Self::CountPulls(_) => level::PULL_COUNTS,
             Self::AdoptAccounts { .. } | Self::ChangeAccounts(_) => level::ENDED_SECRETS,
             Self::RollBackTag(_) | Self::DeleteUnneededManifest { .. } => level::PRECONDITIONS,
         }
@@ -545,7 +550,7 @@ impl Command {
             },
             Self::ChangeFollowers(action) => match &**action {
                 FollowersAction::Report { added, removed, .. } => (added.len() + removed.len()) * TAG_CHANGE_BYTES,
-                FollowersAction::Forget(_) | FollowersAction::Ask => 0,
+                FollowersAction::Forget(_) | FollowersAction::Ask | FollowersAction::SetUnsure { .. } => 0,
             },
             Self::MoveTags(changes) => changes.len() * TAG_CHANGE_BYTES,
             Self::RollBackTag(rollback) => rollback.bulk_bytes(),
@@ -557,6 +562,7 @@ impl Command {
             Self::ChangeAccounts(change) => change.bulk_bytes(),
             Self::ChangeAsOwner(owners) => owners.change.bulk_bytes(),
             Self::RecordPulls(pulls) => pulls.len() * PULLED_BYTES,
+            Self::CountPulls(report) => report.entries() * PULLED_BYTES,
             Self::Collect { orphans: digests, .. } | Self::CollectUntagged { digests, .. } => {
                 digests.len() * DIGEST_BYTES
             }
@@ -617,6 +623,7 @@ impl Command {
             | Self::ChangeRetention { .. }
             | Self::DeleteRepository { .. }
             | Self::RecordPulls(_)
+            | Self::CountPulls(_)
             | Self::ReleaseBlobs(_)
             | Self::ChangeBlocks { .. }
             | Self::ChangeDelegated { .. }

@@ -146,6 +146,9 @@ pub const CLOCKS: u32 = 9;
 /// and a named retention document only postpones the deletions within its own paths.
 pub const TEAMS: u32 = 9;
 
+/// The pulls of manifests and repositories are counted, and the state knows which followers cannot tell what runs.
+pub const PULL_COUNTS: u32 = 9;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

@@ -30,6 +30,7 @@ mod other_clusters;
 pub mod paging;
 mod promises;
 mod provenance;
+pub mod pull_counts;
 mod raft_log;
 mod records;
 pub mod recovery;

@@ -28,6 +28,7 @@ use crate::network::{
 };
 use crate::other_clusters::{ClusterFacts, ReportChange, ReportHead, ReportedImage};
 use crate::provenance::{ChangeNotes, CopyOrigin, OriginalChange, Provenance};
+use crate::pull_counts::{DailyPulls, ManifestRequests, PullCounts, PullReport, RequestedManifest};
 use crate::records::{
     BlobRecord, Change, Changed, DocumentVersion, FormerManifest, Holders, Lineage, LinkRecord, ManifestRecord,
     Parents, Referrer, Remains, RepositoryDeletion, RepositoryRecord, RepositorySize, RulesRecord, ShelvedBlob,
@@ -487,6 +488,29 @@ pub(crate) fn owner_commands() -> Vec<Command> {
 fn changes_by_owners_keep_their_form() {
     golden("commands-owners", Kind::Entry, &owner_commands());
     golden("row-later-patterns", Kind::Row, &crate::rules::LaterPatterns::from([("pay/**".to_owned(), 5)]));
+}
+
+fn daily_pulls() -> DailyPulls {
+    DailyPulls { repository: "library/redis".parse().expect("a name"), digest: digest("m"), time_ms: 5, pulls: 4 }
+}
+
+pub(crate) fn pull_commands() -> Vec<Command> {
+    let DailyPulls { repository, digest, .. } = daily_pulls();
+    let manifests = vec![RequestedManifest { repository, digest, requests: ManifestRequests { gets: 2, heads: 3 } }];
+    vec![
+        Command::CountPulls(PullReport::Node { time_ms: 5, manifests }),
+        Command::CountPulls(PullReport::Follower { cluster: Uuid::from_u128(7), totals: vec![daily_pulls()] }),
+        Command::ChangeFollowers(Box::new(FollowersAction::SetUnsure { key: "b".into(), is_unsure: true })),
+    ]
+}
+
+#[test]
+fn counts_of_pulls_keep_their_form() {
+    golden("commands-pull-counts", Kind::Entry, &pull_commands());
+    let mut counts = PullCounts::default();
+    counts.add_requests(100_000_000, ManifestRequests { gets: 2, heads: 3 });
+    counts.add_total(Uuid::from_u128(7), &daily_pulls(), 100_000_000);
+    golden("row-pull-counts", Kind::Row, &counts);
 }
 
 pub(crate) fn clock_commands() -> Vec<Command> {

@@ -80,6 +80,12 @@ pub(crate) struct DescribedTag {
     /// Whether it is signed, in words.
     pub(crate) signature: String,
     pub(crate) is_blocked: bool,
+    /// About how often its image was pulled in the last 30 days, by any name; null until the upgrade to 0.16 is complete.
+    #[serde(default)]
+    pub(crate) pulls: Option<u64>,
+    /// When its image was last pulled, in RFC 3339 format; null if no pull is recorded.
+    #[serde(default)]
+    pub(crate) last_pulled: Option<String>,
 }
 
 /// Lists the tags of a repository by name, with their images and signatures. The tags of attachments are left out.
@@ -140,10 +146,10 @@ impl DescribedTag {
             "unverified" => format!("{} (unverified)", fact.brief),
             _ => fact.brief,
         });
-        let Inspection { digest, bytes, pushed, pushed_by, blocked, .. } = found;
+        let Inspection { digest, bytes, pushed, pushed_by, blocked, pulls, last_pulled, .. } = found;
         let tag = tag.to_string();
         let signature = words.unwrap_or_default();
         let is_blocked = blocked.is_some();
-        Self { tag, digest, bytes, pushed, pushed_by, signers, signature, is_blocked }
+        Self { tag, digest, bytes, pushed, pushed_by, signers, signature, is_blocked, pulls, last_pulled }
     }
 }

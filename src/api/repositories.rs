@@ -1,4 +1,4 @@
-//! The HTTP API for repositories: their sizes, and their deletion.
+//! The HTTP API for repositories: their sizes, their pulls, and their deletion.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -10,19 +10,23 @@ use actix_web::{HttpRequest, HttpResponse, delete, get, web};
 use bytesize::ByteSize;
 use clap::ValueEnum;
 use flotilla_raft::paging;
-use flotilla_raft::rules::{GlobMatcher, Quota};
+use flotilla_raft::rules::{GlobMatcher, Quota, Rules};
 use flotilla_raft::{Registry, RepositoryName, RepositorySize, TotalSize, level};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
+use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
+use crate::documents::teams::Paths;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
+use crate::http::operations::OperationNotes;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
+use crate::registry::maintenance::UnusedImages;
 use crate::registry::view::{Repository, View};
 use crate::values::patterns;
 use crate::values::timestamp::rfc3339;
@@ -36,7 +40,7 @@ const PAGE: usize = 1000;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Repositories with their sizes.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Repositories {
     /// Up to 1,000 repositories. Set `after` for the next ones, if the order is by name.
     pub(crate) repositories: Vec<SizedRepository>,
@@ -48,9 +52,55 @@ pub(crate) struct Repositories {
     pub(crate) shared_bytes: u64,
     /// False for a while after an upgrade from a release without sizes.
     pub(crate) is_complete: bool,
-    /// All quotas.
+    /// All quotas, or those within the paths of the client's teams.
     #[serde(default)]
     pub(crate) quotas: Vec<QuotaUse>,
+    /// The paths of the client's teams; missing if it owns none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) paths: Vec<SizedPath>,
+    /// For how many days pulls have been counted, up to 30; null until the upgrade to 0.16 is complete.
+    #[serde(default)]
+    pub(crate) counted_days: Option<u64>,
+}
+
+/// The size of all repositories in a path.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SizedPath {
+    pub(crate) path: String,
+    /// The number of repositories with this name or below it.
+    pub(crate) repositories: u64,
+    /// The sum of their sizes, in bytes. What they share counts in each of them, as it does for a quota.
+    pub(crate) bytes: u64,
+}
+
+/// What some paths store, and the quotas within them.
+#[derive(Debug, Default)]
+pub(crate) struct PathStorage {
+    pub(crate) paths: Vec<SizedPath>,
+    pub(crate) quotas: Vec<QuotaUse>,
+}
+
+impl PathStorage {
+    /// Reads the storage of those paths that the client owns, or of all if it may audit. A quota above a path is left
+    /// out, because it would tell about other repositories. Does blocking I/O.
+    pub(crate) fn of(view: &View, rules: &Rules, paths: &Paths) -> Result<Self, StorageError> {
+        let mut storage = Self::default();
+        let mut known = Paths::default();
+        for path in paths.iter() {
+            let Ok(name) = path.parse::<RepositoryName>() else { continue };
+            let Some((repositories, bytes)) = view.path_size(&name)? else { continue };
+            storage.paths.push(SizedPath { path: path.to_owned(), repositories, bytes });
+            known.insert(path);
+        }
+        for quota in rules.all_quotas().iter().filter(|quota| known.covers(&quota.repositories)) {
+            let Ok(name) = quota.folder().unwrap_or(&quota.repositories).parse::<RepositoryName>() else { continue };
+            if let Some(used_bytes) = view.used_bytes(quota, &name)? {
+                let repositories = quota.repositories.clone();
+                storage.quotas.push(QuotaUse { repositories, used_bytes, limit_bytes: quota.bytes });
+            }
+        }
+        Ok(storage)
+    }
 }
 
 /// How full a quota is.
@@ -99,6 +149,24 @@ pub(crate) struct SizedRepository {
     /// 0.8 was complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pushed: Option<String>,
+    /// About how often its images were pulled in the last 30 days. Missing until the upgrade to 0.16 is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pulls: Option<u64>,
+}
+
+/// Adds the pulls to repositories, with one read for each. Returns how many days the counts cover; `None` if pulls are
+/// not counted yet.
+pub(crate) fn add_pulls(
+    view: &View,
+    repositories: &mut [SizedRepository],
+    now_ms: u64,
+) -> Result<Option<u64>, StorageError> {
+    let Some(days) = view.counted_days(now_ms)? else { return Ok(None) };
+    for one in repositories {
+        let Ok(name) = one.repository.parse::<RepositoryName>() else { continue };
+        one.pulls = view.pull_counts(&name)?.map(|counts| counts.total(now_ms));
+    }
+    Ok(Some(days))
 }
 
 /// The order of a list. Everything but names begins with the largest or the newest.
@@ -134,7 +202,7 @@ impl Sort {
 
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
-    routes.service(list_repositories).service(delete_repository);
+    routes.service(list_repositories).service(list_unused_images).service(delete_repository);
 }
 
 fn sized(repository: RepositoryName, size: &RepositorySize, today: u64) -> SizedRepository {
@@ -145,7 +213,7 @@ fn sized(repository: RepositoryName, size: &RepositorySize, today: u64) -> Sized
     };
     let RepositorySize { bytes, shared_bytes, .. } = *size;
     let pushed = (size.pushed_ms > 0).then(|| rfc3339(size.pushed_ms));
-    SizedRepository { repository: repository.into(), bytes, shared_bytes, growth_bytes, pushed }
+    SizedRepository { repository: repository.into(), bytes, shared_bytes, growth_bytes, pushed, pulls: None }
 }
 
 /// The `limit` first wanted repositories in this order, and the number of all of them. `sizes` reads a number of
@@ -177,9 +245,10 @@ pub(crate) fn first_by(
     Ok((found.into_sorted_vec().into_iter().map(|Reverse((_, one))| one).collect(), total))
 }
 
-/// Lists repositories with their sizes.
+/// Lists repositories with their sizes and pulls.
 ///
-/// Without the permission `audit`, it has only those that the client may pull, and neither shared sizes nor quotas.
+/// Without the permission `audit`, it has only those that the client may pull, no shared sizes, and only the
+/// quotas within the paths of its teams.
 #[utoipa::path(
     params(
         ("sort" = Option<String>, Query, description = "`name` (the default), `size`, `growth` or `pushed`; largest or newest first"),
@@ -192,23 +261,47 @@ pub(crate) fn first_by(
 async fn list_repositories(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let sort = Sort::of(&request)?;
     let after = query(&request, "after").map(|name| name.parse::<RepositoryName>()).transpose()?;
-    let wanted = patterns::filter(&query(&request, "repository").unwrap_or("**".into()))
-        .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("repository: {error}")))?;
+    let wanted = wanted_repositories(&request)?;
     let freshness = node.catch_up().await?;
     let consensus = node.consensus.clone();
     let revision = node.consensus.applied_index();
     let view = View::of(&request)?;
     let list = blocking_http(move || {
-        let Ok(registry) = view.everything() else { return pullable(&view, consensus.now_ms(), after, &wanted, sort) };
-        let sizes = |after: Option<&RepositoryName>, count| registry.repository_sizes(after, count);
-        let (repositories, total) =
-            first_by(sizes, consensus.now_ms(), after, LIST_MAX, |name| wanted.is_match(name.as_str()), sort)?;
-        let TotalSize { bytes, shared_bytes } = registry.total_size()?;
-        let is_complete = registry.is_measured()?;
-        let quotas = QuotaUse::of(&registry, consensus.rules().all_quotas())?;
-        Ok::<_, StorageError>(Repositories { repositories, total, bytes, shared_bytes, is_complete, quotas })
+        let now_ms = consensus.now_ms();
+        let rules = consensus.rules();
+        let owned = PathStorage::of(&view, &rules, &view.client().teams().paths())?;
+        let mut list = match view.everything() {
+            Ok(registry) => audited(&registry, &rules, now_ms, after, &wanted, sort)?,
+            Err(_) => Repositories { quotas: owned.quotas, ..pullable(&view, now_ms, after, &wanted, sort)? },
+        };
+        list.paths = owned.paths;
+        list.counted_days = add_pulls(&view, &mut list.repositories, now_ms)?;
+        Ok::<_, StorageError>(list)
     });
     Ok(at_revision(revision, freshness, &list.await?))
+}
+
+/// Reads the parameter `repository`.
+fn wanted_repositories(request: &HttpRequest) -> Result<GlobMatcher, HttpError> {
+    patterns::filter(&query(request, "repository").unwrap_or("**".into()))
+        .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("repository: {error}")))
+}
+
+/// The list for a client that may audit.
+fn audited(
+    registry: &Registry,
+    rules: &Rules,
+    now_ms: u64,
+    after: Option<RepositoryName>,
+    wanted: &GlobMatcher,
+    sort: Sort,
+) -> Result<Repositories, StorageError> {
+    let sizes = |after: Option<&RepositoryName>, count| registry.repository_sizes(after, count);
+    let (repositories, total) = first_by(sizes, now_ms, after, LIST_MAX, |name| wanted.is_match(name.as_str()), sort)?;
+    let TotalSize { bytes, shared_bytes } = registry.total_size()?;
+    let is_complete = registry.is_measured()?;
+    let quotas = QuotaUse::of(registry, rules.all_quotas())?;
+    Ok(Repositories { repositories, total, bytes, shared_bytes, is_complete, quotas, ..Repositories::default() })
 }
 
 /// The list for a client that may not audit. What is shared would tell it about other repositories.
@@ -229,7 +322,22 @@ fn pullable(
         Ok(page)
     };
     let (repositories, total) = first_by(sizes, now_ms, after, LIST_MAX, |name| wanted.is_match(name.as_str()), sort)?;
-    Ok(Repositories { repositories, total, bytes: bytes.get(), shared_bytes: 0, is_complete: true, quotas: Vec::new() })
+    Ok(Repositories { repositories, total, bytes: bytes.get(), is_complete: true, ..Repositories::default() })
+}
+
+/// Lists the images that nobody has pulled or pushed for 30 days and that nothing runs, or says why it cannot tell.
+///
+/// Owners without the permission `audit` get those in their paths.
+#[utoipa::path(
+    params(("repository" = Option<String>, Query, description = "Only repositories that match this glob, such as `team/**`")),
+    responses((status = 200, body = UnusedImages)),
+)]
+#[get("/api/v1/unused-images")]
+async fn list_unused_images(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let wanted = wanted_repositories(&request)?;
+    let view = View::of(&request)?;
+    let found = node.maintenance.unused_images(&view, move |name| wanted.is_match(name.as_str())).await?;
+    Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &found))
 }
 
 /// The result of deleting a repository.
@@ -265,6 +373,9 @@ async fn delete_repository(node: web::Data<Node>, request: HttpRequest) -> Resul
     let repository = Repository::of(&request)?;
     let erases = query(&request, "erase").map_or(Ok(false), |text| text.parse());
     let erases = erases.map_err(|_| HttpError::bad_request(Code::Unsupported, "erase must be true or false"))?;
+    if erases {
+        OperationNotes::of(&request).set([AuditOperation::new(AuditVerb::EraseRepository, repository.name())]);
+    }
     if erases && !client(&request)?.may(Permission::Admin, None) {
         let message =
             "erasing a repository needs the permission admin: delete it without erasing, or ask an administrator";

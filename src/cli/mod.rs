@@ -67,6 +67,7 @@ mod tag;
 mod tag_list;
 mod teams;
 mod undo;
+mod unused;
 mod watch;
 
 use std::ffi::OsString;

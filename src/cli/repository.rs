@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, ensure};
 use bytesize::ByteSize;
 use flotilla_raft::RepositoryName;
+use flotilla_raft::pull_counts::COUNTED_DAYS;
 use flotilla_raft::rules::{GlobMatcher, glob};
 use reqwest::Method;
 use serde_json::json;
@@ -15,12 +16,13 @@ use super::confirm::Consent;
 use super::documents::texts;
 use super::image_names::{self, if_earlier_release};
 use super::output::{complain, counted, prompt, say_answer, say_empty, table, time};
-use super::{tag, undo};
+use super::{tag, undo, unused};
 use crate::api::follows::FollowList;
 use crate::api::repositories::{Repositories, RepositoryDeleted, Sort};
 use crate::api::undo::{DeletedRepositories, RestorableRepository};
 use crate::documents::signer::Signer;
 use crate::registry::image::ImageName;
+use crate::values::timestamp::last_days;
 
 const DELETED: &str = "/api/v1/deleted-repositories";
 
@@ -32,10 +34,10 @@ pub(super) enum RepositoryCommand {
     Restore(RestoreRepository),
 }
 
-/// Print repositories with their sizes, and how full each quota is
+/// Print repositories with their sizes and pulls, and how full each quota is
 ///
 /// The sizes include deleted images that are kept for history. The column `shared` is the part that other repositories
-/// hold as well, `growth` is since the beginning of yesterday (UTC).
+/// hold as well, `growth` is since the beginning of yesterday (UTC), and `pulls` are those of the last 30 days.
 ///
 /// Example: `flotilla repository list 'team/**' --sort size`
 #[derive(Debug, clap::Args)]
@@ -51,6 +53,10 @@ pub(super) struct List {
     /// List the deleted repositories that can be restored instead
     #[arg(long, conflicts_with = "sort")]
     deleted: bool,
+
+    /// List the images that nobody has pulled or pushed for 30 days and that nothing runs instead. Fails if that is not known
+    #[arg(long, conflicts_with_all = ["sort", "deleted"])]
+    unused: bool,
 
     #[command(flatten)]
     query: Query,
@@ -116,6 +122,9 @@ impl List {
     async fn run(mut self) -> anyhow::Result<()> {
         if let Some(pattern) = &self.pattern {
             self.pattern = Some(image_names::local_pattern(&self.query.node, pattern).await?);
+        }
+        if self.unused {
+            return unused::print(&self.query, self.pattern.as_deref()).await;
         }
         if self.deleted { self.print_deleted().await.map_err(if_earlier_release) } else { self.print().await }
     }
@@ -332,8 +341,22 @@ fn deleted(all: &DeletedRepositories) -> String {
 }
 
 fn list(all: &Repositories, is_filtered: bool) -> String {
-    let sizes = sizes(all, is_filtered);
-    if all.quotas.is_empty() { sizes } else { format!("{sizes}\n\n{}", quotas(all)) }
+    let mut parts = vec![sizes(all, is_filtered)];
+    if !all.paths.is_empty() {
+        parts.push(paths(all));
+    }
+    if !all.quotas.is_empty() {
+        parts.push(quotas(all));
+    }
+    parts.join("\n\n")
+}
+
+fn paths(all: &Repositories) -> String {
+    let mut table = table(["your path", "repositories", "size"]);
+    for path in &all.paths {
+        table.add_row([path.path.clone(), path.repositories.to_string(), ByteSize(path.bytes).to_string()]);
+    }
+    table.trim_fmt()
 }
 
 fn quotas(all: &Repositories) -> String {
@@ -345,13 +368,14 @@ fn quotas(all: &Repositories) -> String {
 }
 
 fn sizes(all: &Repositories, is_filtered: bool) -> String {
-    let mut table = table(["repository", "size", "shared", "growth", "last push"]);
+    let mut table = table(["repository", "size", "shared", "growth", "pulls", "last push"]);
     for one in &all.repositories {
         table.add_row([
             one.repository.clone(),
             ByteSize(one.bytes).to_string(),
             ByteSize(one.shared_bytes).to_string(),
             growth(one.growth_bytes),
+            one.pulls.map_or("-".to_owned(), |pulls| pulls.to_string()),
             one.pushed.clone().unwrap_or_default(),
         ]);
     }
@@ -360,7 +384,12 @@ fn sizes(all: &Repositories, is_filtered: bool) -> String {
     let count = if all.total == 1 { "1 repository".to_owned() } else { format!("{} repositories", all.total) };
     // The total is that of all repositories.
     let total = if is_filtered { String::new() } else { format!(", {} in total", ByteSize(all.bytes)) };
-    format!("{}{more}\n{count}{total}.{partial}", table.trim_fmt())
+    let period = match all.counted_days {
+        Some(COUNTED_DAYS) => String::new(),
+        Some(days) => format!(" Pulls have only been counted for {}.", last_days(days)),
+        None => " Pulls are not counted until the upgrade is complete.".to_owned(),
+    };
+    format!("{}{more}\n{count}{total}.{partial}{period}", table.trim_fmt())
 }
 
 /// A change of a size, such as `+1.5 GiB`.

@@ -23,7 +23,7 @@ pub(super) struct List {
     #[arg(value_parser = image_names::local)]
     repository: ImageName,
 
-    /// Also print the digest, size, time, pusher and signature of each image, newest first. Leaves out the tags of signatures
+    /// Also print the digest, size, time, pusher, pulls of the last 30 days and signature of each image, newest first. Leaves out the tags of signatures
     #[arg(short, long)]
     long: bool,
 
@@ -124,12 +124,13 @@ impl List {
             return self.print_names(repository, &Vec::from_iter(tags.into_iter().map(|one| one.tag)));
         }
         self.format.show(&DescribedTags { repository: repository.to_string(), tags }, |all| {
-            let mut table = table(["tag", "digest", "size", "pushed", "by", "signature", ""]);
-            for DescribedTag { tag, digest, bytes, pushed, pushed_by, signature, is_blocked, .. } in &all.tags {
+            let mut table = table(["tag", "digest", "size", "pushed", "by", "pulls", "signature", ""]);
+            for DescribedTag { tag, digest, bytes, pushed, pushed_by, signature, is_blocked, pulls, .. } in &all.tags {
                 let size = bytes.map_or("-".to_owned(), |bytes| ByteSize(bytes).to_string());
                 let by = if pushed_by.is_empty() { "-" } else { pushed_by };
+                let pulls = pulls.map_or("-".to_owned(), |pulls| pulls.to_string());
                 let note = if *is_blocked { "blocked" } else { "" };
-                table.add_row([&**tag, &ShortDigest::text_of(digest), &size, pushed, by, signature, note]);
+                table.add_row([&**tag, &ShortDigest::text_of(digest), &size, pushed, by, &pulls, signature, note]);
             }
             table.trim_fmt()
         })

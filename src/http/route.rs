@@ -143,6 +143,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/repositories/{repository}/tags/{tag}/rollback", CaughtUp, &[("POST", MANAGE)]),
         Resource::new("/api/v1/repositories", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/repositories/{repository}", CaughtUp, &[("DELETE", MANAGE)]),
+        Resource::new("/api/v1/unused-images", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
         Resource::new("/api/v1/deleted-repositories", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/deleted-repositories/{repository}/restore", CaughtUp, &[("POST", MANAGE)]),
         Resource::new("/api/v1/undo", CaughtUp, &[("POST", ADMIN)]).also_for_owners().search(),

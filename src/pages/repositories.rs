@@ -13,7 +13,7 @@ use maud::{Markup, html};
 use super::{Live, Page, ROWS, SKIPPED_MAX, address, ago_at, host, is_plain, limited, pager, short, skipped};
 use crate::access::Client;
 use crate::api::cluster;
-use crate::api::repositories::{SizedRepository, Sort, first_by};
+use crate::api::repositories::{SizedRepository, Sort, add_pulls, first_by};
 use crate::api::status::Verdict;
 use crate::documents::access::Permission;
 use crate::http::error::HttpError;
@@ -96,12 +96,14 @@ impl ListQuery {
         };
         let sizes = |after: Option<&RepositoryName>, count| view.repository_sizes(after, count);
         let (found, total) = first_by(sizes, now_ms, None, skipped + ROWS, is_wanted, *sort)?;
+        let mut found = Vec::from_iter(found.into_iter().skip(*skipped));
+        add_pulls(view, &mut found, now_ms)?;
         let was_partial = is_partial.get();
         let row = |one: SizedRepository| {
             let name = one.repository.parse::<RepositoryName>().ok();
             (one, name.as_ref().and_then(about), name.as_ref().and_then(manifest_in))
         };
-        let rows = found.into_iter().skip(*skipped).map(row).collect();
+        let rows = found.into_iter().map(row).collect();
         Ok(RepositoryList { rows, total, folders: folders.into_inner(), is_partial: was_partial })
     }
 }
@@ -168,7 +170,7 @@ pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<
                     th.number[column != Sort::Name].minor[column == Sort::Growth] aria-sort=[(column == sort).then_some(if sort == Sort::Name { "ascending" } else { "descending" })] {
                         a href={ "/?sort=" (name) "&search=" (searched) } { (title) }
                     }
-                } } }
+                } th.number.minor title="In the last 30 days" { "Pulls" } } }
                 tbody { @for (one, about, digest) in &found { tr {
                     td.name {
                         a href={ "/ui/repositories/" (one.repository) } { (one.repository) }
@@ -179,6 +181,7 @@ pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<
                     td.number { (ByteSize(one.bytes)) }
                     td.number.minor { (growth(one.growth_bytes)) }
                     td.number { (ago_at(now_ms, one.pushed.as_deref().unwrap_or_default())) }
+                    td.number.minor.pulls { @if let Some(pulls) = one.pulls { (pulls) } @else { "–" } }
                 } } }
             } }
             p.count {

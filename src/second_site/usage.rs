@@ -1,4 +1,5 @@
-//! Tells the source what runs and what is pulled here, so that its retention spares that (docs/adr/0030).
+//! Tells the source what runs and what is pulled here, so that its retention spares that (docs/adr/0030), and its
+//! counts include these pulls.
 
 use std::cmp::Reverse;
 use std::convert::Infallible;
@@ -13,6 +14,7 @@ use super::error::FollowError;
 use super::link::{ReportRequest, SiteLink};
 use crate::documents::cluster::REPORT_EVERY;
 use crate::process::blocking::blocking;
+use crate::registry::other_clusters::follower_counts::FollowerCount;
 use crate::registry::other_clusters::followers::{FollowerPull, FollowerReport};
 use crate::registry::other_clusters::protocol::ENTRIES_MAX;
 
@@ -92,6 +94,8 @@ impl SecondSites {
             tracing::warn!(follow = link.follow.name, %error, "cannot tell what runs here, so the source keeps the last list");
         }
 
+        let is_unsure = self.maintenance.may_miss_running(&link.follow.scope, source).await?;
+
         let registry = self.consensus.registry().clone();
         let scope = link.follow.scope.clone();
         let now_ms = self.consensus.now_ms();
@@ -100,6 +104,7 @@ impl SecondSites {
                 Ok(in_use) => in_use.names(&registry, &scope)?,
                 Err(_) => Vec::new(),
             };
+            let is_unsure = is_unsure || images.len() > ENTRIES_MAX;
             images.truncate(ENTRIES_MAX);
             let mut pulls = Vec::new();
             registry.each_pull(since_ms, |pull| {
@@ -117,7 +122,8 @@ impl SecondSites {
                 age_ms: now_ms.saturating_sub(time_ms),
             };
             let pulls = pulls.into_iter().map(aged).collect();
-            Ok::<_, StorageError>(FollowerReport { has_images: in_use.is_ok(), images, pulls })
+            let counts = FollowerCount::since(&registry, &scope, source, since_ms)?;
+            Ok::<_, StorageError>(FollowerReport { has_images: in_use.is_ok(), images, pulls, counts, is_unsure })
         });
         link.report(&report.await??, asked).await
     }

@@ -47,6 +47,9 @@ const CLUSTER_CHECKED_EVERY: Duration = Duration::from_secs(2);
 /// How long Kubernetes may take to mount a Secret that exists. It only mounts a new one when it starts a container.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a stopping node waits until the cluster has its latest pulls.
+const SAVING_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How often to check whether the log or the state has failed without calling the hook.
 const STORAGE_CHECKED_EVERY: Duration = Duration::from_secs(5);
 
@@ -607,12 +610,13 @@ async fn stop(node: &Node, ports: Ports, is_graceful: bool) {
     node.departure.announce();
     node.readiness.stop();
     node.tasks.stop();
-    if node.readiness.is_started() {
-        tokio::spawn(node.maintenance.clone().finish());
-    }
+    let saving = if node.readiness.is_started() { Some(tokio::spawn(node.maintenance.clone().finish())) } else { None };
     if is_graceful {
         consensus.hand_over().await;
         tokio::join!(finish_requests(&node.readiness, &node.uploads, limit), node.admission.drain());
+        if let Some(saving) = saving {
+            let _ = tokio::time::timeout(SAVING_TIMEOUT, saving).await;
+        }
         // With five voters, a leader that is stopping too may have chosen this node in the meantime.
         consensus.hand_over().await;
     }

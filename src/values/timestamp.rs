@@ -50,6 +50,11 @@ pub(crate) fn duration(duration: Duration) -> String {
     if parts.is_empty() { "0s".to_owned() } else { parts.join(" ") }
 }
 
+/// Returns `the last day` or `the last 30 days`.
+pub(crate) fn last_days(days: u64) -> String {
+    if days == 1 { "the last day".to_owned() } else { format!("the last {days} days") }
+}
+
 /// The largest unit of a duration, as in `3h ago`.
 pub(crate) fn passed(time: Duration) -> String {
     format!("{} ago", duration(Duration::from_secs(time.as_secs())).split(' ').next().unwrap_or_default())

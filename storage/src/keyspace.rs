@@ -62,11 +62,13 @@ pub enum Keyspace {
     Reported = b'R',
     /// Manifests that the source of a follower has deleted, and that may still be needed here.
     Postponed = b'w',
+    /// How often repositories and their manifests were pulled.
+    PullCount = b'C',
 }
 
 impl Keyspace {
     /// All keyspaces, for tools that walk the whole state.
-    pub const ALL: [Keyspace; 28] = [
+    pub const ALL: [Keyspace; 29] = [
         Keyspace::Meta,
         Keyspace::Repository,
         Keyspace::Tag,
@@ -95,6 +97,7 @@ impl Keyspace {
         Keyspace::Shelf,
         Keyspace::Reported,
         Keyspace::Postponed,
+        Keyspace::PullCount,
     ];
 
     /// The first byte of the keys in this keyspace.
@@ -110,6 +113,6 @@ mod tests {
     #[test]
     fn prefixes_are_the_released_bytes() {
         let bytes: Vec<u8> = Keyspace::ALL.iter().map(|space| space.prefix()).collect();
-        assert_eq!(bytes, b"mrtflbFqphcsugxdkoaTnPzvieRw");
+        assert_eq!(bytes, b"mrtflbFqphcsugxdkoaTnPzvieRwC");
     }
 }

@@ -68,6 +68,7 @@ mod placement;
 mod probes;
 mod problems;
 mod production;
+mod pulls;
 mod recovery;
 mod reference;
 mod referrers;

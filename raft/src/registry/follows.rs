@@ -107,6 +107,11 @@ impl Registry {
         Ok(found)
     }
 
+    /// Whether the last report of the follower with this key may lack images that run there.
+    pub fn is_follower_unsure(&self, key: &str) -> Result<bool, StorageError> {
+        Ok(self.store.get(&keys::follower_unsure(key))?.is_some())
+    }
+
     /// The images in the last report of the follower with this key.
     pub fn follower_images(&self, key: &str) -> Result<Vec<ReportedImage>, StorageError> {
         let mut images = Vec::new();

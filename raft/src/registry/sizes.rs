@@ -59,6 +59,22 @@ impl Registry {
         Ok(sizes)
     }
 
+    /// How many repositories have this name or lie below it, and the sum of their sizes in bytes. Walks them.
+    pub fn path_size(&self, path: &RepositoryName) -> Result<(u64, u64), StorageError> {
+        let own = self.repository_size(path)?;
+        let mut count = u64::from(own.is_some());
+        let mut bytes = own.map_or(0, |size| size.bytes);
+        let below = [keys::repository(path), b"/".to_vec()].concat();
+        self.each_row(&below, |key, stored| {
+            if let Some(record) = self.scanned::<RepositoryRecord>(key, stored)? {
+                count += 1;
+                bytes = bytes.saturating_add(record.size.bytes);
+            }
+            Ok(())
+        })?;
+        Ok((count, bytes))
+    }
+
     /// The refusal if a quota forbids a repository to hold a blob of `size` bytes, as far as this node knows. The state
     /// machine makes the final decision.
     pub fn over_quota(

@@ -9,6 +9,7 @@ use crate::answer::Answer;
 use crate::cursor::Place;
 use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::other_clusters::{ReportHead, ReportedImage};
+use crate::pull_counts::PullCounts;
 use crate::records::{
     BlobRecord, Change, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Parents, Referrer,
     RepositoryDeletion, RepositoryRecord, RulesRecord, ShelvedBlob, SpaceRecord, TagRecord, TagVersion, TotalSize,
@@ -79,6 +80,10 @@ impl Registry {
                 keys::parse_held(key)?;
                 self.verify_as::<u64>(key, stored)
             }
+            Keyspace::PullCount => {
+                keys::parse_repository_of(key)?;
+                self.verify_as::<PullCounts>(key, stored)
+            }
             Keyspace::Shelf => {
                 keys::parse_held(key)?;
                 self.verify_as::<ShelvedBlob>(key, stored)
@@ -113,6 +118,7 @@ impl Registry {
             keys::history_floor(),
             keys::use_count(),
             keys::pulls_recorded(),
+            keys::pulls_counted(),
             keys::changes_floor(),
             keys::blocks_floor(),
             keys::reports_requested(),

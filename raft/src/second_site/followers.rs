@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::FollowScope;
+use crate::level;
 use crate::other_clusters::ReportedImage;
 
 /// A follower as its source sees it: one `follow` document of another site.
@@ -50,4 +51,21 @@ pub enum FollowersAction {
     Forget(String),
     /// Asks all followers for a new report.
     Ask,
+    /// Records whether the report of a follower may lack images that run there. From level 9 on.
+    SetUnsure {
+        /// The key under which the follower's rows are stored.
+        key: String,
+        /// Whether images may be missing.
+        is_unsure: bool,
+    },
+}
+
+impl FollowersAction {
+    /// The lowest level at which the action may be proposed.
+    pub(crate) fn level(&self) -> u32 {
+        match self {
+            Self::Report { .. } | Self::Forget(_) | Self::Ask => level::SITES,
+            Self::SetUnsure { .. } => level::PULL_COUNTS,
+        }
+    }
 }

@@ -24,11 +24,16 @@ pub(super) fn change(state: &mut State<'_>, action: &FollowersAction) -> Applied
         }
         FollowersAction::Forget(key) => {
             state.delete_long(keys::follower(key))?;
+            if state.exists(&keys::follower_unsure(key))? {
+                state.delete(keys::follower_unsure(key));
+            }
             for bucket in 0..=u8::MAX {
                 state.delete_long(keys::follower_images(key, bucket))?;
             }
         }
         FollowersAction::Ask => state.put(keys::followers_asked(), &state.index())?,
+        FollowersAction::SetUnsure { key, is_unsure: true } => state.put_raw(keys::follower_unsure(key), Vec::new()),
+        FollowersAction::SetUnsure { key, is_unsure: false } => state.delete(keys::follower_unsure(key)),
     }
     Ok(Ok(Outcome::Done))
 }

@@ -163,6 +163,21 @@ pub(crate) fn pulls_recorded() -> Vec<u8> {
     key(Keyspace::Meta, &[b"pulls"])
 }
 
+/// The row with the counts of a manifest's pulls.
+pub(crate) fn pull_counts(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    digest_key(Keyspace::PullCount, repository, digest)
+}
+
+/// The row with the counts of a repository's pulls. It exists if any of its manifests has [`pull_counts`].
+pub(crate) fn repository_pull_counts(repository: &RepositoryName) -> Vec<u8> {
+    repository_prefix(Keyspace::PullCount, repository)
+}
+
+/// The row with the time at which the counting of pulls began.
+pub(crate) fn pulls_counted() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"pulls-counted"])
+}
+
 /// The row with the gaps and the resets of the clock.
 pub(crate) fn clock() -> Vec<u8> {
     key(Keyspace::Meta, &[b"clock"])
@@ -308,6 +323,11 @@ pub(crate) fn follower(follower: &str) -> Vec<u8> {
 /// because the name of a cluster has no slash.
 pub(crate) fn follower_images(follower: &str, bucket: u8) -> Vec<u8> {
     key(Keyspace::Reported, &[b"follower/", follower.as_bytes(), NAME_END, &[bucket]])
+}
+
+/// The mark of a follower whose report may lack images that run there.
+pub(crate) fn follower_unsure(follower: &str) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"follower-unsure/", follower.as_bytes()])
 }
 
 /// The row with the revision at which all followers were last asked for a report.

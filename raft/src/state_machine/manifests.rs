@@ -156,9 +156,9 @@ pub(super) fn add(
     uses::begin_uses(state, repository, record)?;
     uses::count_children(state, repository, record, |parents| parents.present += 1)?;
     listings::add(state, repository, digest, record)?;
-    // The deleted version is dropped after the new uses are counted, so that blobs that both name stay in use.
-    uses::drop_former(state, repository, digest)?;
     state.put(keys::manifest(repository, digest), record)?;
+    // The deleted version is dropped last, so that its pulls are kept, and blobs that both name stay in use.
+    uses::drop_former(state, repository, digest)?;
     if let Some(subject) = record.subject
         && let Some(referrer) = referrer
     {

@@ -26,6 +26,7 @@ pub(crate) mod long_rows;
 mod manifests;
 mod other_clusters;
 mod owners;
+mod pull_counts;
 mod pulls;
 mod read_only;
 mod reader;
@@ -130,6 +131,7 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::RequestReports => other_clusters::request(state),
         Command::MoveCursor { document, cursor } => cursors::advance(state, document, cursor),
         Command::RecordPulls(pulls) => pulls::record(state, pulls),
+        Command::CountPulls(report) => pull_counts::count(state, report),
         Command::EvictManifest { repository, digest } => manifests::evict(state, repository, digest),
         Command::ReleaseBlobs(abandoned) => blobs::release(state, abandoned),
         Command::MoveTags(changes) => tags::change_all(state, changes),
@@ -157,6 +159,7 @@ fn raise_level(state: &mut State<'_>, level: u32) -> Applied {
         sizes::measure(state)?;
         listings::fill(state)?;
         eras::end(state)?;
+        pull_counts::begin(state)?;
     }
     Ok(Ok(Outcome::Done))
 }

@@ -16,6 +16,7 @@ use crate::level;
 use crate::member::SurplusRecords;
 use crate::names::RepositoryName;
 use crate::other_clusters::ReportHead;
+use crate::pull_counts::PullCounts;
 use crate::records::{
     BlobRecord, Candidate, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, RepositoryDeletion,
     RepositoryRecord, RulesRecord, SpaceRecord, TagRecord, TagVersion,
@@ -60,11 +61,12 @@ enum DatedTable {
     Links,
     UnusedBytes,
     Repositories,
+    PullCounts,
 }
 
 /// All nodes must take the same steps, so this order can only change with a new level. A deletion copies times from one
 /// table to another, so the table that gets them comes later.
-const TABLES: [DatedTable; 15] = [
+const TABLES: [DatedTable; 16] = [
     DatedTable::Reports,
     DatedTable::Followers,
     DatedTable::FollowLags,
@@ -80,6 +82,7 @@ const TABLES: [DatedTable; 15] = [
     DatedTable::Links,
     DatedTable::UnusedBytes,
     DatedTable::Repositories,
+    DatedTable::PullCounts,
 ];
 
 impl DatedTable {
@@ -101,6 +104,7 @@ impl DatedTable {
             Self::Links => all_of(Keyspace::Link),
             Self::UnusedBytes => keys::garbage(keys::Queue::Bytes),
             Self::Repositories => all_of(Keyspace::Repository),
+            Self::PullCounts => all_of(Keyspace::PullCount),
         }
     }
 }
@@ -181,6 +185,7 @@ fn begin(state: &mut State<'_>, from_ms: u64, right_until_ms: u64) -> Result<(),
     edit(state, &keys::later_patterns(), |patterns: &mut LaterPatterns| patterns.values_mut().for_each(limit))?;
     documents::put_rules_in_force(state)?;
     edit(state, &keys::pulls_recorded(), limit)?;
+    edit(state, &keys::pulls_counted(), limit)?;
     edit(state, &keys::surplus(), |records: &mut SurplusRecords| {
         for record in records.values_mut() {
             limit(&mut record.since_ms);
@@ -242,6 +247,7 @@ fn correct(state: &mut State<'_>, redating: &Redating, table: DatedTable, key: &
             limit(&mut record.size.pushed_ms);
             record.size.day = record.size.day.min(now_ms / DAY_MS);
         }),
+        DatedTable::PullCounts => edit(state, key, |counts: &mut PullCounts| counts.limit_to(now_ms)),
     }
 }
 

@@ -3,7 +3,7 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, history, keys, shelf, sizes};
+use super::{Applied, State, history, keys, pull_counts, shelf, sizes};
 use crate::answer::{Outcome, Refusal};
 use crate::command::Body;
 use crate::level;
@@ -268,6 +268,7 @@ pub(super) fn release(
     record: &ManifestRecord,
 ) -> Result<(), StorageError> {
     end_uses(state, repository, record)?;
+    pull_counts::forget(state, repository, digest)?;
     if let Some(mut blob) = state.get::<BlobRecord>(&keys::blob(digest))? {
         blob.manifests = blob.manifests.saturating_sub(1);
         put_blob(state, digest, blob, state.time_ms())?;

@@ -149,6 +149,18 @@ impl<'a> ImageGraph<'a> {
         }
     }
 
+    /// Whether a manifest is only attached to another one, as a referrer or under a companion tag. With an ordinary tag,
+    /// it is an image of its own.
+    pub(crate) fn is_attachment(&self, digest: &Digest) -> Read<bool> {
+        let tags = self.registry.tags_of(self.repository, digest, None, Self::ATTACHMENT_TAGS_MAX)?;
+        for tag in &tags {
+            if !self.is_attachment_tag(tag, digest)? {
+                return Ok(false);
+            }
+        }
+        Ok(!tags.is_empty() || self.subject_of(digest)?.is_some())
+    }
+
     /// The manifest that a referrer is attached to, whether or not that manifest is here.
     pub(crate) fn subject_of(&self, digest: &Digest) -> Read<Option<Digest>> {
         Ok(self.record(digest)?.and_then(|record| record.subject))
@@ -198,6 +210,9 @@ impl<'a> ImageGraph<'a> {
     pub(crate) fn versions_in_pods(&self, image: Digest) -> Read<Vec<Digest>> {
         Ok([self.digests(image)?, self.containers(image, Self::SIGNING_MAX)?].concat())
     }
+
+    /// How many tags of a manifest are searched for an ordinary one.
+    const ATTACHMENT_TAGS_MAX: usize = 16;
 
     /// The most referrers of one manifest that are read.
     pub(crate) const REFERRERS_MAX: usize = 10_000;

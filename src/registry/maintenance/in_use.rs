@@ -341,6 +341,19 @@ impl Maintenance {
         })
     }
 
+    /// Why the last search may have missed images in this node's own Kubernetes cluster, whether or not an operator has
+    /// accepted that; `None` if it has seen all. `clusters` are those that are expected to report.
+    pub(super) fn why_own_workloads_are_unknown(&self, clusters: &[Reporter]) -> Option<String> {
+        let own_reporter = self.config.kubernetes.reporter.as_deref();
+        if clusters.iter().any(|cluster| Some(cluster.name.name()) == own_reporter) {
+            return None;
+        }
+        if self.own.kubernetes.is_none() {
+            return self.config.kubeconfig.as_ref().map(|_| "this node could not use its `kubeconfig`".to_owned());
+        }
+        self.own.permissions.lock().forbidden.check_workloads().err().map(|error| error.to_string())
+    }
+
     /// Returns a problem if this node has rules that delete images, but does not know which images run. Does blocking
     /// I/O.
     pub(crate) fn running_images_unknown(&self) -> Result<Option<Problem>, StorageError> {

@@ -2,6 +2,7 @@
 //! unused ones ([`collect`]), and gives up those that belong on other nodes ([`surplus`]). The leader also deletes old tags
 //! ([`retention`]), and finishes the deletion of repositories.
 
+mod blind_spots;
 mod byte_rate;
 mod collect;
 mod companions;
@@ -11,6 +12,7 @@ mod error;
 mod in_use;
 mod notice;
 mod overview;
+mod pull_tally;
 mod pulls;
 mod repair;
 mod retention;
@@ -18,6 +20,7 @@ mod scrub;
 mod storage_limit;
 mod surplus;
 mod untagged;
+mod unused;
 
 use std::sync::Arc;
 
@@ -41,10 +44,12 @@ use scrub::Scrub;
 pub(crate) use collect::CollectionRun;
 pub(crate) use error::CollectError;
 pub(crate) use overview::UntaggedSearch;
+pub(crate) use pull_tally::Requester;
 pub(crate) use pulls::Pulls;
 pub(crate) use retention::{Expired, PlannedTags, RETENTION_ACTOR};
 pub(crate) use scrub::{NodeScrub, Verification, take_back};
 pub(crate) use storage_limit::{SharedDisk, StorageSize};
+pub(crate) use unused::{UnusedImages, UnusedList};
 
 /// The actor under which the history of tags records evictions from a cache.
 pub(crate) const EVICTION_ACTOR: &str = "eviction";

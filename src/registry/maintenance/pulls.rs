@@ -9,6 +9,7 @@ use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
 use uuid::Uuid;
 
+use super::pull_tally::PullTally;
 use crate::process::blocking::blocking;
 
 /// How often pulls are reported.
@@ -30,6 +31,7 @@ pub(crate) struct Pulls {
     noted: Arc<Mutex<HashSet<(RepositoryName, Digest)>>>,
     /// Held during a report, so that a second report does not end while pulls are still on their way.
     reporting: Arc<tokio::sync::Mutex<()>>,
+    tally: Arc<PullTally>,
 }
 
 impl Pulls {
@@ -41,12 +43,13 @@ impl Pulls {
         }
     }
 
-    /// Whether a manifest was pulled from this node since the last report.
-    pub(crate) fn has(&self, repository: &RepositoryName, digest: &Digest) -> bool {
-        self.noted.lock().contains(&(repository.clone(), *digest))
+    /// The counts that people see. Fewer requests count as pulls there.
+    pub(crate) fn tally(&self) -> &PullTally {
+        &self.tally
     }
 
-    /// Reports the pulls that have been noted. They are only forgotten afterwards, so a report may fail or be dropped.
+    /// Reports the pulls that have been noted or counted. They are only forgotten afterwards, so a report may fail or be
+    /// dropped.
     ///
     /// # Errors
     /// Fails without a quorum, or if this node's disk fails.
@@ -79,6 +82,6 @@ impl Pulls {
             consensus.propose(Uuid::new_v4(), Command::RecordPulls(batch.to_vec())).await?;
         }
         self.noted.lock().retain(|pull| !noted.contains(pull));
-        Ok(())
+        self.tally.report(consensus).await
     }
 }

@@ -19,7 +19,7 @@ use super::manifest_document::{ManifestDocument, ManifestSource};
 use super::past::PastTag;
 use super::restore::Restore;
 use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci};
-use super::{blocked, condition, nesting, past};
+use super::{blocked, condition, counting, nesting, past};
 use crate::http::FLOTILLA_REVISION;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -79,6 +79,7 @@ pub(crate) async fn get(
     };
     response.insert_header((FLOTILLA_REVISION, decimal(tag_revision.unwrap_or(grant.revision()))));
     oci.pulls.note(repository.name(), &digest);
+    counting::count(oci, request, repository, digest)?;
     content::send(oci, request, response, &grant).await
 }
 
@@ -160,11 +161,15 @@ pub(crate) async fn put(
     oci.blobs.make_room(&repository, &digest, put.size).await?;
 
     let Restore { is_fetched, is_partial } = restore.unwrap_or_default();
-    let is_known = Repository::of(request)?.manifest(&digest)?.is_some();
+    let target = Repository::of(request)?;
+    let is_known = target.manifest(&digest)?.is_some();
+    let read_before = counting::read_for_push(&target, &put)?;
+    let requester = counting::requester(request)?;
     let stored = propose(oci, put, &bytes, |put| store_command(oci, put, is_fetched, is_partial)).await?;
     stored.result.map_err(|refusal| HttpError::from(refusal).revision(stored.revision))?;
     oci.body_cache.put(digest, bytes);
-    // Pushing a known manifest again counts as a pull. A new manifest already has the time of its push.
+    oci.pulls.tally().take_back(&repository, &read_before, &requester);
+    // For retention, pushing a known manifest again counts as a pull. A new manifest already has the time of its push.
     if is_known {
         oci.pulls.note(&repository, &digest);
     }

@@ -4,6 +4,7 @@ mod blobs;
 mod blocked;
 pub(crate) mod condition;
 pub(crate) mod content;
+mod counting;
 pub(crate) mod extract;
 pub(crate) mod manifest_document;
 pub(crate) mod manifests;

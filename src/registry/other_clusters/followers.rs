@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flotilla_raft::second_site::{FollowerIdentity, FollowerRecord, FollowersAction};
+use flotilla_raft::pull_counts::{DailyPulls, PullReport};
+use flotilla_raft::second_site::{FollowScope, FollowerIdentity, FollowerRecord, FollowersAction};
 use flotilla_raft::{Command, Consensus, Pulled, Registry, ReportedImage, RepositoryName, Tag, WholeState as _, level};
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Algorithm, Digest, StorageError};
@@ -13,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
+use super::follower_counts::{COUNTS_MAX, FollowerCount, new_totals};
 use super::protocol::{ENTRIES_MAX, at_most};
 use super::{LOOK_EVERY, differences};
 use crate::documents::access::{ADMINS, Permission, subjects};
@@ -50,6 +52,12 @@ pub(crate) struct FollowerReport {
     /// Up to 50,000 manifests that were pulled there.
     #[serde(deserialize_with = "at_most::<ENTRIES_MAX, _, _>")]
     pub(crate) pulls: Vec<FollowerPull>,
+    /// Up to 20,000 counts of pulls there. Releases before 0.16 send none.
+    #[serde(default, deserialize_with = "at_most::<COUNTS_MAX, _, _>")]
+    pub(crate) counts: Vec<FollowerCount>,
+    /// Whether `images` may be incomplete, for example because a Kubernetes cluster is silent.
+    #[serde(default)]
+    pub(crate) is_unsure: bool,
 }
 
 /// The last pull of a manifest at a follower.
@@ -91,6 +99,28 @@ impl FollowerStatus {
     pub(crate) fn name(&self) -> String {
         if self.account.is_empty() { self.cluster.clone() } else { format!("{} ({})", self.cluster, self.account) }
     }
+}
+
+/// A follower, and whether this site knows what is in use there.
+pub(crate) struct FollowerState {
+    /// See [`FollowerStatus::name`].
+    pub(crate) name: String,
+    pub(crate) cluster: Uuid,
+    pub(crate) scope: FollowScope,
+    /// `None` if its report is complete and up to date.
+    pub(crate) doubt: Option<FollowerDoubt>,
+}
+
+/// Why it is not known what is in use at a follower.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum FollowerDoubt {
+    Silent,
+    /// It asks by the rules of release 0.14.
+    Older,
+    /// It asks for changes, but its reports do not arrive.
+    Unreported,
+    /// It has said that its report may be incomplete.
+    Unsure,
 }
 
 /// An image that a follower uses.
@@ -272,6 +302,38 @@ impl Followers {
         Ok(self.current().await?.iter().map(|known| known.status(self.consensus.now_ms())).collect())
     }
 
+    /// Says for each follower whether its report can be relied on.
+    pub(crate) async fn states(&self) -> Result<Vec<FollowerState>, StorageError> {
+        let all = self.current().await?;
+        let consensus = self.consensus.clone();
+        let read = move || {
+            let registry = consensus.registry();
+            let timeline = consensus.timeline()?;
+            let reports = BTreeMap::from_iter(registry.followers()?);
+            let is_renewed = |report: &FollowerRecord| timeline.running_since_ms(report.time_ms) < 2 * RENEWED_EVERY_MS;
+            let mut states = Vec::new();
+            for known in all {
+                let key = Self::key(&known.follower);
+                let doubt = match known.active() {
+                    None => Some(FollowerDoubt::Silent),
+                    Some(contact) if contact.is_older => Some(FollowerDoubt::Older),
+                    Some(_) if !reports.get(&key).is_some_and(is_renewed) => Some(FollowerDoubt::Unreported),
+                    Some(_) if registry.is_follower_unsure(&key)? => Some(FollowerDoubt::Unsure),
+                    Some(_) => None,
+                };
+                let name = known.status(timeline.now_ms).name();
+                states.push(FollowerState {
+                    name,
+                    cluster: known.follower.cluster,
+                    scope: known.follower.scope,
+                    doubt,
+                });
+            }
+            Ok::<_, StorageError>(states)
+        };
+        blocking(read).await?
+    }
+
     /// Waits until each follower that is not silent has the blocks of a revision. Returns the followers that have not
     /// confirmed those blocks.
     pub(crate) async fn await_blocks(
@@ -326,7 +388,7 @@ impl Followers {
     pub(crate) async fn receive(&self, follower: FollowerIdentity, report: FollowerReport) -> Result<(), HttpError> {
         let this = self.clone();
         let sender = follower.clone();
-        let ReportPlan { forgotten, mut base, is_due, mut added, mut removed, pulls } =
+        let ReportPlan { forgotten, mut base, is_due, mut added, mut removed, pulls, totals, set_unsure } =
             blocking_http(move || this.plan(&sender, report)).await?;
         for key in forgotten {
             self.consensus.propose(Uuid::new_v4(), command(FollowersAction::Forget(key))).await?;
@@ -345,6 +407,14 @@ impl Followers {
             answer.result?;
             base = answer.revision;
             is_written = true;
+        }
+        if let Some(is_unsure) = set_unsure {
+            let action = FollowersAction::SetUnsure { key: Self::key(&follower), is_unsure };
+            self.consensus.propose(Uuid::new_v4(), command(action)).await?;
+        }
+        for batch in totals.chunks(ONE_ENTRY) {
+            let report = PullReport::Follower { cluster: follower.cluster, totals: batch.to_vec() };
+            self.consensus.propose(Uuid::new_v4(), Command::CountPulls(report)).await?;
         }
         Ok(())
     }
@@ -375,6 +445,13 @@ impl Followers {
                  one an account of its own, or let it follow another follower"
             )));
         }
+        if self.consensus.level() >= level::PULL_COUNTS {
+            let is_unsure = report.is_unsure || !report.has_images;
+            if is_unsure != registry.is_follower_unsure(&key)? {
+                plan.set_unsure = Some(is_unsure);
+            }
+            plan.totals = new_totals(registry, follower, report.counts, now_ms)?;
+        }
         if report.has_images {
             let images = existing(registry, follower, report.images)?;
             (plan.added, plan.removed) = differences(registry.follower_images(&key)?, images);
@@ -404,6 +481,9 @@ struct ReportPlan {
     added: Vec<ReportedImage>,
     removed: Vec<ReportedImage>,
     pulls: Vec<Pulled>,
+    totals: Vec<DailyPulls>,
+    /// Whether the follower may have missed images that run there, if that has changed.
+    set_unsure: Option<bool>,
 }
 
 /// The reported images that exist here and are in repositories that the follower follows. Does blocking I/O.

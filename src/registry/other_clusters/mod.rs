@@ -7,6 +7,7 @@
 
 mod conflicts;
 pub(crate) mod contacts;
+pub(crate) mod follower_counts;
 pub(crate) mod followers;
 pub(crate) mod protocol;
 mod receive;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
+use flotilla_raft::pull_counts::PullCounts;
 use flotilla_raft::rules::Quota;
 use flotilla_raft::second_site::FollowScope;
 use flotilla_raft::{
@@ -232,6 +233,28 @@ impl View {
             return Ok(None);
         }
         self.registry.used_bytes(quota, repository).map(Some)
+    }
+
+    /// How many repositories a path has, and the sum of their sizes in bytes; `None` unless the client may audit, or
+    /// owns the path.
+    pub(crate) fn path_size(&self, path: &RepositoryName) -> Result<Option<(u64, u64)>, StorageError> {
+        if self.client.confined_to(Permission::Audit).is_some_and(|teams| !teams.paths().contains(path)) {
+            return Ok(None);
+        }
+        self.registry.path_size(path).map(Some)
+    }
+
+    /// How many days the counts of pulls cover; `None` if pulls are not counted yet.
+    pub(crate) fn counted_days(&self, now_ms: u64) -> Result<Option<u64>, StorageError> {
+        self.registry.counted_days(now_ms)
+    }
+
+    /// The pulls of a repository; `None` unless the client may pull from it, or may audit.
+    pub(crate) fn pull_counts(&self, name: &RepositoryName) -> Result<Option<PullCounts>, StorageError> {
+        if !self.sees(name) && !self.client.may(Permission::Audit, None) {
+            return Ok(None);
+        }
+        self.registry.repository_pull_counts(name).map(Some)
     }
 
     /// The access rules; `None` unless the client may audit.

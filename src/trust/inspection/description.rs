@@ -45,8 +45,14 @@ pub(crate) struct Inspection {
     pub(crate) pushed_by: String,
     /// The block that stops it or one of its platforms, with the reason; null if there is none.
     pub(crate) blocked: Option<String>,
-    /// When a client last asked for it, to the hour, in RFC 3339 format; null if no pull is recorded.
+    /// When it was last pulled, to the minute, in RFC 3339 format; null if no pull is recorded.
     pub(crate) last_pulled: Option<String>,
+    /// About how often it was pulled in the last `counted_days`; null until the upgrade to 0.16 is complete.
+    #[serde(default)]
+    pub(crate) pulls: Option<u64>,
+    /// For how many days pulls have been counted, up to 30; null until the upgrade to 0.16 is complete.
+    #[serde(default)]
+    pub(crate) counted_days: Option<u64>,
     /// The workloads and pods that use it. Null without the permission `audit`, or if that is not known.
     pub(crate) used_by: Option<Vec<String>>,
     /// Why it is not known what uses it.
@@ -151,19 +157,16 @@ impl Examiner {
         let packages = self.packages(&mut found, listing);
 
         let mut blocked: Option<String> = None;
-        let mut pulled_ms: Option<u64> = None;
-        for part in repository.images().digests(digest)? {
+        let manifests = repository.images().digests(digest)?;
+        for &part in &manifests {
             if let Some(refusal) = self.shared.oci.block_refusal(&part)?
                 && blocked.is_none()
             {
                 blocked = Some(if part == digest { refusal } else { format!("{refusal} (one of its platforms)") });
             }
-            // The latest pulls from this node are not in the state yet.
-            if self.shared.maintenance.pulls().has(name, &part) {
-                pulled_ms = pulled_ms.max(Some(self.shared.consensus.now_ms()));
-            }
-            pulled_ms = pulled_ms.max(self.registry().pulled_ms(name, &part)?);
         }
+        let now_ms = self.shared.consensus.now_ms();
+        let pulls = self.shared.maintenance.pulls().tally().of_image(self.registry(), name, &manifests, now_ms)?;
 
         let tag_record = match tag {
             Some(tag) => repository.tag(tag)?,
@@ -196,7 +199,9 @@ impl Examiner {
             pushed: rfc3339(pushed_ms),
             pushed_by,
             blocked,
-            last_pulled: pulled_ms.map(rfc3339),
+            last_pulled: pulls.and_then(|pulls| pulls.last_ms).map(rfc3339),
+            pulls: pulls.map(|pulls| pulls.count),
+            counted_days: self.registry().counted_days(now_ms)?,
             used_by: None,
             use_unknown: None,
             labelled_build: builds.into_iter().next(),

@@ -2,6 +2,7 @@
 
 use super::description::{Attachment, AttachmentRole, Inspection};
 use crate::trust::scans::{Build, SeverityCounts};
+use crate::values::timestamp::last_days;
 
 /// How many digits of a commit are shown where there is little room.
 const COMMIT_DIGITS: usize = 7;
@@ -126,10 +127,24 @@ impl Inspection {
             None => Fact::new("Blocked", "no", "", Assurance::Known),
         });
         facts.extend(self.runs());
-        facts.push(match &self.last_pulled {
-            Some(time) => Fact::new("Last pulled", "", "pulled", Assurance::Known).at(time),
-            None => Fact::new("Last pulled", "no pull is recorded", "not pulled", Assurance::Missing),
-        });
+        facts.extend(self.pulled());
+        facts
+    }
+
+    /// When the image was last pulled, and how often.
+    fn pulled(&self) -> Vec<Fact> {
+        let Some(time) = &self.last_pulled else {
+            let fact = match self.pulls {
+                Some(_) => Fact::new("Last pulled", "no pull is recorded", "not pulled", Assurance::Missing),
+                None => Fact::new("Last pulled", "unknown until the upgrade is complete", "", Assurance::Missing),
+            };
+            return vec![fact];
+        };
+        let mut facts = vec![Fact::new("Last pulled", "", "pulled", Assurance::Known).at(time)];
+        if let (Some(pulls), Some(days)) = (self.pulls, self.counted_days) {
+            let brief = if pulls == 1 { "1 pull".to_owned() } else { format!("{pulls} pulls") };
+            facts.push(Fact::new("Pulls", format!("{pulls} in {}", last_days(days)), brief, Assurance::Known));
+        }
         facts
     }
 

@@ -38,7 +38,7 @@ const UNSTEADY_HEADERS: [&str; 6] =
     ["date", "x-request-id", "flotilla-revision", "flotilla-cluster", "docker-upload-uuid", "content-length"];
 
 /// What precedes a revision, a time or an id, and the characters that may end it.
-const UNSTEADY: [(&str, &str); 20] = [
+const UNSTEADY: [(&str, &str); 24] = [
     ("\"restorable_until\":", ",}"),
     ("\"deleted_at\":", ",}"),
     ("\"unchanged_since\":", ",}"),
@@ -46,6 +46,10 @@ const UNSTEADY: [(&str, &str); 20] = [
     ("\"time\":", ",}"),
     ("\"pushed\":", ",}"),
     ("\"last_pulled\":", ",}"),
+    ("\"pulls\":", ",}"),
+    (" pulls\">", "<"),
+    ("Pulls: ", "/"),
+    ("<dt>Pulls</dt>", "/"),
     ("\"id\":", ",}"),
     ("\"next\":", ",}"),
     ("\"request_id\":", ",}"),

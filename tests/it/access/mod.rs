@@ -86,6 +86,7 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("POST", "/api/v1/retention/run", "admin"),
     ("GET", "/api/v1/repositories", "login"),
     ("DELETE", "/api/v1/repositories/{repository}", "manage"),
+    ("GET", "/api/v1/unused-images", "audit"),
     ("GET", "/api/v1/deleted-repositories", "login"),
     ("POST", "/api/v1/deleted-repositories/{repository}/restore", "manage"),
     ("POST", "/api/v1/undo", "admin"),

@@ -25,6 +25,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("export", "GET /api/v1/images"),
     ("watch", "GET /api/v1/watch"),
     ("repository list", "GET /api/v1/repositories"),
+    ("repository list --unused", "GET /api/v1/unused-images"),
     ("repository delete", "DELETE /api/v1/repositories/{repository}"),
     ("status, node list", "GET /api/v1/cluster"),
     ("audit", "GET /api/v1/audit"),

@@ -6,6 +6,7 @@ mod follows;
 mod memory;
 mod owners;
 mod preconditions;
+mod pull_counts;
 mod replicas;
 mod scenario;
 mod undo;

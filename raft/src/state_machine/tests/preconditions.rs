@@ -50,6 +50,7 @@ fn samples() -> Vec<Command> {
     samples.extend(wire_tests::declared_commands());
     samples.extend(wire_tests::clock_commands());
     samples.extend(wire_tests::owner_commands());
+    samples.extend(wire_tests::pull_commands());
     let follow = FollowCommand { name: "follow/main".parse().unwrap(), since: 0, action: FollowAction::Lead };
     samples.push(Command::Follow(Box::new(follow)));
     samples
