@@ -11,11 +11,12 @@ use bytes::Bytes;
 use chaos_tests::client::{Client, Method, Reply, Way};
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
+use chaos_tests::wait::until_ok;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
 
 use super::token;
-use crate::fixture::{RUNTIME, add};
+use crate::fixture::{RUNTIME, SOON, add};
 use crate::surface::read;
 
 /// Every hidden name, tag and annotation contains this.
@@ -25,9 +26,15 @@ const HIDDEN: &str = "covert/app";
 const VISIBLE: &str = "ci/app";
 
 const DOCUMENTS: &str = "kind: access
+delegations:
+  - {name: ci, path: ci, owners: ['robot:owner']}
+  - {name: covert, path: covert, owners: ['group:covert']}
 rules:
   - {who: [anonymous], may: pull, repositories: ['ci/**']}
-  - {who: ['robot:owner'], may: manage, repositories: ['ci/**']}
+---
+kind: retention
+name: covert
+rules: [{repositories: 'covert/**', keep_newest: 1}]
 ---
 kind: settings
 missing_content: [{repositories: 'ci/**', mode: all}]
@@ -38,7 +45,8 @@ const UNSTEADY_HEADERS: [&str; 6] =
     ["date", "x-request-id", "flotilla-revision", "flotilla-cluster", "docker-upload-uuid", "content-length"];
 
 /// What precedes a revision, a time or an id, and the characters that may end it.
-const UNSTEADY: [(&str, &str); 24] = [
+const UNSTEADY: [(&str, &str); 25] = [
+    ("\"deletes_from\":", ",}"),
     ("\"restorable_until\":", ",}"),
     ("\"deleted_at\":", ",}"),
     ("\"unchanged_since\":", ",}"),
@@ -110,7 +118,8 @@ impl Images {
     }
 }
 
-/// Fills a registry. Returns its administrator, and two clients that see only a part of it: an anonymous one, and a robot.
+/// Fills a registry. Returns its administrator, and two clients that see only a part of it: an anonymous one, and the
+/// owner of a team.
 async fn fill(cluster: &Cluster, images: &Images, has_hidden: bool) -> Result<(Client, [Client; 2])> {
     let root = cluster.client().logged_in("root", &add(cluster, &["robot", "add", "root", "--group", "admins"]).await?);
     let owner = cluster.client().logged_in("owner", &add(cluster, &["robot", "add", "owner"]).await?);
@@ -142,7 +151,7 @@ async fn fill(cluster: &Cluster, images: &Images, has_hidden: bool) -> Result<(C
 
 /// A method and a path with placeholders.
 pub(super) struct Route {
-    method: Method,
+    pub(super) method: Method,
     pub(super) path: String,
     pub(super) queries: BTreeSet<String>,
     headers: Vec<String>,
@@ -237,9 +246,14 @@ fn routes(images: &Images) -> Result<Vec<Route>> {
     Ok(routes)
 }
 
+/// All routes, with every method.
+pub(super) fn all_routes() -> Result<Vec<Route>> {
+    routes(&Images::new())
+}
+
 /// All routes, with the method `GET`.
 pub(super) fn reading_routes() -> Result<Vec<Route>> {
-    Ok(routes(&Images::new())?.into_iter().filter(|route| route.method == Method::GET).collect())
+    Ok(all_routes()?.into_iter().filter(|route| route.method == Method::GET).collect())
 }
 
 impl Route {
@@ -337,9 +351,33 @@ async fn compare([full, bare]: [&Client; 2], request: &Request, images: &Images)
     Ok(reply.status)
 }
 
+fn is_audit_log(route: &Route) -> bool {
+    route.path.ends_with("/audit")
+}
+
+/// The records of two registries differ in their times and their order, so they are only searched for hidden names. This
+/// must come before the owner has sent any.
+async fn search_audit_log(owner: &Client, routes: &[Route], images: &Images) -> Result<()> {
+    until_ok(SOON, "the owner sees the last push to its path", async || {
+        let found = owner.get("/api/v1/audit").await?.expect(&[200])?.text();
+        ensure!(found.contains(&sha256(&images.borrowing()[2].1)), "{found}");
+        Ok(())
+    })
+    .await?;
+    let shared = images.shared.digest.as_str();
+    for route in routes.iter().filter(|route| is_audit_log(route) && route.method == Method::GET) {
+        for parameter in [("who", "robot:root"), ("repository", "**"), ("digest", shared), ("format", "csv")] {
+            let path = route.request(&route.path, &[parameter]).path;
+            let text = owner.get(&path).await?.expect(&[200])?.text();
+            ensure!(!text.contains(MARK) && !text.contains(&images.blocked.digest), "{path} got\n{text}");
+        }
+    }
+    Ok(())
+}
+
 async fn compare_all(twins: [&Client; 2], routes: &[Route], images: &Images) -> Result<usize> {
     let mut count = 0;
-    for route in routes {
+    for route in routes.iter().filter(|route| !is_audit_log(route)) {
         for path in route.paths(images) {
             let status = compare(twins, &route.request(&path, &[]), images).await?;
             if status == 405 {
@@ -377,6 +415,7 @@ fn no_response_depends_on_repositories_that_the_client_may_not_see() -> Result<(
                 let other = other_root.get(path).await?;
                 ensure!(steady(&one) != steady(&other), "an administrator sees no difference at {path}");
             }
+            search_audit_log(&clients[1], &routes, &images).await?;
             for (client, other) in clients.iter().zip(&others) {
                 let count = compare_all([client, other], &routes, &images).await?;
                 println!("{count} requests got the same responses");

@@ -3,6 +3,7 @@
 mod ended;
 mod hidden;
 mod https;
+mod owners;
 mod records;
 mod self_service;
 mod sign_on;
@@ -123,12 +124,31 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("GET", "/api/v1/watch", "pull"),
 ];
 
+/// The routes that the owners of teams may use without the permission. Each must keep them to their teams: give it a
+/// move in `owners/property/moves.rs`.
+const FOR_OWNERS: &[&str] = &[
+    "/api/v1/audit",
+    "/api/v1/documents",
+    "/api/v1/documents/{kind}/{name}",
+    "/api/v1/documents/{kind}/{name}/history",
+    "/api/v1/documents/{kind}/{name}/rollback",
+    "/api/v1/retention/plan",
+    "/api/v1/retention/preview",
+    "/api/v1/undo",
+    "/api/v1/unused-images",
+    "/ui/audit",
+];
+
+/// The team of the user `owner`. It has the name that the test puts into the paths of documents.
+const DELEGATION: &str = "delegations: [{name: v1, path: team, owners: ['user:owner']}]\n";
+
 /// Each user, and what the access rules let it do.
-const USERS: [(&str, &[&str]); 7] = [
+const USERS: [(&str, &[&str]); 8] = [
     ("nobody", &[]),
     ("reader", &["pull"]),
     ("writer", &["pull", "push"]),
     ("manager", &["pull", "push", "manage"]),
+    ("owner", &["pull", "push", "manage"]),
     ("auditor", &["audit"]),
     ("follower", &["pull", "follow"]),
     ("reporter", &["report"]),
@@ -197,11 +217,22 @@ fn the_table_of_this_test_has_every_route() -> Result<()> {
     Ok(())
 }
 
+/// Unlike the next test, this one also covers the pages and the routes of former releases.
+#[test]
+fn only_the_listed_routes_are_marked_for_owners() -> Result<()> {
+    let code = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/src/http/route.rs"))?;
+    let marked = code.split("Resource::new(").filter(|declaration| declaration.contains(".also_for_owners()"));
+    let marked: BTreeSet<&str> = marked.filter_map(|declaration| declaration.split('"').nth(1)).collect();
+    let listed: BTreeSet<&str> = FOR_OWNERS.iter().copied().collect();
+    ensure!(marked == listed, "{:?}", marked.symmetric_difference(&listed).collect::<Vec<_>>());
+    Ok(())
+}
+
 #[test]
 fn every_route_wants_its_permission_from_every_kind_of_client() -> Result<()> {
     on_protected(async |cluster, root| {
         // Otherwise, everyone could list what anonymous clients may pull.
-        root.apply(&RULES.replace(PUBLIC, "")).await?;
+        root.apply(&(RULES.replace(PUBLIC, "") + DELEGATION)).await?;
         let anonymous = cluster.client();
         let mut users = Vec::new();
         for (name, may) in USERS {
@@ -216,7 +247,7 @@ fn every_route_wants_its_permission_from_every_kind_of_client() -> Result<()> {
                 .replace("{repository}", "team/app")
                 .replace("{digest}", ZEROS)
                 .replace("{node}", "n9")
-                .replace("{kind}", "policy")
+                .replace("{kind}", "access")
                 .replace("{id}", "00000000-0000-4000-8000-000000000000");
             let path = ["{reference}", "{tag}", "{name}"].iter().fold(path, |path, part| path.replace(part, "v1"));
             let path = if path.ends_with("/watch") { path + "?wait=0" } else { path };
@@ -227,6 +258,7 @@ fn every_route_wants_its_permission_from_every_kind_of_client() -> Result<()> {
                     _ if *name == "anonymous" => reply.status == 401 && challenge(&reply)?.starts_with("Bearer realm="),
                     "login" => [200, 400].contains(&reply.status),
                     needed if may.contains(&needed) => reply.status != 401 && reply.status != 403,
+                    _ if *name == "owner" && FOR_OWNERS.contains(template) => ![401, 403].contains(&reply.status),
                     _ => reply.status == 403,
                 };
                 if !is_right {

@@ -1,0 +1,93 @@
+//! What a delegation with owners allows, and when it is refused.
+
+use anyhow::Result;
+use chaos_tests::cluster::{Options, binary};
+use chaos_tests::fixture::GROWN;
+use chaos_tests::tools;
+use chaos_tests::wait::until_ok;
+
+use super::{Staff, TEAMS, Token, is_refused, on_teams, push_tags, roll_back, team_robot};
+use crate::fixture::on_cluster_with;
+
+#[test]
+fn owners_only_make_a_repository_public_if_the_delegation_allows_it() -> Result<()> {
+    on_teams(async |cluster, Staff { root, lead, .. }| {
+        let for_everyone = |may: &str, pattern: &str| {
+            let rule = format!("{{who: ['robot:rival', anonymous], may: {may}, repositories: ['{pattern}']}}");
+            format!("{{kind: access, name: pay, rules: [{rule}]}}")
+        };
+        let anonymous = cluster.client();
+        push_tags(lead, "pay/app", &["v1"]).await?;
+        is_refused(lead, &for_everyone("pull", "pay/app"), 403, "public: true").await?;
+        anonymous.manifest("pay/app", "v1").await?.expect(&[401])?;
+
+        root.apply(&TEAMS.replace("path: pay,", "path: pay, public: true,")).await?;
+        is_refused(lead, &for_everyone("push", "pay/app"), 403, "anonymous").await?;
+        let published = lead.apply(&for_everyone("pull", "pay/app")).await?;
+        anonymous.manifest("pay/app", "v1").await?.expect(&[200])?;
+
+        // What is public may stay so, but it can neither grow nor come back.
+        root.apply(TEAMS).await?;
+        lead.apply(&for_everyone("pull", "pay/app").replace("robot:rival", "robot:lead")).await?;
+        is_refused(lead, &for_everyone("pull", "pay/**"), 403, "public: true").await?;
+        lead.apply("{kind: access, name: pay}").await?;
+        roll_back(lead, "access/pay", published, 403).await?;
+        anonymous.manifest("pay/app", "v1").await?.expect(&[401])?;
+        Ok(())
+    })
+}
+
+#[test]
+fn a_team_with_owners_cannot_have_other_paths_for_retention_whichever_document_comes_first() -> Result<()> {
+    on_teams(async |_, Staff { root, lead, .. }| {
+        let retention = |path: &str| format!("{{kind: retention, delegations: [{{name: pay, path: {path}}}]}}");
+        is_refused(root, &retention("payroll"), 400, "other paths").await?;
+        root.apply(&retention("pay")).await?;
+        lead.apply("{kind: retention, name: pay}").await?;
+
+        root.apply(&TEAMS.replace(", owners: ['group:leads']", "")).await?;
+        is_refused(root, &format!("{TEAMS}---\n{}", retention("payroll")), 400, "other paths").await?;
+        root.apply(&retention("payroll")).await?;
+        is_refused(root, TEAMS, 400, "other paths").await?;
+        lead.get("/api/v1/documents/retention/pay").await?.expect(&[403])?;
+
+        root.apply(&format!("{TEAMS}---\n{{kind: retention}}")).await?;
+        lead.get("/api/v1/documents/retention/pay").await?.expect(&[200])?;
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "needs an earlier release"]
+fn owners_and_the_robots_of_teams_wait_for_the_upgrade() -> Result<()> {
+    let former = Options { nodes: 1, binary: Some(tools::release("0.15.0")?), ..Options::default() };
+    on_cluster_with(former, async |cluster| {
+        let node = cluster.node(0);
+        node.stop().await?;
+        node.set_program(&binary()?);
+        node.restart()?;
+        cluster.wait_ready(GROWN).await?;
+
+        let client = cluster.client();
+        let delegation = |fields: &str| format!("{{kind: access, delegations: [{{name: pay, path: pay{fields}}}]}}");
+        client.apply(&delegation("")).await?;
+        let new = [
+            delegation(", owners: []"),
+            delegation(", owners: ['group:leads']"),
+            delegation(", owners: ['group:leads'], public: true"),
+            team_robot("pay.ci", "pay", &Token::random()).to_string(),
+        ];
+        for document in &new {
+            is_refused(&client, document, 503, "flotilla cluster upgrade").await?;
+        }
+
+        until_ok(GROWN, "the level is raised", async || {
+            Ok(client.post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
+        })
+        .await?;
+        for document in &new {
+            client.apply(document).await?;
+        }
+        Ok(())
+    })
+}
