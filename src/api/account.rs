@@ -16,6 +16,7 @@ use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::documents::unconfirmed::follower_warning;
 use super::documents::{change, put_all, refused, text_at, unavailable};
+use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::access::passwords::hashed;
 use crate::access::{Client, Login, LoginError};
 use crate::documents::access::{ANONYMOUS, Permission};
@@ -27,6 +28,7 @@ use crate::documents::teams::Team;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
+use crate::http::operations::OperationNotes;
 use crate::http::request::{client, connection};
 use crate::http::revision::at_revision;
 use crate::node::Node;
@@ -308,6 +310,7 @@ async fn revoke_user(
     if !is_user(user) || !is_user(&user.to_lowercase()) {
         return Err(refused("expected the name of a user, as NAME or ISSUER/NAME"));
     }
+    OperationNotes::of(&request).set([AuditOperation::new(AuditVerb::Revoke, format!("user:{user}"))]);
     node.consensus.read_barrier().await?;
     let owner = user.split_once('/').map_or_else(|| format!("user/{user}"), |(issuer, _)| format!("issuer/{issuer}"));
     if text_at(&node, &owner.parse()?, node.consensus.applied_index()).await?.is_none() {

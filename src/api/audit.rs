@@ -2,16 +2,29 @@
 
 use actix_web::{HttpRequest, HttpResponse, get, web};
 use clap::ValueEnum as _;
+use flotilla_raft::{DocumentKind, DocumentName, Member};
 use flotilla_storage::Digest;
+use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::access::audit::{Action, AuditFilter, AuditRecord, FOUND_MAX, SearchError, newest};
-use crate::http::error::{Code, HttpError, blocking_http};
-use crate::http::request::{query, query_all};
+use super::documents::{owners, refused};
+use crate::access::Client;
+use crate::access::audit::{
+    Action, AuditFilter, AuditPage, AuditRecord, AuditScope, CSV_HEADER, FOUND_MAX, NewestRecords, SearchError,
+    csv_remark,
+};
+use crate::documents::access::Permission;
+use crate::http::error::{HttpError, blocking_http};
+use crate::http::request::{client, query, query_all};
 use crate::node::Node;
+use crate::peers::client::PeerError;
 use crate::values::timestamp::{now, rfc3339};
 use crate::values::{duration, patterns};
+
+/// The most searches for one download, and the size in bytes at which it ends earlier.
+const EXPORT_PAGES_MAX: usize = 10;
+const EXPORT_MAX: usize = 8 << 20;
 
 /// Records of all nodes.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -20,11 +33,134 @@ pub(crate) struct AuditRecords {
     pub(crate) records: Vec<AuditRecord<'static>>,
     /// Whether older matching records were left out, because there are too many.
     pub(crate) is_cut: bool,
+    /// If so: the value of `until` for the next page. During an upgrade, that may also follow an empty page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) next_until: Option<String>,
     /// The names of nodes that did not answer, so their records are missing.
     pub(crate) unreachable: Vec<String>,
 }
 
+impl AuditRecords {
+    /// Does what a node before 0.16 has left undone: it has ignored `changes`, and gives no sentences and no next page.
+    pub(crate) fn completed(mut self, asked: &AuditQuery) -> Self {
+        if self.next_until.is_none() {
+            let page = AuditPage::of_earlier_release(self.records, self.is_cut);
+            self.records = page.records;
+            self.next_until = page.next_until;
+        }
+        self.records.retain(|record| record.sentence.is_some() || !asked.only_changes || record.is_change());
+        for record in self.records.iter_mut().filter(|record| record.sentence.is_none()) {
+            record.sentence = Some(record.to_sentence());
+        }
+        self
+    }
+
+    /// The records as lines under [`CSV_HEADER`], the newest first, after a line for each node whose records are missing.
+    pub(crate) fn csv_lines(&self) -> Vec<String> {
+        let missing =
+            |name: &String| csv_remark(&format!("The node {name} did not answer, so its records are missing."));
+        self.unreachable.iter().map(missing).chain(self.records.iter().rev().map(AuditRecord::to_csv)).collect()
+    }
+}
+
+/// The parameters of a search, as the client has written them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AuditQuery {
+    pub(crate) since: Option<String>,
+    pub(crate) until: Option<String>,
+    pub(crate) who: Option<String>,
+    pub(crate) repository: Option<String>,
+    pub(crate) digests: Vec<String>,
+    pub(crate) action: Option<String>,
+    pub(crate) only_changes: bool,
+    /// The most records on a page.
+    pub(crate) limit: Option<usize>,
+}
+
+impl AuditQuery {
+    /// Reads the query of a request.
+    ///
+    /// # Errors
+    /// `changes` or `limit` is invalid. A search checks the others.
+    pub(crate) fn of(request: &HttpRequest) -> Result<Self, HttpError> {
+        // Web forms also send the parameters that are empty.
+        let parameter = |name| query(request, name).filter(|text| !text.is_empty()).map(|text| text.into_owned());
+        let only_changes = parameter("changes").map_or(Ok(false), |text| text.parse());
+        let limit = match parameter("limit").map(|text| text.parse::<usize>()) {
+            None => None,
+            Some(Ok(limit @ 1..=FOUND_MAX)) => Some(limit),
+            Some(_) => return Err(refused(format_args!("limit must be a number from 1 to {FOUND_MAX}"))),
+        };
+        Ok(Self {
+            since: parameter("since"),
+            until: parameter("until"),
+            who: parameter("who"),
+            repository: parameter("repository"),
+            digests: query_all(request, "digest").into_iter().map(|text| text.into_owned()).collect(),
+            action: parameter("action"),
+            only_changes: only_changes.map_err(|_| refused("changes must be true or false"))?,
+            limit,
+        })
+    }
+
+    /// The query of a request for this search.
+    pub(crate) fn encoded(&self) -> String {
+        // Releases before 0.16 ignore `changes`, and would mostly answer with reads.
+        let action = if self.only_changes { self.action.as_deref().or(Some("write")) } else { self.action.as_deref() };
+        let limit = self.limit.map(|limit| limit.to_string());
+        let mut encoded = form_urlencoded::Serializer::new(String::new());
+        for (name, value) in [
+            ("since", self.since.as_deref()),
+            ("until", self.until.as_deref()),
+            ("who", self.who.as_deref()),
+            ("repository", self.repository.as_deref()),
+            ("action", action),
+            ("changes", self.only_changes.then_some("true")),
+            ("limit", limit.as_deref()),
+        ] {
+            if let Some(value) = value {
+                encoded.append_pair(name, value);
+            }
+        }
+        for digest in &self.digests {
+            encoded.append_pair("digest", digest);
+        }
+        encoded.finish()
+    }
+
+    fn filter(&self, scope: Option<AuditScope>) -> Result<AuditFilter, HttpError> {
+        let repository = self.repository.as_deref().map(patterns::filter).transpose();
+        let action = self.action.as_deref().map(|name| Action::from_str(name, false)).transpose();
+        let mut digests = Vec::new();
+        for text in &self.digests {
+            digests.push(text.parse::<Digest>()?.to_string());
+        }
+        Ok(AuditFilter {
+            digests,
+            since: time("since", self.since.as_deref())?.unwrap_or_default(),
+            until: time("until", self.until.as_deref())?,
+            who: self.who.clone(),
+            repository: repository.map_err(|error| refused(format_args!("repository: {error}")))?,
+            action: action.map_err(|_| refused("action must be read, write or refused"))?,
+            only_changes: self.only_changes,
+            scope,
+        })
+    }
+}
+
+/// A time or a duration in the form that records have, because times are compared as text.
+fn time(name: &str, text: Option<&str>) -> Result<Option<String>, HttpError> {
+    let Some(text) = text else { return Ok(None) };
+    match (duration::since_epoch(text), duration::parse(text)) {
+        (Ok(time), _) => Ok(Some(rfc3339(time.as_millis() as u64))),
+        (_, Ok(ago)) => Ok(Some(rfc3339(now().saturating_sub(ago).as_millis() as u64))),
+        _ => Err(refused(format_args!("{name} must be a time such as 2026-12-17T08:00:00Z, or a duration such as 1h"))),
+    }
+}
+
 /// Searches the audit logs of all nodes. Returns up to 1,000 records.
+///
+/// Owners without the permission `audit` get what concerns their teams.
 #[utoipa::path(
     params(
         ("since" = Option<String>, Query, description = "Only requests that ended after this time, in RFC 3339 format, or within a duration such as `1h`"),
@@ -33,71 +169,139 @@ pub(crate) struct AuditRecords {
         ("repository" = Option<String>, Query, description = "Only requests for repositories that match this glob"),
         ("digest" = Option<String>, Query, description = "Only requests for this manifest or blob, also by a tag. May be repeated"),
         ("action" = Option<String>, Query, description = "`read`, `write` or `refused`: only requests of this kind"),
+        ("changes" = Option<bool>, Query, description = "Only requests that have changed something, or may have"),
+        ("limit" = Option<u64>, Query, description = "Return fewer records. Those with the same time always stay on one page"),
     ),
     responses((status = 200, body = AuditRecords)),
 )]
 #[get("/api/v1/audit")]
 pub(super) async fn search_audit(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok().json(search_all(&node, &request).await?))
+    let client = client(&request)?;
+    Ok(HttpResponse::Ok().json(search_all(&node, &client, &AuditQuery::of(&request)?).await?))
 }
 
-/// Searches the audit logs of all nodes, by the parameters of the request.
+/// Searches the audit logs of all nodes for what a client may see. Each record has its sentence.
 ///
 /// # Errors
 /// A parameter is invalid, or this node cannot read its log.
-pub(crate) async fn search_all(node: &Node, request: &HttpRequest) -> Result<AuditRecords, HttpError> {
-    let mut records = search(node, request).await?;
+pub(crate) async fn search_all(node: &Node, client: &Client, asked: &AuditQuery) -> Result<AuditRecords, HttpError> {
+    let wanted = asked.filter(scope_of(node, client).await?)?;
+    let limit = asked.limit.unwrap_or(FOUND_MAX);
+    let mut newest = NewestRecords::new(limit);
+    newest.add_page(search(node, wanted.clone(), limit).await?);
+
     let members = node.consensus.members();
     let own = node.consensus.node_id();
+    let encoded = asked.encoded();
     let others = members.iter().filter(|member| member.id != own).map(async |member| {
-        node.peers.audit::<Vec<AuditRecord<'static>>>(member, request.query_string()).await.map_err(|error| {
+        ask_peer(node, member, &encoded, wanted.scope.as_ref()).await.map_err(|error| {
             tracing::debug!(%error, "a node did not search its audit log");
             member.record.name.clone()
         })
     });
     let mut unreachable = Vec::new();
-    let mut is_cut = records.len() == FOUND_MAX;
     for found in futures::future::join_all(others).await {
         match found {
-            Ok(found) => {
-                is_cut |= found.len() == FOUND_MAX;
-                records.extend(found);
+            Ok(AuditPage { records, next_until }) => {
+                // Earlier releases ignore some parameters.
+                let records = records.into_iter().filter_map(|record| wanted.select(record)).collect();
+                newest.add_page(AuditPage { records, next_until });
             }
             Err(name) => unreachable.push(name),
         }
     }
-    // Releases before 0.12.1 ignore this parameter.
-    let digests = digests(request)?;
-    records.retain(|record| digests.is_empty() || digests.iter().any(|digest| record.is_about(digest)));
-    is_cut |= records.len() > FOUND_MAX;
-    Ok(AuditRecords { records: newest(records), is_cut, unreachable })
+
+    let AuditPage { mut records, next_until } = newest.into_page();
+    for record in &mut records {
+        record.sentence = Some(record.to_sentence());
+    }
+    Ok(AuditRecords { records, is_cut: next_until.is_some(), next_until, unreachable })
+}
+
+/// The result of a search as CSV, the newest record first. If there are too many, the last line says so.
+///
+/// # Errors
+/// A parameter is invalid, or this node cannot read its log.
+pub(crate) async fn export_csv(node: &Node, client: &Client, asked: &AuditQuery) -> Result<String, HttpError> {
+    let mut asked = AuditQuery { limit: None, ..asked.clone() };
+    let mut csv = format!("{CSV_HEADER}\n");
+    for _ in 0..EXPORT_PAGES_MAX {
+        let found = search_all(node, client, &asked).await?;
+        for line in found.csv_lines() {
+            csv.push_str(&line);
+            csv.push('\n');
+        }
+        asked.until = found.next_until;
+        if asked.until.is_none() || csv.len() >= EXPORT_MAX {
+            break;
+        }
+    }
+    if let Some(until) = asked.until {
+        csv.push_str(&csv_remark(&format!("Records before {until} are left out: flotilla audit --csv exports all.")));
+        csv.push('\n');
+    }
+    Ok(csv)
+}
+
+/// What a client may see; `None` if it has the permission `audit`.
+async fn scope_of(node: &Node, client: &Client) -> Result<Option<AuditScope>, HttpError> {
+    let Some(teams) = client.confined_to(Permission::Audit) else { return Ok(None) };
+    let scope = owners::ask(node, &teams, |ownership| {
+        let mut scope = AuditScope { paths: ownership.teams.paths(), ..AuditScope::default() };
+        for team in ownership.teams.iter() {
+            scope.teams.insert(team.name.clone());
+            for kind in [DocumentKind::Access, DocumentKind::Retention] {
+                let document = DocumentName::new(kind, &team.name)?;
+                if ownership.has(&document)? {
+                    scope.documents.insert(document.to_string());
+                }
+            }
+        }
+        Ok(scope)
+    });
+    scope.await.map(Some)
+}
+
+async fn ask_peer(node: &Node, peer: &Member, query: &str, scope: Option<&AuditScope>) -> Result<AuditPage, PeerError> {
+    match node.peers.audit_page(peer, query, &scope).await {
+        // Such a node cannot confine a search, so the end of its page would tell an owner about hidden records.
+        Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) if scope.is_none() => {
+            let records: Vec<AuditRecord<'static>> = node.peers.audit(peer, query).await?;
+            let is_cut = records.len() >= FOUND_MAX;
+            Ok(AuditPage::of_earlier_release(records, is_cut))
+        }
+        answer => answer,
+    }
+}
+
+/// Searches this node's audit log for another node, which has found the `scope` of its client.
+pub(crate) async fn for_peer(
+    node: &Node,
+    request: &HttpRequest,
+    scope: Option<AuditScope>,
+) -> Result<AuditPage, HttpError> {
+    let asked = AuditQuery::of(request)?;
+    search(node, asked.filter(scope)?, asked.limit.unwrap_or(FOUND_MAX)).await
+}
+
+/// Searches this node's audit log for a node before 0.16, which only lets auditors ask. It takes an answer for complete
+/// unless that has exactly [`FOUND_MAX`] records.
+pub(crate) async fn for_earlier_peer(
+    node: &Node,
+    request: &HttpRequest,
+) -> Result<Vec<AuditRecord<'static>>, HttpError> {
+    let wanted = AuditQuery::of(request)?.filter(None)?;
+    let mut records = search(node, wanted, 2 * FOUND_MAX).await?.records;
+    let excess = records.len().saturating_sub(FOUND_MAX);
+    records.drain(..excess);
+    Ok(records)
 }
 
 /// Searches this node's audit log.
-pub(crate) async fn search(node: &Node, request: &HttpRequest) -> Result<Vec<AuditRecord<'static>>, HttpError> {
-    // Web forms also send the parameters that are empty.
-    let parameter = |name| query(request, name).filter(|text| !text.is_empty()).map(|text| text.into_owned());
-    let refused = |message: String| HttpError::bad_request(Code::Unsupported, message);
-    // Times are compared as text.
-    let time = |name| match parameter(name).map(|text| (duration::since_epoch(&text), duration::parse(&text))) {
-        None => Ok(None),
-        Some((Ok(time), _)) => Ok(Some(rfc3339(time.as_millis() as u64))),
-        Some((_, Ok(ago))) => Ok(Some(rfc3339(now().saturating_sub(ago).as_millis() as u64))),
-        _ => Err(refused(format!("{name} must be a time such as 2026-12-17T08:00:00Z, or a duration such as 1h"))),
-    };
-    let repository = parameter("repository").map(|pattern| patterns::filter(&pattern)).transpose();
-    let action = parameter("action").map(|name| Action::from_str(&name, false)).transpose();
-    let wanted = AuditFilter {
-        digests: digests(request)?,
-        since: time("since")?.unwrap_or_default(),
-        until: time("until")?,
-        who: parameter("who"),
-        repository: repository.map_err(|error| refused(format!("repository: {error}")))?,
-        action: action.map_err(|_| refused("action must be read, write or refused".to_owned()))?,
-    };
-    let Some(log) = node.audit.clone() else { return Ok(Vec::new()) };
+async fn search(node: &Node, wanted: AuditFilter, limit: usize) -> Result<AuditPage, HttpError> {
+    let Some(log) = node.audit.clone() else { return Ok(AuditPage::default()) };
     blocking_http(move || {
-        log.search(&wanted).map_err(|error| match error {
+        log.search(&wanted, limit).map_err(|error| match error {
             SearchError::Busy => HttpError::busy(error.to_string()),
             SearchError::Io(error) => {
                 tracing::error!(%error, "cannot read the audit log");
@@ -108,6 +312,32 @@ pub(crate) async fn search(node: &Node, request: &HttpRequest) -> Result<Vec<Aud
     .await
 }
 
-fn digests(request: &HttpRequest) -> Result<Vec<String>, HttpError> {
-    query_all(request, "digest").iter().map(|text| Ok(text.parse::<Digest>()?.to_string())).collect()
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_answer_of_an_earlier_release_gets_sentences_and_a_next_page() {
+        let record = |millisecond: u64, path: &str| {
+            json!({
+                "time": rfc3339(millisecond), "node": "n1", "request_id": "r", "who": "robot:ci", "address": "::1",
+                "method": "PUT", "path": path, "repository": "app", "status": 201, "received_bytes": 0,
+                "sent_bytes": 0, "duration_ms": 0,
+            })
+        };
+        let records = [
+            record(1, "/v2/app/manifests/v1"),
+            record(2, "/v2/app/blobs/uploads/1"),
+            record(3, "/v2/app/manifests/v2"),
+        ];
+        let answer = json!({"records": records, "is_cut": true, "unreachable": []});
+        let asked = AuditQuery { only_changes: true, ..AuditQuery::default() };
+        assert_eq!(asked.encoded(), "action=write&changes=true");
+        let found = serde_json::from_value::<AuditRecords>(answer).unwrap().completed(&asked);
+        let sentences = Vec::from_iter(found.records.iter().map(|record| record.sentence.as_deref()));
+        assert_eq!(sentences, [Some("robot:ci pushed app:v2.")]);
+        assert_eq!(found.next_until, Some(rfc3339(2)));
+    }
 }

@@ -9,9 +9,11 @@ use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::documents::refused;
 use super::secret_files::list_secret_files;
+use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
 use crate::http::body::read_body;
 use crate::http::error::{HttpError, blocking_http};
+use crate::http::operations::OperationNotes;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
@@ -114,7 +116,11 @@ async fn resume_following(
 ) -> Result<web::Json<OnlyHere>, HttpError> {
     let is_dry_run = query(&request, "dry_run").is_some_and(|value| value != "false");
     let is_forced = query(&request, "force").is_some_and(|value| value == "true");
-    node.second_sites.resume(&document(&name)?, ResumeOptions { is_dry_run, is_forced }).await.map(web::Json)
+    let document = document(&name)?;
+    let notes = OperationNotes::of(&request);
+    notes.set([AuditOperation::new(AuditVerb::ResumeFollowing, document.name())]);
+    notes.set_dry_run(is_dry_run);
+    node.second_sites.resume(&document, ResumeOptions { is_dry_run, is_forced }).await.map(web::Json)
 }
 
 /// Lists the roles of the `follow` documents, for a backup.

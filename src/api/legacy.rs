@@ -9,7 +9,9 @@ use flotilla_storage::StorageError;
 use serde_json::{Map, Value, json};
 use utoipa_actix_web::service_config::ServiceConfig;
 
-use super::documents::{ChangedDocument, DocumentRollback, ROLLBACK_MAX, change, put_all, refused, text_at, unknown};
+use super::documents::{
+    ChangedDocument, DocumentRollback, ROLLBACK_MAX, audit_notes, change, put_all, refused, text_at, unknown,
+};
 use crate::documents::policy::Policy;
 use crate::documents::{self, CHANGE_MAX, join, parse_stored, split, yaml};
 use crate::http::FLOTILLA_REVISION;
@@ -169,10 +171,13 @@ async fn roll_policy_back(
     let body = read_body(&request, payload, ROLLBACK_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(DocumentRollback { revision }) = serde_json::from_slice(&body)
         .map_err(|error| refused(format_args!("expected {{\"revision\": N}}: {error}")))?;
+    audit_notes::rollback(&request, &name, revision);
     past::wait_for(&node.oci, revision).await?;
     let (_, text) = text_at(&node, &name, revision).await?.ok_or_else(|| unknown(&name))?;
     let documents = blocking_http(move || parse_stored(&text).map_err(refused)).await?;
-    Ok(done(revision_of(&put_all(&node, documents, expected).await?)))
+    let changes = put_all(&node, documents, expected).await?;
+    audit_notes::results(&node, &request, &changes).await;
+    Ok(done(revision_of(&changes)))
 }
 
 /// Reads a document from the body of a request.
@@ -191,7 +196,9 @@ async fn put(node: &Node, request: &HttpRequest, document: String) -> Result<Htt
         parse_stored(&document).map_err(refused)
     })
     .await?;
-    Ok(done(revision_of(&put_all(node, documents, expected).await?)))
+    let changes = put_all(node, documents, expected).await?;
+    audit_notes::results(node, request, &changes).await;
+    Ok(done(revision_of(&changes)))
 }
 
 fn revision_of(changes: &[ChangedDocument]) -> u64 {

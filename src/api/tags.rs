@@ -7,10 +7,12 @@ use flotilla_raft::json::Object;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::http::body::read_body;
 use crate::http::checked;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
+use crate::http::operations::OperationNotes;
 use crate::http::record::HandlerNotes;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
@@ -152,7 +154,11 @@ pub(super) async fn roll_back_tag(
     let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(Rollback { revision }) = serde_json::from_slice(&body)
         .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("expected {{\"revision\": N}}: {error}")))?;
+    let operation = AuditOperation::new(AuditVerb::RollBackTag, format!("{repository}:{tag}"));
+    let operation = AuditOperation { to_revision: Some(revision), ..operation };
+    OperationNotes::of(&request).set([operation.clone()]);
     let MovedTag { revision, digest } = rollback::roll_back(&node.oci, &repository, tag, revision, condition).await?;
+    OperationNotes::of(&request).set([operation.with_manifest(digest)]);
     Ok(at_revision(revision, Freshness::Current, &RolledBack { revision, digest: digest.to_string() }))
 }
 

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
+use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::http::error::{Code, HttpError};
+use crate::http::operations::OperationNotes;
 use crate::http::request::query;
 use crate::node::Node;
 use crate::values::timestamp::{self, rfc3339};
@@ -56,6 +58,9 @@ async fn reset_time(node: web::Data<Node>, request: HttpRequest) -> Result<web::
         ));
     };
     let is_dry_run = query(&request, "dry_run").is_some_and(|value| value != "false");
+    let notes = OperationNotes::of(&request);
+    notes.set([AuditOperation::unnamed(AuditVerb::ResetTime)]);
+    notes.set_dry_run(is_dry_run);
 
     let consensus = &node.consensus;
     consensus.read_barrier().await?;

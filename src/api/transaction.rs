@@ -12,11 +12,13 @@ use utoipa::ToSchema;
 
 use super::image_names::denied;
 use super::propose;
+use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::cache::RESTORING_ACTOR;
 use crate::documents::access::Permission;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
+use crate::http::operations::OperationNotes;
 use crate::http::record::HandlerNotes;
 use crate::http::request::client;
 use crate::http::revision::at_revision;
@@ -95,6 +97,9 @@ pub(super) async fn transact(
     let changes = checked(transaction.changes)?;
     let also = changes.iter().map(|TagChange { repository, tag, .. }| format!("{repository}:{tag}")).collect();
     request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
+    let notes = OperationNotes::of(&request);
+    notes.set(changes.iter().map(operation));
+    notes.set_dry_run(transaction.dry_run);
     let client = client(&request)?;
     let restore = Restore::of(&request)?;
     for (number, TagChange { repository, digest, .. }) in changes.iter().enumerate() {
@@ -104,6 +109,9 @@ pub(super) async fn transact(
             if let Some(notes) = request.extensions_mut().get_mut::<HandlerNotes>() {
                 notes.also.swap(0, number);
             }
+            let mut operations = Vec::from_iter(changes.iter().map(operation));
+            operations.swap(0, number);
+            notes.set(operations);
             let message = format!("{} may not {needed} {repository}", client.name());
             return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message).in_change(number as u32));
         }
@@ -116,7 +124,7 @@ pub(super) async fn transact(
         let revision = node.consensus.applied_index();
         let view = View::of(&request)?;
         blocking_http(move || check_all(&node, &view, &changes)).await?;
-        // The audit log must not name tags that have not changed.
+        // Earlier releases know no `dry_run` in the audit log, and would take these tags for changed.
         request.extensions_mut().remove::<HandlerNotes>();
         return Ok(at_revision(revision, Freshness::Current, &TagsChanged { revision, dry_run: true }));
     }
@@ -124,6 +132,15 @@ pub(super) async fn transact(
     let actor = if is_fetched { RESTORING_ACTOR.into() } else { actor::current() };
     let revision = actor::on_behalf_of(actor, propose(&node, Command::MoveTags(changes))).await?;
     Ok(at_revision(revision, Freshness::Current, &TagsChanged { revision, dry_run: false }))
+}
+
+/// A change as the audit log records it.
+fn operation(TagChange { repository, tag, digest, .. }: &TagChange) -> AuditOperation {
+    let name = format!("{repository}:{tag}");
+    match digest {
+        Some(digest) => AuditOperation::new(AuditVerb::SetTag, name).with_manifest(digest),
+        None => AuditOperation::new(AuditVerb::DeleteTag, name),
+    }
 }
 
 /// Refuses what apply would refuse in the current state. Does blocking I/O.

@@ -10,11 +10,13 @@ use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::access::full_name;
 use super::documents::refused;
+use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::guard::check_again;
+use crate::http::operations::OperationNotes;
 use crate::http::record::HandlerNotes;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
@@ -103,12 +105,19 @@ async fn undo_changes(
     let mut memory = node.oci.bodies.share();
     let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
     let Object::<UndoRequest>(asked) = serde_json::from_slice(&body).map_err(refused)?;
+    let notes = OperationNotes::of(&request);
+    notes.set_dry_run(asked.dry_run);
     require_upgrade(&node).await?;
     // This node has caught up now, and may have learned that the client owns less.
     check_again(&request).await?;
     let incident = asked.incident(client(&request)?.confined_to(Permission::Admin).map(OwnedScope::of))?;
     let is_in_future = *incident.times_ms.start() > node.consensus.now_ms();
+    let unnamed = AuditOperation { account: incident.actor.clone(), ..AuditOperation::unnamed(AuditVerb::Undo) };
+    notes.set([unnamed.clone()]);
     let mut report = undo::undo(&node.consensus, &node.maintenance, incident, asked.dry_run).await?;
+    if !asked.dry_run {
+        notes.set(operations(&report, &unnamed));
+    }
     if is_in_future {
         report.warnings.push("since is in the future: a time without an offset is UTC".to_owned());
     }
@@ -119,6 +128,25 @@ async fn undo_changes(
         report.warnings.extend(users.failure);
     }
     Ok(respond(&node, &request, &report))
+}
+
+/// What an undo has changed, for the audit log. If that is too much, only its repositories, so that the owners of each
+/// still see it.
+fn operations(report: &UndoReport, unnamed: &AuditOperation) -> Vec<AuditOperation> {
+    let mut names = report.repositories.clone();
+    names.extend(report.tags.iter().map(|tag| tag.name()));
+    names.extend(report.restored.iter().chain(&report.removed).cloned());
+    if names.is_empty() {
+        return vec![AuditOperation::unnamed(AuditVerb::UndoNothing)];
+    }
+    if names.len() > LIST_MAX {
+        for name in &mut names {
+            name.truncate(name.find([':', '@']).unwrap_or(name.len()));
+        }
+        names.sort();
+        names.dedup();
+    }
+    names.into_iter().map(|name| AuditOperation { name, ..unnamed.clone() }).collect()
 }
 
 async fn require_upgrade(node: &Node) -> Result<(), HttpError> {

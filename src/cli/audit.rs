@@ -1,22 +1,23 @@
 //! `flotilla audit`: who did what.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use clap::ValueEnum as _;
-use reqwest::Method;
 
 use super::access::full_name;
 use super::api::{self, Query};
 use super::image_names::{self, Digestible};
 use super::input;
 use super::output::{self, complain};
-use crate::access::audit::Action;
-use crate::api::audit::AuditRecords;
-use crate::documents::access::ANONYMOUS;
+use crate::access::audit::{Action, CSV_HEADER};
+use crate::api::audit::{AuditQuery, AuditRecords};
 
-/// Search the audit logs of all nodes, and print the newest 1,000 matching requests.
+/// Search the audit logs of all nodes, and print who did what.
 ///
-/// Example: `flotilla audit --repository 'payments/**' --by robot:ci --since 1h`
+/// It prints the newest 1,000 matching records, and the --until for the next page. Owners get what concerns their teams.
+///
+/// Example: `flotilla audit --changes --repository 'payments/**' --since 7d`
 #[derive(Debug, clap::Args)]
 pub(super) struct Audit {
     /// Only requests of this account, and failed logins under its name: a user, user:ISSUER/NAME, robot:NAME, serviceaccount:NAMESPACE/NAME, operator or
@@ -37,6 +38,10 @@ pub(super) struct Audit {
     #[arg(long)]
     action: Option<Action>,
 
+    /// Only changes: no reads, uploads of layers, logins, dry runs, reports or refusals
+    #[arg(long, conflicts_with = "action")]
+    changes: bool,
+
     /// How far to go back: a duration, a date such as 2026-12-17, or a time such as 2026-12-17T08:00 (UTC)
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = input::time)]
     since: String,
@@ -44,6 +49,10 @@ pub(super) struct Audit {
     /// Leave out requests after this date or time, or within the last duration, such as 10m
     #[arg(long, value_name = "TIME", value_parser = input::time)]
     until: Option<String>,
+
+    /// Print all matching records as CSV, the newest first
+    #[arg(long, conflicts_with = "json")]
+    csv: bool,
 
     #[command(flatten)]
     query: Query,
@@ -54,58 +63,95 @@ impl Audit {
         if self.until.as_ref().is_some_and(|until| *until < self.since) {
             complain(format_args!("warning: --until is before --since ({}): choose an earlier --since", self.since));
         }
-        let mut parameters = form_urlencoded::Serializer::new(String::new());
-        parameters.append_pair("since", &self.since);
-        parameters.extend_pairs(self.until.iter().map(|until| ("until", until)));
-        parameters.extend_pairs(self.who.iter().map(|who| ("who", full_name(who))));
-        let action = self.action.and_then(|action| action.to_possible_value());
-        parameters.extend_pairs(action.iter().map(|action| ("action", action.get_name())));
-        let answer = api::run(async {
-            if let Some(pattern) = &self.repository {
-                parameters.append_pair("repository", &image_names::local_pattern(&self.query.node, pattern).await?);
-            }
-            for digest in &self.digest {
-                parameters.append_pair("digest", &digest.digest(&self.query.node).await?.to_string());
-            }
-            let path = format!("/api/v1/audit?{}", parameters.finish());
-            self.query.print(Method::GET, &path, |found: &AuditRecords| table(found)).await
+        api::run(async {
+            let asked = self.asked().await?;
+            if self.csv { self.export(asked).await } else { self.print_page(&asked).await }
         })?;
-        if answer.records.is_empty() {
-            if self.query.node.has_login() {
-                let since = output::time(&self.since);
-                complain(format_args!("no records match since {since}; --since goes further back, as in --since 30d"));
-            } else {
-                complain("no records match: this cluster did not ask for a login, and with auth = off it keeps none");
-            }
-            if let Some(hint) = self.repository.as_deref().and_then(image_names::hint_at_host) {
-                complain(hint);
-            }
-        }
-        if answer.is_cut {
-            let newest = answer.records.len();
-            let oldest = answer.records.iter().map(|record| &*record.time).min().unwrap_or_default();
-            complain(format_args!(
-                "warning: only the newest {newest} records are shown; use --until {oldest} to see those before"
-            ));
-        }
-        for name in answer.unreachable {
-            complain(format_args!("warning: {name} did not answer, so its records are missing"));
-        }
         Ok(ExitCode::SUCCESS)
+    }
+
+    async fn asked(&self) -> anyhow::Result<AuditQuery> {
+        let mut asked = AuditQuery {
+            since: Some(self.since.clone()),
+            until: self.until.clone(),
+            who: self.who.as_deref().map(full_name),
+            action: self.action.and_then(|action| Some(action.to_possible_value()?.get_name().to_owned())),
+            only_changes: self.changes,
+            ..AuditQuery::default()
+        };
+        if let Some(pattern) = &self.repository {
+            asked.repository = Some(image_names::local_pattern(&self.query.node, pattern).await?);
+        }
+        for digest in &self.digest {
+            asked.digests.push(digest.digest(&self.query.node).await?.to_string());
+        }
+        Ok(asked)
+    }
+
+    async fn search(&self, asked: &AuditQuery) -> anyhow::Result<AuditRecords> {
+        let (found, _) = self.query.node.get::<AuditRecords>(&format!("/api/v1/audit?{}", asked.encoded())).await?;
+        Ok(found.completed(asked))
+    }
+
+    async fn print_page(&self, asked: &AuditQuery) -> anyhow::Result<()> {
+        let found = self.search(asked).await?;
+        self.query.show(&found, table)?;
+        if let Some(until) = &found.next_until {
+            complain(format_args!("warning: older records are left out; --until {until} shows the next page"));
+        } else if found.records.is_empty() {
+            self.explain_empty();
+        }
+        warn_of_nodes(&found.unreachable);
+        Ok(())
+    }
+
+    /// Prints one page after the other.
+    async fn export(&self, mut asked: AuditQuery) -> anyhow::Result<()> {
+        let mut found = self.search(&asked).await?;
+        output::say(CSV_HEADER);
+        if found.records.is_empty() && !found.is_cut {
+            self.explain_empty();
+        }
+        let mut unreachable = BTreeSet::new();
+        loop {
+            found.csv_lines().into_iter().for_each(output::say);
+            unreachable.extend(found.unreachable);
+            if found.next_until.is_none() {
+                break;
+            }
+            asked.until = found.next_until;
+            found = self.search(&asked).await?;
+        }
+        warn_of_nodes(&Vec::from_iter(unreachable));
+        Ok(())
+    }
+
+    fn explain_empty(&self) {
+        if self.query.node.has_login() {
+            let since = output::time(&self.since);
+            complain(format_args!("no records match since {since}; --since goes further back, as in --since 30d"));
+        } else {
+            complain("no records match: this cluster did not ask for a login, and with auth = off it keeps none");
+        }
+        if let Some(hint) = self.repository.as_deref().and_then(image_names::hint_at_host) {
+            complain(hint);
+        }
+    }
+}
+
+fn warn_of_nodes(unreachable: &[String]) {
+    for name in unreachable {
+        complain(format_args!("warning: {name} did not answer, so its records are missing"));
     }
 }
 
 fn table(found: &AuditRecords) -> String {
-    let mut table = output::table(["time", "node", "who", "address", "request", "status", "allowed by"]);
+    let mut table = output::table(["time", "node", "address", "status", "what happened", "allowed by"]);
     for record in &found.records {
-        let request = format!("{} {}", record.method, record.short_path());
-        let allowed_by = record.allowed_by.as_deref().unwrap_or("-");
         let status = record.status.to_string();
-        let who = match &record.login {
-            Some(login) if record.who == ANONYMOUS => format!("{ANONYMOUS} (login {login})"),
-            _ => record.who.to_string(),
-        };
-        table.add_row([&*record.time, &record.node, &who, &record.address, &request, &status, allowed_by]);
+        let sentence = record.sentence.as_deref().unwrap_or_default();
+        let permission = record.permission().unwrap_or_else(|| "-".to_owned());
+        table.add_row([&*record.time, &record.node, &record.address, &status, sentence, &permission]);
     }
-    table.to_string()
+    table.trim_fmt()
 }

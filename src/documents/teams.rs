@@ -5,9 +5,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use flotilla_raft::RepositoryName;
+use serde::{Deserialize, Serialize};
 
 /// Some paths. Each stands for the repository with its name, and for all below it.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Paths(BTreeSet<String>);
 
 impl Paths {

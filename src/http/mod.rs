@@ -15,6 +15,7 @@ pub(crate) mod last_hour;
 mod locations;
 pub(crate) mod memory;
 mod mirror;
+pub(crate) mod operations;
 mod origin;
 mod read_ahead;
 pub(crate) mod readiness;

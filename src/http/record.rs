@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::cell::RefCell;
+use std::collections::{BTreeMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -31,14 +32,15 @@ use super::DOCKER_CONTENT_DIGEST;
 use super::FLOTILLA_REVISION;
 use super::checked;
 use super::last_hour::LastHour;
+use super::operations::{OperationNotes, StatedOperations};
 use super::readiness::InFlight;
 use super::request::text;
 use super::route::{MANIFEST, is_page};
 use super::unsent::UnsentShare;
-use crate::access::audit::{AuditLog, AuditRecord, abbreviated};
+use crate::access::audit::{AuditLog, AuditOperation, AuditRecord, AuditVerb, abbreviated};
 use crate::access::fairness::connections::InUse;
 use crate::access::{Client, Reason};
-use crate::documents::access::ANONYMOUS;
+use crate::documents::access::{ANONYMOUS, Permission};
 use crate::process::request_id;
 use crate::values::timestamp::{now, rfc3339};
 
@@ -50,8 +52,14 @@ pub(super) fn shortened(text: &str) -> &str {
 /// The most bytes of a method, path or name that the audit log keeps. Longer texts could push out other records.
 const TEXT_MAX: usize = 512;
 
-/// The most tags of a refused transaction that the audit log keeps. The transaction has changed none of its tags.
+/// The most tags or documents of a refused request or a dry run that the audit log keeps. It has changed none of them.
 const REFUSED_NAMES_MAX: usize = 10;
+
+/// The most operations of any other request that the audit log keeps.
+const OPERATIONS_MAX: usize = 10_000;
+
+/// The routes at which second sites and reporters wait for news, every few seconds.
+const POLLS: [&str; 3] = ["/api/v1/source/site", "/api/v1/source/changes", "/api/v1/clusters/{name}/report"];
 
 /// The most manifests in an audit record. A page of an export never has more. A promotion can have more, so it notes
 /// its images first.
@@ -78,7 +86,7 @@ pub(crate) struct ContentNotes(Arc<Mutex<NotedContent>>);
 
 #[derive(Default)]
 struct NotedContent {
-    manifests: Vec<Digest>,
+    manifests: Vec<(Digest, RepositoryName)>,
     blob: Option<Digest>,
 }
 
@@ -89,10 +97,11 @@ impl ContentNotes {
     }
 
     /// Notes a manifest, unless the record is full.
-    pub(crate) fn add_manifest(&self, digest: Digest) {
+    pub(crate) fn add_manifest(&self, repository: &RepositoryName, digest: Digest) {
         let manifests = &mut self.0.lock().manifests;
-        if manifests.len() < MANIFESTS_MAX && !manifests.contains(&digest) {
-            manifests.push(digest);
+        let manifest = (digest, repository.clone());
+        if manifests.len() < MANIFESTS_MAX && !manifests.contains(&manifest) {
+            manifests.push(manifest);
         }
     }
 
@@ -104,8 +113,28 @@ impl ContentNotes {
     /// Adds the notes to the record of their request.
     fn add_to(&self, details: &mut AuditDetails) {
         let noted = self.0.lock();
-        details.manifests = noted.manifests.iter().map(|digest| abbreviated(&digest.to_string()).to_owned()).collect();
+        let mut seen = HashSet::new();
+        for (digest, _) in &noted.manifests {
+            if seen.insert(digest) {
+                details.manifests.push(abbreviated(&digest.to_string()).to_owned());
+            }
+        }
         details.digest = noted.blob.map(checked);
+    }
+
+    /// An operation for each repository whose manifests were read; none if that is only the one in the path.
+    fn reads(&self, in_path: Option<&RepositoryName>) -> Vec<AuditOperation> {
+        let noted = self.0.lock();
+        if noted.manifests.iter().all(|(_, repository)| Some(repository) == in_path) {
+            return Vec::new();
+        }
+        let mut reads = BTreeMap::new();
+        for (digest, repository) in &noted.manifests {
+            let read =
+                reads.entry(repository).or_insert_with(|| AuditOperation::new(AuditVerb::ReadManifests, repository));
+            read.manifests.push(abbreviated(&digest.to_string()).to_owned());
+        }
+        reads.into_values().collect()
     }
 }
 
@@ -191,6 +220,9 @@ pub(super) struct Record {
     client: Option<SocketAddr>,
     /// Set if this request belongs in the audit log.
     audit: Option<Box<AuditDetails>>,
+    /// What the handler has stated. For a change, they are shared from the start, so that a client cannot keep them out of
+    /// the log by disconnecting.
+    operations: Option<OperationNotes>,
     request_id: HeaderValue,
     status: u16,
     body: Option<RequestBody>,
@@ -213,6 +245,7 @@ impl Record {
             path: request.uri().path().to_owned(),
             client: request.peer_addr(),
             audit: None,
+            operations: if request.method().is_safe() { None } else { Some(OperationNotes::of(request.request())) },
             request_id,
             status: CLIENT_DISCONNECTED,
             body,
@@ -257,7 +290,16 @@ impl Record {
         let content_notes = request.extensions_mut().remove::<ContentNotes>();
         if let Some(notes) = content_notes {
             self.note(|details| notes.add_to(details));
+            if self.method.is_safe()
+                && let Some(details) = &self.audit
+            {
+                let reads = notes.reads(details.repository.as_ref());
+                if !reads.is_empty() {
+                    OperationNotes::of(request).set(reads);
+                }
+            }
         }
+        self.operations = request.extensions_mut().remove::<OperationNotes>();
     }
 
     /// Records the status of the response, and the digest and revision in its headers.
@@ -297,6 +339,19 @@ impl AuditDetails {
     /// Whether the request was for a manifest or a blob.
     fn names_content(&self) -> bool {
         self.digest.is_some() || !self.manifests.is_empty()
+    }
+
+    /// What the access rule says that has allowed a change, or the first of its operations.
+    fn rule(&self, first: Option<&AuditOperation>) -> Option<String> {
+        let client = self.client.as_ref()?;
+        // If the body names the repositories, the guard has accepted a rule for any repository.
+        let repository = first.and_then(AuditOperation::repository);
+        let reason = match first.map(|operation| operation.verb) {
+            Some(AuditVerb::SetTag | AuditVerb::Promote) => client.reason(Permission::Push, Some(&repository?)),
+            Some(AuditVerb::DeleteTag) => client.reason(Permission::Manage, Some(&repository?)),
+            _ => self.reason,
+        };
+        client.rule(reason?)
     }
 }
 
@@ -341,7 +396,8 @@ impl Drop for Record {
         self.update_metrics(duration, received);
         self.write_access_log(duration, received);
         if let Some(details) = &self.audit
-            && (!self.is_page_view() || details.names_content())
+            && !self.is_poll(details)
+            && (!self.is_page_view() || details.names_content() || self.operations.is_some())
         {
             self.write_audit_log(details, duration, received);
         }
@@ -390,13 +446,29 @@ impl Record {
         is_page(&self.path) && self.method.is_safe() && self.status < 400 && !is_login
     }
 
+    /// Whether a client that was allowed to has only waited for news, and has got an answer or given up.
+    fn is_poll(&self, details: &AuditDetails) -> bool {
+        let is_open_page =
+            self.kind.route == "/api/v1/watch" && details.client.as_ref().is_some_and(|client| client.has_session());
+        self.method.is_safe()
+            && (POLLS.contains(&self.kind.route) || is_open_page)
+            && details.reason.is_some()
+            && (self.status < 400 || self.status == CLIENT_DISCONNECTED)
+    }
+
     fn write_audit_log(&self, details: &AuditDetails, duration: Duration, received: u64) {
         // Anonymous clients can have an access token, too.
         let client = details.client.as_ref().filter(|client| !client.name().is_empty());
         let identity = client.map(|client| &*client.identity);
         let is_refused = matches!(self.status, 401 | 403);
         let reason = if is_refused { None } else { details.reason };
-        details.log.add(&AuditRecord {
+        let StatedOperations { mut operations, is_dry_run } =
+            self.operations.as_ref().map(OperationNotes::take).unwrap_or_default();
+        let has_no_effect = is_dry_run || (400..CLIENT_DISCONNECTED).contains(&self.status);
+        let limit = if has_no_effect { REFUSED_NAMES_MAX } else { OPERATIONS_MAX };
+        let omitted_operations = operations.len().saturating_sub(limit) as u64;
+        operations.truncate(limit);
+        let mut record = AuditRecord {
             time: rfc3339(now().as_millis() as u64).into(),
             node: details.log.node().into(),
             request_id: text(&self.request_id).unwrap_or_default().into(),
@@ -414,6 +486,11 @@ impl Record {
             digest: shortened_header(&details.digest),
             manifests: details.manifests.as_slice().into(),
             allowed_by: reason.and_then(Reason::name),
+            rule: None,
+            operations,
+            omitted_operations,
+            dry_run: is_dry_run,
+            sentence: None,
             status: self.status,
             received_bytes: received,
             sent_bytes: self.sent,
@@ -421,7 +498,11 @@ impl Record {
             revision: shortened_header(&details.revision).and_then(|revision| revision.parse().ok()),
             quorum_lost_s: details.quorum_lost_s,
             lost: 0,
-        });
+        };
+        if matches!(reason, Some(Reason::Rule(_))) && record.is_change() {
+            record.rule = details.rule(record.operations.first());
+        }
+        details.log.add(&record);
     }
 }
 

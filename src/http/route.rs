@@ -398,6 +398,7 @@ mod tests {
     use actix_web::http::StatusCode;
 
     use super::*;
+    use crate::access::audit::{AuditRecord, AuditVerb};
 
     fn name(name: &str) -> RepositoryName {
         name.parse().unwrap()
@@ -422,6 +423,27 @@ mod tests {
         let added = parsed("/api/v1/repositories/a/b/tags/v1/rollback").unwrap();
         assert_eq!((added.resource().allow().as_str(), added.repository()), ("POST", Some(&name("a/b"))));
         assert_eq!(parsed("/api/v1/nodes/n1/drain").unwrap().resource().allow(), "PUT, DELETE");
+    }
+
+    #[test]
+    fn the_audit_log_has_a_sentence_for_every_request_that_may_change_something() {
+        let distribution = ["", "_catalog", "a/tags/list", "a/manifests/x", "a/referrers/x", "a/blobs/x"]
+            .iter()
+            .chain(&["a/blobs/uploads/", "a/blobs/uploads/x"])
+            .map(|path| parsed(&format!("/v2/{path}")).unwrap().resource());
+        let mut missing = Vec::new();
+        for resource in ADDED.iter().chain(PAGES).chain(LEGACY).chain(distribution) {
+            for (method, _) in resource.methods.iter().filter(|(method, _)| *method != "GET") {
+                let path = resource.path.replace(['{', '}'], "");
+                let repository = parsed(&path).unwrap().repository().map(|name| name.to_string().into());
+                let record =
+                    AuditRecord { method: (*method).into(), path: path.into(), repository, ..AuditRecord::default() };
+                if record.operations().iter().any(|operation| operation.verb == AuditVerb::Other) {
+                    missing.push(format!("{method} {}", resource.path));
+                }
+            }
+        }
+        assert!(missing.is_empty(), "add these to src/access/audit/requests.rs: {missing:?}");
     }
 
     #[test]

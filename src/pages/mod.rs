@@ -186,10 +186,12 @@ fn navigation(client: &Client, title: &str) -> Markup {
         ("/ui/rules", "Rules"),
         ("/ui/audit", "Audit log"),
     ];
-    let shown = if client.may(Permission::Audit, None) { pages.len() } else { 1 };
+    let is_shown = |path: &str| {
+        path == "/" || client.may(Permission::Audit, None) || (path == "/ui/audit" && !client.teams().is_empty())
+    };
     html! {
         nav {
-            @for (path, name) in &pages[..shown] {
+            @for (path, name) in pages.iter().filter(|(path, _)| is_shown(path)) {
                 a href=(path) aria-current=[(*name == title).then_some("page")] { (name) }
             }
             @if client.has_session() {

@@ -244,7 +244,20 @@ impl PeerClient {
         answer.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
     }
 
-    /// The records in the peer's audit log that match the query of a client.
+    /// A page of the records in the peer's audit log that match a query and are within a scope. Releases before 0.16
+    /// answer 404.
+    pub(crate) async fn audit_page<T: DeserializeOwned>(
+        &self,
+        peer: &Member,
+        query: &str,
+        scope: &impl serde::Serialize,
+    ) -> Result<T, PeerError> {
+        let request = self.control.post(self.url(peer, format_args!("/audit/page?{query}")));
+        let answer = self.send(peer, request.json(scope).timeout(CONTROL_TIMEOUT)).await?;
+        answer.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
+    }
+
+    /// The newest records in the audit log of a peer before 0.16 that match a query.
     pub(crate) async fn audit<T: DeserializeOwned>(&self, peer: &Member, query: &str) -> Result<T, PeerError> {
         self.read(peer, &format!("/audit?{query}"), CONTROL_TIMEOUT).await
     }

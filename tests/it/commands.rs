@@ -94,11 +94,11 @@ async fn quotas_are_shown(cluster: &Cluster, root: &Client) -> Result<()> {
 async fn the_audit_log_is_brief(cluster: &Cluster) -> Result<()> {
     let records = until_ok(SOON, "the last request is recorded", async || {
         let records = run(cluster, "audit", true).await?;
-        says(&records, &["operator", "/blobs/sha256:000000000000… 404"]).map(|()| records)
+        says(&records, &["operator", "blob team/app@sha256:000000000000…: it was not found"]).map(|()| records)
     });
     let records = records.await?;
     let mut refused = records.lines().filter(|line| line.contains(" 401 "));
-    ensure!(!refused.any(|line| line.contains("/documents") || line.contains("/repositories")), "{records}");
+    ensure!(!refused.any(|line| line.contains("document") || line.contains("repositories")), "{records}");
     Ok(())
 }
 

@@ -5,10 +5,19 @@
 //! are missing.
 //!
 //! Requests without a login have files of their own. Anyone can send many of them, and they must not push out the others.
+//!
+//! A record has the [`operation`]s that its handler has stated, or else [`requests`] finds them from its path. Its
+//! [`sentence`], whether it is a change, and what is in the [`scope`] of an owner all follow from these.
 
+mod csv;
+mod operation;
+mod paging;
 mod pruning;
 mod record;
+mod requests;
+mod scope;
 mod search;
+mod sentence;
 
 use std::borrow::Cow;
 use std::fs::{self, File, OpenOptions};
@@ -27,10 +36,14 @@ use parking_lot::{Condvar, Mutex};
 use crate::access::fairness::{Holder, Pool, PoolUsage, Shortage};
 use crate::process::config::AuditConfig;
 use crate::values::timestamp::{now, rfc3339};
+pub(crate) use csv::{CSV_HEADER, csv_remark};
+pub(crate) use operation::{AuditOperation, AuditVerb, abbreviated};
+pub(crate) use paging::{AuditPage, NewestRecords};
 use pruning::{CURRENT, ExpiryTime, FILES, Pruner, distance, files};
+pub(crate) use record::AuditRecord;
 use record::Lines;
-pub(crate) use record::{AuditRecord, abbreviated};
-pub(crate) use search::{Action, AuditFilter, FOUND_MAX, SearchError, newest};
+pub(crate) use scope::AuditScope;
+pub(crate) use search::{Action, AuditFilter, FOUND_MAX, SearchError};
 
 /// The most bytes that may wait to be written.
 const WAITING_MAX: usize = 8 << 20;
@@ -483,6 +496,29 @@ pub(super) mod tests {
             who: if number.is_multiple_of(2) { "user:alice" } else { "anonymous" }.into(),
             repository: Some(format!("team/app-{number}").into()),
             ..AuditRecord::default()
+        }
+    }
+
+    /// The record of `METHOD PATH` by a user. The only repository that it knows is `team/app`.
+    pub(super) fn request(line: &str, status: u16) -> AuditRecord<'static> {
+        let (method, path) = line.split_once(' ').expect("a method and a path");
+        AuditRecord {
+            who: "user:alice".into(),
+            authenticated_by: Some("password".into()),
+            method: method.to_owned().into(),
+            path: path.to_owned().into(),
+            repository: path.contains("/team/app").then(|| "team/app".into()),
+            status,
+            ..AuditRecord::default()
+        }
+    }
+
+    /// What belongs to the team `team`.
+    pub(super) fn scope() -> AuditScope {
+        AuditScope {
+            paths: ["team"].into_iter().collect(),
+            teams: ["team".to_owned()].into(),
+            documents: ["access/team".to_owned()].into(),
         }
     }
 

@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::operation::{AuditOperation, abbreviated};
+
 /// A request to the client port.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub(crate) struct AuditRecord<'a> {
@@ -43,9 +45,24 @@ pub(crate) struct AuditRecord<'a> {
     /// The first twelve digits of each manifest that was read outside of a pull. A search only returns those that it was for.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub(crate) manifests: Cow<'a, [String]>,
-    /// Why the request was allowed: `rules[2]`, `admins`, `operator` or `kubernetes`; null if it was refused or needs no
+    /// Why the request was allowed: `rules[2]`, `admins`, `operator`, `owner` or `kubernetes`; null if it was refused or needs no
     /// permission.
     pub(crate) allowed_by: Option<Cow<'a, str>>,
+    /// For a change: where the access rule that allowed it was, and what it said.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rule: Option<String>,
+    /// What the request did or was meant to do, if the method and the path do not tell.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) operations: Vec<AuditOperation>,
+    /// How many further operations the request had.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) omitted_operations: u64,
+    /// Whether the client only asked what would happen.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) dry_run: bool,
+    /// Who did what, in words that may change with any release. A search adds it; the files do not have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sentence: Option<String>,
     pub(crate) status: u16,
     pub(crate) received_bytes: u64,
     pub(crate) sent_bytes: u64,
@@ -63,26 +80,32 @@ pub(crate) struct AuditRecord<'a> {
 }
 
 impl AuditRecord<'_> {
-    /// Whether a manifest or blob was sent, received or asked for.
-    pub(crate) fn is_about(&self, digest: &str) -> bool {
+    /// Whether a manifest or blob was sent, received, tagged or asked for.
+    pub(super) fn is_about(&self, digest: &str) -> bool {
+        let stated = self.operations.iter().flat_map(|operation| &operation.manifests);
         self.digest.as_deref() == Some(digest)
             || self.path.ends_with(digest)
-            || self.manifests.iter().any(|manifest| manifest == abbreviated(digest))
+            || self.manifests.iter().chain(stated).any(|manifest| manifest == abbreviated(digest))
     }
 
-    /// The path for a table: of a digest at its end, only the first twelve digits.
-    pub(crate) fn short_path(&self) -> String {
-        match self.path.rsplit_once(':') {
-            Some((start, digits)) if digits.len() >= 64 => format!("{start}:{digits:.12}…"),
-            _ => self.path.to_string(),
-        }
+    /// Whether it stands for no request, and only says how many records were lost.
+    pub(super) fn is_gap(&self) -> bool {
+        self.lost > 0 && self.method.is_empty()
     }
-}
 
-/// The first twelve digits of a digest. An export has up to a thousand manifests on a page.
-pub(crate) fn abbreviated(digest: &str) -> &str {
-    let digits = digest.split_once(':').map_or(digest, |(_, digits)| digits);
-    digits.get(..12).unwrap_or(digits)
+    pub(super) fn is_read(&self) -> bool {
+        matches!(&*self.method, "GET" | "HEAD")
+    }
+
+    /// Whether the client has tried to log in.
+    pub(super) fn is_login(&self) -> bool {
+        self.login.is_some() || self.path.starts_with("/token")
+    }
+
+    /// Whether the client has disconnected, or the node has failed. A change may still have taken effect.
+    pub(super) fn has_unknown_outcome(&self) -> bool {
+        self.status >= 499
+    }
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -98,7 +121,7 @@ pub(super) struct Lines {
 
 impl Lines {
     /// Adds a record as JSON. `serde_json` takes several times as long, which clients that pull small blobs would notice, so
-    /// it only writes records with characters that need escapes.
+    /// it only writes records with rare fields, or with characters that need escapes.
     pub(super) fn push(&mut self, record: &AuditRecord<'_>) {
         let AuditRecord { time, node, request_id, who, groups, authenticated_by, login, address, user_agent, .. } =
             record;
@@ -141,7 +164,8 @@ impl Lines {
             self.text.push(b']');
             quotes += 2 + 2 * list.len();
         }
-        if needs_escapes(&self.text[start..], quotes) {
+        let has_rare_fields = record.rule.is_some() || !record.operations.is_empty() || record.dry_run;
+        if has_rare_fields || needs_escapes(&self.text[start..], quotes) {
             self.text.truncate(start);
             let json = serde_json::to_string(record).expect("a record is always JSON");
             self.text.extend_from_slice(crate::values::escape::line(&json).as_bytes());
@@ -185,6 +209,7 @@ fn needs_escapes(added: &[u8], quotes: usize) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::super::operation::AuditVerb;
     use super::*;
 
     #[test]
@@ -192,6 +217,20 @@ mod tests {
         let mut lines = Lines::default();
         lines.push(&AuditRecord { user_agent: Some("a\u{202e}\u{9b}ü".into()), ..AuditRecord::default() });
         assert!(String::from_utf8_lossy(&lines.text).contains(r"a\u202e\u009bü"));
+    }
+
+    #[test]
+    fn a_line_has_what_a_handler_has_stated() {
+        let operations = vec![AuditOperation::new(AuditVerb::DeleteTag, "team/app:v1")];
+        for record in [
+            AuditRecord { operations, omitted_operations: 1, ..AuditRecord::default() },
+            AuditRecord { dry_run: true, ..AuditRecord::default() },
+            AuditRecord { rule: Some("a rule".to_owned()), ..AuditRecord::default() },
+        ] {
+            let mut lines = Lines::default();
+            lines.push(&record);
+            assert_eq!(serde_json::from_slice::<AuditRecord>(&lines.text).expect("a record"), record);
+        }
     }
 
     #[test]

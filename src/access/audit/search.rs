@@ -1,19 +1,26 @@
 //! Searches the audit log of this node.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, ErrorKind};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use flotilla_raft::rules::GlobMatcher;
 
-use super::{AuditLog, AuditRecord, Log, abbreviated, files};
+use super::operation::{AuditVerb, abbreviated, repository_in};
+use super::paging::{AuditPage, NewestRecords};
+use super::scope::AuditScope;
+use super::{AuditLog, AuditRecord, Log, files};
+use crate::values::timestamp::rfc3339;
 
 /// How long a search waits for others.
 const SEARCH_WAIT: Duration = Duration::from_secs(10);
 
 /// The most records that one search returns.
 pub(crate) const FOUND_MAX: usize = 1000;
+
+/// How much later than the last change of its file the time of a record may be. File systems use a coarse clock.
+const FILE_TIME_SLACK: Duration = Duration::from_secs(2);
 
 /// Why a search failed.
 #[derive(Debug, thiserror::Error)]
@@ -25,70 +32,86 @@ pub(crate) enum SearchError {
 }
 
 impl AuditLog {
-    /// The newest matching records of this node, the oldest first, at most [`FOUND_MAX`]. Does blocking I/O.
+    /// The newest matching records of this node. Does blocking I/O.
     ///
     /// # Errors
     /// A file cannot be read, or other searches take too long.
-    pub(crate) fn search(&self, wanted: &AuditFilter) -> Result<Vec<AuditRecord<'static>>, SearchError> {
-        let mut found = self.0.known.search(wanted)?;
-        found.extend(self.0.anonymous.search(wanted)?);
-        Ok(newest(found))
+    pub(crate) fn search(&self, wanted: &AuditFilter, limit: usize) -> Result<AuditPage, SearchError> {
+        let mut newest = NewestRecords::new(limit);
+        self.0.known.search(wanted, &mut newest)?;
+        self.0.anonymous.search(wanted, &mut newest)?;
+        Ok(newest.into_page())
     }
-}
-
-/// Sorts records by time, and removes the oldest if there are too many.
-pub(crate) fn newest(mut records: Vec<AuditRecord<'static>>) -> Vec<AuditRecord<'static>> {
-    records.sort_by(|one, other| one.time.cmp(&other.time));
-    let excess = records.len().saturating_sub(FOUND_MAX);
-    records.drain(..excess);
-    records
 }
 
 impl Log {
     /// A search reads up to all files, so there is only one at a time.
-    fn search(&self, wanted: &AuditFilter) -> Result<Vec<AuditRecord<'static>>, SearchError> {
+    fn search(&self, wanted: &AuditFilter, newest: &mut NewestRecords) -> Result<(), SearchError> {
         let _turn = self.0.searching.try_lock_for(SEARCH_WAIT).ok_or(SearchError::Busy)?;
-        let mut found: Vec<AuditRecord<'static>> = Vec::new();
         let digests: HashSet<&str> = wanted.digests.iter().map(|digest| abbreviated(digest)).collect();
-        for (_, path) in files(&self.0.dir)?.into_iter().rev() {
-            let room = FOUND_MAX - found.len();
-            let mut matching = VecDeque::new();
-            let mut is_older = false;
+        let mut oldest_seen: Option<String> = None;
+        for (modified, path) in files(&self.0.dir)?.into_iter().rev() {
+            // The records and the file system must agree that the rest is too old, because a clock may have jumped.
+            let begins_at = newest.begins_at().max(wanted.since.as_str());
+            if oldest_seen.as_deref().is_some_and(|time| time < begins_at) && *latest_time(modified) < *begins_at {
+                break;
+            }
             // It may have been renamed or deleted since it was listed.
             let file = match File::open(path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 opened => opened?,
             };
-            for (number, line) in BufReader::new(file).split(b'\n').enumerate() {
-                let line = line?;
-                // The first record says whether older files matter.
-                if number > 0 && !digests.is_empty() && !may_mention(&line, &digests) {
-                    continue;
-                }
+            for line in BufReader::new(file).split(b'\n') {
                 // After a crash, a line may be incomplete.
-                let Ok(mut record) = serde_json::from_slice::<AuditRecord<'static>>(&line) else { continue };
-                record.manifests.to_mut().retain(|manifest| digests.contains(manifest.as_str()));
-                is_older |= *record.time < *wanted.since;
-                if wanted.matches(&record) {
-                    matching.push_back(record);
-                    if matching.len() > room {
-                        matching.pop_front();
+                let Ok(line) = String::from_utf8(line?) else { continue };
+                if let Some(time) = time_in(&line) {
+                    if oldest_seen.as_deref().is_none_or(|oldest| time < oldest) {
+                        oldest_seen = Some(time.to_owned());
+                    }
+                    if time < newest.begins_at() || !wanted.includes_time(time) {
+                        continue;
                     }
                 }
-            }
-            matching.extend(found);
-            found = matching.into();
-            if is_older || found.len() == FOUND_MAX {
-                break;
+                if (wanted.only_changes && is_read(&line)) || (!digests.is_empty() && !may_mention(&line, &digests)) {
+                    continue;
+                }
+                let Ok(mut record) = serde_json::from_str::<AuditRecord<'static>>(&line) else { continue };
+                keep_manifests(&mut record, &digests);
+                if let Some(record) = wanted.select(record) {
+                    newest.add(record);
+                }
             }
         }
-        Ok(found)
+        Ok(())
     }
 }
 
+/// The latest time that a record in a file can have.
+fn latest_time(modified: SystemTime) -> String {
+    let time = modified.duration_since(UNIX_EPOCH).unwrap_or_default() + FILE_TIME_SLACK;
+    rfc3339(time.as_millis() as u64)
+}
+
+/// Removes the manifests that were read, except those that the search is for. An export has a thousand in each record.
+fn keep_manifests(record: &mut AuditRecord<'_>, digests: &HashSet<&str>) {
+    record.manifests.to_mut().retain(|manifest| digests.contains(manifest.as_str()));
+    for operation in record.operations.iter_mut().filter(|operation| operation.verb == AuditVerb::ReadManifests) {
+        operation.manifests.retain(|manifest| digests.contains(manifest.as_str()));
+    }
+}
+
+/// The time of a line, without parsing it.
+fn time_in(line: &str) -> Option<&str> {
+    Some(line.strip_prefix(r#"{"time":""#)?.split_once('"')?.0)
+}
+
+/// Whether a line is for a read, without parsing it. In a text from a client, the quotes would be escaped.
+fn is_read(line: &str) -> bool {
+    line.contains(r#""method":"GET""#) || line.contains(r#""method":"HEAD""#)
+}
+
 /// Whether a line may be about one of these abbreviated digests. That is much faster than parsing it.
-fn may_mention(line: &[u8], digests: &HashSet<&str>) -> bool {
-    let Ok(line) = str::from_utf8(line) else { return false };
+fn may_mention(line: &str, digests: &HashSet<&str>) -> bool {
     let mut named = line.match_indices("sha").filter_map(|(start, _)| line.get(start..start + 19));
     named.any(|digest| digests.contains(abbreviated(digest))) || line.contains("\"manifests\":")
 }
@@ -104,6 +127,10 @@ pub(crate) struct AuditFilter {
     pub(crate) action: Option<Action>,
     /// A record must have one of these digests. An empty list includes all records.
     pub(crate) digests: Vec<String>,
+    /// Whether only [changes](AuditRecord::is_change) are wanted.
+    pub(crate) only_changes: bool,
+    /// What the client may see, if it is an owner without the permission `audit`.
+    pub(crate) scope: Option<AuditScope>,
 }
 
 /// A kind of request.
@@ -119,10 +146,28 @@ pub(crate) enum Action {
 }
 
 impl AuditFilter {
+    /// What the client may see of a record, if that matches.
+    pub(crate) fn select(&self, record: AuditRecord<'static>) -> Option<AuditRecord<'static>> {
+        let visible = match &self.scope {
+            Some(scope) => scope.confine(record)?,
+            None => record,
+        };
+        self.matches(&visible).then_some(visible)
+    }
+
+    fn includes_time(&self, time: &str) -> bool {
+        time >= self.since.as_str() && self.until.as_deref().is_none_or(|until| time < until)
+    }
+
     fn matches(&self, record: &AuditRecord<'_>) -> bool {
         let is_repository = |glob: &GlobMatcher| {
-            let also = record.also.iter().map(|name| name.rsplit_once(':').map_or(&**name, |(name, _)| name));
-            record.repository.as_deref().into_iter().chain(also).any(|name| glob.is_match(name))
+            let mut images = Vec::from_iter(record.also.iter().map(String::as_str));
+            for operation in record.operations.iter().filter(|operation| operation.verb.concerns_repository()) {
+                images.push(&operation.name);
+                images.extend(operation.source.as_deref());
+            }
+            record.repository.as_deref().is_some_and(|name| glob.is_match(name))
+                || images.into_iter().filter_map(repository_in).any(|name| glob.is_match(name.as_str()))
         };
         // Also somebody who tried to log in under this name.
         let is_who = |who: &String| {
@@ -131,20 +176,16 @@ impl AuditFilter {
                 || record.who.strip_prefix("user:") == Some(user)
                 || record.login.as_deref() == Some(user)
         };
-        let reads = matches!(&*record.method, "GET" | "HEAD");
-        *record.time >= *self.since
-            && self.until.as_ref().is_none_or(|until| *record.time < **until)
+        self.includes_time(&record.time)
             && self.who.as_ref().is_none_or(is_who)
             && self.repository.as_ref().is_none_or(is_repository)
             && (self.digests.is_empty() || self.digests.iter().any(|digest| record.is_about(digest)))
             && self.action.is_none_or(|action| match action {
-                Action::Read => reads,
-                Action::Write => !reads,
-                Action::Refused => {
-                    let is_login = record.login.is_some() || record.path.starts_with("/token");
-                    record.status == 403 || (matches!(record.status, 401 | 429) && is_login)
-                }
+                Action::Read => record.is_read(),
+                Action::Write => !record.is_read(),
+                Action::Refused => record.status == 403 || (matches!(record.status, 401 | 429) && record.is_login()),
             })
+            && (!self.only_changes || record.is_change())
     }
 }
 
@@ -154,14 +195,15 @@ mod tests {
 
     use flotilla_raft::rules::glob;
 
-    use super::super::tests::{config, record};
+    use super::super::operation::AuditOperation;
+    use super::super::tests::{config, record, request, scope};
     use super::*;
 
     fn found(log: &AuditLog, since: u64, who: Option<&str>, repository: Option<&str>) -> Vec<String> {
         let since = record(since).time.into_owned();
         let repository = repository.map(|pattern| glob(pattern).expect("a glob"));
         let wanted = AuditFilter { since, who: who.map(str::to_owned), repository, ..AuditFilter::default() };
-        let found = log.search(&wanted).expect("read").into_iter();
+        let found = log.search(&wanted, FOUND_MAX).expect("read").records.into_iter();
         found.filter_map(|record| record.repository.map(Cow::into_owned)).collect()
     }
 
@@ -179,9 +221,42 @@ mod tests {
         assert_eq!(found(&log, 5, Some("user:alice"), None), ["team/app-6", "team/app-8"]);
         assert_eq!(found(&log, 0, None, Some("team/*-3")), ["team/app-3"]);
         let repository = Some(glob("payments/**").expect("a glob"));
-        let transaction = log.search(&AuditFilter { repository, ..AuditFilter::default() }).expect("read");
+        let wanted = AuditFilter { repository, ..AuditFilter::default() };
+        let transaction = log.search(&wanted, FOUND_MAX).expect("read").records;
         assert!(transaction.len() == 1 && transaction[0].who == "robot:ci" && transaction[0].node == "n1");
         assert!(!log.is_broken());
+    }
+
+    #[test]
+    fn what_an_owner_may_not_see_neither_fills_a_page_nor_matches_a_filter() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let log = AuditLog::start(folder.path(), "n1", &config(1 << 20)).expect("started");
+        let [theirs, hidden] = ["a", "b"].map(|digit| format!("sha256:{}", digit.repeat(64)));
+        let set = |name: &str, digest: &str| AuditOperation::new(AuditVerb::SetTag, name).with_manifest(digest);
+        for number in 0..10 {
+            let mut operations = vec![set("other/app:v1", &hidden)];
+            if number == 5 {
+                operations.push(set("team/app:v1", &theirs));
+            }
+            let time = record(number).time;
+            let login = Some("bob".into());
+            log.add(&AuditRecord { time, operations, login, ..request("POST /api/v1/transactions", 200) });
+        }
+        log.close();
+
+        let owner = AuditFilter { scope: Some(scope()), only_changes: true, ..AuditFilter::default() };
+        let page = log.search(&owner, 1).expect("read");
+        assert!(page.records.len() == 1 && page.next_until.is_none(), "{page:?}");
+        for (wanted, for_owner) in [
+            (AuditFilter { digests: vec![theirs], ..owner.clone() }, 1),
+            (AuditFilter { digests: vec![hidden], ..owner.clone() }, 0),
+            (AuditFilter { repository: Some(glob("other/**").expect("a glob")), ..owner.clone() }, 0),
+            (AuditFilter { who: Some("bob".to_owned()), ..owner.clone() }, 0),
+        ] {
+            assert_eq!(log.search(&wanted, 1).expect("read").records.len(), for_owner, "{wanted:?}");
+            let auditor = AuditFilter { scope: None, ..wanted };
+            assert_eq!(log.search(&auditor, 1).expect("read").records.len(), 1, "{auditor:?}");
+        }
     }
 
     #[test]

@@ -101,6 +101,7 @@ impl CopyChanges {
         };
         let mut result = ChangedDocument::new(name, revision, DocumentResult::Skipped);
         result.warnings.push(format!("{effect}, because {follow} copies it from another site: change it there"));
+        result.ends_secrets = !lost.is_empty();
         self.results.push(result);
         self.ended.extend(lost);
         Ok(())

@@ -67,7 +67,7 @@ pub(super) async fn apply_config_map(node: web::Data<Node>, request: HttpRequest
     }
     let revision = node.consensus.applied_index();
     changes.extend(postponed.into_iter().map(|it| ChangedDocument::skipped(it.document, revision, it.reason)));
-    Ok(super::applied(&node, changes).await)
+    Ok(super::applied(&node, &request, changes).await)
 }
 
 /// Reads the ConfigMap, applies it if it has changed or if that is `forced`, and updates the problems. `None` if no documents are

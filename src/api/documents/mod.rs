@@ -1,6 +1,7 @@
 //! The HTTP API for documents. Settings and policies are applied, deleted, listed and rolled back in the same way.
 
 mod applying;
+pub(super) mod audit_notes;
 mod copies;
 pub(crate) mod declared;
 mod file_warnings;
@@ -117,11 +118,14 @@ pub(crate) struct ChangedDocument {
     /// In a dry run: the text that would be stored, if that is not the declared one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) text: Option<String>,
+    /// For the audit log: whether a password or token has ended, although the change was skipped.
+    #[serde(skip)]
+    pub(crate) ends_secrets: bool,
 }
 
 impl ChangedDocument {
     fn new(document: DocumentName, revision: u64, result: DocumentResult) -> Self {
-        Self { document, revision, result, warnings: Vec::new(), notes: Vec::new(), text: None }
+        Self { document, revision, result, warnings: Vec::new(), notes: Vec::new(), text: None, ends_secrets: false }
     }
 
     fn skipped(document: DocumentName, revision: u64, reason: String) -> Self {
@@ -212,14 +216,15 @@ async fn put_documents(
     let terms =
         Terms { expected, unchanged_since, is_restored, revives_secrets: revives(&request), ..Terms::default() };
     let documents = documents_in(&node, &request, payload).await?;
+    audit_notes::sent(&request, &documents);
     if owned(&request)?.is_some() {
-        return Ok(changed(&node, owners::change(&node, &request, documents, Vec::new(), terms).await?).await);
+        return Ok(changed(&node, &request, owners::change(&node, &request, documents, Vec::new(), terms).await?).await);
     }
     let changes = put_on_terms(&node, documents, Vec::new(), terms).await?;
     if is_restored {
         declared::forget(&node).await;
     }
-    Ok(applied(&node, changes).await)
+    Ok(applied(&node, &request, changes).await)
 }
 
 /// The teams to which the changes of a client are confined; `None` for an administrator.
@@ -333,7 +338,9 @@ async fn delete_document(
     let expected = revision::expected(&request)?;
     if owned(&request)?.is_some() {
         let terms = Terms { expected, ..Terms::default() };
-        return Ok(changed(&node, owners::change(&node, &request, Vec::new(), vec![document], terms).await?).await);
+        return Ok(
+            changed(&node, &request, owners::change(&node, &request, Vec::new(), vec![document], terms).await?).await
+        );
     }
     if document.kind() == DocumentKind::Revocations && node.consensus.level() >= level::ENDED_SECRETS {
         node.consensus.read_barrier().await?;
@@ -341,13 +348,13 @@ async fn delete_document(
         let (revision, _) = stored.ok_or_else(|| unknown(&document))?;
         let mut skipped = ChangedDocument::new(document, revision, DocumentResult::Skipped);
         skipped.warnings.push("revocations are permanent: the users can log in again and make new tokens".to_owned());
-        return Ok(changed(&node, vec![skipped]).await);
+        return Ok(changed(&node, &request, vec![skipped]).await);
     }
     node.consensus.read_barrier().await?;
     let copies =
         CopyChanges::take(&node, &mut Vec::new(), &mut vec![document.clone()], CopyHandling::EndOrRefuse).await?;
     if !copies.results.is_empty() {
-        return Ok(removed(&node, end_copies(&node, copies).await?).await);
+        return Ok(removed(&node, &request, end_copies(&node, copies).await?).await);
     }
     let registry = node.consensus.registry().clone();
     let in_force = node.documents.clone();
@@ -362,7 +369,7 @@ async fn delete_document(
     let delete = || commit(&node, Vec::new(), vec![document.clone()], condition, SecretTerms::default());
     let revision = replanning(delete).await?;
     let deletion = ChangedDocument { warnings, ..ChangedDocument::new(document, revision, DocumentResult::Deleted) };
-    Ok(removed(&node, vec![deletion]).await)
+    Ok(removed(&node, &request, vec![deletion]).await)
 }
 
 /// Lists the versions of a document, newest first.
@@ -437,6 +444,7 @@ async fn roll_document_back(
     let body = read_body(&request, payload, ROLLBACK_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(DocumentRollback { revision }) = serde_json::from_slice(&body)
         .map_err(|error| refused(format_args!("expected {{\"revision\": N}}: {error}")))?;
+    audit_notes::rollback(&request, &name, revision);
     past::wait_for(&node.oci, revision).await?;
     let missing = || HttpError::not_found(Code::Unsupported, format!("{name} did not exist at revision {revision}"));
     let terms = Terms { expected, revives_secrets: revives(&request), ..Terms::default() };
@@ -444,27 +452,28 @@ async fn roll_document_back(
         let (_, text) = owners::text_at(&node, &teams, &name, revision).await?.ok_or_else(missing)?;
         // The version no longer belongs to the source that it may have come from.
         let documents = blocking_http(move || parse_stored(&without_source(&text)).map_err(refused)).await?;
-        return Ok(changed(&node, owners::change(&node, &request, documents, Vec::new(), terms).await?).await);
+        return Ok(changed(&node, &request, owners::change(&node, &request, documents, Vec::new(), terms).await?).await);
     }
     let (_, text) = text_at(&node, &name, revision).await?.ok_or_else(missing)?;
     let documents = blocking_http(move || parse_stored(&text).map_err(refused)).await?;
-    Ok(applied(&node, put_on_terms(&node, documents, Vec::new(), terms).await?).await)
+    Ok(applied(&node, &request, put_on_terms(&node, documents, Vec::new(), terms).await?).await)
 }
 
 /// The response for documents that are in force now. It says which nodes cannot use their files.
-async fn applied(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse {
+async fn applied(node: &Node, request: &HttpRequest, mut changes: Vec<ChangedDocument>) -> HttpResponse {
     file_warnings::warn_of_files(node, &mut changes).await;
     unconfirmed::warn_of_secrets(node, &mut changes).await;
-    changed(node, changes).await
+    changed(node, request, changes).await
 }
 
 /// The response for a deletion.
-async fn removed(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse {
+async fn removed(node: &Node, request: &HttpRequest, mut changes: Vec<ChangedDocument>) -> HttpResponse {
     unconfirmed::warn_of_secrets(node, &mut changes).await;
-    changed(node, changes).await
+    changed(node, request, changes).await
 }
 
-async fn changed(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse {
+async fn changed(node: &Node, request: &HttpRequest, mut changes: Vec<ChangedDocument>) -> HttpResponse {
+    audit_notes::results(node, request, &changes).await;
     for change in changes.iter_mut().filter(|change| change.document.kind() == DocumentKind::Follow) {
         change.warnings.extend(node.second_sites.await_effect(&change.document).await);
     }

@@ -7,12 +7,14 @@ use flotilla_raft::{DocumentKind, DocumentName, WholeState as _};
 
 use super::applying::{Terms, put_on_terms};
 use super::{
-    ChangedDocument, DocumentChanges, FLOTILLA_PRUNE_CHECK, changed, documents_or_none, refused, unchanged_since,
+    ChangedDocument, DocumentChanges, FLOTILLA_PRUNE_CHECK, audit_notes, changed, documents_or_none, refused,
+    unchanged_since,
 };
 use crate::documents::pipelines::{Pipeline, PipelineRun};
 use crate::documents::source::{DocumentSource, SyncError, SyncPlan, SyncWarning, declaring};
 use crate::documents::{Document, former_sources};
 use crate::http::error::{HttpError, blocking_http};
+use crate::http::operations::OperationNotes;
 use crate::http::request::{client, query};
 use crate::node::Node;
 
@@ -49,7 +51,9 @@ pub(super) async fn sync_documents(
     let source = DocumentSource::new(&query(&request, "source").unwrap_or_default()).map_err(refused)?;
     let since = unchanged_since(&request)?;
     let is_dry_run = query(&request, "dry_run").is_some_and(|value| value != "false");
+    OperationNotes::of(&request).set_dry_run(is_dry_run);
     let documents = documents_or_none(&node, &request, payload, true).await?;
+    audit_notes::sent(&request, &documents);
     let is_forced = query(&request, "force").is_some_and(|value| value == "true");
     // The command line always sends this parameter, unless it is too old to have the option.
     let can_force = query(&request, "force").is_some();
@@ -59,11 +63,11 @@ pub(super) async fn sync_documents(
     let terms = SyncTerms { source, pipeline, since, is_dry_run, postpones: false, is_forced, can_force };
     let changes = sync(&node, documents, terms).await?.changes;
     if is_dry_run {
-        let mut response = changed(&node, changes).await;
+        let mut response = changed(&node, &request, changes).await;
         response.headers_mut().insert(HeaderName::from_static(FLOTILLA_PRUNE_CHECK), HeaderValue::from_static("true"));
         return Ok(response);
     }
-    Ok(super::applied(&node, changes).await)
+    Ok(super::applied(&node, &request, changes).await)
 }
 
 /// How the documents of a source are applied.

@@ -18,9 +18,11 @@ use utoipa::ToSchema;
 use uuid::Uuid;
 
 use super::documents::refused;
+use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::http::body::read_body;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
+use crate::http::operations::OperationNotes;
 use crate::http::record::HandlerNotes;
 use crate::http::revision::at_revision;
 use crate::node::Node;
@@ -121,6 +123,9 @@ pub(super) async fn promote(
     admitted_in.iter().try_for_each(|namespace| name::check_namespace(namespace)).map_err(refused)?;
     let also = images.iter().flat_map(|one| [&one.target, &one.source]).map(|name| format!("{name:.400}")).collect();
     request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
+    let notes = OperationNotes::of(&request);
+    notes.set(images.iter().map(|one| operation(&one.source, &one.target)));
+    notes.set_dry_run(dry_run);
     node.consensus.read_barrier().await?;
     let mut routes = Vec::new();
     let mut targets = BTreeSet::new();
@@ -138,8 +143,11 @@ pub(super) async fn promote(
         plan.check_admitted(&node, &request, &admitted_in, &mut warnings).await?;
         plans.push(plan);
     }
+    notes.set(plans.iter().map(|plan| {
+        operation(&plan.route.source.name.to_string(), &plan.route.to_string()).with_manifest(plan.digest)
+    }));
     if dry_run {
-        // The audit log must not name images that were not promoted.
+        // Earlier releases know no `dry_run` in the audit log, and would take these images for promoted.
         request.extensions_mut().remove::<HandlerNotes>();
         let images = plans.iter().map(PromotionPlan::result).collect::<Result<_, _>>()?;
         let revision = node.consensus.applied_index();
@@ -159,6 +167,12 @@ pub(super) async fn promote(
     let revision = move_tags(&node, &plans, &mut warnings).await?;
     warnings.dedup();
     Ok(at_revision(revision, Freshness::Current, &Promoted { revision, images, warnings, dry_run }))
+}
+
+/// A promotion as the audit log records it.
+fn operation(source: &str, target: &str) -> AuditOperation {
+    let operation = AuditOperation::new(AuditVerb::Promote, format!("{target:.400}"));
+    AuditOperation { source: Some(format!("{source:.400}")), ..operation }
 }
 
 /// Returns the revision.

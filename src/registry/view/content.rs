@@ -70,7 +70,7 @@ impl Repository {
         };
         if is_noted {
             if grant.is_manifest() {
-                self.notes.add_manifest(grant.digest);
+                self.notes.add_manifest(self.name(), grant.digest);
             } else {
                 self.notes.set_blob(grant.digest);
             }

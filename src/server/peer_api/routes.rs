@@ -9,6 +9,7 @@ use flotilla_storage::Digest;
 use uuid::Uuid;
 
 use super::{blobs, raft};
+use crate::access::audit::AuditScope;
 use crate::api;
 use crate::cache;
 use crate::http::error::HttpError;
@@ -60,6 +61,7 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         .route("/peer/v1/orphans", post().to(collect_orphans))
         .route("/peer/v1/pulls", post().to(report_pulls))
         .route("/peer/v1/audit", get().to(audit))
+        .route("/peer/v1/audit/page", post().to(audit_page))
         .route("/peer/v1/health", get().to(own_health))
         .route("/peer/v1/unusable-files/{revision}", get().to(unusable_files))
         .route("/peer/v1/settings", get().to(settings))
@@ -106,7 +108,11 @@ async fn report_pulls(node: Data<Node>) -> impl Responder {
 }
 
 async fn audit(node: Data<Node>, request: HttpRequest) -> impl Responder {
-    api::audit::search(&node, &request).await.map(Json)
+    api::audit::for_earlier_peer(&node, &request).await.map(Json)
+}
+
+async fn audit_page(node: Data<Node>, request: HttpRequest, scope: Json<Option<AuditScope>>) -> impl Responder {
+    api::audit::for_peer(&node, &request, scope.into_inner()).await.map(Json)
 }
 
 async fn report(node: Data<Node>) -> impl Responder {

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use chaos_tests::client::{Method, Way};
+use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::image::Image;
 use chaos_tests::wait::until_ok;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{ROUTES, on_protected, on_protected_with, token};
+use super::{ROUTES, RULES, on_protected, on_protected_with, token};
 use crate::fixture::{SOON, add, flotilla};
 
 #[test]
@@ -58,6 +58,129 @@ fn every_request_is_recorded_with_its_client_and_the_rule() -> Result<()> {
             Ok(())
         })
         .await?;
+        Ok(())
+    })
+}
+
+/// The sentences of all pages of a search, the newest first.
+async fn sentences(client: &Client, query: &str) -> Result<Vec<String>> {
+    let mut sentences = Vec::new();
+    let mut until = String::new();
+    loop {
+        let page = client.get(&format!("/api/v1/audit?{query}&until={until}")).await?.expect(&[200])?.json();
+        for record in page["records"].as_array().context("records")?.iter().rev() {
+            sentences.push(record["sentence"].as_str().context("a sentence")?.to_owned());
+        }
+        let Some(next) = page["next_until"].as_str() else { return Ok(sentences) };
+        until = next.to_owned();
+    }
+}
+
+/// Waits until a search gives exactly these sentences, in any order.
+async fn finds(client: &Client, query: &str, expected: &[&str]) -> Result<()> {
+    let mut expected = expected.to_vec();
+    expected.sort_unstable();
+    until_ok(SOON, query, async || {
+        let mut found = sentences(client, query).await?;
+        found.sort();
+        ensure!(found == expected, "{found:#?}");
+        Ok(())
+    })
+    .await
+}
+
+/// Changes and requests that are none, within the path `team` and outside of it. Returns the digest of an image outside.
+async fn work_in_two_teams(root: &Client, follower: &Client) -> Result<String> {
+    let post = async |path: &str, body: Value| {
+        root.send(Method::POST, path, &[], body.to_string().into()).await?.expect(&[200])?;
+        anyhow::Ok(())
+    };
+    let image = Image::random(&mut rand::rng(), &[2_000]);
+    let hidden = Image::random(&mut rand::rng(), &[2_000]);
+    root.push("team/app", "v1", &image, Way::Put).await?;
+    root.push("hidden/app", "v1", &hidden, Way::Put).await?;
+    let images = json!([
+        {"source": "team/app:v1", "target": "hidden/prod:v1"},
+        {"source": "hidden/app:v1", "target": "hidden/prod:v2"},
+    ]);
+    post("/api/v1/promotions", json!({"images": images, "dry_run": true})).await?;
+    // This route takes no such parameter, so it cannot hide the change.
+    post("/api/v1/promotions?dry_run=true", json!({"images": images})).await?;
+    let changes = json!([{"repository": "team/app", "tag": "v1"}, {"repository": "hidden/prod", "tag": "v2"}]);
+    post("/api/v1/transactions", json!({"changes": changes})).await?;
+
+    let robot = |name: &str, team: &str, digit: &str| {
+        format!("kind: robot\nname: {name}\n{team}tokens: [{{sha256: {}}}]\n", digit.repeat(64))
+    };
+    let robots = format!("{}---\n{}", robot("builder", "team: team\n", "a"), robot("team.hidden", "", "b"));
+    root.apply(&robots).await?;
+    root.apply(&robots).await?;
+    root.delete("/api/v1/documents/robot/builder").await?.expect(&[200])?;
+
+    let asked =
+        |scope: &str| format!("repositories={scope}&accounts=false&follower=00000000-0000-4000-8000-000000000001");
+    follower.get(&format!("/api/v1/source/site?{}", asked("team/**"))).await?.expect(&[200])?;
+    follower.get(&format!("/api/v1/source/site?{}", asked("hidden/**"))).await?.expect(&[403])?;
+    root.push("team/app", "v2", &image, Way::Put).await?;
+    let manifest = format!("/api/v1/source/manifest?{}&repository=team/app&digest={}", asked("team/**"), image.digest);
+    follower.get(&manifest).await?.expect(&[200])?;
+    Ok(hidden.digest)
+}
+
+#[test]
+fn changes_are_sentences_and_an_owner_only_gets_those_of_the_team() -> Result<()> {
+    on_protected(async |cluster, root| {
+        let lead = cluster.client().logged_in("lead", &add(cluster, &["user", "add", "lead"]).await?);
+        let follower = cluster.client().logged_in("follower", &add(cluster, &["user", "add", "follower"]).await?);
+        root.apply(&format!("{RULES}delegations: [{{name: team, path: team, owners: ['user:lead']}}]\n")).await?;
+        let hidden = work_in_two_teams(root, &follower).await?;
+
+        let for_auditors = [
+            "user:root created the document access/default.",
+            "user:root changed the document access/default.",
+            "user:root pushed team/app:v1.",
+            "user:root pushed hidden/app:v1.",
+            "user:root promoted team/app:v1 to hidden/prod:v1 and hidden/app:v1 to hidden/prod:v2.",
+            "user:root deleted the tags team/app:v1 and hidden/prod:v2.",
+            "user:root created the documents robot/builder and robot/team.hidden.",
+            "user:root deleted the document robot/builder.",
+            "user:root pushed team/app:v2.",
+        ];
+        finds(root, "changes=true&who=root&limit=2", &for_auditors).await?;
+        let read = "user:follower read manifests of team/app.";
+        finds(root, "who=follower", &["user:follower was not allowed to read /api/v1/source/site.", read]).await?;
+
+        let promoted = "user:root promoted team/app:v1 to a repository outside your teams.";
+        let for_owners = [
+            "user:root pushed team/app:v1.",
+            promoted,
+            "user:root deleted the tag team/app:v1.",
+            "user:root created the document robot/builder.",
+            "user:root deleted the document robot/builder.",
+            "user:root pushed team/app:v2.",
+        ];
+        finds(&lead, "changes=true&limit=2", &for_owners).await?;
+        finds(&lead, "who=follower", &[read]).await?;
+        for query in [format!("digest={hidden}"), "repository=hidden/**".to_owned(), "who=operator".to_owned()] {
+            ensure!(!sentences(root, &query).await?.is_empty(), "{query}");
+            ensure!(sentences(&lead, &query).await?.is_empty(), "{query}");
+        }
+        for path in ["/api/v1/audit", "/ui/audit", "/ui/audit?action=&format=csv"] {
+            let shown = lead.get(path).await?.expect(&[200])?.text();
+            ensure!(shown.contains(promoted), "{path}: {shown}");
+            ensure!(
+                ["hidden/", "team.hidden", &hidden[7..19]].iter().all(|name| !shown.contains(name)),
+                "{path}: {shown}"
+            );
+            ensure!(shown.contains("upload") == (path != "/ui/audit"), "{path}: {shown}");
+        }
+
+        let secret = cluster.secret_file();
+        let connection = ["--url", &cluster.node(0).url, "--secret-file", secret.to_str().context("a path")?];
+        let (done, csv) =
+            flotilla(&[&["audit", "--changes", "--by", "root", "--csv"][..], &connection].concat()).await?;
+        ensure!(done && csv.lines().count() == 1 + for_auditors.len(), "{csv}");
+        ensure!(for_auditors.iter().all(|sentence| csv.contains(sentence)), "{csv}");
         Ok(())
     })
 }

@@ -1,0 +1,95 @@
+//! Tells the audit log which documents a request changes.
+
+use actix_web::HttpRequest;
+use flotilla_raft::{DocumentKind, DocumentName, Registry};
+use flotilla_storage::StorageError;
+
+use super::{ChangedDocument, DocumentResult};
+use crate::access::audit::{AuditOperation, AuditVerb};
+use crate::documents::Document;
+use crate::documents::account::Robot;
+use crate::http::operations::OperationNotes;
+use crate::node::Node;
+use crate::process::blocking::blocking;
+
+/// Notes the documents that a request brings, in case it is refused or fails.
+pub(super) fn sent(request: &HttpRequest, documents: &[Document]) {
+    let operations = documents.iter().map(|document| AuditOperation::new(AuditVerb::ApplyDocument, &document.name));
+    OperationNotes::of(request).set(operations);
+}
+
+/// Notes that a request rolls a document back.
+pub(in crate::api) fn rollback(request: &HttpRequest, name: &DocumentName, revision: u64) {
+    let operation = AuditOperation::new(AuditVerb::RollBackDocument, name);
+    OperationNotes::of(request).set([AuditOperation { to_revision: Some(revision), ..operation }]);
+}
+
+/// Notes what has become of the documents of a request.
+pub(in crate::api) async fn results(node: &Node, request: &HttpRequest, changes: &[ChangedDocument]) {
+    let notes = OperationNotes::of(request);
+    let to_revision = notes.rollback_revision();
+    let mut operations = Vec::new();
+    let mut robots = Vec::new();
+    for change in changes {
+        let verb = match change.result {
+            DocumentResult::Skipped if change.ends_secrets => AuditVerb::EndSecrets,
+            DocumentResult::Unchanged | DocumentResult::Skipped => continue,
+            _ if to_revision.is_some() => AuditVerb::RollBackDocument,
+            DocumentResult::Created => AuditVerb::CreateDocument,
+            DocumentResult::Changed => AuditVerb::ChangeDocument,
+            DocumentResult::Deleted => AuditVerb::DeleteDocument,
+        };
+        if change.document.kind() == DocumentKind::Robot && !notes.is_dry_run() {
+            let before = if change.result.is_made() { change.revision.saturating_sub(1) } else { change.revision };
+            robots.push(ChangedRobot {
+                position: operations.len(),
+                name: change.document.clone(),
+                revisions: [before, change.revision],
+            });
+        }
+        let to_revision = if change.result.is_made() { to_revision } else { None };
+        operations.push(AuditOperation { to_revision, ..AuditOperation::new(verb, &change.document) });
+    }
+    if operations.is_empty() {
+        operations.push(AuditOperation::unnamed(AuditVerb::KeepDocuments));
+    }
+    notes.set(operations.clone());
+    if robots.is_empty() {
+        return;
+    }
+
+    let registry = node.consensus.registry().clone();
+    let with_teams = blocking(move || {
+        for robot in robots {
+            operations[robot.position].teams = robot.teams(&registry)?;
+        }
+        Ok::<_, StorageError>(operations)
+    });
+    match with_teams.await {
+        Ok(Ok(operations)) => notes.set(operations),
+        _ => tracing::warn!(
+            "cannot read the teams of changed robots, so their owners will not see this in the audit log"
+        ),
+    }
+}
+
+struct ChangedRobot {
+    /// Its place among the operations.
+    position: usize,
+    name: DocumentName,
+    /// Just before the change, and after it.
+    revisions: [u64; 2],
+}
+
+impl ChangedRobot {
+    /// Does blocking I/O.
+    fn teams(&self, registry: &Registry) -> Result<Vec<String>, StorageError> {
+        let mut teams = Vec::new();
+        for revision in self.revisions {
+            let text = registry.document_at(&self.name, revision)?.and_then(|(_, version)| version.text);
+            teams.extend(text.and_then(|text| Robot::parse(&text).ok()?.team));
+        }
+        teams.dedup();
+        Ok(teams)
+    }
+}
