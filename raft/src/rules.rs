@@ -327,6 +327,11 @@ impl Rules {
         self.history_ms - self.history_reduction_ms(repository)
     }
 
+    /// Whether a rule that the owners of a team may have written covers a repository.
+    pub(crate) fn is_retained_by_team(&self, repository: &RepositoryName) -> bool {
+        values_for(&self.retained, repository).any(|terms| terms.history_ms == Some(Retained::NO_SAY))
+    }
+
     /// All quotas.
     pub fn all_quotas(&self) -> &[Quota] {
         &self.quotas

@@ -21,7 +21,7 @@ use crate::http::freshness::Freshness;
 use crate::http::request::{client, query_all};
 use crate::http::revision::at_revision;
 use crate::node::Node;
-use crate::registry::maintenance::Expired;
+use crate::registry::maintenance::{CollectError, Expired};
 use crate::trust::inspection::OldScans;
 use crate::values::timestamp::rfc3339;
 
@@ -125,7 +125,8 @@ async fn retention_plan(node: web::Data<Node>, request: HttpRequest) -> Result<H
     let rules = rules_for(&node, Vec::new(), Vec::new(), within.as_ref()).await?;
     let scans = node.inspector.old_scans(Some(rules.clone())).await?;
     let _turn = fairness::turn().await?;
-    let expired = node.maintenance.expired_tags(PLAN_MAX, within.clone()).await?;
+    let expired = node.maintenance.expired_tags(PLAN_MAX, within.clone()).await;
+    let expired = expired.map_err(|error| explained(error, within.as_ref()))?;
     Ok(at_revision(revision, freshness, &plan_of(&node, rules, expired, scans, within.as_ref()).await?))
 }
 
@@ -159,8 +160,20 @@ async fn preview_retention(
     let revision = node.consensus.applied_index();
     let scans = node.inspector.old_scans(Some(rules.clone())).await?;
     let _turn = fairness::turn().await?;
-    let expired = node.maintenance.expired_if(rules.clone(), PLAN_MAX, true).await?;
+    let expired = node.maintenance.expired_if(rules.clone(), PLAN_MAX, true).await;
+    let expired = expired.map_err(|error| explained(error, within.as_ref()))?;
     Ok(at_revision(revision, freshness, &plan_of(&node, rules, expired, scans, within.as_ref()).await?))
+}
+
+/// Why there is no plan. Owners get no details, which name Kubernetes clusters and the documents of others.
+fn explained(error: CollectError, within: Option<&Paths>) -> HttpError {
+    match error {
+        CollectError::Propose(_) | CollectError::Storage(_) => error.into(),
+        _ if within.is_some() => HttpError::unavailable(
+            "cannot tell what the rules keep, so nothing is deleted for now: ask an administrator",
+        ),
+        _ => error.into(),
+    }
 }
 
 /// The rules after a change, for a plan of everything or of an owner's paths.

@@ -239,7 +239,8 @@ pub(crate) fn run() -> ExitCode {
 
 /// Whether the command reads documents in order to change them. For a preview, the permission to read may be enough.
 fn changes_documents(arguments: &ArgMatches) -> bool {
-    let Some(("apply" | "edit" | "rollback" | "delete" | "unblock" | "import", options)) = arguments.subcommand() else {
+    let Some(("apply" | "edit" | "rollback" | "delete" | "unblock" | "import", options)) = arguments.subcommand()
+    else {
         return false;
     };
     let has = |flag: &str| matches!(options.try_get_one::<bool>(flag), Ok(Some(true)));

@@ -216,7 +216,7 @@ fn refused<T>(reason: String) -> Result<T, OwnershipError> {
 /// The same words whether the name is in use, was in use or is in a rule.
 fn unavailable(name: &DocumentName, team: &Team) -> String {
     format!(
-        "the name {} is not available, because it is or was in use outside your team: choose another, such as {}.{}-2",
+        "the name {} is not available, because it is or was in use, or a rule of others names it: choose another, such as {}.{}-2",
         name.name(),
         team.name,
         name.name().strip_prefix(&format!("{}.", team.name)).unwrap_or(name.name()),

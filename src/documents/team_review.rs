@@ -81,6 +81,7 @@ impl<'a> TeamReview<'a> {
         match (name.kind(), text) {
             (DocumentKind::Access, Some(text)) => self.warn_of_robots(name, text, &mut warnings)?,
             (DocumentKind::Robot, Some(text)) => {
+                warnings.extend(self.inherited_tokens(name, text)?);
                 if let Some(team) = Robot::parse(text).ok().and_then(|robot| robot.team)
                     && self.after.get(&team).is_none()
                 {
@@ -192,6 +193,20 @@ impl<'a> TeamReview<'a> {
             }
         }
         Ok(())
+    }
+
+    /// The warning for a robot that leaves a team with a token that its owners know.
+    fn inherited_tokens(&self, name: &DocumentName, text: &str) -> Result<Option<String>, StorageError> {
+        let current = text_in_force(self.registry, name)?.unwrap_or_default();
+        let (Ok(new), Ok(former)) = (Robot::parse(text), Robot::parse(&current)) else { return Ok(None) };
+        let keeps_token = new.secrets().iter().any(|secret| former.secrets().contains(secret));
+        Ok(match former.team {
+            Some(team) if keeps_token && new.team.as_ref() != Some(&team) => Some(format!(
+                "the owners of {team} may still know its token: `flotilla robot token {} --revoke` replaces it",
+                new.name
+            )),
+            _ => None,
+        })
     }
 
     /// The robots of a team, separated by commas; `None` if it has none.

@@ -356,6 +356,8 @@ fn remains(
 /// as its subject.
 pub(super) fn collect_untagged(state: &mut State<'_>, repository: &RepositoryName, digests: &[Digest]) -> Applied {
     let now_ms = clock::deletion_time_ms(state)?;
+    // Only administrators may erase (invariant I38).
+    let keep = if state.rules().is_retained_by_team(repository) { Keep::Always } else { Keep::ForTags };
     let mut collected = Collected::default();
     for digest in digests {
         if state.is_full() {
@@ -376,7 +378,7 @@ pub(super) fn collect_untagged(state: &mut State<'_>, repository: &RepositoryNam
         };
         let is_in_index = state.is_in_index(repository, digest)?;
         if is_due && !has_subject && !is_in_index {
-            remove(state, repository, digest, record, Keep::ForTags)?;
+            remove(state, repository, digest, record, keep)?;
             collected.untagged += 1;
         }
     }

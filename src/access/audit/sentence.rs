@@ -24,9 +24,9 @@ impl AuditRecord<'_> {
         let did = clauses(&operations, |wording| wording.past);
         let to_do = clauses(&operations, |wording| wording.infinitive);
         let mut sentence = match self.status {
-            ..400 if self.is_dry_run() => format!("{who} made a dry run of a request to {to_do}"),
-            ..400 if self.may_be_dry_run() => format!("{who} {did}, or made a dry run of that"),
-            ..400 => format!("{who} {did}"),
+            ..=399 if self.is_dry_run() => format!("{who} made a dry run of a request to {to_do}"),
+            ..=399 if self.may_be_dry_run() => format!("{who} {did}, or made a dry run of that"),
+            ..=399 => format!("{who} {did}"),
             _ if self.has_unknown_outcome() && self.is_change() => {
                 format!("{who} tried to {to_do}, with an unknown outcome")
             }

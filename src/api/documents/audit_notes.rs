@@ -1,6 +1,7 @@
 //! Tells the audit log which documents a request changes.
 
 use actix_web::HttpRequest;
+use flotilla_raft::WholeState as _;
 use flotilla_raft::{DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 

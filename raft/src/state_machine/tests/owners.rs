@@ -2,7 +2,7 @@
 
 use super::accounts::accounts;
 use super::memory::Memory;
-use super::scenario::command;
+use super::scenario::{command, digest};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{AccountsChange, Command, DocumentBatch, DocumentChange, OwnerChange};
 use crate::rules::{Retained, Rules, SpaceRules};
@@ -109,4 +109,22 @@ fn a_teams_rule_leaves_the_history_to_the_other_rules() {
     let rules = Rules::default().with_space(&space, 0).unwrap();
     let history_ms = |name: &str| rules.history_in_ms(&name.parse().unwrap());
     assert_eq!([history_ms("pay/short/a"), history_ms("pay/a")], [1000, rules.history_ms()]);
+}
+
+#[test]
+fn what_a_teams_rule_collects_can_be_restored_although_it_never_had_a_tag() {
+    for (history_ms, is_kept) in [("null", false), ("0", true)] {
+        let mut memory = upgraded();
+        let space = format!(r#"space {{"retained":[{{"repositories":"app","history_ms":{history_ms}}}],"quotas":[]}}"#);
+        for line in [space.as_str(), "put app m - -"] {
+            memory.one(command(line)).result.expect(line);
+        }
+        memory.waited_ms += 2 * Rules::default().garbage_grace_ms();
+        let repository = "app".parse().unwrap();
+        let former = keys::former(&repository, &digest("m"));
+        let manifest = keys::manifest(&repository, &digest("m"));
+        memory.one(Command::CollectUntagged { repository, digests: vec![digest("m")] }).result.unwrap();
+        assert!(!memory.rows.contains_key(&manifest));
+        assert_eq!(memory.rows.contains_key(&former), is_kept);
+    }
 }
