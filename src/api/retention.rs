@@ -191,7 +191,7 @@ async fn rules_for(
 }
 
 async fn coverage_of(node: &Node, rules: Arc<RetentionRules>) -> Result<RetentionCoverage, HttpError> {
-    let count = rules.space.retained.iter().filter(|rule| rules.looks_at(&rule.repositories)).count() as u64;
+    let count = rules.count() as u64;
     let repositories = node.maintenance.covered_repositories(rules).await?;
     // The repositories of an owner may be covered by a wider rule.
     Ok(RetentionCoverage { rules: count.max(repositories.min(1)), repositories })

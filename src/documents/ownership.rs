@@ -53,9 +53,16 @@ impl Ownership<'_> {
         Ok(self.team_of(name)?.is_some())
     }
 
-    /// Whether a version of one of the owner's documents is theirs, too. A robot may have been global before.
+    /// Whether a version of one of the owner's documents is theirs, too. A robot may have been global before, and a
+    /// former team may have had the same name with other paths.
     pub(crate) fn has_version(&self, name: &DocumentName, text: &str) -> bool {
-        name.kind() != DocumentKind::Robot || team_in(text).is_some_and(|team| self.teams.get(&team).is_some())
+        if name.kind() == DocumentKind::Robot {
+            return team_in(text).is_some_and(|team| self.teams.get(&team).is_some());
+        }
+        let is_current = text_in_force(self.registry, name).is_ok_and(|current| current.as_deref() == Some(text));
+        let paths = self.teams.paths();
+        let is_within = |document: Document| document.references.repositories.iter().all(|(_, it)| paths.covers(it));
+        is_current || Document::parse(1, text).is_ok_and(is_within)
     }
 
     /// Checks that the owner may apply some documents and delete others. Returns the deleted robots whose history has to

@@ -196,7 +196,9 @@ impl RetentionRules {
     pub(super) fn merged(documents: &[&Self], teams: &Teams) -> Self {
         let default = documents.iter().find(|document| document.part.name.is_none());
         let mut merged = default.map(|default| Self::clone(default)).unwrap_or_default();
-        let teams = delegation::of_retention(&std::mem::take(&mut merged.part).teams, teams);
+        let listed = std::mem::take(&mut merged.part).teams;
+        let teams = delegation::of_retention(&listed, teams);
+        let mut marks = Vec::new();
         for Self { rules, scans, space, part, .. } in documents {
             let Some(team) = part.name.as_deref().and_then(|name| teams.get(name)) else { continue };
             let scans = scans.iter().flatten().filter(|(pattern, _)| team.paths.covers(pattern.as_str()));
@@ -205,16 +207,25 @@ impl RetentionRules {
                 if !team.paths.covers(&retained.repositories) {
                     continue;
                 }
-                let mut retained = retained.clone();
-                // The longest history counts, so an owner's rule would override what an administrator has written.
-                if team.owners.is_some() {
-                    retained.history_ms.get_or_insert(Retained::NO_SAY);
-                }
                 merged.rules.push(rule.clone());
-                merged.space.retained.push(retained);
+                // The longest history counts, so an owner's rule would override what an administrator has written. A
+                // document that counted before its team had owners keeps its say, or that step would erase images.
+                let without_say = Retained { history_ms: Some(Retained::NO_SAY), ..retained.clone() };
+                let has_say = retained.history_ms.is_some() || listed.get(&team.name).is_some();
+                merged.space.retained.push(if has_say { retained.clone() } else { without_say.clone() });
+                if has_say && team.owners.is_some() {
+                    marks.push(without_say);
+                }
             }
         }
+        // By these, apply knows where owners decide what is deleted.
+        merged.space.retained.extend(marks);
         merged
+    }
+
+    /// The number of rules for tags that a plan with these rules looks at.
+    pub(crate) fn count(&self) -> usize {
+        self.rules.iter().filter(|rule| self.looks_at(rule.repositories.as_str())).count()
     }
 
     /// The same rules, for a plan that only looks at some paths.

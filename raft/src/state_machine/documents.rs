@@ -46,12 +46,19 @@ pub(super) fn change_batch(state: &mut State<'_>, batch: &DocumentBatch) -> Appl
         return Ok(Err(refusal));
     }
     let result = write(state, changes, *condition, rules.as_deref(), space.as_deref(), blocks)?;
-    // The delegations of `access/default` decide which retention documents count. Whatever was planned with the former
-    // ones must be refused.
-    if result.is_ok() && retention_revision.is_some() && state.level()? >= level::TEAMS {
-        state.put(keys::kind_revision(DocumentKind::Retention), &state.index())?;
+    if result.is_ok() && retention_revision.is_some() {
+        outdate_retention(state)?;
     }
     Ok(result)
+}
+
+/// Makes everything stale that was planned with the former retention rules, also if no retention document has changed:
+/// the delegations of `access/default` decide which of them count.
+pub(super) fn outdate_retention(state: &mut State<'_>) -> Result<(), StorageError> {
+    if state.level()? < level::TEAMS {
+        return Ok(());
+    }
+    state.put(keys::kind_revision(DocumentKind::Retention), &state.index())
 }
 
 /// Puts and deletes documents: all of them or none.

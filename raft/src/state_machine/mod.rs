@@ -115,10 +115,14 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
             documents::change(state, changes, *condition, rules.as_deref(), space.as_deref(), blocks)
         }
         Command::ChangeDelegated { changes, condition, rules, space, blocks, retention_revision } => {
-            match documents::stale_retention(state, changes, *retention_revision)? {
-                Some(refusal) => Ok(Err(refusal)),
-                None => documents::change(state, changes, *condition, rules.as_deref(), Some(space), blocks),
+            if let Some(refusal) = documents::stale_retention(state, changes, *retention_revision)? {
+                return Ok(Err(refusal));
             }
+            let result = documents::change(state, changes, *condition, rules.as_deref(), Some(space), blocks)?;
+            if result.is_ok() {
+                documents::outdate_retention(state)?;
+            }
+            Ok(result)
         }
         Command::AdoptAccounts { ended, held } => accounts::adopt(state, ended, held.as_deref()),
         Command::ChangeAccounts(change) => accounts::change(state, change),

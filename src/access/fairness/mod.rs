@@ -78,6 +78,14 @@ impl PoolClient {
     }
 }
 
+/// Runs work that must not be refused, because the request has already changed something.
+pub(crate) async fn without_turns<T>(work: impl Future<Output = T>) -> T {
+    match PoolClient::current() {
+        Some(pool_client) => PoolClient { turns: None, ..pool_client }.scope(work).await,
+        None => work.await,
+    }
+}
+
 /// [`PoolClient::turn`] for the client that this task works for, if there is one.
 pub(crate) async fn turn() -> Result<Option<Turn>, Refused> {
     match PoolClient::current() {

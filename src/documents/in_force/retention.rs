@@ -78,8 +78,9 @@ impl InForce {
         let access = self.teams_with(registry, new, deleted)?.unwrap_or_default();
         let after = delegation::of_retention(&self.retention_delegations(registry, &[], &[])?, &access);
         let terms = |teams: &Teams, name: &str| teams.get(name).map(|team| (team.paths.clone(), team.owners.is_some()));
-        let stored = self.0.retention.at(registry, NOW)?;
-        if stored.iter().all(|stored| terms(&before, stored.name.name()) == terms(&after, stored.name.name())) {
+        // The deleted documents count as well: their notice would end with their delegation.
+        let stored = registry.document_names_of(DocumentKind::Retention)?;
+        if stored.iter().all(|name| terms(&before, name.name()) == terms(&after, name.name())) {
             return Ok(Some(SpaceChange { rules: None, revision }));
         }
         match self.retention_with(registry, new, deleted) {

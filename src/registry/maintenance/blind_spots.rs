@@ -52,7 +52,9 @@ impl BlindSpot {
             FollowerDoubt::Silent => ("is silent", "start it, or take the permission follow from its account"),
             FollowerDoubt::Older => ("runs a release that does not report", "complete its upgrade"),
             FollowerDoubt::Unreported => ("has not reported lately", "try again, or read its log"),
-            FollowerDoubt::Unsure => ("does not know what runs there", "run `flotilla status` there"),
+            FollowerDoubt::Unsure => {
+                ("does not know what runs there, or has a release that does not say", "run `flotilla status` there")
+            }
         };
         let spot = Self::everywhere(format!("a second site {what}"), format!("{}: {remedy}", follower.name));
         Some(Self { scope: Some(follower.scope.clone()), ..spot })

@@ -108,6 +108,10 @@ impl Maintenance {
     ) -> Result<UnusedImages, HttpError> {
         let turn = fairness::turn().await?;
         let mut spots = Vec::new();
+        // A node that is cut off still serves pulls, and only has their counts in memory.
+        for member in self.consensus.members().iter().filter(|member| !self.consensus.reachable(member.id)) {
+            spots.push(BlindSpot::everywhere("a node has not reported its latest pulls", member.record.name.clone()));
+        }
         match self.report_pulls().await {
             Ok(()) => {}
             Err(CollectError::Pulls(error)) => {

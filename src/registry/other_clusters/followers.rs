@@ -55,9 +55,14 @@ pub(crate) struct FollowerReport {
     /// Up to 20,000 counts of pulls there. Releases before 0.16 send none.
     #[serde(default, deserialize_with = "at_most::<COUNTS_MAX, _, _>")]
     pub(crate) counts: Vec<FollowerCount>,
-    /// Whether `images` may be incomplete, for example because a Kubernetes cluster is silent.
-    #[serde(default)]
+    /// Whether `images` may be incomplete, for example because a Kubernetes cluster is silent. Releases before 0.16 do
+    /// not say.
+    #[serde(default = "assumed_unsure")]
     pub(crate) is_unsure: bool,
+}
+
+fn assumed_unsure() -> bool {
+    true
 }
 
 /// The last pull of a manifest at a follower.

@@ -22,6 +22,7 @@ use flotilla_raft::{Command, Consensus, Outcome, UndoStep, WholeState as _, acto
 use uuid::Uuid;
 
 use crate::access::fairness;
+use crate::access::fairness;
 use crate::http::error::{HttpError, blocking_http};
 use crate::registry::maintenance::{CollectError, Maintenance, RETENTION_ACTOR};
 use crate::values::timestamp::rfc3339;
@@ -61,7 +62,7 @@ pub(crate) async fn undo(
     incident.revisions = *incident.revisions.start()..=last_revision;
     let mut plan = make_plan(consensus, maintenance, &incident).await?;
     check_retention(maintenance, &incident, &mut plan).await?;
-    let UndoPlan { steps, mut report, .. } = plan;
+    let UndoPlan { steps, report, .. } = plan;
     if is_dry_run {
         return Ok(report);
     }
@@ -70,7 +71,17 @@ pub(crate) async fn undo(
     }
 
     apply_steps(consensus, &steps).await?;
-    if has_continued(consensus, &incident).await? {
+    fairness::without_turns(Box::pin(review(consensus, maintenance, &incident, report))).await
+}
+
+/// Completes the report of an undo that has been carried out.
+async fn review(
+    consensus: &Consensus,
+    maintenance: &Maintenance,
+    incident: &Incident,
+    mut report: UndoReport,
+) -> Result<UndoReport, HttpError> {
+    if has_continued(consensus, incident).await? {
         let warning = "the account has made further changes since the plan: stop it, and run this again";
         report.warnings.push(warning.to_owned());
     }
@@ -81,7 +92,7 @@ pub(crate) async fn undo(
     report.reversal = Some(Reversal { by, since, until });
 
     // Whatever a new plan still contains was skipped.
-    let remaining = make_plan(consensus, maintenance, &incident).await?;
+    let remaining = make_plan(consensus, maintenance, incident).await?;
     let registry = consensus.registry().clone();
     let rules = consensus.rules();
     let conflicts = blocking_http(move || skipped::conflicts(&registry, &rules, remaining)).await?;

@@ -128,3 +128,18 @@ fn what_a_teams_rule_collects_can_be_restored_although_it_never_had_a_tag() {
         assert_eq!(memory.rows.contains_key(&former), is_kept);
     }
 }
+
+#[test]
+fn a_change_of_delegations_outdates_what_was_planned_with_the_former_ones() {
+    let mut memory = upgraded();
+    let planned = |name: &str| Command::ChangeDelegated {
+        changes: vec![DocumentChange { name: name.parse().unwrap(), text: Some("x".to_owned()) }],
+        condition: None,
+        rules: None,
+        space: Box::default(),
+        blocks: Vec::new(),
+        retention_revision: 0,
+    };
+    assert_eq!(memory.one(planned("access/default")).result, Ok(Outcome::Done));
+    assert!(matches!(memory.one(planned("retention/pay")).result, Err(Refusal::DocumentChanged { .. })));
+}
