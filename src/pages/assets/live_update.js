@@ -1,4 +1,4 @@
-// Shows changes without a reload, and copies commands. Everything works without this script.
+// Shows changes without a reload.
 const main = () => document.querySelector("main");
 const { watch, since, refresh } = document.body.dataset;
 let timer, changes, hasMissed, updated = new Date();
@@ -6,7 +6,7 @@ let timer, changes, hasMissed, updated = new Date();
 async function update() {
   if (document.hidden) return;
   const focused = document.activeElement;
-  const isInUse = main().querySelector("details[open]") || (main().contains(focused) && !focused.href);
+  const isInUse = main().querySelector("details[open]") || (main().contains(focused) && focused.matches("input, select, button, summary"));
   if (isInUse || !getSelection().isCollapsed) {
     if (new Date() - updated > 30000) warn();
     return soon(2000);
@@ -16,7 +16,7 @@ async function update() {
   if (answer.redirected) return location.reload();
   if (!answer.ok) throw new Error(answer.statusText);
   const page = new DOMParser().parseFromString(await answer.text(), "text/html");
-  const tables = () => [...document.querySelectorAll(".scroll")];
+  const tables = () => [...document.querySelectorAll(".table")];
   const scrolled = tables().map((table) => table.scrollLeft);
   main().replaceWith(page.querySelector("main"));
   addCopyButtons();
@@ -25,27 +25,10 @@ async function update() {
   updated = new Date();
 }
 
-function addCopyButtons() {
-  for (const code of main().querySelectorAll("code.run, pre:not(details pre) > code")) {
-    const button = Object.assign(document.createElement("button"), { className: "copy", type: "button", textContent: "Copy" });
-    button.onclick = async () => {
-      // Without HTTPS, there is no clipboard to write to.
-      const isCopied = await navigator.clipboard?.writeText(code.textContent).then(() => true, () => false);
-      if (!isCopied) getSelection().selectAllChildren(code);
-      button.textContent = isCopied || document.execCommand("copy") ? "Copied" : "Selected";
-      setTimeout(() => {
-        button.textContent = "Copy";
-        button.blur();
-      }, 2000);
-    };
-    code.after(button);
-  }
-}
-
 function warn() {
   const notice = document.getElementById("outdated") ?? document.createElement("p");
   notice.id = "outdated";
-  notice.className = "notice";
+  notice.className = "notice warning";
   notice.textContent = `This page was last updated at ${updated.toLocaleTimeString()}.`;
   main().prepend(notice);
 }
@@ -81,7 +64,6 @@ function follow() {
   }
 }
 
-addCopyButtons();
 if (watch) {
   follow();
   document.addEventListener("visibilitychange", follow);

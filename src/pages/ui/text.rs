@@ -1,0 +1,95 @@
+//! Times, numbers and names as people read them.
+
+use std::time::Duration;
+
+use maud::{Markup, html};
+
+use super::Icon;
+use crate::access::Client;
+use crate::values::timestamp::{self, passed, rfc3339};
+
+/// How many characters of a label, a command or an annotation are shown.
+const TEXT_MAX: usize = 300;
+
+/// How long ago something happened, with the exact time as a tooltip.
+pub(in crate::pages) fn ago(now_ms: u64, time_ms: u64) -> Markup {
+    let passed = passed(Duration::from_millis(now_ms.saturating_sub(time_ms)));
+    let exact = rfc3339(time_ms);
+    let readable = format!("{} UTC", exact.get(..19).unwrap_or(&exact).replace('T', " "));
+    html! { time datetime=(exact) title=(readable) { (passed) } }
+}
+
+/// How long ago a time in RFC 3339 format was, with the exact time as a tooltip.
+pub(in crate::pages) fn ago_at(now_ms: u64, time: &str) -> Markup {
+    html! { @if let Some(time) = timestamp::parse(time) { (ago(now_ms, time.as_millis() as u64)) } @else { "–" } }
+}
+
+/// A number with commas between its thousands.
+pub(in crate::pages) fn number(value: u64) -> String {
+    match value {
+        0..1000 => value.to_string(),
+        _ => format!("{},{:03}", number(value / 1000), value % 1000),
+    }
+}
+
+/// A number with the singular or the plural of a noun.
+pub(in crate::pages) fn counted(count: u64, one: &str, several: &str) -> String {
+    format!("{} {}", number(count), if count == 1 { one } else { several })
+}
+
+/// An account or a group as access rules write it, shown as an icon and its own name.
+pub(in crate::pages) fn account(subject: &str) -> Markup {
+    let (icon, kind, name) = match subject.split_once(':') {
+        Some(("user", name)) => (Icon::User, "user", name),
+        Some(("group", name)) => (Icon::Team, "group", name),
+        Some(("robot", name)) => (Icon::Robot, "robot", name),
+        Some(("serviceaccount", name)) => (Icon::Server, "ServiceAccount", name),
+        _ => return html! { bdi { (subject) } },
+    };
+    html! { span title=(subject) { (icon) span.unseen { (kind) } "\u{a0}" bdi { (name) } } }
+}
+
+/// Who did something. Only clients that have logged in see this: names may be e-mail addresses.
+pub(in crate::pages) fn by(client: &Client, actor: &str) -> Markup {
+    html! { @if !actor.is_empty() && !client.is_anonymous() { " by " (account(actor)) } }
+}
+
+/// A link to the source code of an image. Strangers write these, so anything but a web address stays text.
+pub(in crate::pages) fn source_link(source: &str) -> Markup {
+    let url = reqwest::Url::parse(source).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    html! { @match url {
+        Some(url) => a href=(url) rel="nofollow noreferrer" { (url.as_str().trim_start_matches("https://")) },
+        None => bdi { (source) },
+    } }
+}
+
+/// At most [`TEXT_MAX`] characters of a text that a stranger wrote.
+pub(in crate::pages) fn limited(text: &str) -> &str {
+    text.char_indices().nth(TEXT_MAX).map_or(text, |(end, _)| &text[..end])
+}
+
+/// The beginning of a digest, with all of it as a tooltip.
+pub(in crate::pages) fn short(digest: &str) -> Markup {
+    let end = digest.find(':').map_or(12, |colon| colon + 13);
+    html! { code.nowrap title=(digest) { (digest.get(..end).unwrap_or(digest)) } }
+}
+
+/// A message as the beginning of a sentence.
+pub(in crate::pages) fn capitalized(text: &str) -> String {
+    // Not names, such as `user:alice`.
+    if text.split(' ').next().is_some_and(|word| word.contains([':', '/', '.'])) {
+        return text.to_owned();
+    }
+    let mut letters = text.chars();
+    letters.next().map(|first| first.to_uppercase().chain(letters).collect()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thousands_are_set_apart() {
+        assert_eq!([0, 999, 1000, 12_045_006].map(number), ["0", "999", "1,000", "12,045,006"]);
+    }
+}
