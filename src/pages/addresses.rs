@@ -41,6 +41,11 @@ pub(super) fn of_path(path: impl Display) -> String {
     format!("/?path={path}")
 }
 
+/// The login page that leads to another page afterwards.
+pub(super) fn of_login(next: &str) -> String {
+    format!("/login?next={}", in_query(next))
+}
+
 /// The page of a team.
 pub(super) fn of_team(team: impl Display) -> String {
     format!("/ui/teams/{team}")

@@ -28,7 +28,10 @@ const REFRESH_RARELY_SECONDS: u64 = 60;
 pub(super) enum Live<'a> {
     No,
     /// When an image of the matching repositories changes after a revision.
-    Images { pattern: &'a str, since: u64 },
+    Images {
+        pattern: &'a str,
+        since: u64,
+    },
     /// Every few seconds.
     Always,
 }

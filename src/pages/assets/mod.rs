@@ -34,7 +34,8 @@ const SCRIPTS: &str = concat!(include_str!("keys_and_copying.js"), include_str!(
 pub(super) static STYLE: LazyLock<Asset> = LazyLock::new(|| Asset::new(STYLES, "css", "text/css; charset=utf-8"));
 pub(super) static SCRIPT: LazyLock<Asset> =
     LazyLock::new(|| Asset::new(SCRIPTS, "js", "text/javascript; charset=utf-8"));
-pub(super) static LOGO: LazyLock<Asset> = LazyLock::new(|| Asset::new(include_str!("logo.svg"), "svg", "image/svg+xml"));
+pub(super) static LOGO: LazyLock<Asset> =
+    LazyLock::new(|| Asset::new(include_str!("logo.svg"), "svg", "image/svg+xml"));
 
 /// `GET /ui/static/{file}`
 pub(super) async fn file(request: HttpRequest) -> Result<HttpResponse, HttpError> {
