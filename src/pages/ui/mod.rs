@@ -1,11 +1,13 @@
 //! The components that pages are made of. Their look is in `assets/components.css`.
 
+mod advisory;
 mod icons;
 mod text;
 mod trust;
 
 use maud::{Markup, Render, html};
 
+pub(super) use advisory::advisory;
 pub(super) use icons::Icon;
 pub(super) use text::{account, ago, ago_at, by, capitalized, counted, limited, number, short, source_link};
 pub(super) use trust::{findings, severity, signature};
