@@ -31,6 +31,7 @@ pub(crate) mod in_force;
 pub(crate) mod initial_policies;
 pub(crate) mod issuer;
 mod lookalikes;
+pub(crate) mod members;
 #[cfg(test)]
 mod mistake_tests;
 pub(crate) mod named_files;
