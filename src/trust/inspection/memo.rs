@@ -78,6 +78,11 @@ impl<K: Eq + Hash + Clone, V> Memo<K, V> {
     }
 
     pub(super) fn put(&self, key: K, value: V, text_bytes: usize) {
-        self.0.insert(key, MemoEntry { value: Arc::new(value), text_bytes });
+        self.put_shared(key, Arc::new(value), text_bytes);
+    }
+
+    /// As [`Self::put`], for a value that the caller still needs.
+    pub(super) fn put_shared(&self, key: K, value: Arc<V>, text_bytes: usize) {
+        self.0.insert(key, MemoEntry { value, text_bytes });
     }
 }

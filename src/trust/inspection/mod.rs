@@ -16,17 +16,21 @@ mod gaps;
 mod memo;
 mod old_scans;
 mod outline;
+mod release;
 mod search;
 mod series;
 mod summary;
+mod tag_changes;
+mod tagged_images;
 mod waiting;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{Consensus, Registry, RepositoryName, Tag, WholeState as _};
+use flotilla_raft::{Consensus, Registry, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -43,16 +47,18 @@ use crate::trust::scans::{Question, ReportSummary, Tables};
 use crate::trust::signatures::VerifiedStatements;
 use crate::trust::signatures::formats::Format;
 pub(crate) use about::About;
-use about::NewestTagKey;
 pub(crate) use answers::{ReportMatch, WantedRows};
 pub(crate) use description::{Attachment, AttachmentRole, Inspection};
 pub(crate) use facts::{Assurance, Fact};
 use memo::Memo;
 pub(crate) use old_scans::OldScans;
 use outline::Outline;
+use release::KnownRelease;
 use search::OlderFiles;
 pub(crate) use search::Wanted;
 pub(crate) use summary::{ImageSummary, platform_name};
+use tag_changes::LastChanges;
+pub(crate) use tagged_images::{ImageWithTags, ImagesByTags};
 use waiting::{WAITING_MAX, Waiter};
 
 /// The most memory for reading and parsing, in bytes. The webhooks have a separate budget, so that no page can delay an
@@ -62,7 +68,10 @@ const READING_MAX: usize = 128 << 20;
 /// The most memory for the remembered tables of reports, in bytes.
 const TABLES_MAX: u64 = 32 << 20;
 
-/// The most memory for each kind of remembered result other than tables, in bytes.
+/// The most memory for the remembered tags of repositories, in bytes.
+const TAG_LISTS_MAX: u64 = 32 << 20;
+
+/// The most memory for each other kind of remembered result, in bytes.
 const OTHERS_MAX: u64 = 8 << 20;
 
 /// How many verified signatures are remembered.
@@ -117,8 +126,10 @@ struct InspectorInner {
     /// The rows that answer a question. They stay in memory even if the tables of all running images do not fit.
     answers: Memo<(ReportKey, Question), Tables>,
     outlines: Memo<(RepositoryName, Digest), Outline>,
-    /// The newest tag of each repository; `None` if it has no tags, or only those of attachments.
-    newest_tags: Memo<NewestTagKey, Option<Tag>>,
+    /// Tells whether the entries of `releases` and `images_by_tags` are still valid.
+    last_changes: Mutex<LastChanges>,
+    releases: Memo<RepositoryName, KnownRelease>,
+    images_by_tags: Memo<RepositoryName, ImagesByTags>,
 }
 
 impl Inspector {
@@ -136,7 +147,9 @@ impl Inspector {
             tables: Memo::new(TABLES_MAX),
             answers: Memo::new(OTHERS_MAX),
             outlines: Memo::new(OTHERS_MAX),
-            newest_tags: Memo::new(OTHERS_MAX),
+            last_changes: Mutex::default(),
+            releases: Memo::new(OTHERS_MAX),
+            images_by_tags: Memo::new(TAG_LISTS_MAX),
         }))
     }
 
