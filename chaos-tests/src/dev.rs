@@ -26,13 +26,23 @@ pub struct Dev {
 }
 
 impl Dev {
-    /// Starts it: its data in `data` of that folder, what it says in `dev.log` there.
+    /// Starts it without the demo: its data in `data` of that folder, what it says in `dev.log` there.
     pub fn start(folder: &Path, port: u16) -> anyhow::Result<Self> {
+        Self::launch(folder, port, &["--no-demo"])
+    }
+
+    /// As [`Dev::start`], with the demo image and the examples.
+    pub fn start_with_demo(folder: &Path, port: u16) -> anyhow::Result<Self> {
+        Self::launch(folder, port, &[])
+    }
+
+    fn launch(folder: &Path, port: u16, options: &[&str]) -> anyhow::Result<Self> {
         let log = File::create(folder.join("dev.log"))?;
         let mut command = Command::new(binary()?);
         command
-            .args(["dev", "--nodes", &NODES.to_string(), "--no-demo", "--port", &port.to_string(), "--data-dir"])
+            .args(["dev", "--nodes", &NODES.to_string(), "--port", &port.to_string(), "--data-dir"])
             .arg(folder.join("data"))
+            .args(options)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
@@ -44,9 +54,13 @@ impl Dev {
         self.folder.join("data")
     }
 
+    /// What it has printed so far.
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.folder.join("dev.log")).unwrap_or_default()
+    }
+
     /// What the supervisor writes about its nodes, once each of them is ready.
     pub async fn nodes(&self) -> anyhow::Result<Vec<Value>> {
-        let log = || fs::read_to_string(self.folder.join("dev.log")).unwrap_or_default();
         until_ok(START_LIMIT, "three ready nodes", async || {
             let text = fs::read_to_string(self.data_dir().join("dev.json")).context("data/dev.json")?;
             let document: Value = serde_json::from_str(&text)?;
@@ -60,7 +74,7 @@ impl Dev {
             Ok(nodes)
         })
         .await
-        .with_context(log)
+        .with_context(|| self.log())
     }
 
     /// Where clients reach the nodes, once each of them is ready.

@@ -5,9 +5,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use chaos_tests::client::{Client, Way};
+use chaos_tests::client::{Client, Way, path_of};
 use chaos_tests::cluster::binary;
 use chaos_tests::dev::{Dev, free_base};
+use chaos_tests::fixture::stored;
 use chaos_tests::image::Image;
 use chaos_tests::wait::until_ok;
 use serde_json::Value;
@@ -29,6 +30,8 @@ async fn dev_runs_three_nodes_says_where_they_are_and_keeps_their_data() -> Resu
     }
 
     let client = Client::new(urls.clone());
+    ensure!(stored(&client).await?.is_empty(), "--no-demo has pushed something");
+    ensure!(documents(&client).await?.is_empty(), "--no-demo has applied something");
     let pushed = client.push("dev/app", "v1", &Image::mixed(&mut rand::rng()), Way::Put).await?;
     for (node, url) in urls.iter().enumerate() {
         client.only(node).verify(&pushed).await?;
@@ -45,6 +48,50 @@ async fn dev_runs_three_nodes_says_where_they_are_and_keeps_their_data() -> Resu
         client.only(node).verify(&pushed).await?;
     }
     again.end().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_gets_examples_and_a_second_start_keeps_what_became_of_them() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let port = free_base()?;
+    let mut dev = Dev::start_with_demo(folder.path(), port)?;
+    let client = Client::new(dev.urls().await?);
+    let message = until_ok(SOON, "the start message is complete", async || {
+        let log = dev.log();
+        ensure!(log.contains("Press Ctrl-C"), "{log}");
+        Ok(log)
+    })
+    .await?;
+    let links = Vec::from_iter(message.split_whitespace().filter(|word| word.contains("/ui/")));
+    let expected = ["example-release", "storefront", "example-shop.ci", "EXAMPLE-2026-0001"];
+    ensure!(links.len() == expected.len(), "{message}");
+    for (link, text) in links.into_iter().zip(expected) {
+        until_ok(SOON, &format!("{link} shows {text}"), async || {
+            let page = client.get(path_of(link)).await?.expect(&[200])?.text();
+            ensure!(page.contains(text), "{page}");
+            Ok(())
+        })
+        .await?;
+    }
+
+    client.delete("/api/v1/repositories/example-shop/frontend").await?.expect(&[200])?;
+    client.delete("/api/v1/documents/signer/example-release").await?.expect(&[200])?;
+    client.apply("kind: retention\nquotas: [{repositories: 'mine/**', limit: 1GiB}]").await?;
+    let images_before = stored(&client).await?;
+    let documents_before = documents(&client).await?;
+    dev.end().await?;
+
+    let mut again = Dev::start_with_demo(folder.path(), port)?;
+    let client = Client::new(again.urls().await?);
+    ensure!(stored(&client).await? == images_before, "{}", again.log());
+    ensure!(documents(&client).await? == documents_before, "{}", again.log());
+    again.end().await
+}
+
+/// The name and the revision of each document in force.
+async fn documents(client: &Client) -> Result<Vec<Value>> {
+    let list = client.get("/api/v1/documents").await?.expect(&[200])?.json();
+    list["versions"].as_array().cloned().with_context(|| list.to_string())
 }
 
 async fn healthy_by_the_word_of(url: &str) -> Result<()> {

@@ -30,6 +30,8 @@ pub(super) struct Home {
     /// The number of nodes and the first port. They cannot change between starts, because the nodes know each other by
     /// their ports.
     pub(super) shape: Shape,
+    /// Whether no cluster has been started in it before.
+    pub(super) is_new: bool,
     handle: File,
     // The kernel releases it when this process ends for any reason.
     _lock: File,
@@ -52,12 +54,13 @@ impl Home {
         // before it was locked.
         recorded(&dir)?;
         let lock = lock(&dir)?;
-        let shape = match recorded(&dir)? {
+        let former = recorded(&dir)?;
+        let shape = match former {
             Some(shape) => shape.accept(&dir, nodes, port)?,
             None => Shape { nodes: nodes.unwrap_or(DEFAULT_NODES), port: port.unwrap_or(DEFAULT_PORT) },
         };
         let handle = File::open(&dir).with_context(|| format!("cannot open {}", dir.display()))?;
-        let home = Self { dir, shape, handle, _lock: lock };
+        let home = Self { dir, shape, is_new: former.is_none(), handle, _lock: lock };
         // Files of a supervisor that was killed describe processes that no longer exist.
         home.clean_up();
         Ok(home)
@@ -225,7 +228,9 @@ mod tests {
     fn a_start_that_failed_before_the_mark_fixes_nothing() {
         let folder = tempfile::tempdir().expect("a folder");
         drop(Home::open(folder.path(), Some(5), Some(6000)).expect("new"));
-        assert_eq!(Home::open(folder.path(), None, None).expect("still new").shape.port, DEFAULT_PORT);
+        let home = Home::open(folder.path(), None, None).expect("still new");
+        assert_eq!(home.shape.port, DEFAULT_PORT);
+        assert!(home.is_new);
     }
 
     #[test]

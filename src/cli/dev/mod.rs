@@ -1,8 +1,9 @@
 //! `flotilla dev`: runs a test cluster on this machine, and simulates failures of its nodes.
 //!
 //! The nodes are ordinary `flotilla serve` processes, configured only with flags. The supervisor starts them, pushes
-//! and pulls a small image to show that they are one registry, reports nodes that die, and stops all of them at the
-//! end. It never restarts a node by itself, because its purpose is to show what a dead node means.
+//! and pulls a small image to show that they are one registry, fills a new cluster with examples, reports nodes that
+//! die, and stops all of them at the end. It never restarts a node by itself, because its purpose is to show what a
+//! dead node means.
 
 mod action;
 mod control;
@@ -23,7 +24,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::action::NodeAction;
 use self::fleet::{Fleet, READY_WITHIN};
 use self::home::Home;
-use super::output::{output_closed, path_argument, program, say};
+use super::output::{complain_of, output_closed, path_argument, program, say};
 
 /// The maximum of `--for`.
 const AWAY_MAX: Duration = Duration::from_secs(300);
@@ -58,11 +59,11 @@ struct Start {
     #[command(flatten)]
     directory: ClusterDirectory,
 
-    /// Do not push and pull a demo image
+    /// Do not push and pull a demo image, and add no examples to a new cluster
     #[arg(long)]
     no_demo: bool,
 
-    /// Make clients log in, as in production. There is no demo image
+    /// Make clients log in, as in production. There is no demo image, and there are no examples
     #[arg(long)]
     auth: bool,
 }
@@ -165,15 +166,30 @@ async fn live(fleet: &Arc<Fleet>, with_demo: bool) -> anyhow::Result<()> {
     if with_demo {
         say(demo::run(fleet.described()).await.context("cannot push and pull the demo image")?);
     }
+    let has_examples = with_demo && fleet.home.is_new && add_examples(fleet).await;
     // Opened before dev.json is written, because its readers may connect immediately.
     let socket = fleet.home.bind_socket()?;
     fleet.write_description()?;
-    introduce(fleet, with_demo).await;
+    introduce(fleet, with_demo, has_examples).await;
     control::serve(socket, fleet).await
 }
 
+/// Returns whether all examples were added. The cluster is useful without them, so a failure is only reported.
+async fn add_examples(fleet: &Fleet) -> bool {
+    match demo::add_examples(&fleet.nodes[0].url).await {
+        Ok(()) => {
+            say("Added made-up teams, images and a chart, whose names begin with example-");
+            true
+        }
+        Err(error) => {
+            complain_of(&error.context("warning: the cluster works, but some examples are missing"));
+            false
+        }
+    }
+}
+
 /// Prints the nodes, and what to try next.
-async fn introduce(fleet: &Fleet, with_demo: bool) {
+async fn introduce(fleet: &Fleet, with_demo: bool, has_examples: bool) {
     let status = fleet.status().await;
     for node in &fleet.nodes {
         let member = status.iter().flat_map(|status| &status.nodes).find(|member| member.name == node.name);
@@ -206,6 +222,11 @@ async fn introduce(fleet: &Fleet, with_demo: bool) {
         say(format_args!("  docker pull alpine && docker tag alpine {first}/{image} && docker push {first}/{image}"));
     }
     say(format_args!("  open {} in a browser", fleet.nodes[0].url));
+    if has_examples {
+        for line in demo::example_pages(&fleet.nodes[0].url) {
+            say(format_args!("    {line}"));
+        }
+    }
     say(format_args!("  docker pull {first}/{image}"));
     say(format_args!("  podman pull --tls-verify=false {first}/{image}"));
     say(format_args!("  skopeo inspect --tls-verify=false docker://{first}/{image}"));
