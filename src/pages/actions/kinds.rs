@@ -1,0 +1,212 @@
+//! The actions that exist, and their addresses.
+
+use std::fmt::Display;
+
+use flotilla_raft::{RepositoryName, Tag};
+use serde::{Deserialize, Serialize};
+
+use crate::pages::ui::Icon;
+
+/// What a page can offer.
+#[derive(Clone)]
+pub(in crate::pages) enum Action {
+    DeleteTags { repository: RepositoryName, tags: Vec<Tag> },
+    RestoreTag { repository: RepositoryName, tag: Tag },
+    RollBackTag { repository: RepositoryName, tag: Tag, revision: u64 },
+    Promote { repository: RepositoryName, reference: String },
+    DeleteRepository { repository: RepositoryName },
+    RestoreRepository { repository: RepositoryName },
+    AddRobot { team: String },
+    RenewToken { team: String, robot: String },
+    DeleteRobot { team: String, robot: String },
+    AddMember { team: String },
+    RemoveMember { team: String, who: String },
+}
+
+impl Action {
+    /// Where its page is, and what that is told.
+    pub(super) fn form(&self) -> ActionForm {
+        match self {
+            Self::DeleteTags { repository, tags } => ActionKind::DeleteTags.of(repository).with_tags(tags),
+            Self::RestoreTag { repository, tag } => ActionKind::RestoreTags.of(repository).with("tags", tag),
+            Self::RollBackTag { repository, tag, revision } => {
+                ActionKind::RollBackTag.of(repository).with("tag", tag).with("revision", revision)
+            }
+            Self::Promote { repository, reference } => {
+                let form = ActionForm::at(format!("/ui/actions/{}", ActionKind::Promote.name()));
+                form.with("repository", repository).with("image", reference)
+            }
+            Self::DeleteRepository { repository } => ActionKind::DeleteRepository.of(repository),
+            Self::RestoreRepository { repository } => ActionKind::RestoreRepository.of(repository),
+            Self::AddRobot { team } => ActionKind::AddRobot.of(team),
+            Self::RenewToken { team, robot } => ActionKind::RenewToken.of(team).with("robot", robot),
+            Self::DeleteRobot { team, robot } => ActionKind::DeleteRobot.of(team).with("robot", robot),
+            Self::AddMember { team } => ActionKind::AddMember.of(team),
+            Self::RemoveMember { team, who } => ActionKind::RemoveMember.of(team).with("who", who),
+        }
+    }
+
+    /// The icon and the words of its button. They never contain a name, because strangers choose those.
+    pub(super) fn label(&self) -> (Icon, &'static str) {
+        match self {
+            Self::DeleteTags { .. } | Self::DeleteRobot { .. } => (Icon::Delete, "Delete"),
+            Self::RestoreTag { .. } | Self::RestoreRepository { .. } => (Icon::Undo, "Restore"),
+            Self::RollBackTag { .. } => (Icon::Undo, "Roll back"),
+            Self::Promote { .. } => (Icon::Promote, "Promote"),
+            Self::DeleteRepository { .. } => (Icon::Delete, "Delete repository"),
+            Self::AddRobot { .. } => (Icon::Add, "Add robot"),
+            Self::RenewToken { .. } => (Icon::Key, "New token"),
+            Self::AddMember { .. } => (Icon::Add, "Add member"),
+            Self::RemoveMember { .. } => (Icon::Delete, "Remove"),
+        }
+    }
+}
+
+/// An action without what it is done to. Each has a route, whose permission is in `http/route.rs`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ActionKind {
+    DeleteTags,
+    RestoreTags,
+    RollBackTag,
+    Promote,
+    DeleteRepository,
+    RestoreRepository,
+    AddRobot,
+    RenewToken,
+    DeleteRobot,
+    AddMember,
+    RemoveMember,
+    /// Takes back the last change of a team's members.
+    RevertMembers,
+}
+
+impl ActionKind {
+    pub(super) const ALL: [Self; 12] = [
+        Self::DeleteTags,
+        Self::RestoreTags,
+        Self::RollBackTag,
+        Self::Promote,
+        Self::DeleteRepository,
+        Self::RestoreRepository,
+        Self::AddRobot,
+        Self::RenewToken,
+        Self::DeleteRobot,
+        Self::AddMember,
+        Self::RemoveMember,
+        Self::RevertMembers,
+    ];
+
+    /// Its segment in a path.
+    fn name(self) -> &'static str {
+        match self {
+            Self::DeleteTags => "delete-tags",
+            Self::RestoreTags => "restore-tags",
+            Self::RollBackTag => "roll-back-tag",
+            Self::Promote => "promote",
+            Self::DeleteRepository => "delete-repository",
+            Self::RestoreRepository => "restore-repository",
+            Self::AddRobot => "add-robot",
+            Self::RenewToken => "renew-token",
+            Self::DeleteRobot => "delete-robot",
+            Self::AddMember => "add-member",
+            Self::RemoveMember => "remove-member",
+            Self::RevertMembers => "revert-members",
+        }
+    }
+
+    /// Its route below `/ui`.
+    pub(super) fn pattern(self) -> String {
+        let subject = match self {
+            Self::Promote => "",
+            Self::DeleteTags | Self::RestoreTags | Self::RollBackTag => "/{repository:.+}",
+            Self::DeleteRepository | Self::RestoreRepository => "/{repository:.+}",
+            Self::AddRobot | Self::RenewToken | Self::DeleteRobot => "/{team}",
+            Self::AddMember | Self::RemoveMember | Self::RevertMembers => "/{team}",
+        };
+        format!("/actions/{}{subject}", self.name())
+    }
+
+    /// Its form for a repository or a team.
+    pub(super) fn of(self, subject: impl Display) -> ActionForm {
+        ActionForm::at(format!("/ui/actions/{}/{subject}", self.name()))
+    }
+
+    /// The heading of its page.
+    pub(super) fn title(self) -> &'static str {
+        match self {
+            Self::DeleteTags => "Delete tags",
+            Self::RestoreTags => "Restore tags",
+            Self::RollBackTag => "Roll a tag back",
+            Self::Promote => "Promote an image",
+            Self::DeleteRepository => "Delete a repository",
+            Self::RestoreRepository => "Restore a repository",
+            Self::AddRobot => "Add a robot",
+            Self::RenewToken => "Create a new token",
+            Self::DeleteRobot => "Delete a robot",
+            Self::AddMember => "Add a member",
+            Self::RemoveMember => "Remove a member",
+            Self::RevertMembers => "Undo the last change of members",
+        }
+    }
+
+    /// The words of the button that carries it out.
+    pub(super) fn verb(self) -> &'static str {
+        match self {
+            Self::DeleteTags => "Delete",
+            Self::RestoreTags => "Restore",
+            Self::RollBackTag => "Roll back",
+            Self::Promote => "Promote",
+            Self::DeleteRepository => "Delete repository",
+            Self::RestoreRepository => "Restore repository",
+            Self::AddRobot => "Add robot",
+            Self::RenewToken => "Create token",
+            Self::DeleteRobot => "Delete robot",
+            Self::AddMember => "Add member",
+            Self::RemoveMember => "Remove member",
+            Self::RevertMembers => "Undo",
+        }
+    }
+
+    /// Whether it takes something away.
+    pub(super) fn is_destructive(self) -> bool {
+        matches!(self, Self::DeleteTags | Self::DeleteRepository | Self::DeleteRobot | Self::RemoveMember)
+    }
+
+    /// Whether it asks for something before it shows its plan.
+    pub(super) fn has_inputs(self) -> bool {
+        matches!(self, Self::Promote | Self::AddRobot | Self::RenewToken | Self::AddMember)
+    }
+}
+
+/// The path of an action with its fields. GET shows what it would do, and POST does it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ActionForm {
+    pub(super) path: String,
+    pub(super) fields: Vec<(String, String)>,
+}
+
+impl ActionForm {
+    pub(super) fn at(path: impl Into<String>) -> Self {
+        Self { path: path.into(), fields: Vec::new() }
+    }
+
+    /// Adds a field.
+    pub(super) fn with(mut self, name: &str, value: impl Display) -> Self {
+        self.fields.push((name.to_owned(), value.to_string()));
+        self
+    }
+
+    /// Adds the field `tags`.
+    pub(super) fn with_tags(self, tags: &[Tag]) -> Self {
+        self.with("tags", Vec::from_iter(tags.iter().map(Tag::as_str)).join(","))
+    }
+
+    /// The address of its page.
+    pub(super) fn address(&self) -> String {
+        if self.fields.is_empty() {
+            return self.path.clone();
+        }
+        let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(&self.fields).finish();
+        format!("{}?{query}", self.path)
+    }
+}

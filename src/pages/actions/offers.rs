@@ -1,0 +1,142 @@
+//! Which actions a client is offered. This only spares it a refusal: the route and the API decide what it may do.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use actix_web::HttpRequest;
+use actix_web::http::StatusCode;
+use flotilla_raft::rules::Rules;
+use flotilla_raft::{DocumentKind, DocumentName, RepositoryName, level};
+use maud::{Markup, html};
+
+use super::kinds::Action;
+use crate::access::Client;
+use crate::api::documents::editing;
+use crate::cache::Fetcher;
+use crate::documents::access::Permission;
+use crate::http::error::{Code, HttpError};
+use crate::http::request::client;
+use crate::node::Node;
+use crate::pages::ui::Icon;
+use crate::process::blocking::blocking;
+use crate::registry::view::View;
+use crate::second_site::SecondSites;
+
+/// The most tags of one action. Their names have to fit into an address.
+pub(super) const TAGS_MAX: usize = 50;
+
+/// The actions that the client of a request can use.
+pub(in crate::pages) struct Offers {
+    /// Whether it can use any.
+    is_enabled: bool,
+    client: Arc<Client>,
+    rules: Arc<Rules>,
+    fetcher: Fetcher,
+    second_sites: SecondSites,
+    /// On the page of a team: its documents that are changed in Git or at another site.
+    managed_elsewhere: BTreeMap<DocumentName, String>,
+}
+
+impl Offers {
+    /// The offers for the client of a request.
+    pub(in crate::pages) async fn of(node: &Node, request: &HttpRequest) -> Result<Self, HttpError> {
+        let is_enabled = check_enabled(node, request).await.is_ok();
+        let managed_elsewhere = match request.match_info().get("team") {
+            Some(team) if is_enabled => editing::managed_elsewhere(node, team).await?,
+            _ => BTreeMap::new(),
+        };
+        Ok(Self {
+            is_enabled,
+            client: client(request)?,
+            rules: node.consensus.rules(),
+            fetcher: node.fetcher.clone(),
+            second_sites: node.second_sites.clone(),
+            managed_elsewhere,
+        })
+    }
+
+    /// A link to the page that confirms an action, styled as a button; nothing if the client cannot do it.
+    pub(in crate::pages) fn button(&self, action: &Action) -> Markup {
+        if !self.allows(action) {
+            return html! {};
+        }
+        let (icon, words) = action.label();
+        let is_destructive = icon == Icon::Delete;
+        html! { a.button.danger[is_destructive] href=(action.form().address()) { (icon) (words) } }
+    }
+
+    /// Whether the client can do this, as far as that is known without a plan.
+    pub(super) fn allows(&self, action: &Action) -> bool {
+        if !self.is_enabled {
+            return false;
+        }
+        match action {
+            Action::DeleteTags { repository, tags } => {
+                (1..=TAGS_MAX).contains(&tags.len())
+                    && self.may_manage(repository)
+                    && tags.iter().all(|tag| self.rules.immutable(repository, tag).is_none())
+            }
+            Action::RestoreTag { repository, .. } => self.may_set_tags(repository),
+            Action::RollBackTag { repository, tag, .. } => {
+                self.may_set_tags(repository) && self.rules.forbids_move(repository, tag).is_none()
+            }
+            Action::Promote { repository, .. } => {
+                self.client.may(Permission::Pull, Some(repository)) && self.client.may(Permission::Push, None)
+            }
+            Action::DeleteRepository { repository } | Action::RestoreRepository { repository } => {
+                self.may_manage(repository)
+            }
+            Action::AddRobot { team } => self.looks_after(team),
+            Action::RenewToken { team, robot } | Action::DeleteRobot { team, robot } => {
+                self.looks_after(team) && self.is_changed_here(DocumentKind::Robot, robot)
+            }
+            Action::AddMember { team } | Action::RemoveMember { team, .. } => {
+                self.looks_after(team) && self.is_changed_here(DocumentKind::Access, team)
+            }
+        }
+    }
+
+    fn may_manage(&self, repository: &RepositoryName) -> bool {
+        self.client.may(Permission::Manage, Some(repository)) && self.second_sites.check_change(repository).is_ok()
+    }
+
+    fn may_set_tags(&self, repository: &RepositoryName) -> bool {
+        self.may_manage(repository) && self.fetcher.check_push(repository).is_ok()
+    }
+
+    fn looks_after(&self, team: &str) -> bool {
+        self.client.confined_to(Permission::Admin).is_none_or(|teams| teams.get(team).is_some())
+    }
+
+    fn is_changed_here(&self, kind: DocumentKind, name: &str) -> bool {
+        DocumentName::new(kind, name).is_ok_and(|name| !self.managed_elsewhere.contains_key(&name))
+    }
+}
+
+/// Checks that the actions are turned on, and that the client has logged in on the login page.
+///
+/// # Errors
+/// 401 for an anonymous client, otherwise 403.
+pub(super) async fn check_enabled(node: &Node, request: &HttpRequest) -> Result<(), HttpError> {
+    let denied = |message: &str| HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message);
+    let client = client(request)?;
+    if client.is_anonymous() {
+        return Err(HttpError::unauthorized("log in first"));
+    }
+    // A browser sends a password for Basic authentication by itself, whichever site has made it send the request.
+    if !client.has_session() && !client.is_unrestricted() {
+        return Err(denied("changes in the pages need a session: log in on the login page, or use the command line"));
+    }
+    // Until then, the settings cannot turn the actions off.
+    if node.consensus.level() < level::PAGE_ACTIONS {
+        return Err(denied(
+            "the pages cannot change anything until the upgrade is complete: an administrator must upgrade all nodes \
+             and run `flotilla cluster upgrade`",
+        ));
+    }
+    let view = View::of(request)?;
+    if !blocking(move || view.allows_page_actions()).await? {
+        return Err(denied("the settings of this registry do not allow changes in the pages: use the command line"));
+    }
+    Ok(())
+}
