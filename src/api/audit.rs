@@ -15,6 +15,7 @@ use crate::access::audit::{
     csv_remark,
 };
 use crate::documents::access::Permission;
+use crate::documents::teams::Teams;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{client, query, query_all};
 use crate::node::Node;
@@ -185,7 +186,20 @@ pub(super) async fn search_audit(node: web::Data<Node>, request: HttpRequest) ->
 /// # Errors
 /// A parameter is invalid, or this node cannot read its log.
 pub(crate) async fn search_all(node: &Node, client: &Client, asked: &AuditQuery) -> Result<AuditRecords, HttpError> {
-    let wanted = asked.filter(scope_of(node, client).await?)?;
+    search_within(node, client.confined_to(Permission::Audit).as_ref(), asked).await
+}
+
+/// As [`search_all`], for what concerns some teams, or for everything. The caller must have checked that the client may
+/// see it.
+///
+/// # Errors
+/// A parameter is invalid, or this node cannot read its log.
+pub(crate) async fn search_within(
+    node: &Node,
+    teams: Option<&Teams>,
+    asked: &AuditQuery,
+) -> Result<AuditRecords, HttpError> {
+    let wanted = asked.filter(scope_of(node, teams).await?)?;
     let limit = asked.limit.unwrap_or(FOUND_MAX);
     let mut newest = NewestRecords::new(limit);
     newest.add_page(search(node, wanted.clone(), limit).await?);
@@ -243,10 +257,10 @@ pub(crate) async fn export_csv(node: &Node, client: &Client, asked: &AuditQuery)
     Ok(csv)
 }
 
-/// What a client may see; `None` if it has the permission `audit`.
-async fn scope_of(node: &Node, client: &Client) -> Result<Option<AuditScope>, HttpError> {
-    let Some(teams) = client.confined_to(Permission::Audit) else { return Ok(None) };
-    let scope = owners::ask(node, &teams, |ownership| {
+/// What concerns some teams; `None` if the search is not confined to any.
+async fn scope_of(node: &Node, teams: Option<&Teams>) -> Result<Option<AuditScope>, HttpError> {
+    let Some(teams) = teams else { return Ok(None) };
+    let scope = owners::ask(node, teams, |ownership| {
         let mut scope = AuditScope { paths: ownership.teams.paths(), ..AuditScope::default() };
         for team in ownership.teams.iter() {
             scope.teams.insert(team.name.clone());

@@ -256,6 +256,25 @@ impl RetentionRules {
         if self.scans.is_some() { level::OLD_SCANS } else { level::FIRST }
     }
 
+    /// The rules whose patterns are within some paths: each pattern, and what is kept there in full sentences.
+    pub(crate) fn in_words(&self, paths: &Paths) -> Vec<(String, String)> {
+        let mut described = Vec::new();
+        for (rule, retained) in self.rules.iter().zip(&self.space.retained) {
+            let mut words = rule.in_words();
+            if let Some(history_ms) = retained.history_ms.filter(|time_ms| *time_ms != Retained::NO_SAY) {
+                let history = timestamp::duration(Duration::from_millis(history_ms));
+                words.push_str(&format!(" Deleted images can be restored for up to {history}."));
+            }
+            described.push((retained.repositories.clone(), words));
+        }
+        for (pattern, newest) in self.scans.iter().flatten() {
+            let scans = if *newest == 1 { "scan".to_owned() } else { format!("{newest} scans") };
+            described.push((pattern.as_str().to_owned(), format!("Keeps the newest {scans} of each image.")));
+        }
+        described.retain(|(pattern, _)| paths.covers(pattern));
+        described
+    }
+
     /// Whether any rule deletes scans.
     pub(crate) fn limits_scans(&self) -> bool {
         self.scans.as_ref().is_some_and(|scans| !scans.is_empty())
@@ -276,6 +295,28 @@ impl RetentionRules {
         let newest = rules.iter().map(|rule| rule.newest).max()?;
         let pulled = rules.iter().filter_map(|rule| rule.keep_pulled).max();
         Some(Kept { newest, pulled, rules })
+    }
+}
+
+impl Rule {
+    fn in_words(&self) -> String {
+        let mut kept = Vec::new();
+        match self.newest {
+            0 => {}
+            1 => kept.push("the newest tag".to_owned()),
+            newest => kept.push(format!("the newest {newest} tags")),
+        }
+        if let Some(time) = self.keep_for {
+            kept.push(format!("tags pushed in the last {}", timestamp::duration(time)));
+        }
+        if let Some(time) = self.keep_pulled {
+            kept.push(format!("tags pulled in the last {}", timestamp::duration(time)));
+        }
+        if !self.tags.is_empty() {
+            let patterns = Vec::from_iter(self.tags.iter().map(|tags| tags.as_str()));
+            kept.push(format!("tags named {}", patterns.join(" or ")));
+        }
+        format!("Keeps {}.", kept.join(", and "))
     }
 }
 

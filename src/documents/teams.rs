@@ -28,6 +28,12 @@ impl Paths {
         self.iter().flat_map(|path| [path.to_owned(), format!("{path}/**")]).collect()
     }
 
+    /// The same repositories, without the paths that are inside another one.
+    pub(crate) fn outermost(&self) -> Self {
+        let is_inside = |path: &str| path.rsplit_once('/').is_some_and(|(parent, _)| self.covers(parent));
+        self.iter().filter(|path| !is_inside(path)).collect()
+    }
+
     /// The paths, in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(String::as_str)
@@ -62,6 +68,12 @@ pub(crate) struct Team {
     pub(crate) owners: Option<BTreeSet<String>>,
     /// Whether its owners may let anonymous clients pull.
     pub(crate) may_publish: bool,
+}
+
+impl From<Team> for Teams {
+    fn from(team: Team) -> Self {
+        Self(BTreeMap::from([(team.name.clone(), Arc::new(team))]))
+    }
 }
 
 /// Some teams: all, or those that a client owns.
@@ -112,6 +124,12 @@ impl Teams {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_path_inside_another_one_is_not_outermost() {
+        let paths = Paths::from_iter(["pay", "pay/a/b", "payroll", "web/a"]);
+        assert_eq!(paths.outermost().to_string(), "pay, payroll, web/a");
+    }
 
     #[test]
     fn a_path_ends_at_a_slash() {

@@ -49,7 +49,7 @@ pub(crate) use pulls::Pulls;
 pub(crate) use retention::{Expired, PlannedTags, RETENTION_ACTOR};
 pub(crate) use scrub::{NodeScrub, Verification, take_back};
 pub(crate) use storage_limit::{SharedDisk, StorageSize};
-pub(crate) use unused::{UnusedImages, UnusedList};
+pub(crate) use unused::{UnusedImage, UnusedImages, UnusedList};
 
 /// The actor under which the history of tags records evictions from a cache.
 pub(crate) const EVICTION_ACTOR: &str = "eviction";

@@ -4,6 +4,7 @@
 mod content;
 mod history;
 mod repository;
+mod team;
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use crate::http::record::ContentNotes;
 use crate::http::request::client;
 pub(crate) use content::{Grant, Handout, Item, Purpose};
 pub(crate) use repository::Repository;
+pub(crate) use team::{TeamPulls, TeamRobot};
 
 /// How many repositories a list reads at a time after its first batch, if that batch contained hidden repositories.
 const SCAN_BATCH: usize = 1000;
@@ -265,6 +267,13 @@ impl View {
         self.documents.access(&self.registry).map(Some)
     }
 
+    /// Whom the access rules allow what in a repository. A client that may not audit only learns the rules of its own
+    /// teams.
+    pub(crate) fn subjects_with_access(&self, name: &RepositoryName) -> Result<Vec<(String, Permission)>, StorageError> {
+        let teams = self.client.confined_to(Permission::Audit);
+        Ok(self.documents.access(&self.registry)?.clients(name, teams.as_ref()))
+    }
+
     /// The retention rules in force. Rules that cannot be read delete nothing.
     pub(crate) fn retention(&self) -> Arc<RetentionRules> {
         self.documents.retention(&self.registry).unwrap_or_default().content
@@ -275,6 +284,11 @@ impl View {
         let mut repositories = self.documents.signature_repositories(&self.registry)?;
         repositories.retain(|repository| self.sees(repository));
         Ok(repositories)
+    }
+
+    /// Whether the settings let the pages change anything. Settings that cannot be read do not.
+    pub(crate) fn allows_page_actions(&self) -> bool {
+        self.documents.settings(&self.registry).is_ok_and(|settings| settings.allows_page_actions())
     }
 
     /// The names of this registry in the settings.

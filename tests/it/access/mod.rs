@@ -136,7 +136,15 @@ const FOR_OWNERS: &[&str] = &[
     "/api/v1/retention/preview",
     "/api/v1/undo",
     "/api/v1/unused-images",
+    "/ui/actions/add-member/{team}",
+    "/ui/actions/add-robot/{team}",
+    "/ui/actions/delete-robot/{team}",
+    "/ui/actions/remove-member/{team}",
+    "/ui/actions/renew-token/{team}",
+    "/ui/actions/revert-members/{team}",
     "/ui/audit",
+    "/ui/teams",
+    "/ui/teams/{team}",
 ];
 
 /// The team of the user `owner`. It has the name that the test puts into the paths of documents.

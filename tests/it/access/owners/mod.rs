@@ -1,6 +1,7 @@
 //! The owners of teams: what they can do, and that it ends at their paths (invariant I49).
 
 mod documents;
+mod pages;
 mod property;
 mod retention;
 mod robots;

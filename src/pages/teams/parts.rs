@@ -1,0 +1,58 @@
+//! Small parts that several tabs of a team have.
+
+use std::time::Duration;
+
+use maud::{Markup, Render, html};
+
+use crate::documents::access::ANONYMOUS;
+use crate::documents::members::Member;
+use crate::documents::teams::Paths;
+use crate::pages::addresses::{self, ROWS};
+use crate::pages::ui::{self, Tone};
+use crate::values::timestamp::{passed, rfc3339};
+
+/// Which rows of a list a page shows.
+pub(super) struct Paging {
+    /// The address of the list, up to `skip=`.
+    pub(super) address: String,
+    pub(super) skipped: usize,
+}
+
+impl Paging {
+    /// The rows of this page.
+    pub(super) fn rows<I: IntoIterator>(&self, all: I) -> Vec<I::Item> {
+        all.into_iter().skip(self.skipped).take(ROWS).collect()
+    }
+
+    /// The links to the other pages of a list with this many rows; nothing if one page has them all.
+    pub(super) fn pager(&self, total: usize, summary: impl Render) -> Markup {
+        match addresses::neighbours(&self.address, self.skipped, self.skipped + ROWS < total) {
+            (None, None) => html! {},
+            (previous, next) => ui::pager(summary, previous, next),
+        }
+    }
+}
+
+/// A client as an access rule names it.
+pub(super) fn client_name(who: &str) -> Markup {
+    html! { @if who == ANONYMOUS { "Everyone, without a login" } @else { (ui::account(who)) } }
+}
+
+/// What a rule allows, and where.
+pub(super) fn right(member: &Member, paths: &Paths) -> Markup {
+    html! { div.row {
+        (ui::badge(Tone::Neutral, None, ui::capitalized(&member.may.to_string())))
+        @for pattern in &member.repositories {
+            code { bdi { (ui::limited(pattern)) } }
+            @if !paths.covers(pattern) { (ui::badge(Tone::Warning, None, "Outside the team, so it has no effect")) }
+        }
+    } }
+}
+
+/// How long it is until a time, with the exact time as a tooltip.
+pub(super) fn time_left(now_ms: u64, time_ms: u64) -> Markup {
+    let left = passed(Duration::from_millis(time_ms.saturating_sub(now_ms)));
+    let exact = rfc3339(time_ms);
+    let readable = format!("{} UTC", exact.get(..19).unwrap_or(&exact).replace('T', " "));
+    html! { time datetime=(exact) title=(readable) { "in " (left.trim_end_matches(" ago")) } }
+}

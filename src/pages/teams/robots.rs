@@ -1,0 +1,77 @@
+//! The tab about the robots of a team.
+
+use maud::{Markup, html};
+
+use super::overview::{ManagedElsewhere, TeamOverview};
+use super::parts::{Paging, right, time_left};
+use crate::pages::actions::{Action, Offers};
+use crate::pages::ui::{self, Icon, Tone};
+use crate::registry::view::TeamRobot;
+
+/// How long before its expiry a token is pointed out, in milliseconds.
+const EXPIRES_SOON_MS: u64 = 14 * 24 * 60 * 60 * 1000;
+
+/// The number of robots, for the top of the page; nothing if the client may not read them.
+pub(super) fn figure(overview: &TeamOverview) -> Markup {
+    let Some(robots) = &overview.robots else { return html! {} };
+    let lasts = |expiry_ms: &Option<u64>| expiry_ms.is_none_or(|time_ms| time_ms > overview.now_ms + EXPIRES_SOON_MS);
+    let remark = match robots.iter().filter(|(robot, _)| !robot.expiries_ms.iter().any(lasts)).count() {
+        0 if robots.is_empty() => html! { "For CI and other programs" },
+        0 => html! { "Each has a valid token" },
+        due => ui::badge(Tone::Warning, None, ui::counted(due as u64, "needs a new token", "need new tokens")),
+    };
+    ui::stat("Robots", ui::number(robots.len() as u64), remark)
+}
+
+pub(super) fn tab(overview: &TeamOverview, offers: &Offers, paging: &Paging) -> Markup {
+    let robots = overview.robots.as_deref().unwrap_or_default();
+    let add = offers.button(&Action::AddRobot { team: overview.team.name.clone() });
+    if robots.is_empty() {
+        let advice = html! { p { "A robot lets CI or another program log in with a token of its own." } };
+        return ui::card("Robots", &add, &ui::empty(Icon::Robot, "This team has no robots yet", &advice));
+    }
+    let head = html! {
+        th { "Robot" }
+        th { "Tokens" }
+        th { "Access as a member" }
+        (ui::buttons_heading())
+    };
+    let rows = html! { @for (robot, from) in paging.rows(robots) { (row(overview, offers, robot, from.as_ref())) } };
+    let content = html! {
+        (ui::flowing_table("List of robots", &head, &rows))
+        (paging.pager(robots.len(), ui::counted(robots.len() as u64, "robot", "robots")))
+    };
+    ui::card("Robots", &add, &content)
+}
+
+fn row(overview: &TeamOverview, offers: &Offers, robot: &TeamRobot, from: Option<&ManagedElsewhere>) -> Markup {
+    let team = &overview.team;
+    let subject = format!("robot:{}", robot.name);
+    let rules = overview.members.as_ref().and_then(|members| members.get(&subject));
+    let renew = Action::RenewToken { team: team.name.clone(), robot: robot.name.clone() };
+    let delete = Action::DeleteRobot { team: team.name.clone(), robot: robot.name.clone() };
+    html! { tr {
+        td.name {
+            (ui::account(&subject))
+            @if let Some(from) = from { small { "It comes from " (from.place()) ". Change it there." } }
+        }
+        td {
+            @if robot.expiries_ms.is_empty() { (ui::badge(Tone::Bad, None, "No valid token")) }
+            @for expiry_ms in robot.expiries_ms.iter().rev() { div { (token(overview.now_ms, *expiry_ms)) } }
+        }
+        td.wrap {
+            @if rules.is_none() { span.muted { "Not a member yet" } }
+            @for rule in rules.into_iter().flatten() { (right(rule, &team.paths)) }
+        }
+        td.buttons { (offers.button(&renew)) " " (offers.button(&delete)) }
+    } }
+}
+
+fn token(now_ms: u64, expiry_ms: Option<u64>) -> Markup {
+    let Some(expiry_ms) = expiry_ms else { return html! { "Never expires" } };
+    if expiry_ms <= now_ms {
+        return ui::badge(Tone::Bad, Some(Icon::Warning), html! { "Expired " (ui::ago(now_ms, expiry_ms)) });
+    }
+    let words = html! { "Expires " (time_left(now_ms, expiry_ms)) };
+    if expiry_ms - now_ms <= EXPIRES_SOON_MS { ui::badge(Tone::Warning, Some(Icon::Clock), words) } else { words }
+}

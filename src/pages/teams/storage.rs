@@ -1,0 +1,60 @@
+//! What a team stores, against its quotas.
+
+use bytesize::ByteSize;
+use flotilla_raft::rules::Rules;
+use flotilla_storage::StorageError;
+use maud::{Markup, html};
+
+use crate::api::repositories::{PathStorage, QuotaUse};
+use crate::documents::teams::Team;
+use crate::pages::ui;
+use crate::registry::view::View;
+
+/// The repositories in all paths of a team.
+pub(super) struct TeamStorage {
+    pub(super) repositories: u64,
+    bytes: u64,
+    /// The quotas within its paths.
+    pub(super) quotas: Vec<QuotaUse>,
+    /// The pattern of a quota for the whole team; `None` if it has several paths.
+    whole: Option<String>,
+}
+
+impl TeamStorage {
+    /// Does blocking I/O.
+    pub(super) fn of(view: &View, rules: &Rules, team: &Team) -> Result<Self, StorageError> {
+        let PathStorage { paths, quotas } = PathStorage::of(view, rules, &team.paths.outermost())?;
+        let whole = match paths.as_slice() {
+            [only] => Some(format!("{}/**", only.path)),
+            _ => None,
+        };
+        let repositories = paths.iter().map(|path| path.repositories).sum();
+        let bytes = paths.iter().map(|path| path.bytes).sum();
+        Ok(Self { repositories, bytes, quotas, whole })
+    }
+
+    pub(super) fn size(&self) -> String {
+        ByteSize(self.bytes).to_string()
+    }
+
+    /// How full the fullest quota is.
+    pub(super) fn fullest_quota(&self) -> Markup {
+        let Some(quota) = self.quotas.iter().max_by_key(|quota| percent(quota)) else {
+            return html! { "No quota of its own" };
+        };
+        html! {
+            (meter(quota))
+            (percent(quota)) "% of " (ByteSize(quota.limit_bytes).to_string())
+            @if self.whole.as_ref() != Some(&quota.repositories) { " for " code { (quota.repositories) } }
+        }
+    }
+}
+
+/// How full a quota is, as a bar.
+pub(super) fn meter(quota: &QuotaUse) -> Markup {
+    ui::meter(&format!("Use of the quota for {}", quota.repositories), quota.used_bytes, quota.limit_bytes)
+}
+
+fn percent(quota: &QuotaUse) -> u64 {
+    quota.used_bytes.saturating_mul(100).checked_div(quota.limit_bytes).unwrap_or(100)
+}

@@ -1,0 +1,136 @@
+//! The page of a team: its figures, and one of its tabs.
+
+use actix_web::{HttpRequest, HttpResponse, web};
+use maud::{Markup, html};
+
+use super::overview::TeamOverview;
+use super::parts::Paging;
+use super::{changes, deleted, members, retention, robots, unused};
+use crate::documents::teams::Team;
+use crate::http::error::HttpError;
+use crate::http::request::{client, query};
+use crate::node::Node;
+use crate::pages::actions::Offers;
+use crate::pages::addresses;
+use crate::pages::layout::{Page, Section};
+use crate::pages::ui::{self, Heading, Tab};
+use crate::values::timestamp::last_days;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TeamTab {
+    Members,
+    Robots,
+    Changes,
+    Retention,
+    Unused,
+    Deleted,
+}
+
+impl TeamTab {
+    const ALL: [Self; 6] = [Self::Members, Self::Robots, Self::Changes, Self::Retention, Self::Unused, Self::Deleted];
+
+    /// The value of the parameter `tab`.
+    fn parameter(self) -> &'static str {
+        match self {
+            Self::Members => "members",
+            Self::Robots => "robots",
+            Self::Changes => "changes",
+            Self::Retention => "retention",
+            Self::Unused => "unused",
+            Self::Deleted => "deleted",
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Members => "Members",
+            Self::Robots => "Robots",
+            Self::Changes => "Recent changes",
+            Self::Retention => "Retention",
+            Self::Unused => "Unused images",
+            Self::Deleted => "Deleted repositories",
+        }
+    }
+
+    fn address(self, team: &Team) -> String {
+        format!("{}?tab={}", addresses::of_team(&team.name), self.parameter())
+    }
+}
+
+/// `GET /ui/teams/{team}`
+pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let freshness = node.catch_up().await?;
+    let client = client(&request)?;
+    let name = request.match_info().get("team").unwrap_or_default();
+    let overview = TeamOverview::read(&node, &request, name).await?;
+    let team = &overview.team;
+
+    let mut offered = TeamTab::ALL.to_vec();
+    offered.retain(|tab| *tab != TeamTab::Robots || overview.robots.is_some());
+    let asked = query(&request, "tab").unwrap_or_default();
+    let current = offered.iter().copied().find(|tab| asked == tab.parameter()).unwrap_or(TeamTab::Members);
+    let paging = Paging { address: format!("{}&skip=", current.address(team)), skipped: addresses::skipped(&request) };
+    let offers = Offers::of(&node, &request).await?;
+    let body = match current {
+        TeamTab::Members => members::tab(&overview, &offers, &paging),
+        TeamTab::Robots => robots::tab(&overview, &offers, &paging),
+        TeamTab::Changes => changes::tab(&node, &overview).await?,
+        TeamTab::Retention => retention::tab(&request, &overview, &paging).await?,
+        TeamTab::Unused => unused::tab(&node, &request, &overview, &offers, &paging).await?,
+        TeamTab::Deleted => deleted::tab(&node, &request, &overview, &offers, &paging).await?,
+    };
+
+    let tabs = Vec::from_iter(offered.iter().map(|tab| Tab::new(tab.name(), tab.address(team))));
+    let content = html! {
+        (heading(team))
+        (figures(&overview))
+        (ui::tabs("About this team", &tabs, current.name()))
+        (body)
+    };
+    let title = format!("Team {}", team.name);
+    Ok(Page { freshness, ..Page::new(&title, Section::Teams, &client) }.show(&content))
+}
+
+fn heading(team: &Team) -> Heading {
+    let lead = html! {
+        "This team looks after the repositories in "
+        @for (number, path) in team.paths.iter().enumerate() {
+            @if number > 0 { ", " }
+            a href=(addresses::of_path(path)) { (path) "/" }
+        }
+        "."
+    };
+    let crumbs = vec![("Teams".to_owned(), "/ui/teams".to_owned())];
+    Heading { crumbs, lead: Some(lead), ..Heading::new(team.name.clone()) }
+}
+
+fn figures(overview: &TeamOverview) -> Markup {
+    let TeamOverview { team, storage, .. } = overview;
+    let paths = ui::counted(team.paths.iter().count() as u64, "path", "paths");
+    let owners = ui::counted(team.owners.iter().flatten().count() as u64, "owner", "owners");
+    let members = match &overview.members {
+        Some(members) => ui::number(members.len() as u64),
+        None => "–".to_owned(),
+    };
+    html! { div.stats {
+        (ui::stat("Storage", storage.size(), storage.fullest_quota()))
+        (ui::stat("Repositories", ui::number(storage.repositories), format!("In {paths}")))
+        (pulls(overview))
+        (ui::stat("Members", members, format!("And {owners}")))
+        (robots::figure(overview))
+    } }
+}
+
+fn pulls(overview: &TeamOverview) -> Markup {
+    let Some(pulls) = &overview.pulls else { return ui::stat("Pulls", "–", "Counted once the upgrade is complete") };
+    let count = ui::number(pulls.count);
+    let days = last_days(pulls.days.max(1));
+    if pulls.is_cut {
+        return ui::stat(
+            "Pulls",
+            format!("At least {count}"),
+            format!("In {days}; too many repositories to count all"),
+        );
+    }
+    ui::stat("Pulls", count, format!("In {days}"))
+}

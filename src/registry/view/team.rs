@@ -1,0 +1,148 @@
+//! A team as its owners and auditors see it. Everything here does blocking I/O.
+
+use std::sync::Arc;
+
+use flotilla_raft::{DocumentKind, DocumentName, Registry, RepositoryName};
+use flotilla_storage::StorageError;
+
+use super::View;
+use crate::documents::access::Permission;
+use crate::documents::account::account_secret;
+use crate::documents::in_force::{DocumentError, InForce};
+use crate::documents::retention::RetentionRules;
+use crate::documents::teams::{Team, Teams};
+
+/// Of how many repositories the pulls are added up.
+const COUNTED_MAX: usize = 10_000;
+
+/// How many names of repositories are read at a time.
+const NAMES_PAGE: usize = 250;
+
+/// A team that the client owns, or may audit.
+pub(crate) struct TeamView {
+    registry: Registry,
+    documents: InForce,
+    team: Team,
+    may_read_robots: bool,
+}
+
+/// A robot of a team, without its secrets.
+pub(crate) struct TeamRobot {
+    pub(crate) name: String,
+    /// When each token that was not revoked expires, in milliseconds since the Unix epoch; `None` if it never does.
+    pub(crate) expiries_ms: Vec<Option<u64>>,
+}
+
+/// How often the images of a team were pulled.
+pub(crate) struct TeamPulls {
+    pub(crate) count: u64,
+    /// How many days the count covers.
+    pub(crate) days: u64,
+    /// Whether some repositories were left out, because there are too many.
+    pub(crate) is_cut: bool,
+}
+
+impl View {
+    /// The teams that the client owns, or all if it may audit.
+    pub(crate) fn teams(&self) -> Result<Teams, StorageError> {
+        Ok(match self.access_rules()? {
+            Some(rules) => rules.teams().clone(),
+            None => self.client.teams(),
+        })
+    }
+
+    /// One of [`Self::teams`]; `None` for any other name, whether there is such a team or not.
+    pub(crate) fn team(&self, name: &str) -> Result<Option<TeamView>, StorageError> {
+        let Some(team) = self.teams()?.get(name).cloned() else { return Ok(None) };
+        let may_read_robots = self.client.confined_to(Permission::Admin).is_none_or(|owned| owned.get(name).is_some());
+        Ok(Some(TeamView { registry: self.registry.clone(), documents: self.documents.clone(), team, may_read_robots }))
+    }
+}
+
+impl TeamView {
+    /// Its name, paths and owners.
+    pub(crate) fn team(&self) -> &Team {
+        &self.team
+    }
+
+    /// The name and the text of its access or retention document; `None` if it has none.
+    pub(crate) fn document(&self, kind: DocumentKind) -> Result<Option<(DocumentName, String)>, StorageError> {
+        self.stored(kind, &self.team.name)
+    }
+
+    /// The name and the text of the document of one of its robots.
+    pub(crate) fn robot_document(&self, robot: &TeamRobot) -> Result<Option<(DocumentName, String)>, StorageError> {
+        self.stored(DocumentKind::Robot, &robot.name)
+    }
+
+    fn stored(&self, kind: DocumentKind, name: &str) -> Result<Option<(DocumentName, String)>, StorageError> {
+        let Ok(name) = DocumentName::new(kind, name) else { return Ok(None) };
+        let text = self.registry.document_version(&name, None)?.and_then(|(_, version)| version.text);
+        Ok(text.map(|text| (name, text)))
+    }
+
+    /// Its robots; `None` unless the client is one of its owners or an administrator.
+    pub(crate) fn robots(&self) -> Result<Option<Vec<TeamRobot>>, StorageError> {
+        if !self.may_read_robots {
+            return Ok(None);
+        }
+        let disabled = self.registry.disabled_secrets()?;
+        let mut robots = Vec::new();
+        for robot in self.documents.robots(&self.registry)? {
+            let robot = robot.content;
+            if robot.team.as_ref() != Some(&self.team.name) {
+                continue;
+            }
+            let mut expiries_ms = Vec::new();
+            for token in &robot.tokens {
+                if token.hash().is_some_and(|hash| !disabled.contains(&account_secret(&robot.name, &hash).named)) {
+                    expiries_ms.push(token.expires_at().map(|time| time.as_millis() as u64));
+                }
+            }
+            robots.push(TeamRobot { name: robot.name.clone(), expiries_ms });
+        }
+        Ok(Some(robots))
+    }
+
+    /// The retention rules in force within its paths, as [`RetentionRules::in_words`] gives them; `None` if a document
+    /// about retention is unreadable.
+    pub(crate) fn retention(&self) -> Result<Option<Vec<(String, String)>>, StorageError> {
+        let rules: Arc<RetentionRules> = match self.documents.retention(&self.registry) {
+            Ok(rules) => rules.content,
+            Err(DocumentError::Unreadable(_)) => return Ok(None),
+            Err(DocumentError::Storage(error)) => return Err(error),
+        };
+        Ok(Some(rules.in_words(&self.team.paths)))
+    }
+
+    /// The pulls of its repositories; `None` if pulls are not counted yet.
+    pub(crate) fn pulls(&self, now_ms: u64) -> Result<Option<TeamPulls>, StorageError> {
+        let Some(days) = self.registry.counted_days(now_ms)? else { return Ok(None) };
+        let names = self.repositories()?;
+        let mut count = 0;
+        for name in names.iter().take(COUNTED_MAX) {
+            count += self.registry.repository_pull_counts(name)?.total(now_ms);
+        }
+        Ok(Some(TeamPulls { count, days, is_cut: names.len() > COUNTED_MAX }))
+    }
+
+    /// Its paths and the repositories below them. This stops once it has more than [`COUNTED_MAX`].
+    fn repositories(&self) -> Result<Vec<RepositoryName>, StorageError> {
+        let mut names = Vec::new();
+        for path in self.team.paths.outermost().iter() {
+            if let Ok(name) = path.parse::<RepositoryName>() {
+                names.push(name);
+            }
+            let below = format!("{path}/");
+            let mut after = below.clone();
+            while names.len() <= COUNTED_MAX {
+                let mut page = self.registry.repositories(Some(after.as_str()), NAMES_PAGE)?;
+                page.retain(|name| name.as_str().starts_with(&below));
+                let Some(last) = page.last() else { break };
+                after = last.to_string();
+                names.append(&mut page);
+            }
+        }
+        Ok(names)
+    }
+}
