@@ -326,8 +326,10 @@ impl Generator {
         attempts.push(Doubtful.get("/api/v1/access/explain?who=robot:ci&may=pull&repository=pay/app"));
         let search = self.pick(&["/api/v1/audit?who=robot:root", "/api/v1/audit?changes=true", "/ui/audit?format=csv"]);
         attempts.push(Doubtful.get(search));
-        let page = self.pick(&["", "/pay", "/pay?tab=robots", "/pay?tab=changes", "/pay?tab=retention", "/web"]);
-        attempts.push(Doubtful.get(&format!("/ui/teams{page}")));
+        let tab = self.pick(&["members", "robots", "changes", "retention", "unused", "deleted"]);
+        attempts.push(Doubtful.get(&format!("/ui/teams/{}?tab={tab}", self.terms.team())));
+        attempts.push(Doubtful.get("/ui/teams"));
+        attempts.push(Forbidden.get("/ui/teams/inner"));
         attempts
     }
 
