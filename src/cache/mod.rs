@@ -199,6 +199,11 @@ impl Fetcher {
         Ok(self.cached(repository)?.is_some())
     }
 
+    /// The registry whose images a repository holds, such as `docker.io`; `None` if it has no upstream.
+    pub(crate) fn upstream_of(&self, repository: &RepositoryName) -> Result<Option<String>, StorageError> {
+        Ok(self.cached(repository)?.map(|cached| cached.upstream.registry().to_owned()))
+    }
+
     /// Checks that clients may push to a repository, or point its tags at other images.
     ///
     /// # Errors

@@ -242,12 +242,16 @@ impl AccessRules {
         references
     }
 
-    /// The clients that a rule gives a permission for this repository, with that permission.
-    pub(crate) fn clients(&self, repository: &RepositoryName) -> impl Iterator<Item = (&BTreeSet<String>, Permission)> {
+    /// The clients that a rule gives a permission for this repository, with that permission. With `teams`, only the
+    /// rules in their documents count.
+    pub(crate) fn clients(&self, repository: &RepositoryName, teams: Option<&Teams>) -> Vec<(String, Permission)> {
+        let is_known =
+            |rule: &&Rule| teams.is_none_or(|teams| rule.team.as_deref().is_some_and(|team| teams.get(team).is_some()));
         let covers = |rule: &&Rule| {
             rule.may == Permission::Admin || rule.repositories.iter().any(|glob| glob.is_match(repository.as_str()))
         };
-        self.0.iter().filter(|rule| rule.may != Permission::Report).filter(covers).map(|rule| (&rule.who, rule.may))
+        let rules = self.0.iter().filter(|rule| rule.may != Permission::Report).filter(is_known).filter(covers);
+        rules.flat_map(|rule| rule.who.iter().map(|who| (who.clone(), rule.may))).collect()
     }
 
     /// Where a rule is and what it says, such as `group:payments, robot:ci may push payments/**`. Long lists are cut.

@@ -70,7 +70,7 @@ async fn accounts_are_listed(cluster: &Cluster, root: &Client) -> Result<()> {
     ensure!(!run(cluster, "robot add ci --group builders", true).await?.contains("auth = off"));
     run(cluster, "robot token ci --expires 1ms", true).await?;
     says(&run(cluster, "robot list", true).await?, &["ci builders expired 20", "never expires"])?;
-    says(&page(root, "/ui/rules").await?, &["newest token expired 20"])?;
+    says(&page(root, "/ui/accounts?kind=robot").await?, &["Expired <time datetime=\"20"])?;
     let users: serde_json::Value = serde_json::from_str(&run(cluster, "user list --json", true).await?)?;
     ensure!(users == serde_json::json!({"users": [{"name": "root", "groups": ["admins"]}]}), "{users}");
     Ok(())
@@ -84,9 +84,10 @@ async fn quotas_are_shown(cluster: &Cluster, root: &Client) -> Result<()> {
     }
     let used = "of 1.0 MiB (25%)";
     says(&run(cluster, "repository list", true).await?, &["team/** 25", used, "solo 0 B of 2.0 MiB (0%)"])?;
-    says(&page(root, "/ui/repositories/team/app").await?, &[used])?;
+    says(&page(root, "/ui/repositories/team/app?tab=access").await?, &[used])?;
     says(&page(root, "/ui/rules").await?, &[used])?;
-    ensure!(!page(&cluster.client(), "/ui/repositories/team/app").await?.contains(used), "anyone sees the quota");
+    let public = page(&cluster.client(), "/ui/repositories/team/app?tab=access").await?;
+    ensure!(!public.contains(used), "anyone sees the quota");
     root.head(&format!("/v2/team/app/blobs/{ZEROS}")).await?;
     Ok(())
 }
@@ -137,7 +138,7 @@ fn the_advice_of_pages_fits_the_situation() -> Result<()> {
 
         let rules = "[{name: no-latest, images: ['**:latest'], verb: deny}]";
         client.apply(&format!("kind: policy\nname: p\nmode: warn\ndefault: deny\nrules: {rules}")).await?;
-        says(&page(&client, "/ui/rules?image=nginx").await?, &["verdict warning", "may run, but only because"])
+        says(&page(&client, "/ui/rules?image=nginx").await?, &["notice warning", "may run, but only because"])
     })
 }
 

@@ -253,7 +253,7 @@ fn references_logins_and_names_are_read_as_they_were_meant() -> Result<()> {
         let rules = "[{name: commit, repositories: prod/**, tags: 12e4567}, {name: other, repositories: b, tags: v*}]";
         alice.apply(&format!("kind: settings\nimmutable_tags: {rules}")).await?;
         alice.push("prod/app", "12e4567", &image(), Way::Put).await?;
-        let page = alice.get("/ui/repositories/prod/app").await?.text();
+        let page = alice.get("/ui/repositories/prod/app?tab=access").await?.text();
         ensure!(page.contains("<code>12e4567</code> (rule commit)") && !page.contains("rule other"), "{page}");
 
         for (command, said) in [

@@ -269,7 +269,10 @@ impl View {
 
     /// Whom the access rules allow what in a repository. A client that may not audit only learns the rules of its own
     /// teams.
-    pub(crate) fn subjects_with_access(&self, name: &RepositoryName) -> Result<Vec<(String, Permission)>, StorageError> {
+    pub(crate) fn subjects_with_access(
+        &self,
+        name: &RepositoryName,
+    ) -> Result<Vec<(String, Permission)>, StorageError> {
         let teams = self.client.confined_to(Permission::Audit);
         Ok(self.documents.access(&self.registry)?.clients(name, teams.as_ref()))
     }

@@ -76,6 +76,11 @@ impl Repository {
         self.registry.repository_exists(&self.name)
     }
 
+    /// Whether it is copied from another site, so that clients cannot change it here.
+    pub(crate) fn is_read_only_copy(&self) -> Read<bool> {
+        Ok(self.registry.follow_of(&self.name)?.is_some())
+    }
+
     /// The record of a tag.
     pub(crate) fn tag(&self, tag: &Tag) -> Read<Option<TagRecord>> {
         self.registry.tag(&self.name, tag)

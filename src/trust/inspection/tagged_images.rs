@@ -60,7 +60,7 @@ impl Examiner {
         let is_complete = visit_tags(repository, |tag, record| {
             let is_attachment = repository.images().is_attachment_tag(&tag, &record.digest)?;
             let group = if is_attachment { &mut attachments } else { &mut images };
-            bytes += TAG_BYTES + 2 * tag.as_str().len();
+            bytes += TAG_BYTES + tag.as_str().len();
             let pushed = (record.time_ms, record.pushed_revision());
             group.entry(record.digest).or_insert_with(|| Vec::with_capacity(1)).push(DatedTag { tag, pushed });
             Ok(())

@@ -55,7 +55,7 @@ const UNSTEADY: [(&str, &str); 25] = [
     ("\"pushed\":", ",}"),
     ("\"last_pulled\":", ",}"),
     ("\"pulls\":", ",}"),
-    (" pulls\">", "<"),
+    ("data-label=\"Pulls\">", "<"),
     ("Pulls: ", "/"),
     ("<dt>Pulls</dt>", "/"),
     ("\"id\":", ",}"),

@@ -210,7 +210,7 @@ fn a_clean_scan_does_not_make_up_for_one_that_is_unreadable_or_has_no_time() -> 
         let wanted =
             ["1 critical (trivy, attested by scanner), 5h ago", "no findings (trivy, attested by scanner), attached"];
         says(it.cluster, "inspect app:v1", &wanted).await?;
-        contains(&it.client.get("/ui/repositories/app").await?.text(), &["scan unknown", ", attached"])?;
+        contains(&it.client.get("/ui/repositories/app").await?.text(), &["Scan incomplete", "Attached <time"])?;
         it.subject().attest(&it.key, SCAN, &scan(&[], "", 0)).await?;
         says(it.cluster, "inspect app:v1", &["!critical", "!scanner), attached"]).await.map(drop)
     })
@@ -249,7 +249,8 @@ fn only_the_signed_part_of_an_envelope_counts_and_replacing_it_hides_nothing() -
         says(it.cluster, "inspect app:v1", &["[verified] 1 critical", "[unverified] no findings"]).await?;
         says(it.cluster, "tag list app --long", &["v1", "not signed", "!.att"]).await?;
         let page = it.client.get("/ui/repositories/app").await?.expect(&[200])?.text();
-        contains(&page, &["1 critical", "not signed", "not pulled", "Tags of attachments (1)", "!.att"])
+        let attachments = "Attachment tags<span class=\"count\">1<";
+        contains(&page, &["1 critical", "Not signed", "\"Pulls\">0<", attachments, "!.att"])
     })
 }
 
@@ -357,7 +358,7 @@ fn images_are_found_by_description_path_and_short_digest() -> Result<()> {
         for query in
             ["search=payments", "path=shop", &format!("search={short}"), &format!("search={}", &image.digest[7..])]
         {
-            contains(&page(&format!("/?{query}")).await?, &[">shop/pay<", "Takes Payments", ">image<", "!>app<"])?;
+            contains(&page(&format!("/?{query}")).await?, &[">shop/pay<", "Takes Payments", ">v1.10.0<", "!>app<"])?;
         }
         contains(
             &page(&format!("/ui/repositories/shop/pay?image={short}")).await?,

@@ -129,7 +129,7 @@ fn reports_are_read_however_they_are_attached_and_searched_for_what_runs() -> Re
         says(cluster, "running --cve CVE-2026-9999", &["7 of 11 images have no complete scan", "is unreadable"])
             .await?;
         says(cluster, "inspect app:att", &["Runs         1 pod in default"]).await?;
-        contains(&client.get("/ui/repositories/app").await?.text(), &["runs: 1 pod in default", "!sha256-"])?;
+        contains(&client.get("/ui/repositories/app").await?.text(), &["Runs: 1 pod in default", "!sha256-"])?;
         contains(&client.get("/ui/running?search=openssl").await?.text(), &["libssl3 3.5.1"])?;
 
         shop.run("helm package chart").await?;

@@ -1,5 +1,9 @@
 //! Web pages: what they show, to whom, and that nothing in an image becomes part of a page.
 
+mod administration;
+mod lists;
+mod search;
+
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Client, Method, Way};
@@ -51,7 +55,7 @@ fn images_are_found_and_described_on_every_node() -> Result<()> {
             let compared = page(&client, "/ui/repositories/browser/app?image=latest&with=v1", 200).await?;
             ensure!(compared.contains("linux/arm64 is the same"), "{compared}");
             let cluster = page(&client, "/ui/cluster", 200).await?;
-            ensure!(cluster.contains("n1") && cluster.contains("n3") && cluster.contains("leader"), "{cluster}");
+            ensure!(cluster.contains("n1") && cluster.contains("n3") && cluster.contains("Leader"), "{cluster}");
             ensure!(cluster.contains("Manifests pushed in the last hour") && cluster.contains("<rect"), "{cluster}");
             ensure!(cluster.contains("The charts begin when a node starts: n1 ("), "{cluster}");
             for missing in ["?image=v9", "?image=v9&with=v1", "?image=v1&with=../x", "?image=%3Cb%3E"] {
@@ -102,13 +106,16 @@ fn images_are_found_and_described_on_every_node() -> Result<()> {
             "{compared}"
         );
 
-        // The newest tag comes first, however many there are.
+        // The newest image comes first, however many images and tags there are.
+        for number in 0..50 {
+            push(&format!("build-{number}"), &[(format!("arch{number}").as_str(), &arm)]).await?;
+        }
         put_tags(&client, "browser/app", &arm.digest, 3000).await?;
         client.push("browser/app", "zzz", &amd, Way::Put).await?;
         let tags = page(&client, "/ui/repositories/browser/app", 200).await?;
-        ensure!(tags.contains("/browser/app:zzz<") && tags.contains("?image=zzz\""), "{tags}");
-        ensure!(tags.contains("skip=100\">Next page") && !tags.contains("Previous page"), "{tags}");
-        let second = page(&client, "/ui/repositories/browser/app?skip=100", 200).await?;
+        ensure!(tags.contains("/browser/app:v1<") && tags.contains("?image=zzz\""), "{tags}");
+        ensure!(tags.contains("skip=50\">Next page") && !tags.contains("Previous page"), "{tags}");
+        let second = page(&client, "/ui/repositories/browser/app?skip=50", 200).await?;
         ensure!(second.contains("skip=0\">Previous page") && !second.contains("?image=zzz\""), "{second}");
         let beyond = page(&client, "/ui/repositories/browser/app?skip=18446744073709551516", 200).await?;
         ensure!(beyond.contains("There are no more tags") && !beyond.contains("Next page"), "{beyond}");
@@ -167,13 +174,13 @@ fn pages_only_show_what_a_user_may_pull() -> Result<()> {
         }
         let rules = page(root, "/ui/rules?who=user:reader&may=pull&repository=secret/app", 200).await?;
         ensure!(rules.contains("No: no rule of the document access allows it"), "{rules}");
-        ensure!(rules.contains("user/reader") && !rules.contains("password"), "{rules}");
+        ensure!(rules.contains("access/default") && !rules.contains("password"), "{rules}");
         let versions = page(root, "/ui/rules?document=access/default", 200).await?;
         ensure!(versions.contains("Revision ") && versions.contains("kind: access"), "{versions}");
         page(root, "/ui/rules?document=user/reader", 403).await?;
         page(root, "/ui/rules?document=policy/none", 404).await?;
         let rules = page(root, "/ui/rules?who=reader&may=pull&repository=Team", 200).await?;
-        ensure!(rules.contains("verdict bad") && rules.contains("What may a client do?"), "{rules}");
+        ensure!(rules.contains("notice bad") && rules.contains("What may a client do?"), "{rules}");
         let rules = page(root, "/ui/rules?image=%3Cscript%3E&namespace=default", 200).await?;
         ensure!(rules.contains("&lt;script&gt;") && !rules.contains("<script>"), "{rules}");
         let refused = page(root, "/ui/audit?action=refused&who=user:reader&repository=&since=1h", 200).await?;

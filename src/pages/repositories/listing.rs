@@ -1,0 +1,247 @@
+//! Finds the repositories that the list shows, and reads their releases.
+
+use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use actix_web::HttpRequest;
+use flotilla_raft::{RepositoryName, Tag};
+use flotilla_storage::{Digest, StorageError};
+
+use crate::api::repositories::{SizedRepository, Sort, add_pulls, first_by};
+use crate::cache::Fetcher;
+use crate::http::request::query;
+use crate::pages::addresses::{self, ROWS, SKIPPED_MAX, in_query};
+use crate::pages::repository::RepositoryOrigin;
+use crate::pages::ui::limited;
+use crate::registry::image::ShortDigest;
+use crate::registry::view::{Repository, View};
+use crate::trust::inspection::{About, Examiner, Inspection, Wanted, WantedRows};
+
+/// The most first path segments that the page offers.
+const FOLDERS_MAX: usize = 300;
+
+/// How long a search may read descriptions. Those that it has read are remembered.
+const DESCRIPTIONS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long the page may read the releases of its rows. Those that it does not get to are read for the next update.
+const RELEASES_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// The order of the list. Everything but names begins with the largest or the newest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ListOrder {
+    Name,
+    Pushed,
+    Pulls,
+    Size,
+    Growth,
+}
+
+impl ListOrder {
+    pub(super) const ALL: [Self; 5] = [Self::Name, Self::Pushed, Self::Pulls, Self::Size, Self::Growth];
+
+    /// Its name in the parameter `sort`.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Name => "name",
+            Self::Pushed => "pushed",
+            Self::Pulls => "pulls",
+            Self::Size => "size",
+            Self::Growth => "growth",
+        }
+    }
+}
+
+/// What a request for the list asks for.
+#[derive(Clone)]
+pub(super) struct ListQuery {
+    /// In lower case.
+    pub(super) search: String,
+    /// Empty for all repositories.
+    pub(super) path: String,
+    pub(super) order: ListOrder,
+    pub(super) skipped: usize,
+}
+
+/// A page of the list.
+pub(super) struct RepositoryList {
+    pub(super) rows: Vec<RepositoryRow>,
+    pub(super) total: u64,
+    /// The first path segments, each with its number of repositories.
+    pub(super) folders: BTreeMap<String, u64>,
+    /// Whether some descriptions were not searched.
+    pub(super) is_partial: bool,
+}
+
+pub(super) struct RepositoryRow {
+    pub(super) sized: SizedRepository,
+    pub(super) origin: RepositoryOrigin,
+    pub(super) release: RowRelease,
+    /// The manifest that was found, if the search is for a digest.
+    pub(super) manifest: Option<Digest>,
+}
+
+/// What is known about the release of a repository.
+pub(super) enum RowRelease {
+    Read { tag: Tag, about: About, image: Box<Inspection> },
+    NoTags,
+    Unread,
+}
+
+impl ListQuery {
+    pub(super) fn of(request: &HttpRequest) -> Self {
+        let sort = query(request, "sort").unwrap_or_default();
+        Self {
+            search: query(request, "search").unwrap_or_default().trim().to_lowercase(),
+            path: limited(query(request, "path").unwrap_or_default().trim_matches('/')).to_owned(),
+            order: ListOrder::ALL.into_iter().find(|order| sort == order.name()).unwrap_or(ListOrder::Name),
+            skipped: addresses::skipped(request),
+        }
+    }
+
+    /// The address of the first page in an order.
+    pub(super) fn address(&self, order: ListOrder) -> String {
+        format!("/?sort={}&search={}&path={}", order.name(), in_query(&self.search), in_query(&self.path))
+    }
+
+    /// How long [`Self::read`] may read files.
+    pub(super) fn timeout(&self) -> Duration {
+        if self.search.is_empty() { RELEASES_TIMEOUT } else { DESCRIPTIONS_TIMEOUT + RELEASES_TIMEOUT }
+    }
+
+    pub(super) fn read(
+        &self,
+        examiner: &Examiner,
+        view: &View,
+        fetcher: &Fetcher,
+        now_ms: u64,
+    ) -> Result<RepositoryList, StorageError> {
+        let search = self.search.as_str();
+        let digits = search.rsplit('@').next().unwrap_or_default();
+        let digest = ShortDigest::parse(digits).or_else(|| ShortDigest::parse(&format!("sha256:{digits}")));
+        let manifest_in = |name: &RepositoryName| {
+            view.repository(name.clone())?.manifests_beginning(digest.as_ref()?).ok()?.into_iter().next()
+        };
+        let deadline = Instant::now() + DESCRIPTIONS_TIMEOUT;
+        let is_partial = Cell::new(false);
+        let is_described = |name: &RepositoryName| {
+            if Instant::now() >= deadline {
+                is_partial.set(true);
+                return false;
+            }
+            let about = view.repository(name.clone()).and_then(|it| examiner.about_repository(&it).ok().flatten());
+            about.is_some_and(|about| about.description.to_lowercase().contains(search))
+        };
+        let can_be_name = !search.starts_with("sha256:") && !search.starts_with('@');
+        let folders = RefCell::new(BTreeMap::new());
+        let is_wanted = |name: &RepositoryName| {
+            count_in_folder(&mut folders.borrow_mut(), name);
+            if !is_in_path(name, &self.path) {
+                return false;
+            }
+            if can_be_name && is_found(name, search) {
+                return true;
+            }
+            if digest.is_some() { manifest_in(name).is_some() } else { is_described(name) }
+        };
+        let (found, total) = self.page(view, now_ms, is_wanted)?;
+
+        let mut rows = Vec::new();
+        for sized in found {
+            let Some(repository) = sized.repository.parse().ok().and_then(|name| view.repository(name)) else {
+                continue;
+            };
+            rows.push(RepositoryRow {
+                sized,
+                origin: RepositoryOrigin::of(fetcher, view.client(), &repository)?,
+                // One damaged repository must not take the start page with it.
+                release: RowRelease::of(examiner, &repository).unwrap_or(RowRelease::Unread),
+                manifest: manifest_in(repository.name()),
+            });
+        }
+        Ok(RepositoryList { rows, total, folders: folders.into_inner(), is_partial: is_partial.get() })
+    }
+
+    /// The wanted repositories on the page, and the number of those on all pages.
+    fn page(
+        &self,
+        view: &View,
+        now_ms: u64,
+        is_wanted: impl Fn(&RepositoryName) -> bool,
+    ) -> Result<(Vec<SizedRepository>, u64), StorageError> {
+        let sort = match self.order {
+            ListOrder::Name => Sort::Name,
+            ListOrder::Pushed | ListOrder::Pulls => Sort::Pushed,
+            ListOrder::Size => Sort::Size,
+            ListOrder::Growth => Sort::Growth,
+        };
+        // Pulls are not stored with the sizes, so they are read for every repository that any page can show.
+        let by_pulls = self.order == ListOrder::Pulls;
+        let before = if by_pulls { SKIPPED_MAX } else { self.skipped };
+        let sizes = |after: Option<&RepositoryName>, count| view.repository_sizes(after, count);
+        let (mut found, total) = first_by(sizes, now_ms, None, before + ROWS, is_wanted, sort)?;
+        if by_pulls {
+            add_pulls(view, &mut found, now_ms)?;
+            found.sort_by_key(|one| Reverse(one.pulls));
+        }
+        let mut page = Vec::from_iter(found.into_iter().skip(self.skipped).take(ROWS));
+        if !by_pulls {
+            add_pulls(view, &mut page, now_ms)?;
+        }
+        Ok((page, total))
+    }
+}
+
+impl RowRelease {
+    fn of(examiner: &Examiner, repository: &Repository) -> Result<Self, StorageError> {
+        if !examiner.has_time() {
+            return Ok(Self::Unread);
+        }
+        let Some((tag, record)) = examiner.release(repository)? else { return Ok(Self::NoTags) };
+        let about = examiner.about(repository.name(), &record.digest);
+        let image = examiner.inspect(repository, Some(&tag), record.digest, Wanted::Newest, &WantedRows::default())?;
+        Ok(Self::Read { tag, about, image: Box::new(image) })
+    }
+}
+
+/// Counts a repository for its first path segment.
+fn count_in_folder(folders: &mut BTreeMap<String, u64>, repository: &RepositoryName) {
+    let Some((first, _)) = repository.as_str().split_once('/') else { return };
+    if let Some(count) = folders.get_mut(first) {
+        *count += 1;
+    } else if folders.len() < FOLDERS_MAX {
+        folders.insert(first.to_owned(), 1);
+    }
+}
+
+/// Whether a repository is below a path. All are below the empty one.
+fn is_in_path(repository: &RepositoryName, path: &str) -> bool {
+    path.is_empty() || repository.as_str().strip_prefix(path).is_some_and(|rest| rest.starts_with('/'))
+}
+
+/// Whether a repository is found by a part of its name, or by the whole name of an image, as in `docker pull`.
+fn is_found(repository: &RepositoryName, search: &str) -> bool {
+    let path = search.trim_start_matches("docker://").split('@').next().unwrap_or_default();
+    let path = path.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(path, |(path, _)| path);
+    let is_host = |host: &str| host.strip_suffix('/').is_some_and(|host| !host.contains('/'));
+    repository.as_str().contains(path) || path.strip_suffix(repository.as_str()).is_some_and(is_host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repository_is_found_by_a_part_of_its_name_and_by_the_name_of_an_image() {
+        let repository = "team/app".parse().unwrap();
+        for search in
+            ["", "app", "team/", "team/app:v1", "r.example:5000/team/app", "docker://r.example/team/app@sha256:0"]
+        {
+            assert!(is_found(&repository, search), "{search}");
+        }
+        for search in ["apps", "r.example/other/team/app", "r.example:5000", "xteam/app"] {
+            assert!(!is_found(&repository, search), "{search}");
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The start page: the list of repositories, and a tab for the deleted ones.
+
+mod deleted;
+mod listing;
+mod table;
+
+use actix_web::{HttpRequest, HttpResponse, web};
+use flotilla_raft::RepositoryName;
+use maud::{Markup, html};
+
+use super::addresses;
+use super::layout::{Live, Page, Section};
+use super::ui::{self, Heading, Icon, Tab, Tone};
+use crate::access::Client;
+use crate::api::cluster;
+use crate::api::status::Verdict;
+use crate::documents::access::Permission;
+use crate::http::error::HttpError;
+use crate::http::request::{client, query};
+use crate::node::Node;
+use crate::registry::view::View;
+use crate::values::escape;
+use listing::ListQuery;
+
+/// The image that a new user is invited to copy.
+const FIRST: &str = "library/alpine";
+
+const CURRENT: &str = "Current";
+const DELETED: &str = "Deleted";
+
+/// `GET /`; with `deleted`, the deleted repositories.
+pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let client = client(&request)?;
+    let asked = ListQuery::of(&request);
+    let freshness = node.catch_up().await?;
+    let live = Live::images(&node, "**");
+    let tab = if query(&request, "deleted").is_some() { DELETED } else { CURRENT };
+    let list =
+        if tab == DELETED { deleted::tab(&node, &request).await? } else { current(&node, &request, &asked).await? };
+    let trouble = trouble(&node, &client).await?;
+    let may_restore = client.may(Permission::Audit, None) || client.may(Permission::Manage, None);
+    let content = html! {
+        (trouble)
+        (heading(&asked.path, &client))
+        @if may_restore { (ui::tabs("Repositories", &[Tab::new(CURRENT, "/"), Tab::new(DELETED, "/?deleted")], tab)) }
+        (list)
+    };
+    Ok(Page { freshness, live, ..Page::new("Repositories", Section::Repositories, &client) }.show(&content))
+}
+
+/// A notice if the cluster is not healthy, for clients that may know.
+async fn trouble(node: &web::Data<Node>, client: &Client) -> Result<Markup, HttpError> {
+    if !client.may(Permission::Audit, None) {
+        return Ok(html! {});
+    }
+    let status = cluster::status(node).await?;
+    if status.verdict == Verdict::Healthy {
+        return Ok(html! {});
+    }
+    Ok(ui::note(Tone::Warning, html! { (status.summary()) " " a href="/ui/cluster" { "Look at the cluster" } }))
+}
+
+fn heading(path: &str, client: &Client) -> Heading {
+    let mut heading = match path.parse::<RepositoryName>() {
+        Ok(name) => Heading { crumbs: addresses::crumbs_to(&name), ..Heading::new(format!("Repositories in {path}")) },
+        Err(_) => Heading::new("Repositories"),
+    };
+    if client.has_session() && client.is_user() {
+        heading.lead = Some(html! { "To push and pull, " a href="/ui/account" { "create a token" } "." });
+    }
+    heading
+}
+
+/// The repositories that exist.
+async fn current(node: &Node, request: &HttpRequest, asked: &ListQuery) -> Result<Markup, HttpError> {
+    let view = View::of(request)?;
+    let now_ms = node.consensus.now_ms();
+    let wanted = asked.clone();
+    let seen = view.clone();
+    let fetcher = node.fetcher.clone();
+    let read = node
+        .inspector
+        .examine(&view, asked.timeout(), move |examiner| Ok(wanted.read(examiner, &seen, &fetcher, now_ms)?));
+    let list = read.await?;
+    if list.total == 0 && asked.search.is_empty() && asked.path.is_empty() {
+        return Ok(first_steps(&addresses::host(request).await?, view.client(), addresses::is_plain(request)));
+    }
+    Ok(html! {
+        (table::form(asked, &list))
+        @if list.is_partial {
+            (ui::note(Tone::Warning, "Not all descriptions could be searched in time. Search again to include more."))
+        }
+        @if list.rows.is_empty() { (nothing_found(asked, list.total)) } @else { (table::rows(asked, &list.rows, now_ms)) }
+        @if list.total > 0 { (table::pager(asked, &list)) }
+    })
+}
+
+fn nothing_found(asked: &ListQuery, total: u64) -> Markup {
+    let title = if total > 0 {
+        "There are no more repositories".to_owned()
+    } else if asked.search.is_empty() {
+        format!("There are no repositories below “{}”", asked.path)
+    } else {
+        format!("No repository has “{}” in its name, description or digests", ui::limited(&asked.search))
+    };
+    ui::empty(Icon::Search, title, &html! { p { a href="/" { "Show all repositories" } } })
+}
+
+/// What a client can do that sees no repository at all.
+fn first_steps(host: &str, client: &Client, is_plain: bool) -> Markup {
+    if !client.may(Permission::Push, FIRST.parse().ok().as_ref()) {
+        let advice = html! { @if client.is_anonymous() { p { a href="/login" { "Log in" } " to see more." } } };
+        return ui::empty(Icon::Image, "There are no images that you may pull", &advice);
+    }
+    let plain = |flag: &'static str| if is_plain { flag } else { "" };
+    let login = format!("skopeo login {}{}", plain("--tls-verify=false "), escape::argument(host));
+    let target = format!("docker://{host}/{FIRST}");
+    let copy = format!(
+        "skopeo copy {}docker://docker.io/{FIRST} {}",
+        plain("--dest-tls-verify=false "),
+        escape::argument(&target)
+    );
+    let advice = html! {
+        p { "Push one, and it appears here:" }
+        @if !client.name().is_empty() { (ui::command(&login)) }
+        (ui::command(&copy))
+    };
+    ui::empty(Icon::Image, "There are no images yet", &advice)
+}

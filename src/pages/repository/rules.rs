@@ -1,0 +1,154 @@
+//! Who may use a repository, and what limits it, protects its tags or deletes them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flotilla_raft::RepositoryName;
+use flotilla_raft::rules::Rules;
+use flotilla_storage::StorageError;
+use maud::{Markup, html};
+
+use crate::access::{ADMINS, Client};
+use crate::api::repositories::QuotaUse;
+use crate::documents::access::Permission;
+use crate::pages::addresses;
+use crate::pages::ui;
+use crate::registry::view::View;
+use crate::values::timestamp::duration;
+
+/// How many accounts and groups are listed.
+const SUBJECTS_MAX: usize = 200;
+
+/// The rules for a repository, as far as a client may know them.
+pub(super) struct RepositoryRules {
+    /// What each account or group may do.
+    subjects: BTreeMap<String, Vec<Permission>>,
+    quotas: Vec<QuotaUse>,
+    /// The names of the rules that make tags immutable, with their patterns.
+    immutable: Vec<(String, String)>,
+    /// Which tags are deleted; `None` if all stay.
+    deleted_tags: Option<String>,
+    kept_scans: Option<usize>,
+    /// How long an image without a tag is kept; `None` if it stays.
+    untagged_ms: Option<u64>,
+}
+
+impl RepositoryRules {
+    /// Does blocking I/O.
+    pub(super) fn read(view: &View, rules: &Rules, repository: &RepositoryName) -> Result<Self, StorageError> {
+        let mut quotas = Vec::new();
+        for quota in rules.quotas(repository) {
+            if let Some(used_bytes) = view.used_bytes(quota, repository)? {
+                quotas.push(QuotaUse {
+                    repositories: quota.repositories.clone(),
+                    used_bytes,
+                    limit_bytes: quota.bytes,
+                });
+            }
+        }
+        let mut subjects = BTreeMap::<String, Vec<Permission>>::new();
+        for (who, may) in view.subjects_with_access(repository)? {
+            let granted = subjects.entry(who).or_default();
+            if !granted.iter().any(|other| other.includes(may)) {
+                granted.retain(|other| !may.includes(*other));
+                granted.push(may);
+            }
+        }
+        let retention = view.retention();
+        Ok(Self {
+            subjects,
+            quotas,
+            immutable: rules.immutable_in(repository).map(|(name, tags)| (name.to_owned(), tags.to_owned())).collect(),
+            deleted_tags: retention.kept(repository).map(|kept| kept.reason()),
+            kept_scans: retention.kept_scans(repository),
+            untagged_ms: rules.untagged_after_ms(repository),
+        })
+    }
+
+    pub(super) fn show(&self, repository: &RepositoryName, client: &Client) -> Markup {
+        let all_rules = html! { @if client.may(Permission::Audit, None) { a.button href="/ui/rules" { "All rules" } } };
+        let teams = client.teams();
+        let own_teams = html! { @for team in teams.iter().filter(|team| team.paths.contains(repository)) {
+            a.button href=(addresses::of_team(&team.name)) { "Team " (team.name) }
+        } };
+        html! { div.columns {
+            (ui::card("Access", &own_teams, &self.access(repository, client)))
+            (ui::card("Rules", &all_rules, &self.limits()))
+        } }
+    }
+
+    fn access(&self, repository: &RepositoryName, client: &Client) -> Markup {
+        if client.is_unrestricted() {
+            return html! { p { "Logins are off, so everyone may do everything." } };
+        }
+        let own = [Permission::Admin, Permission::Manage, Permission::Push, Permission::Follow, Permission::Pull];
+        let own = own.into_iter().find(|permission| client.may(*permission, Some(repository)));
+        html! {
+            @if let Some(own) = own { p { "You may " (in_words(own)) "." } }
+            @if !self.subjects.is_empty() { (self.subjects_table()) }
+            @if self.subjects.len() > SUBJECTS_MAX {
+                p.muted { "Only the first " (SUBJECTS_MAX) " of " (self.subjects.len()) " are listed." }
+            }
+            @if client.may(Permission::Audit, None) {
+                p.muted { "Members of the group " (ADMINS) " may do everything." }
+            } @else if client.teams().paths().contains(repository) {
+                p.muted { "Only the rules of your team are listed. Administrators may have given access to others." }
+            }
+        }
+    }
+
+    fn subjects_table(&self) -> Markup {
+        let head = html! { th { "Who" } th { "May" } };
+        let rows = html! { @for (who, granted) in self.subjects.iter().take(SUBJECTS_MAX) { tr {
+            td.name { @if who == "anonymous" { "Everyone" } @else { (ui::account(who)) } }
+            td.wrap { @for may in granted { div { (ui::capitalized(&in_words(*may))) } } }
+        } } };
+        ui::table("Who has access", &head, &rows)
+    }
+
+    fn limits(&self) -> Markup {
+        html! { dl {
+            @for quota in &self.quotas {
+                dt { "Quota" }
+                dd {
+                    (quota) " for " code { (quota.repositories) }
+                    (ui::meter(&format!("Quota for {}", quota.repositories), quota.used_bytes, quota.limit_bytes))
+                }
+            }
+            dt { "Immutable tags" }
+            dd {
+                @for (name, tags) in &self.immutable { p { code { (tags) } " (rule " (name) ")" } }
+                @if self.immutable.is_empty() { "No rule protects its tags." }
+            }
+            dt { "Retention" }
+            dd { (self.retention()) }
+        } }
+    }
+
+    fn retention(&self) -> Markup {
+        html! {
+            @if let Some(reason) = &self.deleted_tags {
+                p { "Deletes tags that are " (reason) "." }
+            } @else {
+                p { "No rule deletes its tags." }
+            }
+            @if let Some(count) = self.kept_scans {
+                p { "Each image keeps " (ui::counted(count as u64, "scan", "scans")) "." }
+            }
+            @if let Some(age_ms) = self.untagged_ms {
+                p { "Deletes images that have had no tag for " (duration(Duration::from_millis(age_ms))) "." }
+            }
+        }
+    }
+}
+
+/// What a permission allows, to follow "may".
+fn in_words(permission: Permission) -> String {
+    match permission {
+        Permission::Push => "pull and push".to_owned(),
+        Permission::Manage => "pull, push and delete".to_owned(),
+        Permission::Follow => "copy it to another site".to_owned(),
+        Permission::Admin => "do everything".to_owned(),
+        other => other.to_string(),
+    }
+}
