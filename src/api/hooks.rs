@@ -54,17 +54,23 @@ pub(crate) struct SkippedEvents {
 async fn list_hooks(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
+    let hooks = statuses(&node, revision).await?;
+    Ok(at_revision(revision, freshness, &HookStatuses { hooks }))
+}
+
+/// The status of each hook, with the files that this node cannot use at a revision.
+pub(crate) async fn statuses(node: &Node, revision: u64) -> Result<Vec<HookStatus>, HttpError> {
     let hooks = node.hooks.clone();
     let mut hooks = blocking_http(move || hooks.statuses()).await?;
     // A hook only reads its files when it has an event to send.
-    for UnusableFile { document, field, reason } in unusable_files(&node, revision).await?.unwrap_or_default() {
+    for UnusableFile { document, field, reason } in unusable_files(node, revision).await?.unwrap_or_default() {
         if document.kind() == DocumentKind::Hook
             && let Some(hook) = hooks.iter_mut().find(|hook| hook.name == document.name())
         {
             hook.file_error = Some(format!("{field} is unusable on {}: {reason}", node.config.name));
         }
     }
-    Ok(at_revision(revision, freshness, &HookStatuses { hooks }))
+    Ok(hooks)
 }
 
 /// Sends an invented push of `flotilla/test:test` to the receiver of a hook.

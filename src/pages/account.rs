@@ -6,18 +6,22 @@ use actix_web::http::header::CONTENT_DISPOSITION;
 use actix_web::{HttpRequest, HttpResponse, web};
 use maud::{Markup, html};
 
-use super::login::{check_form, proof_field, see};
-use super::{HTML, Live, Page, capitalized, claims, host, is_plain, layout, public_url};
+use super::addresses::{self, is_plain, of_login, of_team, public_url, see};
+use super::claims;
+use super::forms::{check_form, proof_field};
+use super::layout::{HTML, Page, Section};
+use super::ui::{self, Heading, Tone};
 use crate::access::{Client, ExplainedLogin, LoginError};
 use crate::api::account::{OwnRevocation, Profile, end_own_tokens};
 use crate::http::cookies::Cookie;
 use crate::http::error::HttpError;
-use crate::http::freshness::Freshness;
 use crate::http::request::client;
 use crate::node::Node;
 use crate::values::escape;
 use crate::values::registry_host::host_of;
-use crate::values::timestamp::expiry;
+
+/// The address of the account page.
+const ACCOUNT: &str = "/ui/account";
 
 /// `GET /ui/account`
 pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -28,58 +32,91 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     if client.is_anonymous() || client.has_token() {
         return Err(HttpError::unauthorized("log in first"));
     }
-    let Profile { name, groups, permissions, teams, .. } = Profile::of(&client);
+    let buttons = html! { @if client.has_session() { (button(&request, "/logout", "Log out", None)) } };
+    let heading = Heading { buttons: Some(buttons), ..Heading::new("Your account") };
     let content = html! {
-        h1 { "Your account" }
-        @if client.lacks_groups {
-            p.notice {
-                "Your identity provider did not send all your groups. Log out and try again. If that does not help, you may be in too "
-                "many: ask an administrator to send only the groups that are assigned to this application, or to use app roles."
+        (heading)
+        (warnings(&client))
+        div.columns {
+            div.stack {
+                (ui::card("Who you are", &html! {}, &profile(&Profile::of(&client))))
+                @if let Some(login) = explained_login(&node, &request, &client) { (claims::explained(&login)) }
             }
+            div.stack { (credentials(&request, &client)) }
         }
-        @for other in client.other_spellings() {
-            p.notice {
-                "An access rule names " code { (other) } ", which differs from your name in capitals. If it means you, an administrator "
-                "must write it as below."
-            }
-        }
-        dl {
-            dt { "Name" } dd { (name) }
-            dt { "Groups" } dd { @if groups.is_empty() { "None" } @else { (groups.join(", ")) } }
-            dt { "You may" } dd {
-                @if permissions.is_empty() { "Nothing yet. An administrator can add your name or a group to the access rules." }
-                @for permission in &permissions { div { (permission) } }
-            }
-            @if !teams.is_empty() {
-                dt { "You own" } dd { @for team in &teams { div { (team.phrase()) } } }
-            }
-        }
-        @if client.is_user() {
-            h2 { "Push and pull" }
-            p { "docker, podman, helm and " code { "flotilla" } " log in with a personal token. It may do what you may." }
-            @if client.has_session() {
-                form method="post" action="/ui/account/token" { (proof_field(&request)) button.primary { "Create a token" } }
-            } @else {
-                p { a href="/login?next=/ui/account" { "Log in on the login page" } " to create one." }
-            }
-        }
-        @if client.is_user() && !client.name().contains('/') {
-            h2 { "Password" }
-            p { code { "flotilla user password" } " changes it, and ends your tokens." }
-        }
-        @if client.has_session() {
-            h2 { "This browser" }
-            p { "Logging out ends this browser's session. Your tokens keep working." }
-            form method="post" action="/logout" { (proof_field(&request)) button { "Log out" } }
-        }
-        @if client.has_session() && client.can_have_personal_tokens() {
-            h2 { "All tokens and sessions" }
-            p { "If a token has leaked or a device is lost, end all your tokens and sessions. This also logs you out here." }
-            form method="post" action="/ui/account/revoke" { (proof_field(&request)) button { "End all tokens and sessions" } }
-        }
-        @if let Some(login) = explained_login(&node, &request, &client) { (claims::explained(&login)) }
     };
     Ok(page("Your account", &client, &content))
+}
+
+fn warnings(client: &Client) -> Markup {
+    let too_many = "Your identity provider did not send all your groups. Log out and try again. If that does not help, you may be in \
+                    too many: ask an administrator to send only the groups that are assigned to this application, or to use app roles.";
+    html! {
+        @if client.lacks_groups { (ui::note(Tone::Warning, too_many)) }
+        @for other in client.other_spellings() {
+            (ui::note(Tone::Warning, html! {
+                "An access rule names " code { (other) } ", which differs from your name in capitalization. If it means you, an "
+                "administrator must write it as below."
+            }))
+        }
+    }
+}
+
+fn profile(Profile { name, groups, permissions, teams, .. }: &Profile) -> Markup {
+    html! { dl {
+        dt { "Name in access rules" }
+        dd { code { (name) } }
+        dt { "Groups" }
+        dd { @if groups.is_empty() { "None" } @else { (groups.join(", ")) } }
+        dt { "You may" }
+        dd {
+            @if permissions.is_empty() { "Nothing yet. An administrator can add your name or a group to the access rules." }
+            @for permission in permissions { div { (permission) } }
+        }
+        @if !teams.is_empty() {
+            dt { "Teams that you own" }
+            dd {
+                @for team in teams {
+                    div { a href=(of_team(&team.name)) { (team.name) } " " small { "manages " (team.paths.join(", ")) } }
+                }
+            }
+        }
+    } }
+}
+
+/// The cards about tokens and the password.
+fn credentials(request: &HttpRequest, client: &Client) -> Markup {
+    let token = html! {
+        p { "docker, podman, helm and " code { "flotilla" } " log in with a personal token. It may do what you may." }
+        @if client.has_session() {
+            (button(request, "/ui/account/token", "Create a token", Some("primary")))
+        } @else {
+            p { a href=(of_login(ACCOUNT)) { "Log in on the login page" } " to create one." }
+        }
+    };
+    let password = html! {
+        p { "This command changes it, and ends your tokens:" }
+        (ui::command("flotilla user password"))
+    };
+    let revocation = html! {
+        p {
+            "Logging out only ends this browser's session. If a token has leaked or a device is lost, end all your tokens and "
+            "sessions. This also logs you out here."
+        }
+        (button(request, "/ui/account/revoke", "End all tokens and sessions", Some("danger")))
+    };
+    html! {
+        @if client.is_user() { (ui::card("Push and pull", &html! {}, &token)) }
+        @if client.is_user() && !client.name().contains('/') { (ui::card("Password", &html! {}, &password)) }
+        @if client.has_session() && client.can_have_personal_tokens() {
+            (ui::card("All tokens and sessions", &html! {}, &revocation))
+        }
+    }
+}
+
+/// A form that consists of one button.
+fn button(request: &HttpRequest, action: &str, label: &str, class: Option<&str>) -> Markup {
+    html! { form method="post" action=(action) { (proof_field(request)) button class=[class] { (label) } } }
 }
 
 /// `POST /ui/account/token`
@@ -105,7 +142,7 @@ pub(super) async fn make_token(
         needs_authority: uses_own_authority(&node, &request, host),
         is_plain: is_plain(&request),
         repository: client.pushable_example(),
-        image_host: &self::host(&request).await?,
+        image_host: &addresses::host(&request).await?,
     };
     Ok(page("Your token", &client, &instructions.markup()))
 }
@@ -123,18 +160,18 @@ pub(super) async fn revoke(
     let client = client(&request)?;
     let OwnRevocation { unconfirmed, warnings, .. } = end_own_tokens(&node, &client).await?;
     let title = "Your tokens and sessions have ended";
-    let content = html! {
-        h1 { (title) }
-        @if !unconfirmed.is_empty() { p.notice { "Some nodes accept them until they have caught up." } }
-        @for warning in &warnings { p.notice { (capitalized(warning)) "." } }
-        p { a href="/login?next=/ui/account" { "Log in again" } " to create a new token." }
-    };
+    let content = html! { div.dialog.stack {
+        (Heading::new(title))
+        @if !unconfirmed.is_empty() { (ui::note(Tone::Warning, "Some nodes accept them until they have caught up.")) }
+        @for warning in &warnings { (ui::note(Tone::Warning, format!("{}.", ui::capitalized(warning)))) }
+        p { a href=(of_login(ACCOUNT)) { "Log in again" } " to create a new token." }
+    } };
     let url = public_url(&request);
     Ok(HttpResponse::Ok()
         .append_header(Cookie::session(&url).delete())
         .append_header(Cookie::claims(&url).delete())
         .content_type(HTML)
-        .body(layout(title, Live::No, None, &content)))
+        .body(Page::bare(title).text(&content)))
 }
 
 /// `GET /ui/ca.crt`
@@ -157,7 +194,7 @@ fn explained_login(node: &Node, request: &HttpRequest, client: &Client) -> Optio
 }
 
 fn page(title: &str, client: &Client, content: &Markup) -> HttpResponse {
-    Page { title, client, freshness: Freshness::Current, live: Live::No }.show(content)
+    Page::new(title, Section::Other, client).show(content)
 }
 
 /// Whether clients get a certificate from the cluster's authority. Under other names, a proxy has its own.
@@ -185,45 +222,67 @@ struct Instructions<'a> {
 
 impl Instructions<'_> {
     fn markup(&self) -> Markup {
-        let host = escape::argument(self.host);
-        let token = self.token;
-        let log_in = |command: &str, option: &str| {
-            html! { pre { code { "echo " (token) " | " (command) " " (host) (option) " -u token --password-stdin" } } }
+        let heading = Heading {
+            crumbs: vec![("Your account".to_owned(), ACCOUNT.to_owned())],
+            lead: Some(html! {
+                "It expires on " (ui::moment(self.expires)) ", and is only shown this once. Keep it secret, like a password."
+            }),
+            ..Heading::new("Your token")
         };
-        let if_needed = |with_authority: &'static str, plain: &'static str| match (self.needs_authority, self.is_plain)
-        {
+        html! {
+            (heading)
+            div #token { (ui::command(self.token)) }
+            @if self.needs_authority { (ui::card("Trust the certificate", &html! {}, &self.trust())) }
+            (ui::card("Log in", &html! {}, &self.logins()))
+            @if let Some(repository) = &self.repository { (ui::card("Push an image", &html! {}, &self.push(repository))) }
+            p.muted { "If a token leaks, end all your tokens on " a href=(ACCOUNT) { "your account page" } "." }
+        }
+    }
+
+    /// The option that a command needs for the cluster's own authority or for plain HTTP, if any.
+    fn option(&self, with_authority: &'static str, plain: &'static str) -> &'static str {
+        match (self.needs_authority, self.is_plain) {
             (true, _) => with_authority,
             (_, true) => plain,
             _ => "",
+        }
+    }
+
+    fn helm_option(&self) -> &'static str {
+        self.option(" --ca-file ca.crt", " --plain-http")
+    }
+
+    fn logins(&self) -> Markup {
+        let host = escape::argument(self.host);
+        let url = escape::argument(self.url);
+        let token = self.token;
+        let log_in = |command: &str, option: &str| {
+            ui::command(format!("echo {token} | {command} {host}{option} -u token --password-stdin"))
         };
-        let for_helm = if_needed(" --ca-file ca.crt", " --plain-http");
+        let authority = self.option(" --node-ca ca.crt", "");
         html! {
-            h1 { "Your token" }
-            p { "It " (expiry(self.expires)) ", and is only shown this once. Keep it secret, like a password." }
-            pre #token { code { (token) } }
-            @if self.needs_authority { (self.trust()) }
-            h2 { "Log in" }
+            p { "With docker. cosign, crane and syft use this login, too:" }
             (log_in("docker login", ""))
             p { "With podman:" }
-            (log_in("podman login", if_needed("", " --tls-verify=false")))
+            (log_in("podman login", self.option("", " --tls-verify=false")))
             p { "With helm:" }
-            (log_in("helm registry login", for_helm))
+            (log_in("helm registry login", self.helm_option()))
             p { "With " code { "flotilla" } ":" }
-            pre { code {
-                "echo " (token) " | flotilla login " (escape::argument(self.url)) (if_needed(" --node-ca ca.crt", ""))
-                " --user token --password-stdin"
-            } }
-            @if let Some(repository) = &self.repository {
-                @let image = format!("{}/{repository}:v1", self.host);
-                h2 { "Push an image" }
-                pre { code { "docker tag IMAGE " (escape::argument(&image)) "\ndocker push " (escape::argument(&image)) } }
-                @if self.image_host != self.host { p { "Pods call it " code { (self.image_host) "/" (repository) ":v1" } "." } }
-                @if let Some((path, _)) = repository.rsplit_once('/') {
-                    p { "Or a chart:" }
-                    pre { code { "helm push CHART.tgz " (escape::argument(&format!("oci://{}/{path}", self.host))) (for_helm) } }
-                }
+            (ui::command(format!("echo {token} | flotilla login {url}{authority} --user token --password-stdin")))
+        }
+    }
+
+    fn push(&self, repository: &str) -> Markup {
+        let image = format!("{}/{repository}:v1", self.host);
+        let image = escape::argument(&image);
+        html! {
+            (ui::command(format!("docker tag IMAGE {image}\ndocker push {image}")))
+            @if self.image_host != self.host { p { "Pods call it " code { (self.image_host) "/" (repository) ":v1" } "." } }
+            @if let Some((path, _)) = repository.rsplit_once('/') {
+                @let target = format!("oci://{}/{path}", self.host);
+                p { "Or a chart:" }
+                (ui::command(format!("helm push CHART.tgz {}{}", escape::argument(&target), self.helm_option())))
             }
-            p.count { "If a token leaks, end all your tokens on " a href="/ui/account" { "your account page" } "." }
         }
     }
 
@@ -231,17 +290,18 @@ impl Instructions<'_> {
         let folder = format!("certs.d/{}", self.host);
         let folder = escape::argument(&folder);
         html! {
-            h2 { "Trust the certificate" }
             p {
                 a href="/ui/ca.crt" { "Download ca.crt" } ", and install it for this registry only. "
                 strong { "Do not add it to your system's trust store" } ", because it can also vouch for other servers."
             }
             p { "For docker on Linux:" }
-            pre { code { "sudo install -D -m 644 ca.crt /etc/docker/" (folder) "/ca.crt" } }
+            (ui::command(format!("sudo install -D -m 644 ca.crt /etc/docker/{folder}/ca.crt")))
             p { "For podman and skopeo:" }
-            pre { code { "install -D -m 644 ca.crt ~/.config/containers/" (folder) "/ca.crt" } }
+            (ui::command(format!("install -D -m 644 ca.crt ~/.config/containers/{folder}/ca.crt")))
             p { "For Docker Desktop, which you then have to restart:" }
-            pre { code { "mkdir -p ~/.docker/" (folder) " && cp ca.crt ~/.docker/" (folder) "/" } }
+            (ui::command(format!("mkdir -p ~/.docker/{folder} && cp ca.crt ~/.docker/{folder}/")))
+            p { "For cosign, crane and syft on Linux, name the file before each command:" }
+            (ui::command(format!("SSL_CERT_FILE=ca.crt crane catalog {}", escape::argument(self.host))))
         }
     }
 }

@@ -1,30 +1,24 @@
 //! Logging in with a password or through an issuer, and logging out.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::{LOCATION, WWW_AUTHENTICATE};
+use actix_web::http::header::WWW_AUTHENTICATE;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, HttpResponseBuilder, ResponseError as _, web};
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use maud::{Markup, html};
-use percent_encoding::utf8_percent_encode;
-use sha2::{Digest as _, Sha256};
 
-use super::{HTML, IN_QUERY, Live, capitalized, layout, public_url};
+use super::addresses::{in_query, public_url, see};
+use super::forms::{check_form, fields};
+use super::layout::Page;
+use super::ui::{self, Heading, Icon, Tone};
 use crate::access::{Callback, Client, LoginReport, SESSION_LIFETIME, SIGN_ON_TIMEOUT};
 use crate::documents::access::Permission;
-use crate::http::body::read_body;
 use crate::http::cookies::Cookie;
-use crate::http::error::{Code, HttpError};
+use crate::http::error::HttpError;
 use crate::http::guard::PAGE_CHALLENGE;
 use crate::http::record::HandlerNotes;
 use crate::http::request::{client, connection, query};
 use crate::node::Node;
-
-/// The maximum size of a form, in bytes.
-const FORM_MAX: u64 = 16 << 10;
 
 /// The longest address of a page to return to, in bytes. It has to fit into a cookie.
 const NEXT_MAX: usize = 1500;
@@ -130,52 +124,6 @@ pub(super) async fn log_out(
     Ok(see("/").append_header(Cookie::session(&url).delete()).append_header(Cookie::claims(&url).delete()).finish())
 }
 
-/// The address of the login page that leads to another page afterwards.
-pub(super) fn address(next: &str) -> String {
-    format!("/login?next={}", utf8_percent_encode(next, IN_QUERY))
-}
-
-/// A redirect after which browsers send GET, and so never repeat a password.
-pub(super) fn see(location: &str) -> HttpResponseBuilder {
-    let mut response = HttpResponse::SeeOther();
-    response.insert_header((LOCATION, location));
-    response
-}
-
-/// A hidden field that only pages of this session can know, against cross-site request forgery.
-pub(super) fn proof_field(request: &HttpRequest) -> Markup {
-    html! { input type="hidden" name="proof" value=[proof(request)]; }
-}
-
-/// Reads a form that must have the [`proof_field`].
-///
-/// # Errors
-/// 403 if it has not.
-pub(super) async fn check_form(node: &Node, request: &HttpRequest, payload: web::Payload) -> Result<(), HttpError> {
-    let sent = fields(node, request, payload).await?.remove("proof");
-    // The time that it takes to compare hashes says nothing about the proof.
-    if sent.zip(proof(request)).is_some_and(|(sent, right)| Sha256::digest(sent) == Sha256::digest(right)) {
-        return Ok(());
-    }
-    let message = "this form does not belong to your session: load the page again";
-    Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
-}
-
-fn proof(request: &HttpRequest) -> Option<String> {
-    let session = Cookie::session(&public_url(request)).get(request.headers())?;
-    Some(URL_SAFE_NO_PAD.encode(Sha256::digest(format!("form:{session}"))))
-}
-
-async fn fields(
-    node: &Node,
-    request: &HttpRequest,
-    payload: web::Payload,
-) -> Result<HashMap<String, String>, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(request, payload, FORM_MAX, node.config.body_timeout, &mut memory).await?;
-    Ok(form_urlencoded::parse(&body).into_owned().collect())
-}
-
 /// The page to show after a login. Only our own pages qualify, or links to this registry could lead anywhere.
 fn next(wanted: Option<&str>) -> &str {
     let leads_up = |path: &str| path.split('?').next().is_some_and(|path| path.contains("/.") || path.contains('%'));
@@ -209,24 +157,27 @@ fn welcome(
 /// The login page, with the reason why the last attempt failed.
 async fn form(node: &Node, next: &str, name: &str, error: Option<HttpError>) -> Result<HttpResponse, HttpError> {
     let issuers = node.guard.access().sign_on_choices().await?;
-    let encoded_next = utf8_percent_encode(next, IN_QUERY);
-    let content = html! { div.login {
-        h1 { "Log in" }
-        @if let Some(error) = &error { p.verdict.bad role="alert" { (capitalized(&error.message())) "." } }
+    let content = html! { div.dialog.narrow.card { div.stack {
+        (Heading::new("Log in"))
+        @if let Some(error) = &error { (ui::note(Tone::Bad, format!("{}.", ui::capitalized(&error.message())))) }
         // The cookie of the login must be set for the host to which the issuer returns.
         @for (issuer, url) in &issuers {
-            a.button.primary href={ (url) "/login/with/" (issuer) "?next=" (encoded_next) } { "Log in with " (issuer) }
+            a.button.primary href={ (url) "/login/with/" (issuer) "?next=" (in_query(next)) } { (Icon::Key) "Log in with " (issuer) }
         }
-        @if !issuers.is_empty() { p.count { "Or with an account of this registry:" } }
-        form method="post" action="/login" {
-            input type="hidden" name="next" value=(next);
-            label { "Name" input name="name" value=(name) autocomplete="username" autocapitalize="none" required; }
-            label { "Password" input type="password" name="password" autocomplete="current-password" required; }
-            button.primary[issuers.is_empty()] { "Log in" }
-        }
-    } };
+        @if !issuers.is_empty() { p.muted { "Or with an account of this registry:" } }
+        (password_form(next, name, issuers.is_empty()))
+    } } };
     let status = error.map_or(StatusCode::OK, |error| error.status_code());
-    Ok(HttpResponse::build(status).content_type(HTML).body(layout("Log in", Live::No, None, &content)))
+    Ok(Page::bare("Log in").show_with(status, &content))
+}
+
+fn password_form(next: &str, name: &str, is_only_way: bool) -> Markup {
+    html! { form.fields method="post" action="/login" {
+        input type="hidden" name="next" value=(next);
+        label { "Name" input name="name" value=(name) autocomplete="username" autocapitalize="none" required; }
+        label { "Password" input type="password" name="password" autocomplete="current-password" required; }
+        button.primary[is_only_way] { "Log in" }
+    } }
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ async fn login_line(cluster: &Cluster, window: &WebDriver, url: &str) -> anyhow:
     let leader = cluster.leader().await?;
     leader.kill();
     person.send_keys("alice\n").await?;
-    find(By::LinkText("user:corp/alice")).await?.click().await?;
+    find(By::Css("a.user [title='user:corp/alice']")).await?.click().await?;
     let button = find(By::XPath("//button[.='Create a token']")).await?;
     let shown = find(By::Tag("main")).await?.text().await?;
     ensure!(shown.contains("ops, payments") && shown.contains("manage **"), "{shown}");

@@ -167,7 +167,9 @@ fn changes_are_sentences_and_an_owner_only_gets_those_of_the_team() -> Result<()
         }
         for path in ["/api/v1/audit", "/ui/audit", "/ui/audit?action=&format=csv"] {
             let shown = lead.get(path).await?.expect(&[200])?.text();
-            ensure!(shown.contains(promoted), "{path}: {shown}");
+            // The page shows the account apart from the rest of the sentence.
+            let expected = if path == "/ui/audit" { promoted.trim_start_matches("user:root ") } else { promoted };
+            ensure!(shown.contains(expected) && shown.contains("user:root"), "{path}: {shown}");
             ensure!(
                 ["hidden/", "team.hidden", &hidden[7..19]].iter().all(|name| !shown.contains(name)),
                 "{path}: {shown}"

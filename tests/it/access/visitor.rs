@@ -79,7 +79,7 @@ impl Visitor {
     pub(super) async fn token(&mut self, node: &str) -> Result<String> {
         let page = self.ask_for_token(node).await?.expect(&[200])?;
         ensure!(page.header("cache-control") == Some("no-store"), "a cache may keep the token");
-        between(&page.text(), r#"<pre id="token"><code>"#, "<")
+        between(&page.text(), r#"<div id="token"><pre class="command"><code>"#, "<")
     }
 
     pub(super) async fn has_session(&mut self, node: &str) -> Result<bool> {

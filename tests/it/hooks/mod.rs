@@ -294,7 +294,7 @@ fn a_refused_event_is_retried_and_reported_until_a_person_skips_it() -> Result<(
         );
         for node in cluster.nodes() {
             ensure!(cluster.metric(node, "flotilla_hook_lag_seconds").await? >= 9.0);
-            ensure!(cluster.client_of(node).get("/ui/rules").await?.text().contains("400 Bad Request"));
+            ensure!(cluster.client_of(node).get("/ui/hooks").await?.text().contains("400 Bad Request"));
         }
         let (done, said) = command(cluster, &["hook", "test", "moved"]).await?;
         ensure!(!done && said.contains("307"), "{said}");
