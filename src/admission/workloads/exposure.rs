@@ -75,6 +75,15 @@ pub(crate) struct ExposedImage {
     pub(crate) gap: Option<String>,
 }
 
+/// The images that run, or that workloads name.
+#[derive(Debug, Default)]
+pub(crate) struct ImagesInUse {
+    /// Each with its repository in this registry, and without matches. Each cluster has its own entries.
+    pub(crate) images: Vec<(Option<RepositoryName>, ExposedImage)>,
+    /// Why there may be more.
+    pub(crate) warnings: Vec<String>,
+}
+
 /// What uses each manifest. Empty for clients that may not know.
 #[derive(Debug, Default)]
 pub(crate) struct ImageUsers {
@@ -133,18 +142,7 @@ impl RunningWorkloads {
         }
         let (limit, age) = if is_urgent { (PAGE_WITHIN, Age::Recent) } else { (5 * PAGE_WITHIN, Age::NewIfCheap) };
         for cluster in self.clusters(None).await.unwrap_or_default() {
-            let images = async {
-                let registry = self.consensus.registry().clone();
-                let rules = self.admission.image_rules().await?;
-                let images = move |survey: &Survey| Ok::<_, HttpError>(in_use(survey, &registry, &rules)?);
-                if let Surveyed::Reporting(reporter) = &cluster {
-                    let survey = self.report_of(reporter, is_wanted.clone()).await?;
-                    return blocking_http(move || images(&survey)).await;
-                }
-                let workloads = within(limit, self.kubernetes()?.workloads(age)).await?;
-                blocking_http(move || images(workloads.survey().map_err(unknown)?)).await
-            };
-            match images.await {
+            match self.images_of(&cluster, limit, age, is_wanted.clone()).await {
                 Ok(images) => {
                     let users = found.users.get_or_insert_default();
                     for (digest, used_by) in images.into_iter().filter_map(|(_, one)| Some((one.digest?, one.used_by)))
@@ -157,6 +155,53 @@ impl RunningWorkloads {
             }
         }
         found
+    }
+
+    /// The images in use in a cluster. `limit` and `age` are for the API server, and `is_wanted` is for a report.
+    async fn images_of(
+        &self,
+        cluster: &Surveyed,
+        limit: Duration,
+        age: Age,
+        is_wanted: impl Fn(&ReportedImage) -> bool + Send + 'static,
+    ) -> Result<Vec<(Option<RepositoryName>, ExposedImage)>, HttpError> {
+        let registry = self.consensus.registry().clone();
+        let rules = self.admission.image_rules().await?;
+        let images = move |survey: &Survey| Ok::<_, HttpError>(in_use(survey, &registry, &rules)?);
+        if let Surveyed::Reporting(reporter) = cluster {
+            let survey = self.report_of(reporter, is_wanted).await?;
+            return blocking_http(move || images(&survey)).await;
+        }
+        let workloads = within(limit, self.kubernetes()?.workloads(age)).await?;
+        blocking_http(move || images(workloads.survey().map_err(unknown)?)).await
+    }
+
+    /// The images in use in all clusters, as far as a page can wait for them; `None` if no cluster is set up.
+    ///
+    /// # Errors
+    /// 403 without the permission `audit`.
+    pub(crate) async fn images_in_use(&self, view: &View) -> Result<Option<ImagesInUse>, HttpError> {
+        view.everything()?;
+        if !self.is_connected() && self.config.kubeconfig.is_none() && self.reporters.all().await?.is_empty() {
+            return Ok(None);
+        }
+        let mut found = ImagesInUse::default();
+        let clusters = self.clusters(None).await.unwrap_or_else(|error| {
+            found.warnings.push(error.message());
+            Vec::new()
+        });
+        for cluster in clusters {
+            if found.images.len() >= LISTED_MAX {
+                found.warnings.push("there are too many images to include all clusters".to_owned());
+                break;
+            }
+            found.warnings.extend(cluster.silence());
+            match self.images_of(&cluster, PAGE_WITHIN, Age::Recent, |_| true).await {
+                Ok(images) => found.images.extend(images),
+                Err(error) => found.warnings.push(error.message()),
+            }
+        }
+        Ok(Some(found))
     }
 
     /// Asks the reports of all images that run, or `only` of those in one cluster.

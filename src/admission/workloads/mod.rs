@@ -34,7 +34,7 @@ use crate::registry::oci::Oci;
 use crate::registry::oci::extract::Reference;
 use crate::registry::other_clusters::Reporters;
 use clusters::Surveyed;
-pub(crate) use exposure::{ExposedImage, Exposure};
+pub(crate) use exposure::{ExposedImage, Exposure, ImagesInUse};
 pub(crate) use summary::{RunningImage, RunningImages, StoppedImage, used_by};
 
 /// How often the leader counts the images for the metric. It lists all pods for that.

@@ -29,7 +29,7 @@ pub(crate) struct WantedRows {
 }
 
 /// A vulnerability in a package of an image.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 pub(crate) struct ListedFinding {
     pub(crate) severity: Severity,
     pub(crate) id: String,

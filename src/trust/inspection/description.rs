@@ -220,7 +220,7 @@ impl Examiner {
 }
 
 /// The names of the platforms that have no complete scan, or that have a scan which cannot be read.
-fn unscanned_platforms(found: &Attachments) -> Vec<String> {
+pub(super) fn unscanned_platforms(found: &Attachments) -> Vec<String> {
     let mut names = Vec::new();
     for part in &found.platforms {
         let has_scan = found.all.iter().any(|placed| placed.has_current_findings && placed.covers(&part.digest));
@@ -232,7 +232,7 @@ fn unscanned_platforms(found: &Attachments) -> Vec<String> {
 }
 
 /// The build that the certificate of a signature names, if it names a commit.
-fn certified_build(file: &AttachedFile) -> Option<Build> {
+pub(super) fn certified_build(file: &AttachedFile) -> Option<Build> {
     // The certificate of a scan describes the job that scanned, and not the build.
     if !file.is_signature() {
         return None;

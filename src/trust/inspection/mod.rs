@@ -16,10 +16,12 @@ mod gaps;
 mod memo;
 mod old_scans;
 mod outline;
+mod overview;
 mod release;
 mod search;
 mod series;
 mod summary;
+mod synopsis;
 mod tag_changes;
 mod tagged_images;
 mod waiting;
@@ -47,16 +49,19 @@ use crate::trust::scans::{Question, ReportSummary, Tables};
 use crate::trust::signatures::VerifiedStatements;
 use crate::trust::signatures::formats::Format;
 pub(crate) use about::About;
-pub(crate) use answers::{ReportMatch, WantedRows};
+pub(crate) use answers::{ListedFinding, ReportMatch, WantedRows};
 pub(crate) use description::{Attachment, AttachmentRole, Inspection};
 pub(crate) use facts::{Assurance, Fact};
 use memo::Memo;
 pub(crate) use old_scans::OldScans;
 use outline::Outline;
+use overview::Synopses;
+pub(crate) use overview::{ReadingEffort, SynopsisOf};
 use release::KnownRelease;
 use search::OlderFiles;
 pub(crate) use search::Wanted;
 pub(crate) use summary::{ImageSummary, platform_name};
+pub(crate) use synopsis::{ScanCoverage, SourceCommit, Synopsis};
 use tag_changes::LastChanges;
 pub(crate) use tagged_images::{ImageWithTags, ImagesByTags};
 use waiting::{WAITING_MAX, Waiter};
@@ -126,6 +131,7 @@ struct InspectorInner {
     /// The rows that answer a question. They stay in memory even if the tables of all running images do not fit.
     answers: Memo<(ReportKey, Question), Tables>,
     outlines: Memo<(RepositoryName, Digest), Outline>,
+    synopses: Synopses,
     /// Tells whether the entries of `releases` and `images_by_tags` are still valid.
     last_changes: Mutex<LastChanges>,
     releases: Memo<RepositoryName, KnownRelease>,
@@ -147,6 +153,7 @@ impl Inspector {
             tables: Memo::new(TABLES_MAX),
             answers: Memo::new(OTHERS_MAX),
             outlines: Memo::new(OTHERS_MAX),
+            synopses: Synopses::default(),
             last_changes: Mutex::default(),
             releases: Memo::new(OTHERS_MAX),
             images_by_tags: Memo::new(TAG_LISTS_MAX),

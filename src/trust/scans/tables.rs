@@ -15,7 +15,7 @@ const TABLE_MAX: usize = 8 << 20;
 pub(super) const ROWS_MAX: usize = 200_000;
 
 /// How bad a vulnerability is. The worst comes first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Severity {
     Critical,
