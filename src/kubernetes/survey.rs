@@ -93,6 +93,12 @@ impl Usage {
         }
     }
 
+    /// The namespaces in which pods run a manifest.
+    pub(crate) fn namespaces_with(&self, digest: Digest) -> Vec<String> {
+        let places = self.places.iter().filter(|(_, digests)| digests.contains(&digest));
+        places.map(|(namespace, _)| namespace.clone()).collect()
+    }
+
     /// How many pods run a manifest.
     pub(crate) fn pods_with(&self, digest: Digest) -> u64 {
         self.by_digest.get(&Some(digest)).map_or(0, |pods| pods.count)

@@ -243,7 +243,7 @@ fn only_auditors_get_the_evidence_and_the_audit_log_shows_who_tried() -> Result<
             root.manifest("app", "v1").await?.json()["layers"][0]["digest"].as_str().context("a layer")?.to_owned();
         root.apply(&format!("{{kind: block, name: b, image: 'app:v1', reason: CVE-1, digests: ['{}']}}", bad.digest))
             .await?;
-        for path in ["/api/v1/images", "/ui/repositories/app?image=v1"] {
+        for path in ["/api/v1/images", "/ui/repositories/app?image=v1&tab=layers"] {
             ensure!(root.get(path).await?.expect(&[200])?.text().contains(&layer), "{path}");
             let text = reader.get(path).await?.expect(&[200])?.text();
             ensure!(

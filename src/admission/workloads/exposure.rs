@@ -69,6 +69,9 @@ pub(crate) struct ExposedImage {
     pub(crate) pods: u64,
     /// Its workloads and pods.
     pub(crate) used_by: Vec<String>,
+    /// The namespaces that use it, if it runs in the cluster that this registry is connected to.
+    #[serde(skip)]
+    namespaces: Vec<String>,
     /// The first 20 packages that match.
     pub(crate) matches: Vec<ReportMatch>,
     /// Why there may be more; null if its reports are complete.
@@ -89,6 +92,8 @@ pub(crate) struct ImagesInUse {
 pub(crate) struct ImageUsers {
     /// `None` if no cluster could be asked.
     users: Option<HashMap<Digest, Vec<String>>>,
+    /// The namespaces that use each manifest in the cluster that this registry is connected to.
+    namespaces: HashMap<Digest, Vec<String>>,
     /// Why there may be more.
     pub(crate) failure: Option<String>,
 }
@@ -105,7 +110,13 @@ impl ImageUsers {
         all
     }
 
-    /// Adds that to its inspection.
+    /// The namespaces that use any of the manifests of an image, in the cluster that this registry is connected to.
+    pub(crate) fn namespaces(&self, manifests: &[Digest]) -> Vec<String> {
+        let all = manifests.iter().filter_map(|digest| self.namespaces.get(digest)).flatten();
+        BTreeSet::from_iter(all).into_iter().cloned().collect()
+    }
+
+    /// Adds the users of an image to its inspection.
     pub(crate) fn add_to(&self, inspection: &mut Inspection, manifests: &[Digest]) {
         let users = self.of(manifests);
         if users.is_empty() && self.failure.is_some() {
@@ -145,9 +156,10 @@ impl RunningWorkloads {
             match self.images_of(&cluster, limit, age, is_wanted.clone()).await {
                 Ok(images) => {
                     let users = found.users.get_or_insert_default();
-                    for (digest, used_by) in images.into_iter().filter_map(|(_, one)| Some((one.digest?, one.used_by)))
-                    {
-                        users.entry(digest).or_default().extend(used_by);
+                    for (_, image) in images {
+                        let Some(digest) = image.digest else { continue };
+                        users.entry(digest).or_default().extend(image.used_by);
+                        found.namespaces.entry(digest).or_default().extend(image.namespaces);
                     }
                     found.failure = found.failure.or(cluster.silence());
                 }
@@ -314,8 +326,20 @@ fn in_use(
         for digest in &digests {
             let pods = digest.map_or(0, |it| usage.pods_with(it)) + if *digest == named { waiting } else { 0 };
             let used_by = if digests.len() == 1 { used_by(usage, None) } else { some_users(usage, *digest, pods) };
-            let image =
-                ExposedImage { image: text.clone(), digest: *digest, pods, used_by, matches: Vec::new(), gap: None };
+            let namespaces = match digest {
+                _ if usage.cluster.is_some() => Vec::new(),
+                Some(running) if *digest != named => usage.namespaces_with(*running),
+                _ => usage.pods.keys().cloned().collect(),
+            };
+            let image = ExposedImage {
+                image: text.clone(),
+                digest: *digest,
+                pods,
+                used_by,
+                namespaces,
+                matches: Vec::new(),
+                gap: None,
+            };
             all.push((repository.clone(), image));
         }
     }

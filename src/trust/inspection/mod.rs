@@ -13,6 +13,7 @@ mod description;
 mod facts;
 mod files;
 mod gaps;
+mod helm_files;
 mod memo;
 mod old_scans;
 mod outline;
@@ -45,6 +46,7 @@ use crate::http::memory::Budget;
 use crate::registry::maintenance::Maintenance;
 use crate::registry::oci::Oci;
 use crate::registry::view::View;
+use crate::trust::helm::HelmFiles;
 use crate::trust::scans::{Question, ReportSummary, Tables};
 use crate::trust::signatures::VerifiedStatements;
 use crate::trust::signatures::formats::Format;
@@ -131,6 +133,8 @@ struct InspectorInner {
     /// The rows that answer a question. They stay in memory even if the tables of all running images do not fit.
     answers: Memo<(ReportKey, Question), Tables>,
     outlines: Memo<(RepositoryName, Digest), Outline>,
+    /// The files of Helm charts, by the digest of their archive.
+    helm_files: Memo<Digest, HelmFiles>,
     synopses: Synopses,
     /// Tells whether the entries of `releases` and `images_by_tags` are still valid.
     last_changes: Mutex<LastChanges>,
@@ -153,6 +157,7 @@ impl Inspector {
             tables: Memo::new(TABLES_MAX),
             answers: Memo::new(OTHERS_MAX),
             outlines: Memo::new(OTHERS_MAX),
+            helm_files: Memo::new(OTHERS_MAX),
             synopses: Synopses::default(),
             last_changes: Mutex::default(),
             releases: Memo::new(OTHERS_MAX),

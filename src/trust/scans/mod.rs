@@ -22,9 +22,7 @@ mod trivy;
 use std::borrow::Cow;
 
 use crate::trust::signatures::formats::decoded;
-#[cfg(any(test, fuzzing))]
-pub(crate) use budget::Cost;
-pub(crate) use budget::KEPT_PER_BYTE;
+pub(crate) use budget::{Cost, KEPT_PER_BYTE};
 pub(crate) use content::{Build, Report, ReportSummary, SeverityCounts};
 use json::Json;
 pub(crate) use tables::{Question, Severity, Tables};

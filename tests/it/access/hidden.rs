@@ -57,7 +57,7 @@ const UNSTEADY: [(&str, &str); 25] = [
     ("\"pulls\":", ",}"),
     ("data-label=\"Pulls\">", "<"),
     ("Pulls: ", "/"),
-    ("<dt>Pulls</dt>", "/"),
+    ("<small>Pulls in the last day</small>", "/"),
     ("\"id\":", ",}"),
     ("\"next\":", ",}"),
     ("\"request_id\":", ",}"),
@@ -280,6 +280,15 @@ impl Route {
         Request { method: self.method.clone(), path: format!("{path}?{query}"), header: None, body: Bytes::new() }
     }
 
+    /// Requests for the other tabs of an image, if this is the route of its page.
+    pub(super) fn image_tabs(&self, path: &str, image: &str) -> Vec<Request> {
+        if self.path != "/ui/repositories/{repository}" {
+            return Vec::new();
+        }
+        let tabs = ["values", "findings", "packages", "layers", "configuration", "attachments", "history", "manifest"];
+        tabs.map(|tab| self.request(path, &[("image", image), ("tab", tab)])).into()
+    }
+
     /// Requests with all parameters at once, and with each body.
     fn coarse(&self, path: &str, images: &Images) -> Vec<Request> {
         let all = |value: &str| {
@@ -295,6 +304,9 @@ impl Route {
     fn fine(&self, path: &str, images: &Images) -> Vec<Request> {
         let mut requests = Vec::new();
         let borrowing = images.borrowing().map(|(_, manifest)| sha256(&manifest));
+        for image in &borrowing {
+            requests.extend(self.image_tabs(path, image));
+        }
         for value in images.probes().iter().chain(&borrowing) {
             requests.extend(self.queries.iter().map(|name| self.request(path, &[(name, value)])));
             for name in &self.headers {

@@ -94,6 +94,7 @@ impl Scene {
                 let path = route.path_with(repository, &name);
                 requests.insert(route.request(&path, &[]).path);
                 requests.insert(route.request(&path, &usual).path);
+                requests.extend(route.image_tabs(&path, &name).into_iter().map(|request| request.path));
                 if route.path.replace("{repository}", "").contains('{') {
                     continue;
                 }

@@ -295,7 +295,7 @@ fn reports_stay_text_and_are_only_sent_as_files() -> Result<()> {
         for query in ["", "&findings=", "&packages=alert"] {
             contains(&page(query).await?, &["&lt;script&gt;alert", "!<script>alert", "!>zlib<"])?;
         }
-        let page = page("").await?;
+        let page = page("&tab=attachments").await?;
         let mut files = Vec::new();
         for link in page.split('"').filter(|part| part.starts_with("/ui/attachments/")) {
             let file = it.client.get(&link.replace("&amp;", "&")).await?.expect(&[200])?;

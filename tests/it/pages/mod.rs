@@ -1,6 +1,7 @@
 //! Web pages: what they show, to whom, and that nothing in an image becomes part of a page.
 
 mod administration;
+mod image;
 mod lists;
 mod search;
 
@@ -47,10 +48,12 @@ fn images_are_found_and_described_on_every_node() -> Result<()> {
             ensure!(found.contains("/ui/repositories/browser/app\"") && found.contains("1 repository"), "{found}");
             let tags = page(&client, "/ui/repositories/browser/app", 200).await?;
             ensure!(tags.contains("?image=latest\"") && tags.contains("linux/arm64"), "{tags}");
-            let latest = page(&client, "/ui/repositories/browser/app?image=latest", 200).await?;
+            let latest = page(&client, "/ui/repositories/browser/app?image=latest&tab=configuration", 200).await?;
             ensure!(latest.contains("&lt;script&gt;alert(1)") && !latest.contains("<script>"), "{latest}");
+            let latest = page(&client, "/ui/repositories/browser/app?image=latest&tab=history", 200).await?;
             ensure!(latest.contains(&sha256(index.as_bytes())) && latest.contains("History of latest"), "{latest}");
-            let image = page(&client, &format!("/ui/repositories/browser/app?image={}", image.digest), 200).await?;
+            let layers = format!("/ui/repositories/browser/app?image={}&tab=layers", image.digest);
+            let image = page(&client, &layers, 200).await?;
             ensure!(image.contains("RUN &lt;b&gt;make") && image.contains("linux/arm64"), "{image}");
             let compared = page(&client, "/ui/repositories/browser/app?image=latest&with=v1", 200).await?;
             ensure!(compared.contains("linux/arm64 is the same"), "{compared}");
@@ -150,9 +153,9 @@ fn pages_only_show_what_a_user_may_pull() -> Result<()> {
         let reader = cluster.client().logged_in("reader", &add(cluster, &["user", "add", "reader"]).await?);
         let found = page(&reader, "/", 200).await?;
         ensure!(found.contains("team/app") && !found.contains("secret") && !found.contains("/ui/cluster"), "{found}");
-        let shown = page(&reader, "/ui/repositories/team/app?image=v1", 200).await?;
+        let shown = page(&reader, "/ui/repositories/team/app?image=v1&tab=layers", 200).await?;
         ensure!(shown.contains("Layers") && !shown.contains(">Nodes<"), "{shown}");
-        let shown = page(root, "/ui/repositories/team/app?image=v1", 200).await?;
+        let shown = page(root, "/ui/repositories/team/app?image=v1&tab=layers", 200).await?;
         ensure!(shown.contains(">Nodes<"), "{shown}");
         page(&reader, "/ui/repositories/secret/app", 403).await?;
         page(&reader, "/ui/repositories/secret/app?image=v1", 403).await?;

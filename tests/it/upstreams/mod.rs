@@ -242,7 +242,7 @@ fn an_index_is_kept_without_the_platforms_that_nobody_asks_for() -> Result<()> {
             metrics += &client.get("/metrics").await?.expect(&[200])?.text();
         }
         ensure!(metrics.contains("flotilla_upstream_requests_total{upstream=\"hub.example\""), "{metrics}");
-        let page = client.get("/ui/repositories/hub/multi?image=all").await?.expect(&[200])?;
+        let page = client.get("/ui/repositories/hub/multi?image=all&tab=layers").await?.expect(&[200])?;
         ensure!(page.text().contains(&images[1].digest[..19]), "{}", page.text());
         Ok(())
     })

@@ -1,0 +1,128 @@
+//! The images that a tag has pointed at, and the page of a deleted tag.
+
+use flotilla_raft::{Tag, TagVersion};
+use flotilla_storage::{Digest, StorageError};
+use maud::{Markup, html};
+
+use super::{NamedImage, folded_commands};
+use crate::documents::access::Permission;
+use crate::http::error::{HttpError, blocking_http};
+use crate::pages::actions::Action;
+use crate::pages::addresses;
+use crate::pages::ui::{self, Heading, Icon, Tone};
+
+/// How many versions of a tag are shown.
+const VERSIONS_MAX: usize = 20;
+
+/// How many tags are suggested for a comparison.
+const SUGGESTED_MAX: usize = 100;
+
+/// The tab with the history of the tag, and the form that compares it with another.
+pub(super) async fn tab(named: &NamedImage<'_>) -> Result<Markup, HttpError> {
+    let Some(tag) = &named.tag else {
+        return Ok(ui::empty(Icon::Clock, "Only tags have a history", &html! { p { "A digest never changes." } }));
+    };
+    let repository = named.repository.clone();
+    let own = tag.clone();
+    let (history, others) = blocking_http(move || {
+        let mut others = repository.tags(None, SUGGESTED_MAX)?;
+        others.retain(|other| *other != own && other.companion_of().is_none());
+        Ok::<_, StorageError>((repository.tag_history(&own, None, VERSIONS_MAX)?, others))
+    })
+    .await?;
+    Ok(html! {
+        @if !others.is_empty() { (compare_form(named, &others)) }
+        (versions(named, tag, &history))
+    })
+}
+
+/// What is known about a deleted tag; `None` if there was no such tag.
+pub(super) async fn of_deleted_tag(named: &NamedImage<'_>) -> Result<Option<Markup>, HttpError> {
+    let Some(tag) = &named.tag else { return Ok(None) };
+    let repository = named.repository.clone();
+    let own = tag.clone();
+    let history = blocking_http(move || repository.tag_history(&own, None, VERSIONS_MAX)).await?;
+    if history.is_empty() {
+        return Ok(None);
+    }
+    let restore = Action::RestoreTag { repository: named.repository.name().clone(), tag: tag.clone() };
+    let heading = Heading {
+        crumbs: addresses::crumbs_through(named.repository.name()),
+        buttons: Some(named.offers.button(&restore)),
+        ..Heading::new(named.title())
+    };
+    Ok(Some(html! {
+        (heading)
+        (ui::note(Tone::Warning, "This tag was deleted."))
+        (versions(named, tag, &history))
+    }))
+}
+
+fn compare_form(named: &NamedImage<'_>, others: &[Tag]) -> Markup {
+    html! { form.filters method="get" action=(addresses::of_repository(named.repository)) {
+        input type="hidden" name="image" value=(named.reference);
+        label { "Compare with another tag" input name="with" list="tags" required; }
+        datalist #tags { @for tag in others { option value=(tag) {} } }
+        button { "Compare" }
+    } }
+}
+
+/// The versions of a tag, each with its revision and the newest first.
+fn versions(named: &NamedImage<'_>, tag: &Tag, history: &[(u64, TagVersion)]) -> Markup {
+    let current = history.first().and_then(|(_, version)| version.digest);
+    let head = html! { th { "Image" } th { "Changed" } (ui::buttons_heading()) };
+    let rows = html! { @for (number, (revision, version)) in history.iter().enumerate() { tr {
+        td { @match version.digest {
+            Some(digest) => {
+                a href=(addresses::of_image(named.repository, digest)) { (ui::short(&digest.to_string())) }
+                @if number == 0 { " " (ui::badge(Tone::Info, None, "Current")) }
+            }
+            None => { span.muted { "Deleted" } }
+        } }
+        td.wrap { (ui::ago(named.now_ms, version.time_ms)) (ui::by(named.client, &version.actor)) }
+        td.buttons { @if let Some(digest) = other_than(current, version) {
+            @if current.is_some() {
+                a.button href={ (addresses::of_image(named.repository, digest)) "&with=" (tag) } { "Compare with current" }
+                " "
+            }
+            (roll_back(named, tag, *revision))
+        } }
+    } } };
+    let content = html! {
+        (ui::flowing_table("Versions of the tag", &head, &rows))
+        @if history.len() == VERSIONS_MAX {
+            small { "These are the newest " (VERSIONS_MAX) " versions. The command below lists all." }
+        }
+    };
+    let previous = history.iter().find(|(_, version)| other_than(current, version).is_some());
+    html! {
+        (ui::card(&format!("History of {tag}"), &html! {}, &content))
+        (commands(named, previous.map(|(revision, _)| *revision)))
+    }
+}
+
+/// The image of a version, unless it is the `current` one.
+fn other_than(current: Option<Digest>, version: &TagVersion) -> Option<Digest> {
+    version.digest.filter(|digest| Some(*digest) != current)
+}
+
+fn roll_back(named: &NamedImage<'_>, tag: &Tag, revision: u64) -> Markup {
+    named.offers.button(&Action::RollBackTag {
+        repository: named.repository.name().clone(),
+        tag: tag.clone(),
+        revision,
+    })
+}
+
+/// `previous` is the revision at which the tag last got another image than it has now.
+fn commands(named: &NamedImage<'_>, previous: Option<u64>) -> Markup {
+    let name = named.title();
+    let may_manage = named.client.may(Permission::Manage, Some(named.repository.name()));
+    let previous = if may_manage { previous } else { None };
+    folded_commands(&html! {
+        (named.command("List all versions", &format!("tag history {name}")))
+        @if let Some(revision) = previous {
+            (named.command("Go back to the previous image", &format!("tag rollback {name} --to {revision}")))
+        }
+    })
+}

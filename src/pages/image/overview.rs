@@ -1,0 +1,167 @@
+//! The first tab of an image: its worst findings, where it comes from, and its details.
+
+use std::time::UNIX_EPOCH;
+
+use futures::future::try_join_all;
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::reports::{self, unverified};
+use super::{ImagePage, chart, first_of, folded_commands};
+use crate::admission::explain::{Explanation, explained};
+use crate::documents::access::Permission;
+use crate::http::error::HttpError;
+use crate::pages::addresses::in_query;
+use crate::pages::ui::{self, ago, ago_at, capitalized, limited};
+use crate::trust::inspection::{Assurance, Fact};
+
+/// The topics of the facts about where an image comes from.
+const ORIGIN_TOPICS: [&str; 4] = ["Signed", "Built", "Scanned", "SBOM"];
+
+/// For how many namespaces the page says whether the image may run.
+const NAMESPACES_MAX: usize = 3;
+
+/// The overview.
+pub(super) async fn tab(page: &ImagePage<'_>) -> Result<Markup, HttpError> {
+    let facts = page.inspection.facts();
+    let origin = origin(&facts, page.named.now_ms);
+    let details = details(page, &facts, admission(page).await?);
+    if page.is_chart() {
+        let readme = chart::readme(page).await?;
+        return Ok(html! {
+            div.with-aside {
+                div.stack { (reports::worst_findings(page)) (readme) }
+                div.stack { (details) (origin) }
+            }
+            (commands(page))
+        });
+    }
+    Ok(html! {
+        div.with-aside {
+            div.stack { (reports::worst_findings(page)) (origin) }
+            (details)
+        }
+        (commands(page))
+    })
+}
+
+fn origin(facts: &[Fact], now_ms: u64) -> Markup {
+    let groups = facts.chunk_by(|one, other| one.topic == other.topic);
+    let groups = Vec::from_iter(groups.filter(|group| ORIGIN_TOPICS.contains(&group[0].topic)));
+    let content = html! { dl { @for group in groups {
+        dt { (group[0].topic) }
+        dd { @for one in group { (fact(one, now_ms)) } }
+    } } };
+    ui::card("Supply chain", &html! {}, &content)
+}
+
+fn fact(fact: &Fact, now_ms: u64) -> Markup {
+    html! { p.muted[fact.assurance == Assurance::Missing] {
+        bdi { (capitalized(&fact.text)) }
+        @if let Some(time) = &fact.time {
+            ", "
+            @if fact.is_undated { "attached " }
+            (ago_at(now_ms, time))
+        }
+        @if fact.assurance == Assurance::Unverified { " " (unverified()) }
+    } }
+}
+
+fn details(page: &ImagePage<'_>, facts: &[Fact], admission: Option<Markup>) -> Markup {
+    let inspection = &page.inspection;
+    let now_ms = page.named.now_ms;
+    let build = inspection.labelled_build.clone().unwrap_or_default();
+    let runs = if page.is_container() { facts.iter().find(|fact| fact.topic == "Runs") } else { None };
+    let content = html! { dl {
+        dt { "Digest" }
+        dd { code { (page.image.digest) } }
+        dt { "Pushed" }
+        dd { (ago_at(now_ms, &inspection.pushed)) (ui::by(page.named.client, &inspection.pushed_by)) }
+        @if let Some(built_ms) = built_ms(&page.shown().config) {
+            dt { "Created" }
+            dd { (ago(now_ms, built_ms)) }
+        }
+        @if !build.source.is_empty() {
+            dt { "Source" }
+            dd { (ui::source_link(&build.source)) }
+        }
+        @if !build.commit.is_empty() {
+            dt { "Commit" }
+            dd { code title=(limited(&build.commit)) { bdi { (format!("{:.12}", build.commit)) } } " " small { "from its label" } }
+        }
+        @if let Some(kind) = &page.image.manifest.artifact_type {
+            dt { "Type" }
+            dd { bdi { (limited(kind)) } }
+        }
+        @if let Some(runs) = runs {
+            dt { "Runs" }
+            dd { (fact(runs, now_ms)) }
+        }
+        @if let Some(admission) = admission {
+            dt { "Admission" }
+            dd { (admission) }
+        }
+    } };
+    ui::card("Details", &html! {}, &content)
+}
+
+/// When an image was built, in milliseconds since the Unix epoch. `None` for reproducible builds, which claim to be from
+/// 1970.
+fn built_ms(config: &Value) -> Option<u64> {
+    let time = humantime::parse_rfc3339(config["created"].as_str()?).ok()?.duration_since(UNIX_EPOCH).ok()?;
+    Some(time.as_millis() as u64).filter(|built_ms| *built_ms > 0)
+}
+
+/// Whether the image may run in the namespaces that use it; `None` if the client may not know.
+async fn admission(page: &ImagePage<'_>) -> Result<Option<Markup>, HttpError> {
+    if !page.is_container() || !page.named.client.may(Permission::Audit, None) {
+        return Ok(None);
+    }
+    let namespaces = &page.namespaces[..page.namespaces.len().min(NAMESPACES_MAX)];
+    let admission = &page.named.node.admission;
+    let asked =
+        namespaces.iter().map(|namespace| explained(admission, namespace.clone(), page.full_name.clone(), None));
+    let explanations = try_join_all(asked).await?;
+    let address = format!("/ui/rules?image={}", in_query(&page.full_name));
+    Ok(Some(html! {
+        @for (namespace, explanation) in namespaces.iter().zip(&explanations) {
+            p {
+                (verdict(explanation, namespace)) " "
+                a href={ (address) "&namespace=" (in_query(namespace)) } { "Explain" }
+            }
+        }
+        @if namespaces.is_empty() { a href=(address) { "Check whether it may run" } }
+        (first_of(NAMESPACES_MAX, page.namespaces.len()))
+    }))
+}
+
+fn verdict(explanation: &Explanation, namespace: &str) -> String {
+    if explanation.blocked.is_some() {
+        format!("It is blocked, so it may not run in {namespace}.")
+    } else if !explanation.allowed {
+        format!("It may not run in {namespace}.")
+    } else if explanation.policies.is_empty() {
+        format!("No policy covers the namespace {namespace}.")
+    } else if explanation.policies.iter().any(|policy| !policy.findings.is_empty()) {
+        format!("It may run in {namespace}, but only because a policy does not enforce its rules.")
+    } else {
+        format!("It may run in {namespace}.")
+    }
+}
+
+/// The commands for the image that this client may use.
+fn commands(page: &ImagePage<'_>) -> Markup {
+    let named = page.named;
+    let repository = named.repository.name();
+    let name = named.title();
+    let target = named.tag.as_ref().map_or("TAG", |tag| tag.as_str());
+    let may_promote = named.client.may(Permission::Push, None) && page.inspection.blocked.is_none();
+    let rules = named.node.consensus.rules();
+    let is_mutable_tag = named.tag.as_ref().is_some_and(|tag| rules.immutable(repository, tag).is_none());
+    let may_delete = is_mutable_tag && named.client.may(Permission::Manage, Some(repository));
+    folded_commands(&html! {
+        (named.command("Inspect", &format!("inspect {name}")))
+        @if may_promote { (named.command("Promote", &format!("promote {name} REPOSITORY:{target}"))) }
+        @if may_delete { (named.command("Delete the tag", &format!("tag delete {name}"))) }
+    })
+}

@@ -1,0 +1,186 @@
+//! The findings and the packages of an image.
+
+use actix_web::HttpRequest;
+use maud::{Markup, html};
+
+use super::ImagePage;
+use super::tabs::ImageTab;
+use crate::http::request::query;
+use crate::pages::addresses;
+use crate::pages::ui::{self, Icon, Tone, capitalized, limited};
+use crate::trust::inspection::{Inspection, WantedRows};
+
+/// How many findings the overview has.
+const WORST_MAX: usize = 5;
+
+/// How many rows a tab has.
+const ROWS_MAX: usize = 1000;
+
+/// The rows of the reports that a tab shows.
+pub(super) fn wanted_rows(request: &HttpRequest, tab: ImageTab) -> WantedRows {
+    let findings = findings_filter(request);
+    let packages = packages_filter(request);
+    match tab {
+        ImageTab::Overview => WantedRows { findings: Some(String::new()), packages: None, limit: WORST_MAX },
+        ImageTab::Findings => WantedRows { findings: Some(findings), packages: None, limit: ROWS_MAX },
+        ImageTab::Packages => WantedRows { findings: None, packages: Some(packages), limit: ROWS_MAX },
+        _ => WantedRows::default(),
+    }
+}
+
+fn findings_filter(request: &HttpRequest) -> String {
+    limited(query(request, "findings").unwrap_or_default().trim()).to_owned()
+}
+
+fn packages_filter(request: &HttpRequest) -> String {
+    limited(query(request, "packages").unwrap_or_default().trim()).to_owned()
+}
+
+/// Marks a statement for which no signer of this registry vouches.
+pub(super) fn unverified() -> Markup {
+    html! { span title="Anybody who may push could have written it" { (ui::badge(Tone::Neutral, None, "Unverified")) } }
+}
+
+/// Whether signers of this registry vouch for the rows of a list.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SignedRows {
+    All,
+    Partly,
+    Not,
+}
+
+impl SignedRows {
+    /// `rows` says for each row whether it is verified.
+    fn of(mut rows: impl Iterator<Item = bool> + Clone) -> Self {
+        if rows.clone().all(|is_verified| is_verified) {
+            Self::All
+        } else if rows.any(|is_verified| is_verified) {
+            Self::Partly
+        } else {
+            Self::Not
+        }
+    }
+
+    fn sentence(self) -> &'static str {
+        match self {
+            Self::All => "From signed reports.",
+            Self::Partly => "From signed reports, except where marked as unverified.",
+            Self::Not => "From unverified reports, which anybody who may push could have written.",
+        }
+    }
+
+    /// Marks a row if it differs from what the sentence says.
+    fn mark(self, is_verified: bool) -> Markup {
+        html! { @if self == Self::Partly && !is_verified { " " (unverified()) } }
+    }
+}
+
+fn signed_findings(inspection: &Inspection) -> SignedRows {
+    SignedRows::of(inspection.findings.iter().map(|one| one.is_verified))
+}
+
+/// The first findings, for the overview; nothing if there are none.
+pub(super) fn worst_findings(page: &ImagePage<'_>) -> Markup {
+    let inspection = &page.inspection;
+    if inspection.findings.is_empty() {
+        return html! {};
+    }
+    let beside = html! {
+        small { (signed_findings(inspection).sentence()) }
+        @if inspection.has_more_findings { a.button href=(ImageTab::Findings.address(page)) { "All findings" } }
+    };
+    let title = if inspection.has_more_findings { "Worst findings" } else { "Findings" };
+    ui::card(title, &beside, &findings_table(inspection))
+}
+
+/// The tab with the findings.
+pub(super) fn findings_tab(page: &ImagePage<'_>) -> Markup {
+    let inspection = &page.inspection;
+    let text = findings_filter(page.named.request);
+    let advice = if text.is_empty() { "The current scans list none." } else { "None matches this filter." };
+    html! {
+        (incomplete(inspection.findings_gap.as_deref()))
+        @if !inspection.unscanned.is_empty() {
+            (ui::note(Tone::Warning, html! { "There is no complete scan of " bdi { (inspection.unscanned.join(", ")) } "." }))
+        }
+        (filter(page, "findings", "CVE, package or severity", &text))
+        @if !inspection.findings.is_empty() {
+            small { (signed_findings(inspection).sentence()) }
+            (findings_table(inspection))
+        } @else if inspection.unscanned.is_empty() {
+            (ui::empty(Icon::Search, "No findings to show", &html! { p { (advice) } }))
+        }
+        @if inspection.has_more_findings { (cut()) }
+    }
+}
+
+fn findings_table(inspection: &Inspection) -> Markup {
+    let signed = signed_findings(inspection);
+    let head = html! { th { "Vulnerability" } th { "Severity" } th { "Package" } th { "Fixed in" } };
+    let rows = html! { @for one in &inspection.findings { tr {
+        td.name {
+            (ui::advisory(&one.id))
+            (signed.mark(one.is_verified))
+            @if !one.aliases.is_empty() { small { bdi { (limited(&one.aliases)) } } }
+        }
+        td { (ui::severity(one.severity, capitalized(&one.severity.to_string()))) }
+        td.wrap { bdi { (limited(&one.package)) } " " bdi.muted { (limited(&one.version)) } }
+        @if one.fixed.is_empty() {
+            td.nowrap.muted { "No fix known" }
+        } @else {
+            td.wrap data-label="Fixed in" { bdi { (limited(&one.fixed)) } }
+        }
+    } } };
+    ui::flowing_table("Findings", &head, &rows)
+}
+
+/// The tab with the packages.
+pub(super) fn packages_tab(page: &ImagePage<'_>) -> Markup {
+    let inspection = &page.inspection;
+    let text = packages_filter(page.named.request);
+    let has_list = inspection.attachments.iter().any(|one| one.packages.is_some());
+    let advice =
+        if has_list { "No report lists such a package." } else { "They are unknown, because there is no SBOM." };
+    html! {
+        (incomplete(inspection.packages_gap.as_deref()))
+        (filter(page, "packages", "Name of a package", &text))
+        @if !inspection.packages.is_empty() {
+            (packages_table(inspection))
+        } @else if inspection.packages_gap.is_none() {
+            (ui::empty(Icon::Search, "No packages to show", &html! { p { (advice) } }))
+        }
+        @if inspection.has_more_packages { (cut()) }
+    }
+}
+
+fn packages_table(inspection: &Inspection) -> Markup {
+    let signed = SignedRows::of(inspection.packages.iter().map(|one| one.is_verified));
+    let head = html! { th { "Package" } th { "Version" } th.minor { "Type" } };
+    let rows = html! { @for one in &inspection.packages { tr {
+        td.wrap { bdi { (limited(&one.name)) } (signed.mark(one.is_verified)) }
+        td.wrap { bdi { (limited(&one.version)) } }
+        td.wrap.minor { bdi { (limited(&one.kind)) } }
+    } } };
+    html! {
+        small { (signed.sentence()) }
+        (ui::table("Packages", &head, &rows))
+    }
+}
+
+/// A form that filters a list. `list` is its name, and that of the parameter.
+fn filter(page: &ImagePage<'_>, list: &str, hint: &str, text: &str) -> Markup {
+    let label = format!("Filter the {list}");
+    html! { form.filters method="get" action=(addresses::of_repository(page.named.repository)) role="search" aria-label=(label) {
+        input type="hidden" name="image" value=(page.named.reference);
+        input type="search" name=(list) value=(text) placeholder=(hint) aria-label=(hint);
+        button { "Filter" }
+    } }
+}
+
+fn incomplete(gap: Option<&str>) -> Markup {
+    html! { @if let Some(reason) = gap { (ui::note(Tone::Warning, format!("This list may be incomplete: {reason}."))) } }
+}
+
+fn cut() -> Markup {
+    html! { small { "Only the first " (ui::number(ROWS_MAX as u64)) " are shown. Filter the list, or download the report." } }
+}

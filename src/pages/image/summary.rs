@@ -1,0 +1,154 @@
+//! What matters most about an image: its names, a block, the command that pulls it, and a row of figures.
+
+use bytesize::ByteSize;
+use flotilla_storage::StorageError;
+use maud::{Markup, html};
+
+use super::ImagePage;
+use crate::pages::actions::Action;
+use crate::pages::addresses;
+use crate::pages::ui::{self, Heading, Icon, Tone, ago_at, capitalized, limited};
+use crate::registry::image::Artifact;
+use crate::trust::inspection::{Assurance, AttachmentRole, Inspection};
+use crate::values::timestamp::last_days;
+
+/// How many platforms are named below the size.
+const PLATFORMS_MAX: usize = 3;
+
+/// The top of the page.
+pub(super) fn of(page: &ImagePage<'_>) -> Result<Markup, StorageError> {
+    let oci = &page.named.node.oci;
+    let refusal = oci.block_refusal(&page.image.digest)?.or(oci.block_refusal(&page.shown().digest)?);
+    let pull = Artifact::of(&page.image.manifest).pull(&page.full_name, addresses::is_plain(page.named.request));
+    Ok(html! {
+        (heading(page))
+        @if let Some(refusal) = &refusal {
+            (ui::note(Tone::Bad, html! { bdi { (capitalized(refusal)) } }))
+        } @else if page.inspection.blocked.is_some() {
+            (ui::note(Tone::Bad, "One of its platforms is blocked, so pods with this image are denied."))
+        } @else {
+            (ui::command(pull))
+        }
+        @if page.image.document.is_null() && refusal.is_none() {
+            (ui::note(Tone::Warning, "The manifest is too large to be shown here."))
+        }
+        (figures(page))
+    })
+}
+
+fn heading(page: &ImagePage<'_>) -> Heading {
+    let named = page.named;
+    let inspection = &page.inspection;
+    let badges = html! {
+        @for tag in inspection.tags.iter().filter(|tag| tag.as_str() != named.reference) {
+            (ui::tag(tag, &addresses::of_image(named.repository, tag)))
+        }
+        @if page.is_chart() { (ui::badge(Tone::Neutral, Some(Icon::Chart), "Helm chart")) }
+        @if inspection.blocked.is_some() { (ui::badge(Tone::Bad, Some(Icon::Blocked), "Blocked")) }
+    };
+    let lead = html! {
+        @if !inspection.description.is_empty() { bdi { (limited(&inspection.description)) } " · " }
+        (ui::short(&page.image.digest.to_string()))
+    };
+    Heading {
+        crumbs: addresses::crumbs_through(named.repository.name()),
+        title: named.title(),
+        badges: Some(badges),
+        lead: Some(lead),
+        buttons: Some(buttons(page)),
+    }
+}
+
+fn buttons(page: &ImagePage<'_>) -> Markup {
+    let named = page.named;
+    let repository = named.repository.name();
+    let reference = named.tag.as_ref().map_or_else(|| page.image.digest.to_string(), ToString::to_string);
+    let mut actions = Vec::new();
+    if page.inspection.blocked.is_none() {
+        actions.push(Action::Promote { repository: repository.clone(), reference });
+    }
+    if let Some(tag) = &named.tag {
+        actions.push(Action::DeleteTags { repository: repository.clone(), tags: vec![tag.clone()] });
+    }
+    html! { @for action in &actions { (named.offers.button(action)) } }
+}
+
+fn figures(page: &ImagePage<'_>) -> Markup {
+    let inspection = &page.inspection;
+    let has_scan = inspection.attachments.iter().any(|one| one.role == AttachmentRole::Scan);
+    html! { div.stats {
+        @if page.is_chart() { (versions(page)) }
+        @if page.is_container() || has_scan || inspection.findings_gap.is_some() {
+            (findings(inspection, page.named.now_ms))
+        }
+        (signature(inspection))
+        (size(inspection))
+        (pulls(inspection, page.named.now_ms))
+        @if page.is_container() { (places(page)) }
+    } }
+}
+
+fn versions(page: &ImagePage<'_>) -> Markup {
+    let config = &page.shown().config;
+    html! { @for (label, key) in [("Chart version", "version"), ("App version", "appVersion")] {
+        @if let Some(version) = config[key].as_str().filter(|version| !version.is_empty()) {
+            (ui::stat(label, html! { bdi { (limited(version)) } }, ""))
+        }
+    } }
+}
+
+fn findings(inspection: &Inspection, now_ms: u64) -> Markup {
+    let mut scans = inspection.attachments.iter().filter(|one| one.role == AttachmentRole::Scan);
+    let scan = scans.find(|scan| scan.is_current && scan.objection.is_none());
+    let remark = html! { @if let Some(scan) = scan {
+        @if scan.is_undated { "Scan attached " } @else { "Scanned " }
+        (ago_at(now_ms, &scan.time))
+        @if scan.signers.is_empty() { ", unverified" }
+    } };
+    ui::stat("Findings", ui::findings(inspection), remark)
+}
+
+fn signature(inspection: &Inspection) -> Markup {
+    let facts = inspection.signed();
+    let Some(fact) = facts.first() else { return html! {} };
+    let brief = html! { bdi { (capitalized(limited(&fact.brief))) } };
+    match fact.assurance {
+        Assurance::Verified => ui::stat("Signature", brief, "Proves its origin, not its safety"),
+        Assurance::Unverified => ui::stat("Signature", "Unverified", "Not by a signer of this registry"),
+        Assurance::Known | Assurance::Missing => ui::stat("Signature", brief, ""),
+    }
+}
+
+fn size(inspection: &Inspection) -> Markup {
+    let size = inspection.bytes.map_or_else(|| "Unknown".to_owned(), |bytes| ByteSize(bytes).to_string());
+    let platforms = &inspection.platforms;
+    let label = if platforms.len() > 1 { "Size of all platforms" } else { "Size" };
+    let names = match platforms.len() {
+        0..=PLATFORMS_MAX => platforms.join(", "),
+        count => format!("{count} platforms"),
+    };
+    ui::stat(label, size, html! { bdi { (limited(&names)) } })
+}
+
+fn pulls(inspection: &Inspection, now_ms: u64) -> Markup {
+    let remark = html! { @match &inspection.last_pulled {
+        Some(time) => { "Last pulled " (ago_at(now_ms, time)) }
+        None if inspection.pulls.is_some() => "No pull is recorded",
+        None => "Counted once the upgrade is complete",
+    } };
+    match (inspection.pulls, inspection.counted_days) {
+        (Some(pulls), Some(days)) => ui::stat(&format!("Pulls in {}", last_days(days)), ui::number(pulls), remark),
+        _ => ui::stat("Pulls", "Unknown", remark),
+    }
+}
+
+/// Where the image runs; nothing unless it is known to run.
+fn places(page: &ImagePage<'_>) -> Markup {
+    let Some([first, others @ ..]) = page.inspection.used_by.as_deref() else { return html! {} };
+    let place = match page.namespaces.as_slice() {
+        [] => "Kubernetes".to_owned(),
+        [only] => only.clone(),
+        all => format!("{} namespaces", all.len()),
+    };
+    ui::stat("Runs in", place, html! { bdi { (capitalized(first)) } @if !others.is_empty() { " and more" } })
+}

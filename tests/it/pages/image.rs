@@ -1,0 +1,67 @@
+//! The page of a Helm chart.
+
+use anyhow::{Result, ensure};
+use bytes::Bytes;
+use chaos_tests::client::Way;
+use chaos_tests::image::{OCI_MANIFEST, descriptor, sha256};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use serde_json::json;
+
+use super::page;
+use crate::access::on_protected_with;
+use crate::fixture::add;
+
+fn archive(files: &[(&str, &str)]) -> Result<Bytes> {
+    let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::fast()));
+    for (name, text) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(text.len() as u64);
+        archive.append_data(&mut header, name, text.as_bytes())?;
+    }
+    Ok(archive.into_inner()?.finish()?.into())
+}
+
+#[test]
+fn a_chart_shows_its_readme_and_its_values_until_it_is_blocked() -> Result<()> {
+    on_protected_with(&[], async |cluster, root| {
+        let config = Bytes::from(json!({"name": "shop", "version": "1.2.3", "appVersion": "4.5.6"}).to_string());
+        let files = archive(&[
+            ("shop/values.yaml", "replicas: <three>"),
+            ("shop/README.md", "# Installing\n\n<script>alert(1)</script>"),
+        ])?;
+        for blob in [&config, &files] {
+            root.push_blob("team/chart", blob, Way::Put).await?;
+        }
+        let manifest = json!({
+            "schemaVersion": 2, "mediaType": OCI_MANIFEST,
+            "config": descriptor("application/vnd.cncf.helm.config.v1+json", &config),
+            "layers": [descriptor("application/vnd.cncf.helm.chart.content.v1.tar+gzip", &files)],
+        });
+        let manifest = Bytes::from(manifest.to_string());
+        root.put_manifest("team/chart", "v1", OCI_MANIFEST, manifest.clone()).await?.expect(&[201])?;
+
+        let reader = cluster.client().logged_in("reader", &add(cluster, &["user", "add", "reader"]).await?);
+        let tab =
+            async |name: &str| page(&reader, &format!("/ui/repositories/team/chart?image=v1&tab={name}"), 200).await;
+        let overview = tab("overview").await?;
+        for wanted in ["helm pull", ">1.2.3<", ">4.5.6<", "<h3>Installing</h3>"] {
+            ensure!(overview.contains(wanted), "{wanted}: {overview}");
+        }
+        ensure!(!overview.contains("alert(1)") && !overview.contains("replicas"), "{overview}");
+        ensure!(tab("values").await?.contains("replicas: &lt;three&gt;"));
+        ensure!(!tab("layers").await?.contains("Created by"));
+
+        let digest = sha256(&manifest);
+        root.apply(&format!("{{kind: block, name: b, image: '{digest}', reason: CVE-1, digests: ['{digest}']}}"))
+            .await?;
+        for name in ["overview", "values"] {
+            let text = tab(name).await?;
+            ensure!(
+                text.contains("is blocked") && !text.contains("Installing") && !text.contains("replicas"),
+                "{text}"
+            );
+        }
+        Ok(())
+    })
+}
