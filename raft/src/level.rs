@@ -149,6 +149,9 @@ pub const TEAMS: u32 = 9;
 /// The pulls of manifests and repositories are counted, and the state knows which followers cannot tell what runs.
 pub const PULL_COUNTS: u32 = 9;
 
+/// The settings can turn off the actions of the web pages. Below this level, the pages have none.
+pub const PAGE_ACTIONS: u32 = 9;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

@@ -387,16 +387,25 @@ async fn delete_repository(node: web::Data<Node>, request: HttpRequest) -> Resul
         let erased = RepositoryDeleted { revision, restorable_until: None, only_history: true };
         return Ok(at_revision(revision, Freshness::Current, &erased));
     }
-    node.oci.check_deletable(&repository, None).await?;
-    super::require_level(&node, level::RETENTION).await?;
+    let deleted = delete_whole(&node, &repository, erases).await?;
+    Ok(at_revision(deleted.revision, Freshness::Current, &deleted))
+}
+
+/// Deletes a repository. The route must need the permission `manage` for it, and only administrators may erase it.
+pub(crate) async fn delete_whole(
+    node: &Node,
+    repository: &Repository,
+    erases: bool,
+) -> Result<RepositoryDeleted, HttpError> {
+    node.oci.check_deletable(repository, None).await?;
+    super::require_level(node, level::RETENTION).await?;
     let answer = node.maintenance.delete_repository(repository.name(), erases).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
     node.consensus.wait_applied_everywhere(answer.revision).await;
     let kept_until_ms = repository.deletion()?.map(|it| it.kept_until_ms(repository.name(), &node.consensus.rules()));
-    let deleted = RepositoryDeleted {
+    Ok(RepositoryDeleted {
         revision: answer.revision,
         restorable_until: kept_until_ms.map(rfc3339),
         only_history: false,
-    };
-    Ok(at_revision(answer.revision, Freshness::Current, &deleted))
+    })
 }

@@ -2,8 +2,8 @@
 
 use actix_web::http::header::LINK;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, get, post, web};
-use flotilla_raft::Tag;
 use flotilla_raft::json::Object;
+use flotilla_raft::{Condition, Tag};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -146,20 +146,33 @@ pub(super) async fn roll_back_tag(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let (repository, tag) = parsed(&request, path)?;
-    let also = vec![format!("{repository}:{tag}")];
-    request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
-    node.fetcher.check_push(repository.name())?;
     let condition = condition::of(&request)?;
     let mut memory = node.oci.bodies.share();
     let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(Rollback { revision }) = serde_json::from_slice(&body)
         .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("expected {{\"revision\": N}}: {error}")))?;
-    let operation = AuditOperation::new(AuditVerb::RollBackTag, format!("{repository}:{tag}"));
-    let operation = AuditOperation { to_revision: Some(revision), ..operation };
-    OperationNotes::of(&request).set([operation.clone()]);
-    let MovedTag { revision, digest } = rollback::roll_back(&node.oci, &repository, tag, revision, condition).await?;
-    OperationNotes::of(&request).set([operation.with_manifest(digest)]);
+    let MovedTag { revision, digest } = roll_back(&node, &request, &repository, tag, revision, condition).await?;
     Ok(at_revision(revision, Freshness::Current, &RolledBack { revision, digest: digest.to_string() }))
+}
+
+/// Points a tag at the same manifest as at a revision. The route must need the permission `manage` for the repository.
+pub(crate) async fn roll_back(
+    node: &Node,
+    request: &HttpRequest,
+    repository: &Repository,
+    tag: Tag,
+    revision: u64,
+    condition: Option<Condition>,
+) -> Result<MovedTag, HttpError> {
+    let name = format!("{repository}:{tag}");
+    let operation =
+        AuditOperation { to_revision: Some(revision), ..AuditOperation::new(AuditVerb::RollBackTag, &name) };
+    request.extensions_mut().insert(HandlerNotes { also: vec![name], ..HandlerNotes::default() });
+    OperationNotes::of(request).set([operation.clone()]);
+    node.fetcher.check_push(repository.name())?;
+    let moved = rollback::roll_back(&node.oci, repository, tag, revision, condition).await?;
+    OperationNotes::of(request).set([operation.with_manifest(moved.digest)]);
+    Ok(moved)
 }
 
 fn parsed(request: &HttpRequest, path: web::Path<(String, String)>) -> Result<(Repository, Tag), HttpError> {

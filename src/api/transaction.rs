@@ -94,14 +94,24 @@ pub(super) async fn transact(
     let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(transaction): Object<Transaction> =
         serde_json::from_slice(&body).map_err(|error| refused(error.to_string()))?;
-    let changes = checked(transaction.changes)?;
+    let changed = change_tags(&node, &request, checked(transaction.changes)?, transaction.dry_run).await?;
+    Ok(at_revision(changed.revision, Freshness::Current, &changed))
+}
+
+/// Changes different tags at one revision, if the client of the request may.
+pub(crate) async fn change_tags(
+    node: &web::Data<Node>,
+    request: &HttpRequest,
+    changes: Vec<TagChange>,
+    is_dry_run: bool,
+) -> Result<TagsChanged, HttpError> {
     let also = changes.iter().map(|TagChange { repository, tag, .. }| format!("{repository}:{tag}")).collect();
     request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
-    let notes = OperationNotes::of(&request);
+    let notes = OperationNotes::of(request);
     notes.set(changes.iter().map(operation));
-    notes.set_dry_run(transaction.dry_run);
-    let client = client(&request)?;
-    let restore = Restore::of(&request)?;
+    notes.set_dry_run(is_dry_run);
+    let client = client(request)?;
+    let restore = Restore::of(request)?;
     for (number, TagChange { repository, digest, .. }) in changes.iter().enumerate() {
         let needed = if digest.is_some() { Permission::Push } else { Permission::Manage };
         if !client.may(needed, Some(repository)) {
@@ -119,19 +129,20 @@ pub(super) async fn transact(
             node.fetcher.check_push(repository).map_err(|error| error.in_change(number as u32))?;
         }
     }
-    if transaction.dry_run {
+    if is_dry_run {
         node.consensus.read_barrier().await?;
         let revision = node.consensus.applied_index();
-        let view = View::of(&request)?;
+        let view = View::of(request)?;
+        let node = node.clone();
         blocking_http(move || check_all(&node, &view, &changes)).await?;
         // Earlier releases know no `dry_run` in the audit log, and would take these tags for changed.
         request.extensions_mut().remove::<HandlerNotes>();
-        return Ok(at_revision(revision, Freshness::Current, &TagsChanged { revision, dry_run: true }));
+        return Ok(TagsChanged { revision, dry_run: true });
     }
     let is_fetched = restore.is_some_and(|restore| restore.is_fetched);
     let actor = if is_fetched { RESTORING_ACTOR.into() } else { actor::current() };
-    let revision = actor::on_behalf_of(actor, propose(&node, Command::MoveTags(changes))).await?;
-    Ok(at_revision(revision, Freshness::Current, &TagsChanged { revision, dry_run: false }))
+    let revision = actor::on_behalf_of(actor, propose(node, Command::MoveTags(changes))).await?;
+    Ok(TagsChanged { revision, dry_run: false })
 }
 
 /// A change as the audit log records it.

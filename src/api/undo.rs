@@ -161,12 +161,17 @@ async fn require_upgrade(node: &Node) -> Result<(), HttpError> {
 }
 
 fn respond(node: &Node, request: &HttpRequest, report: &UndoReport) -> HttpResponse {
+    note_tags(request, report);
+    at_revision(node.consensus.applied_index(), Freshness::Current, report)
+}
+
+/// Tells the audit log which tags an undo has changed.
+pub(crate) fn note_tags(request: &HttpRequest, report: &UndoReport) {
     let mut notes = HandlerNotes::default();
     if report.applied {
         notes.also = report.tags.iter().take(LIST_MAX).map(|tag| tag.name()).collect();
     }
     request.extensions_mut().insert(notes);
-    at_revision(node.consensus.applied_index(), Freshness::Current, report)
 }
 
 /// Deleted repositories that can be restored.
@@ -229,8 +234,13 @@ async fn list_deleted(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
 )]
 #[post("/api/v1/deleted-repositories/{repository:.+}/restore")]
 async fn restore_repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    let repository = Repository::of(&request)?;
-    require_upgrade(&node).await?;
+    let report = restore(&node, &Repository::of(&request)?, false).await?;
+    Ok(respond(&node, &request, &report))
+}
+
+/// Takes back the last deletion of a repository. The route must need the permission `manage` for it.
+pub(crate) async fn restore(node: &Node, repository: &Repository, is_dry_run: bool) -> Result<UndoReport, HttpError> {
+    require_upgrade(node).await?;
     let rules = node.consensus.rules();
     let now_ms = node.consensus.now_ms();
     let Some(deletion) = repository.deletion()?.filter(|it| it.kept_until_ms(repository.name(), &rules) > now_ms)
@@ -251,5 +261,5 @@ async fn restore_repository(node: web::Data<Node>, request: HttpRequest) -> Resu
         repositories: vec![name],
         owned: None,
     };
-    Ok(respond(&node, &request, &undo::undo(&node.consensus, &node.maintenance, incident, false).await?))
+    undo::undo(&node.consensus, &node.maintenance, incident, is_dry_run).await
 }

@@ -174,6 +174,13 @@ impl Robot {
         Ok(robot)
     }
 
+    /// Adds a token as the newest one. The oldest ends if there are too many.
+    pub(crate) fn add_token(&mut self, token: RobotToken) {
+        self.tokens.push(token);
+        let excess = self.tokens.len().saturating_sub(TOKENS_MAX);
+        self.tokens.drain(..excess);
+    }
+
     /// The fingerprints of the tokens.
     pub(crate) fn secrets(&self) -> Vec<AccountSecret> {
         self.tokens.iter().filter_map(RobotToken::hash).map(|hash| account_secret(&self.name, &hash)).collect()

@@ -90,7 +90,6 @@ use signer::Signer;
 use spelling::Spelling;
 use split::is_content;
 pub(crate) use split::{join, split};
-use upstreams::Upstream;
 
 use crate::values::syntax;
 use crate::values::text::BOM;
@@ -173,7 +172,7 @@ impl Document {
             DocumentKind::Settings => {
                 let settings: Settings = yaml(padded)?;
                 settings.check(is_new).map_err(|invalid| at(&invalid))?;
-                level = settings.upstreams.iter().map(Upstream::level).max().unwrap_or(level);
+                level = settings.level();
                 references.define("registry", &settings.registry_names);
                 references.define("cache", settings.upstreams.iter().map(|upstream| &upstream.repositories));
                 references.repositories = settings.patterns();

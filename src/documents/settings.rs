@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::RepositoryName;
 use flotilla_raft::rules::{CollectUntagged, ImmutableTags, MissingContentRule, ReplicasRule, RuleSet, Rules};
+use flotilla_raft::{RepositoryName, level};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -19,7 +19,7 @@ use crate::values::duration;
 use crate::values::name::check_no_scheme;
 use crate::values::patterns::{self, Names};
 use crate::values::registry_host::{self, host_of, registry_of};
-use crate::values::syntax::or_empty;
+use crate::values::syntax::{or_empty, present};
 
 /// The maximum number of copies of a blob.
 const REPLICAS_MAX: usize = 7;
@@ -87,6 +87,11 @@ pub(crate) struct Settings {
     /// template.
     #[serde(deserialize_with = "or_empty")]
     pub(crate) workloads: BTreeMap<String, String>,
+    /// Whether people can change tags, repositories, robots and members in the web pages, as far as their permissions
+    /// allow.
+    #[serde(deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = bool, default = json!(true)))]
+    page_actions: Option<bool>,
 }
 
 /// A rule for manifests without a tag.
@@ -119,6 +124,7 @@ impl Default for Settings {
             aliases: Vec::new(),
             upstreams: Arc::default(),
             workloads: BTreeMap::new(),
+            page_actions: None,
         }
     }
 }
@@ -129,6 +135,18 @@ impl Settings {
         let settings: Self = yaml(text)?;
         Rules::new(&settings.rules()).map_err(|invalid| InvalidDocument(invalid.to_string()))?;
         Ok(settings)
+    }
+
+    /// The level of the state from which on all nodes understand the settings.
+    pub(super) fn level(&self) -> u32 {
+        // Earlier releases refuse a field that they do not know, whatever its value is.
+        let of_fields = if self.page_actions.is_some() { level::PAGE_ACTIONS } else { level::FIRST };
+        self.upstreams.iter().map(Upstream::level).fold(of_fields, u32::max)
+    }
+
+    /// Whether the web pages may change anything.
+    pub(crate) fn allows_page_actions(&self) -> bool {
+        self.page_actions.unwrap_or(true)
     }
 
     /// Checks a new document: numbers must be within their limits, names must be written as in image references, and
@@ -371,6 +389,13 @@ mod tests {
             let unknown = Named::Unknown { registry: "ghcr.io".to_owned(), has_names };
             assert_eq!(in_force(names(known)).named("ghcr.io", &"x/y".parse().expect("a name")), unknown);
         }
+    }
+
+    #[test]
+    fn the_switch_for_actions_needs_its_level_whatever_it_says() {
+        assert!(settings("{}").allows_page_actions() && !settings(r#"{"page_actions":false}"#).allows_page_actions());
+        assert_eq!(settings("{}").level(), level::FIRST);
+        assert_eq!(settings(r#"{"page_actions":true}"#).level(), level::PAGE_ACTIONS);
     }
 
     #[test]

@@ -29,7 +29,7 @@ use super::mirror::Mirror;
 use super::origin::Origins;
 use super::readiness::Readiness;
 use super::record::{AuditDetails, Record, RequestBody, RequestMetrics, ResponseBody};
-use super::route::{Availability, Route, is_page};
+use super::route::{Availability, Route, is_action, is_page};
 use super::socket::Socket;
 use super::unsent::UnsentShare;
 use crate::access::audit::AuditLog;
@@ -197,6 +197,9 @@ impl Guard {
             Origins::check_form(request.headers(), self.url(request).as_deref())?;
         } else {
             self.origins.check(request.method(), request.headers())?;
+        }
+        if !self.access.is_required() && is_action(request.path()) {
+            self.origins.check_without_cookie(request.headers())?;
         }
         self.check_readiness(&route)?;
 
@@ -375,7 +378,8 @@ pub(crate) async fn guard(
     let mut record = Record::begin(guard.metrics.clone(), &request, body, id.clone());
 
     // The handler consumes the request, so read everything that the response depends on first.
-    let origin = guard.origins.allowed(request.headers());
+    // No other origin may read the proof in the form of an action.
+    let origin = if is_action(request.path()) { None } else { guard.origins.allowed(request.headers()) };
     let is_head = request.method() == Method::HEAD;
     let is_oci = request.path().starts_with("/v2");
     let names_cluster = request.path() == "/startupz" && guard.access.is_required();

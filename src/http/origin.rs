@@ -63,17 +63,37 @@ impl Origins {
         Ok(())
     }
 
-    /// Whether the page was served under the name by which it now calls this node. Names in `Host` only count if nobody
-    /// else can point them here: any domain may resolve to this address (DNS rebinding).
+    /// Refuses a request for an action with 403 unless it uses a known name of this node, and no other origin has sent
+    /// it. Without logins, a domain that somebody else points here could otherwise read a form and send it.
+    pub(super) fn check_without_cookie(&self, headers: &HeaderMap) -> Result<(), HttpError> {
+        let message = if self.own_host(headers).is_none() {
+            "logins are off, so the pages only change something under an IP address, localhost or the name in \
+             advertise_url: open them there, or turn logins on"
+        } else if headers.get(ORIGIN).is_some_and(|origin| !self.is_own(origin, headers)) {
+            "this form was sent by another site"
+        } else {
+            return Ok(());
+        };
+        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
+    }
+
+    /// Whether the page was served under the name by which it now calls this node.
     fn is_own(&self, origin: &HeaderValue, headers: &HeaderMap) -> bool {
         let origin = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
-        let host = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
-        let (Some((_, origin)), Some(host)) = (origin, host) else { return false };
+        let (Some((_, origin)), Some(host)) = (origin, self.own_host(headers)) else { return false };
+        host == *origin
+    }
+
+    /// The `Host` of a request, if nobody else can point its name here. Any domain may resolve to this address (DNS
+    /// rebinding).
+    fn own_host(&self, headers: &HeaderMap) -> Option<Authority> {
+        let host = Authority::try_from(headers.get(HOST)?.as_bytes()).ok()?;
         let name = host.host();
         let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
         let is_advertised =
             self.advertised.as_ref().and_then(Uri::host).is_some_and(|own| own.eq_ignore_ascii_case(name));
-        host == *origin && (is_address || is_advertised || name.eq_ignore_ascii_case("localhost"))
+        let is_own = is_address || is_advertised || name.eq_ignore_ascii_case("localhost");
+        is_own.then_some(host)
     }
 
     /// The response to a CORS preflight request. Pages from allowed origins may do what other clients may.

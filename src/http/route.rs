@@ -191,6 +191,10 @@ pub(crate) static PAGES: &[Resource] = {
         Resource::new("/ui/account/token", CaughtUp, &[("POST", OPEN)]).personal(),
         Resource::new("/ui/ca.crt", CaughtUp, &[("GET", OPEN)]),
         Resource::new("/ui/cluster", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/ui/accounts", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/ui/hooks", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/ui/clusters", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/ui/sites", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/ui/rules", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/ui/running", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/ui/audit", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
@@ -201,6 +205,23 @@ pub(crate) static PAGES: &[Resource] = {
         Resource::new("/ui/static/{file}", CaughtUp, &[("GET", OPEN)]),
         Resource::new("/ui/attachments/{repository}", CaughtUp, &[("GET", PULL)]),
         Resource::new("/ui/repositories/{repository}", CaughtUp, &[("GET", PULL)]),
+        // Each action needs the same permission as its request to the API.
+        Resource::new("/ui/actions/delete-tags/{repository}", CaughtUp, &[("GET", MANAGE), ("POST", MANAGE)]),
+        Resource::new("/ui/actions/restore-tags/{repository}", CaughtUp, &[("GET", MANAGE), ("POST", MANAGE)]),
+        Resource::new("/ui/actions/roll-back-tag/{repository}", CaughtUp, &[("GET", MANAGE), ("POST", MANAGE)]),
+        Resource::new("/ui/actions/delete-repository/{repository}", CaughtUp, &[("GET", MANAGE), ("POST", MANAGE)]),
+        Resource::new("/ui/actions/restore-repository/{repository}", CaughtUp, &[("GET", MANAGE), ("POST", MANAGE)]),
+        Resource::new("/ui/actions/promote", CaughtUp, &[("GET", PUSH), ("POST", PUSH)]),
+        Resource::new("/ui/actions/add-robot/{team}", CaughtUp, &[("GET", ADMIN), ("POST", ADMIN)]).also_for_owners(),
+        Resource::new("/ui/actions/renew-token/{team}", CaughtUp, &[("GET", ADMIN), ("POST", ADMIN)]).also_for_owners(),
+        Resource::new("/ui/actions/delete-robot/{team}", CaughtUp, &[("GET", ADMIN), ("POST", ADMIN)])
+            .also_for_owners(),
+        Resource::new("/ui/actions/add-member/{team}", CaughtUp, &[("GET", ADMIN), ("POST", ADMIN)]).also_for_owners(),
+        Resource::new("/ui/actions/remove-member/{team}", CaughtUp, &[("GET", ADMIN), ("POST", ADMIN)])
+            .also_for_owners(),
+        Resource::new("/ui/actions/revert-members/{team}", CaughtUp, &[("GET", ADMIN), ("POST", ADMIN)])
+            .also_for_owners(),
+        Resource::new("/ui/actions/result", CaughtUp, &[("GET", OPEN)]).personal(),
     ]
 };
 
@@ -221,7 +242,13 @@ pub(crate) fn is_page(path: &str) -> bool {
     matches!(path, "/" | "/login" | "/logout") || path.starts_with("/ui/") || path.starts_with("/login/")
 }
 
-/// Whether a path accepts the session cookie of a browser. No such path changes an image or a rule.
+/// Whether a path belongs to the pages that change tags, repositories, robots and members (docs/adr/0035).
+pub(crate) fn is_action(path: &str) -> bool {
+    path.starts_with("/ui/actions/")
+}
+
+/// Whether a path accepts the session cookie of a browser. Of these paths, only [actions](is_action) change an image or
+/// a rule.
 pub(crate) fn accepts_session(path: &str) -> bool {
     is_page(path) || path == "/api/v1/watch"
 }

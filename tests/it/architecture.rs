@@ -237,6 +237,7 @@ fn handlers_and_pages_cannot_read_the_whole_state() -> Result<()> {
         "api/documents/audit_notes",
         "api/documents/copies",
         "api/documents/declared",
+        "api/documents/editing",
         "api/documents/owners",
         "api/documents/sync",
         "api/ended",

@@ -25,6 +25,7 @@ impl AuditRecord<'_> {
             found = match segments.as_slice() {
                 ["", "v2", rest @ ..] => self.of_distribution(rest),
                 ["", "api", "v1", rest @ ..] => self.of_api(rest),
+                ["", "ui", "actions", action, ..] if self.method == "POST" => self.of_action(action),
                 ["", rest @ ..] => self.of_login(rest),
                 _ => Vec::new(),
             };
@@ -177,6 +178,21 @@ impl AuditRecord<'_> {
             ("POST", ["source", "former"]) => unnamed(AuditVerb::CompareSites),
             _ => Vec::new(),
         }
+    }
+
+    /// An action in the pages that was refused before it has called the API.
+    fn of_action(&self, action: &str) -> Vec<AuditOperation> {
+        let repository = self.repository.as_deref().unwrap_or_default();
+        vec![match action {
+            "delete-tags" | "restore-tags" | "roll-back-tag" => AuditOperation::unnamed(AuditVerb::ChangeTag),
+            "promote" => AuditOperation::unnamed(AuditVerb::Promote),
+            "delete-repository" => AuditOperation::new(AuditVerb::DeleteRepository, repository),
+            "restore-repository" => AuditOperation::new(AuditVerb::RestoreRepository, repository),
+            "add-robot" | "renew-token" | "delete-robot" | "add-member" | "remove-member" | "revert-members" => {
+                AuditOperation::unnamed(AuditVerb::ApplyDocument)
+            }
+            _ => return Vec::new(),
+        }]
     }
 
     /// An operation for each name in `also`, or one without a name.

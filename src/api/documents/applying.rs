@@ -161,7 +161,7 @@ pub(in crate::api) async fn put_all(
 
 /// What a request says about its documents.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Terms {
+pub(crate) struct Terms {
     /// The revision that each must have.
     pub(super) expected: Option<u64>,
     /// The revision after which none may have changed.
@@ -176,6 +176,11 @@ pub(super) struct Terms {
 }
 
 impl Terms {
+    /// The terms for documents that were read at a revision, and must not have changed since.
+    pub(crate) fn since(revision: u64, is_dry_run: bool) -> Self {
+        Self { unchanged_since: Some(revision), is_dry_run, ..Self::default() }
+    }
+
     fn secrets(self) -> SecretTerms {
         let origin = if self.is_restored { AccountOrigin::Restored } else { AccountOrigin::Applied };
         SecretTerms { origin, revives: self.revives_secrets }

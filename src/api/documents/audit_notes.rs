@@ -13,10 +13,11 @@ use crate::http::operations::OperationNotes;
 use crate::node::Node;
 use crate::process::blocking::blocking;
 
-/// Notes the documents that a request brings, in case it is refused or fails.
-pub(super) fn sent(request: &HttpRequest, documents: &[Document]) {
-    let operations = documents.iter().map(|document| AuditOperation::new(AuditVerb::ApplyDocument, &document.name));
-    OperationNotes::of(request).set(operations);
+/// Notes the documents that a request brings or deletes, in case it is refused or fails.
+pub(super) fn sent(request: &HttpRequest, documents: &[Document], deleted: &[DocumentName]) {
+    let applied = documents.iter().map(|document| AuditOperation::new(AuditVerb::ApplyDocument, &document.name));
+    let deleted = deleted.iter().map(|name| AuditOperation::new(AuditVerb::DeleteDocument, name));
+    OperationNotes::of(request).set(applied.chain(deleted));
 }
 
 /// Notes that a request rolls a document back.

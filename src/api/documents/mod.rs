@@ -4,6 +4,7 @@ mod applying;
 pub(super) mod audit_notes;
 mod copies;
 pub(crate) mod declared;
+pub(crate) mod editing;
 mod file_warnings;
 pub(super) mod owners;
 mod sync;
@@ -24,7 +25,7 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use crate::documents::access::Permission;
 use crate::documents::account::is_account;
 use crate::documents::revocations::shown_text;
-use crate::documents::source::{is_empty_list, without_source};
+use crate::documents::source::is_empty_list;
 use crate::documents::team_review::TeamReview;
 use crate::documents::teams::Teams;
 use crate::documents::{CHANGE_MAX, Document, parse_stored};
@@ -38,8 +39,9 @@ use crate::registry::oci::past;
 use crate::registry::other_clusters::followers::FollowerStatus;
 use crate::values::text;
 use crate::values::timestamp::rfc3339;
-use applying::{Terms, commit, end_copies, put_on_terms, replanning};
+pub(crate) use applying::Terms;
 pub(super) use applying::{change, explained, put_all, retention_with, unavailable};
+use applying::{commit, end_copies, replanning};
 use copies::{CopyChanges, CopyHandling};
 
 /// The maximum size of the body of a rollback, in bytes.
@@ -98,6 +100,17 @@ pub(crate) struct DocumentChanges {
     /// If a block is among them: the sites that follow this one, and have not confirmed the change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unconfirmed_followers: Vec<FollowerStatus>,
+}
+
+impl DocumentChanges {
+    fn of(changes: Vec<ChangedDocument>) -> Self {
+        Self { changes, unconfirmed: Vec::new(), unconfirmed_followers: Vec::new() }
+    }
+
+    /// The newest revision among the changes.
+    pub(crate) fn revision(&self) -> u64 {
+        self.changes.iter().map(|change| change.revision).max().unwrap_or_default()
+    }
 }
 
 /// The result for one document.
@@ -216,15 +229,7 @@ async fn put_documents(
     let terms =
         Terms { expected, unchanged_since, is_restored, revives_secrets: revives(&request), ..Terms::default() };
     let documents = documents_in(&node, &request, payload).await?;
-    audit_notes::sent(&request, &documents);
-    if owned(&request)?.is_some() {
-        return Ok(changed(&node, &request, owners::change(&node, &request, documents, Vec::new(), terms).await?).await);
-    }
-    let changes = put_on_terms(&node, documents, Vec::new(), terms).await?;
-    if is_restored {
-        declared::forget(&node).await;
-    }
-    Ok(applied(&node, &request, changes).await)
+    Ok(respond(&editing::apply(&node, &request, documents, Vec::new(), terms).await?))
 }
 
 /// The teams to which the changes of a client are confined; `None` for an administrator.
@@ -444,26 +449,20 @@ async fn roll_document_back(
     let body = read_body(&request, payload, ROLLBACK_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(DocumentRollback { revision }) = serde_json::from_slice(&body)
         .map_err(|error| refused(format_args!("expected {{\"revision\": N}}: {error}")))?;
-    audit_notes::rollback(&request, &name, revision);
-    past::wait_for(&node.oci, revision).await?;
-    let missing = || HttpError::not_found(Code::Unsupported, format!("{name} did not exist at revision {revision}"));
     let terms = Terms { expected, revives_secrets: revives(&request), ..Terms::default() };
-    if let Some(teams) = owned(&request)? {
-        let (_, text) = owners::text_at(&node, &teams, &name, revision).await?.ok_or_else(missing)?;
-        // The version no longer belongs to the source that it may have come from.
-        let documents = blocking_http(move || parse_stored(&without_source(&text)).map_err(refused)).await?;
-        return Ok(changed(&node, &request, owners::change(&node, &request, documents, Vec::new(), terms).await?).await);
-    }
-    let (_, text) = text_at(&node, &name, revision).await?.ok_or_else(missing)?;
-    let documents = blocking_http(move || parse_stored(&text).map_err(refused)).await?;
-    Ok(applied(&node, &request, put_on_terms(&node, documents, Vec::new(), terms).await?).await)
+    Ok(respond(&editing::roll_back(&node, &request, &name, revision, terms).await?))
 }
 
 /// The response for documents that are in force now. It says which nodes cannot use their files.
 async fn applied(node: &Node, request: &HttpRequest, mut changes: Vec<ChangedDocument>) -> HttpResponse {
-    file_warnings::warn_of_files(node, &mut changes).await;
-    unconfirmed::warn_of_secrets(node, &mut changes).await;
+    warn_of_nodes(node, &mut changes).await;
     changed(node, request, changes).await
+}
+
+/// Adds the warnings about nodes that cannot use the files of documents, or may still accept ended secrets.
+async fn warn_of_nodes(node: &Node, changes: &mut [ChangedDocument]) {
+    file_warnings::warn_of_files(node, changes).await;
+    unconfirmed::warn_of_secrets(node, changes).await;
 }
 
 /// The response for a deletion.
@@ -472,7 +471,16 @@ async fn removed(node: &Node, request: &HttpRequest, mut changes: Vec<ChangedDoc
     changed(node, request, changes).await
 }
 
-async fn changed(node: &Node, request: &HttpRequest, mut changes: Vec<ChangedDocument>) -> HttpResponse {
+async fn changed(node: &Node, request: &HttpRequest, changes: Vec<ChangedDocument>) -> HttpResponse {
+    respond(&concluded(node, request, changes).await)
+}
+
+fn respond(changes: &DocumentChanges) -> HttpResponse {
+    at_revision(changes.revision(), Freshness::Current, changes)
+}
+
+/// Tells the audit log about changes, and waits for whatever has to follow them.
+async fn concluded(node: &Node, request: &HttpRequest, mut changes: Vec<ChangedDocument>) -> DocumentChanges {
     audit_notes::results(node, request, &changes).await;
     for change in changes.iter_mut().filter(|change| change.document.kind() == DocumentKind::Follow) {
         change.warnings.extend(node.second_sites.await_effect(&change.document).await);
@@ -491,19 +499,18 @@ async fn changed(node: &Node, request: &HttpRequest, mut changes: Vec<ChangedDoc
             ));
         }
     }
-    let revision = changes.iter().map(|change| change.revision).max().unwrap_or_default();
     let blocks = changes.iter().filter(|change| change.document.kind() == DocumentKind::Block);
     let last_block = blocks.map(|change| change.revision).max();
-    let mut response = DocumentChanges { changes, unconfirmed: Vec::new(), unconfirmed_followers: Vec::new() };
+    let mut response = DocumentChanges::of(changes);
     // Also if it is unchanged: that is how an operator asks again.
     if let Some(last_block) = last_block {
-        response.unconfirmed = node.consensus.wait_applied_everywhere(revision).await;
+        response.unconfirmed = node.consensus.wait_applied_everywhere(response.revision()).await;
         // A block that was skipped, or only planned, has no revision of its own.
         let made = last_block.min(node.consensus.registry().kind_revision(DocumentKind::Block).unwrap_or(last_block));
         response.unconfirmed_followers =
             node.maintenance.followers().await_blocks(made, FOLLOWERS_WITHIN).await.unwrap_or_default();
     }
-    at_revision(revision, Freshness::Current, &response)
+    response
 }
 
 /// The revision in the query of the request, or else the newest one.

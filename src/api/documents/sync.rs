@@ -53,7 +53,7 @@ pub(super) async fn sync_documents(
     let is_dry_run = query(&request, "dry_run").is_some_and(|value| value != "false");
     OperationNotes::of(&request).set_dry_run(is_dry_run);
     let documents = documents_or_none(&node, &request, payload, true).await?;
-    audit_notes::sent(&request, &documents);
+    audit_notes::sent(&request, &documents, &[]);
     let is_forced = query(&request, "force").is_some_and(|value| value == "true");
     // The command line always sends this parameter, unless it is too old to have the option.
     let can_force = query(&request, "force").is_some();

@@ -9,9 +9,10 @@ mod plan;
 
 use std::collections::BTreeSet;
 
+use actix_web::http::StatusCode;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, post, web};
 use flotilla_raft::json::{Object, objects};
-use flotilla_raft::{Command, Refusal, TagChange};
+use flotilla_raft::{Command, Condition, Refusal, TagChange};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -20,7 +21,7 @@ use uuid::Uuid;
 use super::documents::refused;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::http::body::read_body;
-use crate::http::error::HttpError;
+use crate::http::error::{Code, HttpError};
 use crate::http::freshness::Freshness;
 use crate::http::operations::OperationNotes;
 use crate::http::record::HandlerNotes;
@@ -114,7 +115,23 @@ pub(super) async fn promote(
 ) -> Result<HttpResponse, HttpError> {
     let mut memory = node.oci.bodies.share();
     let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
-    let Object(Promotions { images, admitted_in, dry_run }) = serde_json::from_slice(&body).map_err(refused)?;
+    let Object(promotions) = serde_json::from_slice(&body).map_err(refused)?;
+    let promoted = promote_images(&node, &request, promotions, &[]).await?;
+    Ok(at_revision(promoted.revision, Freshness::Current, &promoted))
+}
+
+/// Promotes images, if the client of the request may. `shown` is empty, or has the result of a dry run that the promotion
+/// must still match.
+///
+/// # Errors
+/// 412 if it does not match, and otherwise as the route.
+pub(crate) async fn promote_images(
+    node: &Node,
+    request: &HttpRequest,
+    promotions: Promotions,
+    shown: &[PromotedImage],
+) -> Result<Promoted, HttpError> {
+    let Promotions { images, admitted_in, dry_run } = promotions;
     if images.is_empty() || images.len() > IMAGES_MAX || admitted_in.len() > NAMESPACES_MAX {
         return Err(refused(format_args!(
             "a promotion has 1 to {IMAGES_MAX} images, and up to {NAMESPACES_MAX} namespaces"
@@ -123,14 +140,14 @@ pub(super) async fn promote(
     admitted_in.iter().try_for_each(|namespace| name::check_namespace(namespace)).map_err(refused)?;
     let also = images.iter().flat_map(|one| [&one.target, &one.source]).map(|name| format!("{name:.400}")).collect();
     request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
-    let notes = OperationNotes::of(&request);
+    let notes = OperationNotes::of(request);
     notes.set(images.iter().map(|one| operation(&one.source, &one.target)));
     notes.set_dry_run(dry_run);
     node.consensus.read_barrier().await?;
     let mut routes = Vec::new();
     let mut targets = BTreeSet::new();
     for Promotion { source, target } in &images {
-        let route = PromotionRoute::of(&node, &request, source, target).await?;
+        let route = PromotionRoute::of(node, request, source, target).await?;
         if !targets.insert(route.to_string()) {
             return Err(refused(format_args!("{route} is the target of two images")));
         }
@@ -139,20 +156,23 @@ pub(super) async fn promote(
     let mut plans = Vec::new();
     let mut warnings = Vec::new();
     for route in routes {
-        let plan = PromotionPlan::of(&node, route, dry_run, &mut warnings).await?;
-        plan.check_admitted(&node, &request, &admitted_in, &mut warnings).await?;
+        let plan = PromotionPlan::of(node, route, dry_run, &mut warnings).await?;
+        plan.check_admitted(node, request, &admitted_in, &mut warnings).await?;
         plans.push(plan);
     }
     notes.set(plans.iter().map(|plan| {
         operation(&plan.route.source.name.to_string(), &plan.route.to_string()).with_manifest(plan.digest)
     }));
+    for (plan, shown) in plans.iter().zip(shown) {
+        plan.check_as_shown(node, shown)?;
+    }
     if dry_run {
         // Earlier releases know no `dry_run` in the audit log, and would take these images for promoted.
         request.extensions_mut().remove::<HandlerNotes>();
         let images = plans.iter().map(PromotionPlan::result).collect::<Result<_, _>>()?;
         let revision = node.consensus.applied_index();
         warnings.dedup();
-        return Ok(at_revision(revision, Freshness::Current, &Promoted { revision, images, warnings, dry_run }));
+        return Ok(Promoted { revision, images, warnings, dry_run });
     }
     let also = plans.iter().flat_map(|plan| [plan.route.to_string(), plan.route.source.name.to_string()]).collect();
     request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
@@ -161,12 +181,12 @@ pub(super) async fn promote(
         plan.grant(plan.digest)?;
     }
     for plan in &plans {
-        copy::copy(&node, plan).await?;
+        copy::copy(node, plan).await?;
     }
     let images = plans.iter().map(PromotionPlan::result).collect::<Result<_, _>>()?;
-    let revision = move_tags(&node, &plans, &mut warnings).await?;
+    let revision = move_tags(node, &plans, shown, &mut warnings).await?;
     warnings.dedup();
-    Ok(at_revision(revision, Freshness::Current, &Promoted { revision, images, warnings, dry_run }))
+    Ok(Promoted { revision, images, warnings, dry_run })
 }
 
 /// A promotion as the audit log records it.
@@ -176,18 +196,24 @@ fn operation(source: &str, target: &str) -> AuditOperation {
 }
 
 /// Returns the revision.
-async fn move_tags(node: &Node, plans: &[PromotionPlan], warnings: &mut Vec<String>) -> Result<u64, HttpError> {
+async fn move_tags(
+    node: &Node,
+    plans: &[PromotionPlan],
+    shown: &[PromotedImage],
+    warnings: &mut Vec<String>,
+) -> Result<u64, HttpError> {
     for _ in 0..ATTEMPTS {
         node.consensus.read_barrier().await?;
         let mut changes = Vec::new();
         let mut companions = CompanionTags::default();
-        for plan in plans {
+        for (number, plan) in plans.iter().enumerate() {
             // Copying may have taken a while.
             plan.check_not_blocked(node)?;
             companions.add(node, plan).await?;
             let repository = plan.route.target.name().clone();
             let tag = plan.route.tag.clone();
-            changes.push(TagChange { repository, tag, digest: Some(plan.digest), condition: None });
+            let condition = shown.get(number).map(|image| image.previous.map_or(Condition::Absent, Condition::At));
+            changes.push(TagChange { repository, tag, digest: Some(plan.digest), condition });
         }
         changes.extend(companions.changes.into_values());
         if changes.len() > TAGS_MAX {
@@ -201,7 +227,9 @@ async fn move_tags(node: &Node, plans: &[PromotionPlan], warnings: &mut Vec<Stri
                 warnings.extend(companions.warnings);
                 return Ok(answer.revision);
             }
-            Err(Refusal::InChange { refusal, .. }) if matches!(*refusal, Refusal::ConditionFailed { .. }) => {}
+            // Only the conditions for the tags of signatures are worth another attempt.
+            Err(Refusal::InChange { number, refusal })
+                if number as usize >= shown.len() && matches!(*refusal, Refusal::ConditionFailed { .. }) => {}
             Err(Refusal::InChange { refusal, .. }) => return Err(HttpError::from(*refusal).revision(answer.revision)),
             Err(refusal) => return Err(HttpError::from(refusal).revision(answer.revision)),
         }
@@ -210,6 +238,21 @@ async fn move_tags(node: &Node, plans: &[PromotionPlan], warnings: &mut Vec<Stri
 }
 
 impl PromotionPlan {
+    /// Refuses a plan that differs from its dry run, before anything is copied.
+    fn check_as_shown(&self, node: &Node, shown: &PromotedImage) -> Result<(), HttpError> {
+        let planned = self.result()?;
+        // A dry run cannot count the attachments that are still at an upstream.
+        let has_same_attachments =
+            planned.attachments == shown.attachments || node.fetcher.is_cached(self.route.source.repository.name())?;
+        let is_same =
+            planned.target == shown.target && planned.digest == shown.digest && planned.previous == shown.previous;
+        if is_same && has_same_attachments {
+            return Ok(());
+        }
+        let message = format!("{} or {} has changed since the dry run", self.route.source.name, self.route);
+        Err(HttpError::new(StatusCode::PRECONDITION_FAILED, Code::Denied, message))
+    }
+
     fn result(&self) -> Result<PromotedImage, HttpError> {
         let previous = self.route.target.tag(&self.route.tag)?.map(|record| record.digest);
         let attachments = self.manifests.iter().filter(|(digest, _)| !self.parts.contains(digest)).count() as u64;

@@ -17,7 +17,7 @@ use crate::cli::documents::tell_warnings;
 use crate::cli::output::{complain, progress, say_empty, table, time};
 use crate::cli::teams::{self, TeamOwner};
 use crate::documents::access::AccessRules;
-use crate::documents::account::{Robot, RobotToken, TOKENS_MAX};
+use crate::documents::account::{Robot, RobotToken};
 use crate::values::timestamp::{now, rfc3339};
 
 /// Manage robots, their groups and tokens
@@ -213,9 +213,7 @@ impl Token {
         if revoke {
             robot.tokens.clear();
         }
-        robot.tokens.push(stored);
-        let excess = robot.tokens.len().saturating_sub(TOKENS_MAX);
-        robot.tokens.drain(..excess);
+        robot.add_token(stored);
         let changes = replace(&query.node, &robot, &text, revision).await?;
         let ended = if revoke { format!("ended all earlier tokens of {name}\n") } else { String::new() };
         query.show(&created, |_| format!("{ended}token: {token}"))?;

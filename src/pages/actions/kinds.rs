@@ -167,6 +167,21 @@ impl ActionKind {
         }
     }
 
+    /// The fields that say what it does. Its plan must show the effect of each, because a link can set them.
+    pub(super) fn fields(self) -> &'static [&'static str] {
+        match self {
+            Self::DeleteTags | Self::RestoreTags => &["tags"],
+            Self::RollBackTag => &["tag", "revision"],
+            Self::Promote => &["repository", "image", "to"],
+            Self::DeleteRepository | Self::RestoreRepository | Self::RevertMembers => &[],
+            Self::AddRobot => &["name", "days", "may", "patterns"],
+            Self::RenewToken => &["robot", "days", "earlier"],
+            Self::DeleteRobot => &["robot"],
+            Self::AddMember => &["kind", "name", "may", "patterns"],
+            Self::RemoveMember => &["who"],
+        }
+    }
+
     /// Whether it takes something away.
     pub(super) fn is_destructive(self) -> bool {
         matches!(self, Self::DeleteTags | Self::DeleteRepository | Self::DeleteRobot | Self::RemoveMember)

@@ -57,11 +57,20 @@ pub(crate) enum KeyPurpose {
     SignOn,
     /// The claims that the account page shows.
     LoginReports,
+    /// The results of actions in the pages, and the proofs of their forms if logins are off.
+    Forms,
 }
 
 impl KeyPurpose {
-    const ALL: [Self; 6] =
-        [Self::Tokens, Self::Operator, Self::Sessions, Self::PersonalTokens, Self::SignOn, Self::LoginReports];
+    const ALL: [Self; 7] = [
+        Self::Tokens,
+        Self::Operator,
+        Self::Sessions,
+        Self::PersonalTokens,
+        Self::SignOn,
+        Self::LoginReports,
+        Self::Forms,
+    ];
 
     fn label(self) -> &'static [u8] {
         match self {
@@ -71,6 +80,7 @@ impl KeyPurpose {
             Self::PersonalTokens => b"personal tokens",
             Self::SignOn => b"sign-on",
             Self::LoginReports => b"login reports",
+            Self::Forms => b"forms",
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Web pages: what they show, to whom, and that nothing in an image becomes part of a page.
 
+mod actions;
 mod administration;
 mod image;
 mod lists;

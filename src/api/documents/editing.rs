@@ -1,0 +1,118 @@
+//! Reads and changes documents for an administrator or an owner, whichever route their request has come by. That route
+//! must need the permission `admin`, and may also be for owners.
+
+use std::collections::BTreeMap;
+
+use actix_web::HttpRequest;
+use flotilla_raft::{DocumentKind, DocumentName, WholeState as _};
+
+use super::applying::{Terms, put_on_terms};
+use super::{DocumentChanges, audit_notes, concluded, declared, owned, owners, refused, text_at, warn_of_nodes};
+use crate::documents::source::{source_in, without_source};
+use crate::documents::{Document, parse_stored};
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::node::Node;
+use crate::registry::oci::past;
+
+/// The text that a document had at a revision, with the revision at which it took effect.
+///
+/// # Errors
+/// 403 if an owner asks for a document of others; 404 if that is a robot, whether it exists or not.
+pub(crate) async fn read(
+    node: &Node,
+    request: &HttpRequest,
+    name: &DocumentName,
+    revision: u64,
+) -> Result<Option<(u64, String)>, HttpError> {
+    match owned(request)? {
+        Some(teams) => owners::text_at(node, &teams, name, revision).await,
+        None => text_at(node, name, revision).await,
+    }
+}
+
+/// Applies some documents and deletes others: all of them or none.
+pub(crate) async fn apply(
+    node: &Node,
+    request: &HttpRequest,
+    put: Vec<Document>,
+    deleted: Vec<DocumentName>,
+    terms: Terms,
+) -> Result<DocumentChanges, HttpError> {
+    audit_notes::sent(request, &put, &deleted);
+    change(node, request, put, deleted, terms).await
+}
+
+/// Restores the version of a document that was in force at a revision.
+pub(crate) async fn roll_back(
+    node: &Node,
+    request: &HttpRequest,
+    name: &DocumentName,
+    revision: u64,
+    terms: Terms,
+) -> Result<DocumentChanges, HttpError> {
+    audit_notes::rollback(request, name, revision);
+    past::wait_for(&node.oci, revision).await?;
+    let missing = || HttpError::not_found(Code::Unsupported, format!("{name} did not exist at revision {revision}"));
+    let (_, mut text) = read(node, request, name, revision).await?.ok_or_else(missing)?;
+    if owned(request)?.is_some() {
+        // The version no longer belongs to the source that it may have come from.
+        text = without_source(&text);
+    }
+    let documents = blocking_http(move || parse_stored(&text).map_err(refused)).await?;
+    change(node, request, documents, Vec::new(), terms).await
+}
+
+async fn change(
+    node: &Node,
+    request: &HttpRequest,
+    put: Vec<Document>,
+    deleted: Vec<DocumentName>,
+    terms: Terms,
+) -> Result<DocumentChanges, HttpError> {
+    let is_owner = owned(request)?.is_some();
+    let mut changes = if is_owner {
+        owners::change(node, request, put, deleted, terms).await?
+    } else {
+        put_on_terms(node, put, deleted, terms).await?
+    };
+    if terms.is_dry_run {
+        return Ok(DocumentChanges::of(changes));
+    }
+    if terms.is_restored {
+        declared::forget(node).await;
+    }
+    if !is_owner {
+        warn_of_nodes(node, &mut changes).await;
+    }
+    Ok(concluded(node, request, changes).await)
+}
+
+/// Those among the access document and the robots of a team that come from a source or from another site, each with a
+/// sentence that says so. A change here would not last. The caller must have checked that the client may know this.
+pub(crate) async fn managed_elsewhere(node: &Node, team: &str) -> Result<BTreeMap<DocumentName, String>, HttpError> {
+    let registry = node.consensus.registry().clone();
+    let in_force = node.documents.clone();
+    let second_sites = node.second_sites.clone();
+    let team = team.to_owned();
+    blocking_http(move || {
+        let mut names = Vec::from_iter(DocumentName::new(DocumentKind::Access, &team).ok());
+        for robot in in_force.robots(&registry)? {
+            if robot.content.team.as_ref() == Some(&team) {
+                names.push(DocumentName::new(DocumentKind::Robot, &robot.content.name)?);
+            }
+        }
+        let copies = second_sites.copies()?;
+        let mut reasons = BTreeMap::new();
+        for name in names {
+            let text = registry.document_at(&name, u64::MAX)?.and_then(|(_, version)| version.text);
+            let reason = match text.and_then(|text| source_in(&name, &text)) {
+                _ if copies.contains_key(&name) => format!("{name} is a copy from another site: change it there"),
+                Some(source) => format!("{name} comes from the source {source}: change it there"),
+                None => continue,
+            };
+            reasons.insert(name, reason);
+        }
+        Ok::<_, HttpError>(reasons)
+    })
+    .await
+}

@@ -1,0 +1,246 @@
+//! Changes the members of a team, which are the rules of its access document. The groups of accounts never change here.
+
+use std::collections::BTreeSet;
+
+use maud::{Markup, html};
+
+use super::dialogs::{ActionPlan, choice, text_field};
+use super::kinds::ActionKind;
+use super::results::ActionResult;
+use super::step::{ActionStep, invalid};
+use super::team::{TeamDocuments, warnings_of};
+use crate::api::documents::{DocumentChanges, Terms, editing};
+use crate::documents::access::{ANONYMOUS, Permission};
+use crate::documents::members::{self, Member};
+use crate::documents::teams::Team;
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::pages::addresses;
+use crate::pages::ui::{self, Tone};
+
+/// The permissions that a team can give, with their words.
+pub(super) const PERMISSIONS: [(&str, &str); 3] =
+    [("pull", "Pull"), ("push", "Pull and push"), ("manage", "Pull, push, delete and roll back")];
+
+/// The kinds of members, as access rules begin their names.
+const KINDS: [(&str, &str); 5] = [
+    ("user", "User"),
+    ("group", "Group"),
+    ("robot", "Robot"),
+    ("serviceaccount", "ServiceAccount in Kubernetes"),
+    (ANONYMOUS, "Everyone, without a login"),
+];
+
+/// A change of a team's access document. A text is `None` while there is no document.
+#[derive(Clone)]
+pub(super) struct RulesChange {
+    pub(super) before: Option<String>,
+    pub(super) after: Option<String>,
+}
+
+/// One permission of one client for one pattern.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct MemberRight {
+    who: String,
+    may: Permission,
+    pattern: String,
+}
+
+/// The fields for a new member.
+pub(super) async fn inputs(step: &ActionStep<'_>) -> Result<Markup, HttpError> {
+    let documents = TeamDocuments::of(step).await?;
+    documents.check_changeable(&documents.access)?;
+    let team = &documents.team;
+    let kinds = Vec::from_iter(KINDS.into_iter().filter(|(kind, _)| *kind != ANONYMOUS || team.may_publish));
+    let hint = "Such as carol. With single sign-on, ISSUER/NAME; for a ServiceAccount, NAMESPACE/NAME.";
+    Ok(html! {
+        p { "Give somebody access to repositories of the team " strong { (team.name) } "." }
+        (choice(step, "Kind", "kind", &kinds))
+        (text_field("Name", "name", step.field("name"), hint))
+        (choice(step, "Permission", "may", &PERMISSIONS))
+        (patterns_field(step, team))
+    })
+}
+
+/// The field for the repositories of a permission. It begins with all of the team's.
+pub(super) fn patterns_field(step: &ActionStep<'_>, team: &Team) -> Markup {
+    let all = Vec::from_iter(team.paths.iter().map(|path| format!("{path}/**"))).join(" ");
+    let value = if step.field("patterns").is_empty() { all.as_str() } else { step.field("patterns") };
+    text_field(
+        "Repositories",
+        "patterns",
+        value,
+        "Names or patterns, separated by spaces. ** stands for everything below a path.",
+    )
+}
+
+/// What the change of members would do.
+pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
+    let documents = TeamDocuments::of(step).await?;
+    let (change, changes) = carry_out(step, &documents, true).await?;
+    let table = change.table().await?;
+    let facts = html! {
+        p {
+            "This changes the access rules of the team " strong { (documents.team.name) } ", from the next request on."
+            @if step.kind == ActionKind::RemoveMember { " Rights that come from other rules, or from owning a team, stay." }
+        }
+        (table)
+    };
+    Ok(ActionPlan { warnings: warnings_of(&changes), ..ActionPlan::new(facts, "You can undo this.") })
+}
+
+/// Changes the members.
+pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
+    let documents = TeamDocuments::of(step).await?;
+    let (change, changes) = carry_out(step, &documents, false).await?;
+    let team = &documents.team.name;
+    let (title, sentence) = match step.kind {
+        ActionKind::AddMember => {
+            ("Member added", format!("You added {} to the team {team}.", spoken(&new_subject(step))))
+        }
+        ActionKind::RemoveMember => {
+            ("Member removed", format!("You removed {} from the team {team}.", spoken(step.field("who"))))
+        }
+        _ => ("Change undone", format!("The members of the team {team} are as they were before the last change.")),
+    };
+    let mut result = ActionResult::new(title, sentence, changes.revision(), addresses::of_team(team));
+    result.warnings = warnings_of(&changes);
+    if change.after.is_some() {
+        result.undo = Some(ActionKind::RevertMembers.of(team));
+    }
+    Ok(result)
+}
+
+async fn carry_out(
+    step: &ActionStep<'_>,
+    documents: &TeamDocuments<'_>,
+    is_dry_run: bool,
+) -> Result<(RulesChange, DocumentChanges), HttpError> {
+    documents.check_changeable(&documents.access)?;
+    if step.kind == ActionKind::RevertMembers {
+        return revert(step, documents, is_dry_run).await;
+    }
+    let change = match step.kind {
+        ActionKind::AddMember => RulesChange::adding(step, documents, new_subject(step)).await?,
+        _ => RulesChange::removing(documents, step.field("who").to_owned()).await?,
+    };
+    if change.before == change.after {
+        return Err(match step.kind {
+            ActionKind::AddMember => HttpError::conflict("the team already has this member, with this permission"),
+            _ => HttpError::not_found(Code::Unsupported, "the team has no such member"),
+        });
+    }
+    let changes = documents.apply(Vec::from_iter(change.after.clone()), Vec::new(), is_dry_run).await?;
+    Ok((change, changes))
+}
+
+/// Rolls the access document back to its previous version, or deletes it if it has none.
+async fn revert(
+    step: &ActionStep<'_>,
+    documents: &TeamDocuments<'_>,
+    is_dry_run: bool,
+) -> Result<(RulesChange, DocumentChanges), HttpError> {
+    let name = &documents.access;
+    let Some((revision, text)) = documents.read(name).await? else {
+        return Err(HttpError::not_found(Code::Unsupported, "the team has no members"));
+    };
+    let previous = editing::read(step.node, step.request, name, revision.saturating_sub(1)).await?;
+    let changes = match &previous {
+        Some((began, _)) => {
+            editing::roll_back(step.node, step.request, name, *began, Terms::since(step.seen, is_dry_run)).await?
+        }
+        None => documents.apply(Vec::new(), vec![name.clone()], is_dry_run).await?,
+    };
+    Ok((RulesChange { before: Some(text), after: previous.map(|(_, text)| text) }, changes))
+}
+
+impl RulesChange {
+    /// Gives a client the permission in the fields `may` and `patterns`.
+    pub(super) async fn adding(
+        step: &ActionStep<'_>,
+        documents: &TeamDocuments<'_>,
+        who: String,
+    ) -> Result<Self, HttpError> {
+        let may = match step.field("may") {
+            "pull" => Permission::Pull,
+            "push" => Permission::Push,
+            "manage" => Permission::Manage,
+            _ => return Err(invalid("choose a permission")),
+        };
+        let repositories = Vec::from_iter(step.field("patterns").split_whitespace().map(str::to_owned));
+        let member = Member { who, may, repositories };
+        let team = documents.team.name.clone();
+        let before = documents.read(&documents.access).await?.map(|(_, text)| text);
+        blocking_http(move || {
+            let after = members::with(&team, before.as_deref(), &member).map_err(invalid)?;
+            Ok::<_, HttpError>(Self { before, after: Some(after) })
+        })
+        .await
+    }
+
+    /// Takes a client out of all rules.
+    pub(super) async fn removing(documents: &TeamDocuments<'_>, who: String) -> Result<Self, HttpError> {
+        let before = documents.read(&documents.access).await?.map(|(_, text)| text);
+        blocking_http(move || {
+            let after = before.as_deref().map(|text| members::without(text, &who)).transpose().map_err(invalid)?;
+            Ok::<_, HttpError>(Self { before, after })
+        })
+        .await
+    }
+
+    /// Every right that is given or taken. It is read from the texts, so it cannot differ from what is applied.
+    pub(super) async fn table(&self) -> Result<Markup, HttpError> {
+        let Self { before, after } = self.clone();
+        blocking_http(move || {
+            let before = rights(before.as_deref())?;
+            let after = rights(after.as_deref())?;
+            if before == after {
+                return Ok(html! { p { "Nobody gets or loses a permission." } });
+            }
+            let head = html! { th { "Member" } th { "Change" } th { "Repositories" } };
+            let rows = html! {
+                @for right in after.difference(&before) { (row(right, Tone::Good, "Gets")) }
+                @for right in before.difference(&after) { (row(right, Tone::Bad, "Loses")) }
+            };
+            Ok::<_, HttpError>(ui::flowing_table("Permissions that change", &head, &rows))
+        })
+        .await
+    }
+}
+
+fn rights(text: Option<&str>) -> Result<BTreeSet<MemberRight>, HttpError> {
+    let mut rights = BTreeSet::new();
+    let found = text.map(members::of).transpose().map_err(invalid)?;
+    for Member { who, may, repositories } in found.unwrap_or_default() {
+        rights.extend(repositories.into_iter().map(|pattern| MemberRight { who: who.clone(), may, pattern }));
+    }
+    Ok(rights)
+}
+
+fn row(right: &MemberRight, tone: Tone, change: &str) -> Markup {
+    html! { tr {
+        td.wrap { @if right.who == ANONYMOUS { strong { "Everyone, without a login" } } @else { (ui::account(&right.who)) } }
+        td { (ui::badge(tone, None, format!("{change} {}", right.may))) }
+        td.wrap { code { (right.pattern) } }
+    } }
+}
+
+/// The new member, as access rules name it.
+fn new_subject(step: &ActionStep<'_>) -> String {
+    let kind = step.field("kind");
+    let name = step.field("name");
+    match name.split_once(':') {
+        _ if kind == ANONYMOUS => ANONYMOUS.to_owned(),
+        // People copy names from rules and from the audit log.
+        Some((written, _)) if written == kind => name.to_owned(),
+        _ => format!("{kind}:{name}"),
+    }
+}
+
+/// A client in a sentence, as in `the group support`.
+fn spoken(subject: &str) -> String {
+    match subject.split_once(':') {
+        Some(("serviceaccount", name)) => format!("the ServiceAccount {name}"),
+        Some((kind, name)) => format!("the {kind} {name}"),
+        None => "anonymous clients".to_owned(),
+    }
+}

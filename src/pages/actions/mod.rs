@@ -1,0 +1,134 @@
+//! Changes in the pages (docs/adr/0035). Each action has one address: GET shows what it would do, and POST does it.
+//!
+//! The form carries the revision at which its plan was made. An action is refused if what it concerns has changed since,
+//! so sending a form twice does nothing. It **never** proposes a command itself: it calls the function of the API.
+
+mod dialogs;
+mod kinds;
+mod members;
+mod offers;
+mod promotion;
+mod repositories;
+mod results;
+mod robots;
+mod step;
+mod tags;
+mod team;
+
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, web};
+use maud::Markup;
+
+use super::forms::checked_fields;
+use crate::http::error::HttpError;
+use crate::http::guard::check_again;
+use crate::http::operations::OperationNotes;
+use crate::http::record::HandlerNotes;
+use crate::node::Node;
+use dialogs::ActionPlan;
+pub(super) use kinds::Action;
+use kinds::ActionKind;
+pub(super) use offers::Offers;
+use offers::check_enabled;
+use results::ActionResult;
+use step::{ActionStep, invalid};
+
+/// Registers the routes below `/ui`.
+pub(super) fn configure(routes: &mut web::ServiceConfig) {
+    routes.route("/actions/result", web::get().to(results::show));
+    for kind in ActionKind::ALL {
+        let get = move |node: web::Data<Node>, request: HttpRequest| show(kind, node, request);
+        let post = move |node: web::Data<Node>, request: HttpRequest, payload: web::Payload| {
+            submit(kind, node, request, payload)
+        };
+        routes.service(web::resource(kind.pattern()).get(get).post(post));
+    }
+}
+
+/// `GET /ui/actions/…`
+async fn show(kind: ActionKind, node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    check_enabled(&node, &request).await?;
+    node.consensus.read_barrier().await?;
+    let fields = form_urlencoded::parse(request.query_string().as_bytes()).into_owned().collect();
+    let step = ActionStep::new(kind, &node, &request, fields, node.consensus.applied_index())?;
+    let page = ask_or_confirm(&step).await;
+    // A dry run has left these, but somebody who only looks at a page has not tried to change anything.
+    request.extensions_mut().remove::<OperationNotes>();
+    request.extensions_mut().remove::<HandlerNotes>();
+    page
+}
+
+/// The page with the input fields of an action, or the one with its plan.
+async fn ask_or_confirm(step: &ActionStep<'_>) -> Result<HttpResponse, HttpError> {
+    let mut mistake = None;
+    if !step.kind.has_inputs() || !step.field("review").is_empty() {
+        match plan(step).await {
+            Ok(plan) => return dialogs::confirmation(step, plan),
+            Err(error) if step.kind.has_inputs() && dialogs::can_explain(&error) => mistake = Some(error),
+            Err(error) => return dialogs::refusal(step, error),
+        }
+    }
+    match inputs(step).await {
+        Ok(inputs) => dialogs::questions(step, &inputs, mistake.as_ref()),
+        Err(error) => dialogs::refusal(step, error),
+    }
+}
+
+/// `POST /ui/actions/…`
+async fn submit(
+    kind: ActionKind,
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let fields = checked_fields(&node, &request, payload).await?;
+    // Once this node has caught up, it may know that the session has ended, or that the actions are off.
+    node.consensus.read_barrier().await?;
+    check_again(&request).await?;
+    check_enabled(&node, &request).await?;
+    let seen = fields.get("seen").and_then(|text| text.parse::<u64>().ok());
+    let seen = seen.ok_or_else(|| invalid("this form does not say when it was shown: load the page again"))?;
+    let step = ActionStep::new(kind, &node, &request, fields, seen.min(node.consensus.applied_index()))?;
+    match run(&step).await {
+        Ok(result) => results::respond(&step, result),
+        Err(error) => dialogs::refusal(&step, error),
+    }
+}
+
+async fn inputs(step: &ActionStep<'_>) -> Result<Markup, HttpError> {
+    match step.kind {
+        ActionKind::Promote => promotion::inputs(step),
+        ActionKind::AddRobot => robots::inputs_to_add(step).await,
+        ActionKind::RenewToken => robots::inputs_to_renew(step).await,
+        ActionKind::AddMember => members::inputs(step).await,
+        _ => Err(HttpError::internal()),
+    }
+}
+
+// The futures are boxed, because together they would be too large for the stack of a worker.
+async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
+    match step.kind {
+        ActionKind::DeleteTags => Box::pin(tags::plan_deletion(step)).await,
+        ActionKind::RestoreTags | ActionKind::RollBackTag => Box::pin(tags::plan_return(step)).await,
+        ActionKind::Promote => Box::pin(promotion::plan(step)).await,
+        ActionKind::DeleteRepository => Box::pin(repositories::plan_deletion(step)).await,
+        ActionKind::RestoreRepository => Box::pin(repositories::plan_restoration(step)).await,
+        ActionKind::AddRobot | ActionKind::RenewToken | ActionKind::DeleteRobot => Box::pin(robots::plan(step)).await,
+        ActionKind::AddMember | ActionKind::RemoveMember | ActionKind::RevertMembers => {
+            Box::pin(members::plan(step)).await
+        }
+    }
+}
+
+async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
+    match step.kind {
+        ActionKind::DeleteTags => Box::pin(tags::delete(step)).await,
+        ActionKind::RestoreTags | ActionKind::RollBackTag => Box::pin(tags::bring_back(step)).await,
+        ActionKind::Promote => Box::pin(promotion::run(step)).await,
+        ActionKind::DeleteRepository => Box::pin(repositories::delete(step)).await,
+        ActionKind::RestoreRepository => Box::pin(repositories::restore(step)).await,
+        ActionKind::AddRobot | ActionKind::RenewToken | ActionKind::DeleteRobot => Box::pin(robots::run(step)).await,
+        ActionKind::AddMember | ActionKind::RemoveMember | ActionKind::RevertMembers => {
+            Box::pin(members::run(step)).await
+        }
+    }
+}

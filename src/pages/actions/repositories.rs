@@ -1,0 +1,164 @@
+//! Deletes whole repositories, and restores them.
+
+use flotilla_raft::{Place, Tag};
+use flotilla_storage::StorageError;
+use maud::{Markup, html};
+
+use super::dialogs::ActionPlan;
+use super::kinds::{Action, ActionKind};
+use super::results::ActionResult;
+use super::step::{ActionStep, outdated, readable_time};
+use crate::api::repositories::delete_whole;
+use crate::api::undo;
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::pages::{addresses, ui};
+use crate::registry::undo::UndoReport;
+use crate::registry::view::{Repository, View};
+
+/// The most tags that a plan names.
+const NAMED_MAX: usize = 12;
+
+/// The most tags that the plan of a deletion counts.
+const COUNTED_MAX: usize = 10_000;
+
+/// How many changes are read at a time, and how often. A plan that is older than all of these counts as outdated.
+const CHANGES_PER_BATCH: usize = 1000;
+const BATCHES_MAX: usize = 50;
+
+/// What deleting the repository would do.
+pub(super) async fn plan_deletion(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
+    let repository = Repository::of(step.request)?;
+    if !repository.exists()? {
+        return Err(HttpError::not_found(Code::NameUnknown, format!("there is no repository {repository}")));
+    }
+    step.node.second_sites.check_change(repository.name())?;
+    step.node.oci.check_deletable(&repository, None).await?;
+    let reader = repository.clone();
+    let tags = blocking_http(move || reader.tags(None, COUNTED_MAX)).await?;
+    let facts = html! {
+        p { "This deletes the repository with all its images and their attachments. None of them can be pulled afterwards." }
+        dl {
+            dt { "Repository" }
+            dd { code { (repository.name().as_str()) } }
+            dt { "Tags" }
+            dd { @if tags.len() == COUNTED_MAX { "At least " } (tag_list(&tags)) }
+        }
+    };
+    Ok(ActionPlan::new(facts, format!("You can undo this until {}.", step.kept_until(repository.name()))))
+}
+
+/// Deletes the repository so that it can be restored.
+pub(super) async fn delete(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
+    let repository = Repository::of(step.request)?;
+    check_unchanged(step, &repository).await?;
+    let deleted = delete_whole(step.node, &repository, false).await?;
+    let sentence = format!("You deleted the repository {repository}.");
+    let mut result = ActionResult::new("Repository deleted", sentence, deleted.revision, "/".to_owned());
+    if deleted.restorable_until.is_some() {
+        result.undo = Some(ActionKind::RestoreRepository.of(&repository));
+    }
+    Ok(result)
+}
+
+/// What restoring the repository would do.
+pub(super) async fn plan_restoration(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
+    let repository = Repository::of(step.request)?;
+    step.node.second_sites.check_change(repository.name())?;
+    let deletion = repository.deletion()?;
+    // Even the dry run would finish the deletion.
+    if deletion.as_ref().is_some_and(|deletion| deletion.ended == u64::MAX) {
+        return Err(HttpError::conflict(format!("{repository} is still being deleted: try again in a moment")));
+    }
+    let mut report = undo::restore(step.node, &repository, true).await?;
+    if let Some(refusal) = report.refusal.take() {
+        return Err(HttpError::conflict(refusal));
+    }
+    let is_in_use = repository.exists()?;
+    let tags = Vec::from_iter(report.tags.iter().map(|reverted| reverted.tag.clone()));
+    let facts = html! {
+        p {
+            "This brings back the repository with its images and their attachments."
+            @if is_in_use { " Tags that were pushed since its deletion stay as they are." }
+        }
+        dl {
+            dt { "Repository" }
+            dd { code { (repository.name().as_str()) } }
+            @if let Some(deletion) = &deletion {
+                dt { "Deleted" }
+                dd { (readable_time(deletion.time_ms)) @if !deletion.actor.is_empty() { " by " (ui::account(&deletion.actor)) } }
+            }
+            dt { "Tags" }
+            dd { (tag_list(&tags)) }
+        }
+    };
+    let undo = match is_in_use {
+        true => "The name is in use again, so you can only undo this by deleting single tags.",
+        false => "You can undo this by deleting the repository again.",
+    };
+    Ok(ActionPlan { warnings: warnings(&report), ..ActionPlan::new(facts, undo) })
+}
+
+/// Takes back the last deletion of the repository.
+pub(super) async fn restore(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
+    let repository = Repository::of(step.request)?;
+    step.node.second_sites.check_change(repository.name())?;
+    step.check_not_after(repository.deletion()?.map_or(0, |deletion| deletion.ended))?;
+    check_unchanged(step, &repository).await?;
+    let was_in_use = repository.exists()?;
+    let report = undo::restore(step.node, &repository, false).await?;
+    undo::note_tags(step.request, &report);
+
+    let tags = ui::counted(report.tags.len() as u64, "tag", "tags");
+    let sentence = format!("You restored the repository {repository} with {tags}.");
+    let revision = step.node.consensus.applied_index();
+    let mut result =
+        ActionResult::new("Repository restored", sentence, revision, addresses::of_repository(&repository));
+    result.warnings = warnings(&report);
+    // Another deletion would also take what was pushed before the repository was restored.
+    if !was_in_use {
+        result.undo = step.undo_by(Action::DeleteRepository { repository: repository.name().clone() }).await;
+    }
+    Ok(result)
+}
+
+/// Refuses with 412 if a tag or a manifest of the repository has changed since the plan, or if that cannot be told.
+async fn check_unchanged(step: &ActionStep<'_>, repository: &Repository) -> Result<(), HttpError> {
+    let view = View::of(step.request)?;
+    let name = repository.name().clone();
+    let mut after = Place::after(step.seen);
+    let is_unchanged = blocking_http(move || {
+        for _ in 0..BATCHES_MAX {
+            let batch = view.changes(after, CHANGES_PER_BATCH)?;
+            if batch.changes.iter().any(|(_, change)| change.repository == name) {
+                return Ok(false);
+            }
+            match batch.end {
+                Some(end) if batch.is_full => after = end,
+                _ => return Ok(true),
+            }
+        }
+        Ok::<_, StorageError>(false)
+    });
+    if !is_unchanged.await? {
+        return Err(outdated());
+    }
+    // Older changes may have been forgotten.
+    step.check_not_after(step.node.oci.oldest_revision()?)
+}
+
+fn warnings(report: &UndoReport) -> Vec<String> {
+    let skipped = report.conflicts.iter().map(|conflict| format!("{} is left out: {}", conflict.name, conflict.reason));
+    report.warnings.iter().cloned().chain(skipped).collect()
+}
+
+/// The number of some tags, and the first of them.
+fn tag_list(tags: &[Tag]) -> Markup {
+    html! {
+        (ui::counted(tags.len() as u64, "tag", "tags"))
+        @for (number, tag) in tags.iter().take(NAMED_MAX).enumerate() {
+            @if number == 0 { ": " } @else { ", " }
+            code { (tag.as_str()) }
+        }
+        @if tags.len() > NAMED_MAX { " and others" }
+    }
+}

@@ -1,0 +1,254 @@
+//! Adds the robots of a team, gives them new tokens, and deletes them.
+
+use actix_web::ResponseError as _;
+use actix_web::http::StatusCode;
+use flotilla_raft::{DocumentKind, DocumentName};
+use maud::{Markup, html};
+
+use super::dialogs::{ActionPlan, choice, text_field};
+use super::kinds::{Action, ActionKind};
+use super::members::{PERMISSIONS, RulesChange, patterns_field};
+use super::results::{ActionResult, NewToken};
+use super::step::{ActionStep, invalid, readable_time};
+use super::team::{TeamDocuments, warnings_of};
+use crate::access::token::new_robot_token;
+use crate::api::documents::DocumentChanges;
+use crate::documents::account::{Robot, RobotToken, is_name};
+use crate::http::error::{Code, HttpError};
+use crate::pages::addresses;
+use crate::values::timestamp::rfc3339;
+
+/// For how many days a token can be valid, with the words.
+const LIFETIMES: [(&str, &str); 4] =
+    [("90", "In 90 days"), ("30", "In 30 days"), ("365", "In a year"), ("never", "Never")];
+
+/// The longest time for which a token can be valid, unless it never expires.
+const DAYS_MAX: u64 = 3650;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// What can become of the earlier tokens of a robot that gets a new one.
+const EARLIER_TOKENS: [(&str, &str); 2] =
+    [("keep", "Keep the current token working"), ("end", "End all of them at once")];
+
+/// A change of a robot, and of the rules that name it.
+struct RobotChange {
+    name: DocumentName,
+    /// The robot afterwards; `None` if it is deleted.
+    robot: Option<Robot>,
+    /// Its new token. That of a plan is thrown away.
+    token: Option<String>,
+    /// How many tokens it has before.
+    earlier_tokens: usize,
+    rules: Option<RulesChange>,
+}
+
+/// The fields for a new robot.
+pub(super) async fn inputs_to_add(step: &ActionStep<'_>) -> Result<Markup, HttpError> {
+    let documents = TeamDocuments::of(step).await?;
+    let team = &documents.team;
+    let prefix = format!("{}.", team.name);
+    let name = if step.field("name").is_empty() { prefix.as_str() } else { step.field("name") };
+    let hint = format!("Such as {prefix}ci. All teams share one set of names, so begin it with that of yours.");
+    let permissions = Vec::from_iter(PERMISSIONS.into_iter().chain([("none", "None for now")]));
+    Ok(html! {
+        p { "A robot is an account for a program, such as a CI job. This one belongs to the team " strong { (team.name) } "." }
+        (text_field("Name", "name", name, &hint))
+        (choice(step, "The token expires", "days", &LIFETIMES))
+        @if documents.check_changeable(&documents.access).is_ok() {
+            (choice(step, "Permission", "may", &permissions))
+            (patterns_field(step, team))
+        } @else {
+            p { "The rules of this team come from Git or from another site, so give the robot its permissions there." }
+        }
+    })
+}
+
+/// The fields for a new token.
+pub(super) async fn inputs_to_renew(step: &ActionStep<'_>) -> Result<Markup, HttpError> {
+    let (name, _) = existing(step, &TeamDocuments::of(step).await?).await?;
+    Ok(html! {
+        p { "The robot " strong { (name.name()) } " gets a new token. If an earlier one has leaked, end all of them." }
+        input type="hidden" name="robot" value=(name.name());
+        (choice(step, "The new token expires", "days", &LIFETIMES))
+        (choice(step, "Earlier tokens", "earlier", &EARLIER_TOKENS))
+    })
+}
+
+/// What the change of the robot would do.
+pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
+    let documents = TeamDocuments::of(step).await?;
+    let change = RobotChange::of(step, &documents).await?;
+    let changes = change.apply(&documents, true).await?;
+    let table = match &change.rules {
+        Some(rules) => rules.table().await?,
+        None => html! {},
+    };
+    let (summary, undo) = match step.kind {
+        ActionKind::AddRobot if change.rules.is_none() => (
+            "This creates a robot, and shows its token once. It gets no permission until you add it as a member.",
+            "You can undo this by deleting the robot.",
+        ),
+        ActionKind::AddRobot => {
+            ("This creates a robot, and shows its token once.", "You can undo this by deleting the robot.")
+        }
+        ActionKind::RenewToken => (
+            "This creates a token, and shows it once.",
+            "This cannot be undone: a token that has ended never works again.",
+        ),
+        _ => (
+            "This deletes a robot. Programs that use its tokens can no longer log in.",
+            "This cannot be undone: a token that has ended never works again.",
+        ),
+    };
+    let facts = html! {
+        p { (summary) }
+        (change.details(&documents.team.name))
+        (table)
+    };
+    Ok(ActionPlan { warnings: warnings_of(&changes), ..ActionPlan::new(facts, undo) })
+}
+
+/// Changes the robot and its rules together.
+pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
+    let documents = TeamDocuments::of(step).await?;
+    let change = RobotChange::of(step, &documents).await?;
+    let changes = change.apply(&documents, false).await?;
+    let team = documents.team.name.clone();
+    let robot = change.name.name().to_owned();
+    let (title, sentence) = match step.kind {
+        ActionKind::AddRobot => ("Robot added", format!("You added the robot {robot} to the team {team}.")),
+        ActionKind::RenewToken => ("Token created", format!("You created a new token for the robot {robot}.")),
+        _ => ("Robot deleted", format!("You deleted the robot {robot}, and its tokens have ended.")),
+    };
+    let mut result = ActionResult::new(title, sentence, changes.revision(), addresses::of_team(&team));
+    result.warnings = warnings_of(&changes);
+    if step.kind == ActionKind::AddRobot {
+        result.undo = Some(Action::DeleteRobot { team, robot: robot.clone() }.form());
+    }
+    result.token = change.token.map(|token| NewToken { robot, token });
+    Ok(result)
+}
+
+impl RobotChange {
+    async fn of(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
+        match step.kind {
+            ActionKind::AddRobot => Self::addition(step, documents).await,
+            ActionKind::RenewToken => Self::renewal(step, documents).await,
+            _ => Self::deletion(step, documents).await,
+        }
+    }
+
+    async fn addition(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
+        let name = robot_name(step.field("name"))?;
+        if read(documents, &name).await?.is_some() {
+            return Err(HttpError::conflict(format!(
+                "there is a robot named {} already: choose another name",
+                name.name()
+            )));
+        }
+        let rules = match step.field("may") {
+            "" | "none" => None,
+            _ => Some(RulesChange::adding(step, documents, format!("robot:{}", name.name())).await?),
+        };
+        let (token, stored) = new_token(step)?;
+        let robot = Robot::of_team(name.name().to_owned(), documents.team.name.clone(), vec![stored]);
+        Ok(Self { name, robot: Some(robot), token: Some(token), earlier_tokens: 0, rules })
+    }
+
+    async fn renewal(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
+        let (name, mut robot) = existing(step, documents).await?;
+        let earlier_tokens = robot.tokens.len();
+        if step.field("earlier") == "end" {
+            robot.tokens.clear();
+        }
+        let (token, stored) = new_token(step)?;
+        robot.add_token(stored);
+        Ok(Self { name, robot: Some(robot), token: Some(token), earlier_tokens, rules: None })
+    }
+
+    /// The robot leaves the team's rules as well, or a later robot with its name would have its rights.
+    async fn deletion(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
+        let (name, robot) = existing(step, documents).await?;
+        let mut rules = None;
+        if documents.check_changeable(&documents.access).is_ok() {
+            let change = RulesChange::removing(documents, format!("robot:{}", name.name())).await?;
+            rules = (change.before != change.after).then_some(change);
+        }
+        Ok(Self { name, robot: None, token: None, earlier_tokens: robot.tokens.len(), rules })
+    }
+
+    async fn apply(&self, documents: &TeamDocuments<'_>, is_dry_run: bool) -> Result<DocumentChanges, HttpError> {
+        let mut texts = Vec::new();
+        let mut deleted = Vec::new();
+        match &self.robot {
+            Some(robot) => texts.push(serde_saphyr::to_string(robot).map_err(|_| HttpError::internal())?),
+            None => deleted.push(self.name.clone()),
+        }
+        texts.extend(self.rules.as_ref().and_then(|rules| rules.after.clone()));
+        documents.apply(texts, deleted, is_dry_run).await
+    }
+
+    fn details(&self, team: &str) -> Markup {
+        let tokens = self.robot.as_ref().map(|robot| robot.tokens.as_slice()).unwrap_or_default();
+        let earlier = match tokens.len().saturating_sub(1) {
+            0 => "All of them end at once",
+            kept if kept < self.earlier_tokens => "The current one keeps working, and the one before it ends",
+            _ => "The current one keeps working",
+        };
+        html! { dl {
+            dt { "Robot" }
+            dd { code { (self.name.name()) } }
+            dt { "Team" }
+            dd { (team) }
+            @if let Some(newest) = tokens.last() {
+                dt { "The token expires" }
+                dd { (newest.expires_at().map_or_else(|| "Never".to_owned(), |end| readable_time(end.as_millis() as u64))) }
+            }
+            @if self.earlier_tokens > 0 {
+                dt { "Earlier tokens" }
+                dd { (earlier) }
+            }
+        } }
+    }
+}
+
+/// The robot in the field `robot`, if it belongs to the team and can be changed here.
+async fn existing(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<(DocumentName, Robot), HttpError> {
+    let name = robot_name(step.field("robot"))?;
+    let robot = read(documents, &name).await?.and_then(|text| Robot::parse(&text).ok());
+    let Some(robot) = robot.filter(|robot| robot.team.as_ref() == Some(&documents.team.name)) else {
+        return Err(HttpError::not_found(Code::Unsupported, format!("the team has no robot named {}", name.name())));
+    };
+    documents.check_changeable(&name)?;
+    Ok((name, robot))
+}
+
+/// The text of a robot; `None` if it does not exist, or if the client may not know whether it does.
+async fn read(documents: &TeamDocuments<'_>, name: &DocumentName) -> Result<Option<String>, HttpError> {
+    match documents.read(name).await {
+        Ok(found) => Ok(found.map(|(_, text)| text)),
+        Err(error) if error.status_code() == StatusCode::NOT_FOUND => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn robot_name(text: &str) -> Result<DocumentName, HttpError> {
+    if !is_name(text) {
+        return Err(invalid(
+            "the name of a robot has lower-case letters, digits, hyphens and dots, and ends with a letter or a digit",
+        ));
+    }
+    Ok(DocumentName::new(DocumentKind::Robot, text)?)
+}
+
+/// A token that expires as the field `days` says, and what is stored of it.
+fn new_token(step: &ActionStep<'_>) -> Result<(String, RobotToken), HttpError> {
+    let expires = match step.field("days").parse::<u64>() {
+        Ok(days @ 1..=DAYS_MAX) => Some(rfc3339(step.node.consensus.now_ms() + days * DAY_MS)),
+        _ if step.field("days") == "never" => None,
+        _ => return Err(invalid("choose when the token expires")),
+    };
+    let (token, sha256) = new_robot_token();
+    Ok((token, RobotToken { sha256, expires }))
+}

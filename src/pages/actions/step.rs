@@ -1,0 +1,130 @@
+//! A request to show or to carry out an action: its fields, and the revision that it is based on.
+
+use std::collections::HashMap;
+
+use actix_web::http::StatusCode;
+use actix_web::{HttpRequest, web};
+use flotilla_raft::{RepositoryName, Tag};
+use flotilla_storage::{Digest, StorageError};
+
+use super::kinds::{Action, ActionForm, ActionKind};
+use super::offers::Offers;
+use crate::documents::account::is_name;
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::guard::checked_repository;
+use crate::node::Node;
+use crate::pages::addresses;
+use crate::registry::view::Repository;
+use crate::values::escape;
+use crate::values::timestamp::rfc3339;
+
+/// A request for an action. The plan and the change read it with the same functions, so they cannot disagree about it.
+pub(super) struct ActionStep<'a> {
+    pub(super) kind: ActionKind,
+    pub(super) node: &'a web::Data<Node>,
+    pub(super) request: &'a HttpRequest,
+    /// The revision at which the plan is made, or was made.
+    pub(super) seen: u64,
+    fields: HashMap<String, String>,
+}
+
+impl<'a> ActionStep<'a> {
+    /// The step with the fields of a query or a form.
+    ///
+    /// # Errors
+    /// 400 for control characters. A page shows them as escapes, so its form would send other values than were planned.
+    pub(super) fn new(
+        kind: ActionKind,
+        node: &'a web::Data<Node>,
+        request: &'a HttpRequest,
+        fields: HashMap<String, String>,
+        seen: u64,
+    ) -> Result<Self, HttpError> {
+        if fields.values().any(|value| value.contains(char::is_control) || escape::line(value) != value.as_str()) {
+            return Err(invalid("a field contains control characters: remove them"));
+        }
+        Ok(Self { kind, node, request, seen, fields })
+    }
+
+    /// The value of a field; empty if it is missing.
+    pub(super) fn field(&self, name: &str) -> &str {
+        self.fields.get(name).map_or("", |value| value.trim())
+    }
+
+    /// The form that asks for the same again.
+    pub(super) fn form(&self) -> ActionForm {
+        let mut form = ActionForm::at(self.request.path());
+        for name in self.kind.fields().iter().filter(|name| self.fields.contains_key(**name)) {
+            form = form.with(name, self.field(name));
+        }
+        form
+    }
+
+    /// The team in the path; empty if there is none.
+    pub(super) fn team_name(&self) -> &str {
+        self.request.match_info().get("team").unwrap_or_default()
+    }
+
+    /// The page that offers this action. It is derived from valid names, so no link can make it another site's.
+    pub(super) fn origin(&self) -> String {
+        let repository = checked_repository(self.request).or_else(|| self.field("repository").parse().ok());
+        match repository {
+            _ if is_name(self.team_name()) => addresses::of_team(self.team_name()),
+            Some(repository) if self.kind != ActionKind::RestoreRepository => addresses::of_repository(repository),
+            _ => "/".to_owned(),
+        }
+    }
+
+    /// The manifest that a tag points at; `None` if the tag does not exist. Make it a condition of the change, so that
+    /// apply notices what happens after this call.
+    ///
+    /// # Errors
+    /// 412 if the tag has changed since the plan, even if it has changed back.
+    pub(super) async fn unchanged_tag(&self, repository: &Repository, tag: &Tag) -> Result<Option<Digest>, HttpError> {
+        let repository = repository.clone();
+        let tag = tag.clone();
+        let read = move || {
+            let record = repository.tag(&tag)?;
+            let versions = repository.tag_history(&tag, None, 1)?;
+            let moved = record.as_ref().map_or(0, |record| record.revision);
+            let changed = versions.first().map_or(0, |(revision, _)| *revision);
+            Ok::<_, StorageError>((record.map(|record| record.digest), moved.max(changed)))
+        };
+        let (digest, revision) = blocking_http(read).await?;
+        self.check_not_after(revision)?;
+        Ok(digest)
+    }
+
+    /// Refuses with 412 if something has changed at a revision after the plan.
+    pub(super) fn check_not_after(&self, revision: u64) -> Result<(), HttpError> {
+        if revision > self.seen { Err(outdated()) } else { Ok(()) }
+    }
+
+    /// The form of an action that takes this one back; `None` if the client cannot use it.
+    pub(super) async fn undo_by(&self, action: Action) -> Option<ActionForm> {
+        // The change has been made, so a failure here must not look like its refusal.
+        let offers = Offers::of(self.node, self.request).await.ok()?;
+        offers.allows(&action).then(|| action.form())
+    }
+
+    /// Until when something can be restored that is deleted from a repository now.
+    pub(super) fn kept_until(&self, repository: &RepositoryName) -> String {
+        let history_ms = self.node.consensus.rules().history_in_ms(repository);
+        readable_time(self.node.consensus.now_ms().saturating_add(history_ms))
+    }
+}
+
+/// A time as in `2027-01-31 12:00 UTC`.
+pub(super) fn readable_time(time_ms: u64) -> String {
+    format!("{:.16} UTC", rfc3339(time_ms).replace('T', " "))
+}
+
+/// 400 for a field.
+pub(super) fn invalid(reason: impl ToString) -> HttpError {
+    HttpError::bad_request(Code::Unsupported, reason.to_string())
+}
+
+/// 412: the plan that was confirmed no longer holds.
+pub(super) fn outdated() -> HttpError {
+    HttpError::new(StatusCode::PRECONDITION_FAILED, Code::Denied, "things have changed since this was shown")
+}

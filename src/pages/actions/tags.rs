@@ -1,0 +1,246 @@
+//! Deletes tags, restores them, and rolls them back.
+
+use std::collections::BTreeSet;
+
+use flotilla_raft::{Condition, Tag, TagChange};
+use flotilla_storage::Digest;
+use maud::{Markup, html};
+
+use super::dialogs::ActionPlan;
+use super::kinds::{Action, ActionKind};
+use super::offers::TAGS_MAX;
+use super::results::ActionResult;
+use super::step::{ActionStep, invalid};
+use crate::api::tags::roll_back;
+use crate::api::transaction::change_tags;
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::pages::{addresses, ui};
+use crate::registry::view::Repository;
+
+/// The most tags that a sentence names.
+const NAMED_MAX: usize = 3;
+
+/// The change of a tag. Without a digest, the tag does not exist.
+struct TagTransition {
+    tag: Tag,
+    before: Option<Digest>,
+    after: Option<Digest>,
+    /// The revision that it returns to, unless it is deleted.
+    revision: u64,
+}
+
+/// What deleting the tags would do.
+pub(super) async fn plan_deletion(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
+    let repository = Repository::of(step.request)?;
+    let transitions = deletions(step, &repository).await?;
+    change_tags(step.node, step.request, changes(&repository, &transitions), true).await?;
+    let facts = html! {
+        p {
+            "This deletes " (ui::counted(transitions.len() as u64, "tag", "tags")) " of " code { (repository.name().as_str()) } ". "
+            "Pulls by a deleted tag fail. Its image can still be pulled by its digest, unless a rule deletes images without a tag."
+        }
+        (table(&transitions))
+    };
+    let undo = match step.node.fetcher.is_cached(repository.name())? {
+        true => "This repository is a cache, so the next pull fetches a tag again.".to_owned(),
+        false => format!("You can undo this until {}.", step.kept_until(repository.name())),
+    };
+    Ok(ActionPlan::new(facts, undo))
+}
+
+/// Deletes all of the tags, or none.
+pub(super) async fn delete(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
+    let repository = Repository::of(step.request)?;
+    let transitions = deletions(step, &repository).await?;
+    let revision = change_tags(step.node, step.request, changes(&repository, &transitions), false).await?.revision;
+    let tags = tags_of(&transitions);
+    let title = if tags.len() == 1 { "Tag deleted" } else { "Tags deleted" };
+    let sentence = format!("You deleted {} of {repository}.", named(&tags));
+    let mut result = ActionResult::new(title, sentence, revision, addresses::of_repository(&repository));
+    if step.node.fetcher.check_push(repository.name()).is_ok() {
+        result.undo = Some(ActionKind::RestoreTags.of(&repository).with_tags(&tags));
+    }
+    Ok(result)
+}
+
+/// What restoring the tags, or rolling one back, would do.
+pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
+    let repository = Repository::of(step.request)?;
+    let transitions = returns(step, &repository).await?;
+    let revives_image = match transitions.as_slice() {
+        [TagTransition { after: Some(digest), .. }] => repository.manifest(digest)?.is_none(),
+        _ => false,
+    };
+    if revives_image {
+        // A rollback has no dry run, and that of a transaction would miss the image.
+        step.node.fetcher.check_push(repository.name())?;
+        step.node.second_sites.check_change(repository.name())?;
+    } else {
+        change_tags(step.node, step.request, changes(&repository, &transitions), true).await?;
+    }
+    let facts = html! {
+        p {
+            "This changes " (ui::counted(transitions.len() as u64, "tag", "tags")) " of " code { (repository.name().as_str()) } ". "
+            "From then on, whoever pulls by the tag gets the earlier image."
+            @if revives_image { " That image was deleted, and is restored as well." }
+        }
+        (table(&transitions))
+    };
+    let mut plan = ActionPlan::new(facts, format!("You can undo this until {}.", step.kept_until(repository.name())));
+    let rules = step.node.consensus.rules();
+    for TagTransition { tag, before, after, .. } in &transitions {
+        if before.is_none() && rules.immutable(repository.name(), tag).is_some() {
+            plan.undo = "A rule makes this immutable, so it cannot be undone.".to_owned();
+        }
+        if let Some(digest) = after
+            && step.node.oci.is_blocked(digest)?
+        {
+            plan.warnings.push(format!("the earlier image of {tag} is blocked, so it cannot be pulled"));
+        }
+    }
+    Ok(plan)
+}
+
+/// Restores the tags, or rolls one back.
+pub(super) async fn bring_back(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
+    let repository = Repository::of(step.request)?;
+    let transitions = returns(step, &repository).await?;
+    let revision = match transitions.as_slice() {
+        [only] => {
+            let condition = Some(only.condition());
+            roll_back(step.node, step.request, &repository, only.tag.clone(), only.revision, condition).await?.revision
+        }
+        // Only a transaction restores all of them or none.
+        several => change_tags(step.node, step.request, changes(&repository, several), false).await?.revision,
+    };
+
+    let tags = tags_of(&transitions);
+    let name = repository.name().clone();
+    if let [TagTransition { tag, before: Some(_), .. }] = transitions.as_slice() {
+        let sentence = format!("You rolled {name}:{tag} back to its earlier image.");
+        let mut result = ActionResult::new("Tag rolled back", sentence, revision, addresses::of_image(&name, tag));
+        let undo = Action::RollBackTag { repository: name, tag: tag.clone(), revision: revision.saturating_sub(1) };
+        result.undo = step.undo_by(undo).await;
+        return Ok(result);
+    }
+    let title = if tags.len() == 1 { "Tag restored" } else { "Tags restored" };
+    let sentence = format!("You restored {} of {name}.", named(&tags));
+    let mut result = ActionResult::new(title, sentence, revision, addresses::of_repository(&name));
+    result.undo = step.undo_by(Action::DeleteTags { repository: name, tags }).await;
+    Ok(result)
+}
+
+async fn deletions(step: &ActionStep<'_>, repository: &Repository) -> Result<Vec<TagTransition>, HttpError> {
+    let mut transitions = Vec::new();
+    for tag in wanted_tags(step)? {
+        let Some(digest) = step.unchanged_tag(repository, &tag).await? else {
+            return Err(missing(format!("{repository} has no tag {tag}")));
+        };
+        transitions.push(TagTransition { tag, before: Some(digest), after: None, revision: 0 });
+    }
+    Ok(transitions)
+}
+
+async fn returns(step: &ActionStep<'_>, repository: &Repository) -> Result<Vec<TagTransition>, HttpError> {
+    if step.kind == ActionKind::RollBackTag {
+        let tag: Tag = step.field("tag").parse()?;
+        let revision = step.field("revision").parse::<u64>().map_err(|_| invalid("the revision must be a number"))?;
+        let before = step.unchanged_tag(repository, &tag).await?;
+        return Ok(vec![return_to(step, repository, tag, before, revision.min(step.seen)).await?]);
+    }
+
+    let mut transitions = Vec::new();
+    for tag in wanted_tags(step)? {
+        if step.unchanged_tag(repository, &tag).await?.is_some() {
+            return Err(HttpError::conflict(format!("{repository}:{tag} exists, so there is nothing to restore")));
+        }
+        let reader = repository.clone();
+        let wanted = tag.clone();
+        let versions = blocking_http(move || reader.tag_history(&wanted, None, 1)).await?;
+        let deleted_at = versions.first().map_or(0, |(revision, _)| *revision);
+        transitions.push(return_to(step, repository, tag, None, deleted_at.saturating_sub(1)).await?);
+    }
+    Ok(transitions)
+}
+
+/// The change that points a tag at the same manifest as at a revision.
+async fn return_to(
+    step: &ActionStep<'_>,
+    repository: &Repository,
+    tag: Tag,
+    before: Option<Digest>,
+    wanted: u64,
+) -> Result<TagTransition, HttpError> {
+    // A version may have begun before the oldest revision that is kept, and have lasted beyond it.
+    let revision = wanted.max(step.node.oci.oldest_revision()?);
+    let reader = repository.clone();
+    let name = tag.clone();
+    let found = blocking_http(move || reader.tag_at(&name, revision)).await?;
+    let after = match found {
+        Some((began, version)) if began <= wanted => version.digest,
+        _ => None,
+    };
+    if after.is_none() {
+        let advice = if repository.deletion()?.is_some() { ": restore the repository first" } else { "" };
+        return Err(missing(format!("{repository}:{tag} has no such earlier image, or it is no longer kept{advice}")));
+    }
+    if after == before {
+        return Err(HttpError::conflict(format!("{repository}:{tag} already points at that image")));
+    }
+    Ok(TagTransition { tag, before, after, revision })
+}
+
+impl TagTransition {
+    fn condition(&self) -> Condition {
+        self.before.map_or(Condition::Absent, Condition::At)
+    }
+}
+
+fn wanted_tags(step: &ActionStep<'_>) -> Result<BTreeSet<Tag>, HttpError> {
+    let tags = step.field("tags").split(',').map(str::parse::<Tag>).collect::<Result<BTreeSet<_>, _>>()?;
+    if tags.len() > TAGS_MAX {
+        return Err(invalid(format!("the pages change up to {TAGS_MAX} tags at once: use `flotilla tag` for more")));
+    }
+    Ok(tags)
+}
+
+fn changes(repository: &Repository, transitions: &[TagTransition]) -> Vec<TagChange> {
+    let change = |transition: &TagTransition| TagChange {
+        repository: repository.name().clone(),
+        tag: transition.tag.clone(),
+        digest: transition.after,
+        condition: Some(transition.condition()),
+    };
+    transitions.iter().map(change).collect()
+}
+
+fn tags_of(transitions: &[TagTransition]) -> Vec<Tag> {
+    transitions.iter().map(|transition| transition.tag.clone()).collect()
+}
+
+/// As in `the tags a, b` or `7 tags`.
+fn named(tags: &[Tag]) -> String {
+    match tags {
+        [only] => format!("the tag {only}"),
+        _ if tags.len() <= NAMED_MAX => format!("the tags {}", Vec::from_iter(tags.iter().map(Tag::as_str)).join(", ")),
+        _ => format!("{} tags", tags.len()),
+    }
+}
+
+fn missing(message: String) -> HttpError {
+    HttpError::not_found(Code::ManifestUnknown, message)
+}
+
+fn table(transitions: &[TagTransition]) -> Markup {
+    let image = |digest: Option<Digest>| match digest {
+        Some(digest) => ui::short(&digest.to_string()),
+        None => html! { span.muted { "Deleted" } },
+    };
+    let head = html! { th { "Tag" } th { "Now" } th { "Afterwards" } };
+    let rows = html! { @for transition in transitions { tr {
+        td.wrap { code { (transition.tag.as_str()) } }
+        td data-label="Now" { (image(transition.before)) }
+        td data-label="Afterwards" { (image(transition.after)) }
+    } } };
+    ui::flowing_table("Tags that change", &head, &rows)
+}

@@ -1,0 +1,102 @@
+//! The documents of the team that an action concerns: its access document and its robots.
+
+use std::collections::BTreeMap;
+
+use actix_web::http::StatusCode;
+use flotilla_raft::{DocumentKind, DocumentName};
+
+use super::step::{ActionStep, invalid};
+use crate::api::documents::{DocumentChanges, DocumentResult, Terms, editing};
+use crate::documents::access::Permission;
+use crate::documents::parse_stored;
+use crate::documents::teams::Team;
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::registry::view::View;
+
+/// A team that the client owns, or any team for an administrator.
+pub(super) struct TeamDocuments<'a> {
+    step: &'a ActionStep<'a>,
+    pub(super) team: Team,
+    /// The name of its access document, which need not exist.
+    pub(super) access: DocumentName,
+    managed_elsewhere: BTreeMap<DocumentName, String>,
+}
+
+impl<'a> TeamDocuments<'a> {
+    /// The team in the path of an action.
+    ///
+    /// # Errors
+    /// 404 if it is not the client's, whether it exists or not.
+    pub(super) async fn of(step: &'a ActionStep<'a>) -> Result<Self, HttpError> {
+        let view = View::of(step.request)?;
+        let teams = match view.client().confined_to(Permission::Admin) {
+            Some(owned) => owned,
+            None => blocking_http(move || view.access_rules()).await?.unwrap_or_default().teams().clone(),
+        };
+        let Some(team) = teams.get(step.team_name()).cloned() else {
+            return Err(HttpError::not_found(Code::Unsupported, "you look after no team with this name"));
+        };
+        let access = DocumentName::new(DocumentKind::Access, &team.name)?;
+        let managed_elsewhere = editing::managed_elsewhere(step.node, &team.name).await?;
+        Ok(Self { step, team, access, managed_elsewhere })
+    }
+
+    /// Refuses with 403 if a document comes from Git or from another site, even for an administrator.
+    pub(super) fn check_changeable(&self, name: &DocumentName) -> Result<(), HttpError> {
+        match self.managed_elsewhere.get(name) {
+            Some(reason) => Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, reason.as_str())),
+            None => Ok(()),
+        }
+    }
+
+    /// The text of a document, with the revision at which it took effect; `None` if it does not exist.
+    ///
+    /// # Errors
+    /// 412 if it is newer than the plan.
+    pub(super) async fn read(&self, name: &DocumentName) -> Result<Option<(u64, String)>, HttpError> {
+        let found = editing::read(self.step.node, self.step.request, name, u64::MAX).await?;
+        self.step.check_not_after(found.as_ref().map_or(0, |(revision, _)| *revision))?;
+        Ok(found)
+    }
+
+    /// Applies some texts and deletes other documents in one change, unless one of them has changed since the plan.
+    pub(super) async fn apply(
+        &self,
+        texts: Vec<String>,
+        deleted: Vec<DocumentName>,
+        is_dry_run: bool,
+    ) -> Result<DocumentChanges, HttpError> {
+        let parse = move || {
+            let mut documents = Vec::new();
+            for text in texts {
+                documents.extend(parse_stored(&text).map_err(invalid)?);
+            }
+            Ok::<_, HttpError>(documents)
+        };
+        let put = blocking_http(parse).await?;
+        for name in put.iter().map(|document| &document.name).chain(&deleted) {
+            self.check_changeable(name)?;
+        }
+        let terms = Terms::since(self.step.seen, is_dry_run);
+        let changes = editing::apply(self.step.node, self.step.request, put, deleted, terms).await?;
+        // Otherwise, the page could show a token that was not stored.
+        if changes.changes.iter().all(|change| change.result == DocumentResult::Skipped) {
+            return Err(HttpError::conflict(warnings_of(&changes).join("; ")));
+        }
+        Ok(changes)
+    }
+}
+
+/// What the API has to say about some changes.
+pub(super) fn warnings_of(changes: &DocumentChanges) -> Vec<String> {
+    let all = changes.changes.iter().flat_map(|change| change.warnings.iter().chain(&change.notes));
+    all.map(|warning| without_place(warning).to_owned()).collect()
+}
+
+/// A warning without the place in the document at its beginning, such as `rules[2].who[0]`.
+fn without_place(warning: &str) -> &str {
+    match warning.split_once(": ") {
+        Some((place, rest)) if place.starts_with("rules[") && !place.contains(' ') => rest,
+        _ => warning,
+    }
+}
