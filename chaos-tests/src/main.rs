@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use chaos_tests::life::{LifeOptions, TwoSitesOptions, life, two_sites};
-use chaos_tests::scenarios::{self, AdmissionSize, CatchUp, KubernetesChoice, PlantedPart, RolloutOptions};
+use chaos_tests::scenarios::{
+    self, AdmissionSize, CatchUp, KubernetesChoice, PagesOptions, PlantedPart, RolloutOptions,
+};
 use clap::{Parser, Subcommand};
 
 #[derive(Debug, Parser)]
@@ -204,12 +206,8 @@ enum Scenario {
         #[arg(long, default_value_t = 1000)]
         images: usize,
     },
-    /// Finds images in the web pages with a browser, and compares them.
-    Pages {
-        /// Save screenshots of all pages in this directory.
-        #[arg(long, value_name = "DIR")]
-        screenshots: Option<PathBuf>,
-    },
+    /// Checks every web page in a browser, and tries each action with each kind of account.
+    Pages(PagesOptions),
     /// Imports multi-platform images from a registry that limits pulls, in several runs.
     LimitedImport {
         #[arg(long, default_value_t = 300)]
@@ -329,7 +327,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::SiteLoss => scenarios::site_loss().await,
         Scenario::Reporters { clusters, images } => scenarios::reporters(clusters, images).await,
         Scenario::Reports { images } => scenarios::reports(images).await,
-        Scenario::Pages { screenshots } => scenarios::pages(screenshots.as_deref()).await,
+        Scenario::Pages(options) => scenarios::pages(options).await,
         Scenario::Upstreams { clients, mib, quota_mib } => scenarios::upstreams(clients, mib, quota_mib, seed).await,
         Scenario::LimitedImport { tags, pulls } => scenarios::limited_import(tags, pulls).await,
         Scenario::Import { images } => scenarios::import(images, seed).await,

@@ -67,7 +67,7 @@ pub use long_run::long_run;
 pub use million::million;
 pub use mixed::mixed;
 pub use no_quorum::no_quorum;
-pub use pages::pages;
+pub use pages::{PagesOptions, pages};
 pub use planted::{PlantedPart, planted};
 pub use reporters::reporters;
 pub use reports::reports;
