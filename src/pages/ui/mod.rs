@@ -2,6 +2,7 @@
 
 mod advisory;
 mod icons;
+mod moment;
 mod text;
 mod trust;
 
@@ -9,6 +10,7 @@ use maud::{Markup, Render, html};
 
 pub(super) use advisory::advisory;
 pub(super) use icons::Icon;
+pub(super) use moment::{moment, with_readable_times};
 pub(super) use text::{account, ago, ago_at, by, capitalized, counted, limited, number, short, source_link};
 pub(super) use trust::{findings, severity, signature};
 
