@@ -302,6 +302,11 @@ impl Accounts {
         self.rules.sentence(rule)
     }
 
+    /// Whether an access rule stands for the owners of a team.
+    pub(super) fn is_for_owners(&self, rule: usize) -> bool {
+        self.rules.is_for_owners(rule)
+    }
+
     /// The team whose document has an access rule.
     pub(super) fn team_of(&self, rule: usize) -> Option<&str> {
         self.rules.team_of(rule)

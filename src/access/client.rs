@@ -115,6 +115,12 @@ impl Client {
         self.accounts.as_ref()?.sentence(number)
     }
 
+    /// Whether the reason is the rule that lets the owners of a team manage its paths.
+    pub(crate) fn is_ownership(&self, reason: Reason) -> bool {
+        let Reason::Rule(number) = reason else { return false };
+        self.accounts.as_ref().is_some_and(|accounts| accounts.is_for_owners(number))
+    }
+
     /// Whether it may do this now, by the access rules.
     pub(crate) fn may(&self, needed: Permission, repository: Option<&RepositoryName>) -> bool {
         self.reason(needed, repository).is_some()
@@ -180,7 +186,7 @@ impl Client {
         if let Some(accounts) = &self.accounts {
             for name in accounts.other_spellings(self.name()) {
                 if accounts.reason(&Identity::new(name, Vec::new()), needed, repository).is_some() {
-                    return format!(" (a rule allows it to {name}, but capitals count)");
+                    return format!(" (a rule allows it to {name}, but capitalization matters)");
                 }
             }
         }
@@ -287,7 +293,7 @@ mod tests {
         assert_eq!(client.other_spellings(), ["user:corp/eve"]);
         assert_eq!(
             client.near_miss(Permission::Push, None),
-            " (a rule allows it to user:corp/eve, but capitals count)"
+            " (a rule allows it to user:corp/eve, but capitalization matters)"
         );
         assert_eq!(client.near_miss(Permission::Manage, None), "");
     }

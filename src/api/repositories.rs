@@ -46,10 +46,14 @@ pub(crate) struct Repositories {
     pub(crate) repositories: Vec<SizedRepository>,
     /// The number of all repositories, or of those that match `repository`.
     pub(crate) total: u64,
-    /// The size of everything that repositories hold, in bytes. What several of them hold counts once.
+    /// The size of everything that repositories hold, in bytes. What several of them hold counts once, unless `hides_sharing`.
     pub(crate) bytes: u64,
     /// The size of what more than one repository holds, in bytes.
     pub(crate) shared_bytes: u64,
+    /// True without the permission `audit`, and missing otherwise. Every `shared_bytes` is then 0, and `bytes` is the sum
+    /// of the sizes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) hides_sharing: bool,
     /// False for a while after an upgrade from a release without sizes.
     pub(crate) is_complete: bool,
     /// All quotas, or those within the paths of the client's teams.
@@ -322,7 +326,14 @@ fn pullable(
         Ok(page)
     };
     let (repositories, total) = first_by(sizes, now_ms, after, LIST_MAX, |name| wanted.is_match(name.as_str()), sort)?;
-    Ok(Repositories { repositories, total, bytes: bytes.get(), is_complete: true, ..Repositories::default() })
+    Ok(Repositories {
+        repositories,
+        total,
+        bytes: bytes.get(),
+        hides_sharing: true,
+        is_complete: true,
+        ..Repositories::default()
+    })
 }
 
 /// Lists the images that nobody has pulled or pushed for 30 days and that nothing runs, or says why it cannot tell.

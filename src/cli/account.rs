@@ -316,6 +316,11 @@ async fn put_text(node: &Node, text: String, revision: Option<String>) -> anyhow
     Ok(done.changes)
 }
 
+/// The name of a new account is taken.
+#[derive(Debug, thiserror::Error)]
+#[error("this account already exists: choose another name, or create a new password or token for it")]
+struct AccountExists;
+
 /// Sends the next version of this revision of an account, or one or more new ones.
 async fn send_accounts(
     node: &Node,
@@ -329,10 +334,9 @@ async fn send_accounts(
     };
     let is_new = revision.is_none();
     let answer = node.open(Method::PUT, "/api/v1/documents", fill).await?;
-    ensure!(
-        !is_new || answer.status() != StatusCode::PRECONDITION_FAILED,
-        "this account already exists: choose another name, or create a new password or token for it"
-    );
+    if is_new && answer.status() == StatusCode::PRECONDITION_FAILED {
+        return Err(AccountExists.into());
+    }
     let response = api::accepted(answer).await?;
     if !node.has_login() {
         complain("note: this cluster did not ask for a login; with auth = off, accounts have no effect");

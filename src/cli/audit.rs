@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use clap::ValueEnum as _;
+use flotilla_raft::RepositoryName;
 
 use super::access::full_name;
 use super::api::{self, Query};
@@ -12,6 +13,7 @@ use super::input;
 use super::output::{self, complain};
 use crate::access::audit::{Action, CSV_HEADER};
 use crate::api::audit::{AuditQuery, AuditRecords};
+use crate::values::escape;
 
 /// Search the audit logs of all nodes, and print who did what.
 ///
@@ -130,6 +132,12 @@ impl Audit {
         if self.query.node.has_login() {
             let since = output::time(&self.since);
             complain(format_args!("no records match since {since}; --since goes further back, as in --since 30d"));
+            if let Some(hint) = self.who.as_deref().and_then(hint_at_robot) {
+                complain(hint);
+            }
+            if let Some(hint) = self.repository.as_deref().and_then(hint_at_path) {
+                complain(hint);
+            }
         } else {
             complain("no records match: this cluster did not ask for a login, and with auth = off it keeps none");
         }
@@ -137,6 +145,23 @@ impl Audit {
             complain(hint);
         }
     }
+}
+
+/// The hint for a name without a kind. It never asks a node, so it cannot tell an owner which accounts exist.
+fn hint_at_robot(who: &str) -> Option<String> {
+    if full_name(who) == who {
+        return None;
+    }
+    Some(format!(
+        "a name alone is that of a user; for a robot, write --by {}",
+        escape::argument(&format!("robot:{who}"))
+    ))
+}
+
+/// The hint for a glob that only matches one repository.
+fn hint_at_path(pattern: &str) -> Option<String> {
+    let name = pattern.trim_end_matches('/').parse::<RepositoryName>().ok()?;
+    Some(format!("{name} is one repository; for all below it, write --repository '{name}/**'"))
 }
 
 fn warn_of_nodes(unreachable: &[String]) {
@@ -154,4 +179,18 @@ fn table(found: &AuditRecords) -> String {
         table.add_row([&*record.time, &record.node, &record.address, &status, sentence, &permission]);
     }
     table.trim_fmt()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_search_says_what_may_have_been_meant() {
+        assert!(hint_at_robot("payments.ci").unwrap().contains("robot:payments.ci"));
+        assert_eq!(hint_at_robot("user:ann"), None);
+        assert_eq!(hint_at_robot("operator"), None);
+        assert!(hint_at_path("payments").unwrap().ends_with("--repository 'payments/**'"));
+        assert_eq!(hint_at_path("payments/**"), None);
+    }
 }

@@ -22,7 +22,7 @@ use crate::api::repositories::{Repositories, RepositoryDeleted, Sort};
 use crate::api::undo::{DeletedRepositories, RestorableRepository};
 use crate::documents::signer::Signer;
 use crate::registry::image::ImageName;
-use crate::values::timestamp::last_days;
+use crate::values::timestamp::whole_days;
 
 const DELETED: &str = "/api/v1/deleted-repositories";
 
@@ -37,7 +37,8 @@ pub(super) enum RepositoryCommand {
 /// Print repositories with their sizes and pulls, and how full each quota is
 ///
 /// The sizes include deleted images that are kept for history. The column `shared` is the part that other repositories
-/// hold as well, `growth` is since the beginning of yesterday (UTC), and `pulls` are those of the last 30 days.
+/// hold as well, and needs the permission `audit`. `growth` is since the beginning of yesterday (UTC), and `pulls` are those
+/// of the last 30 days.
 ///
 /// Example: `flotilla repository list 'team/**' --sort size`
 #[derive(Debug, clap::Args)]
@@ -368,28 +369,35 @@ fn quotas(all: &Repositories) -> String {
 }
 
 fn sizes(all: &Repositories, is_filtered: bool) -> String {
-    let mut table = table(["repository", "size", "shared", "growth", "pulls", "last push"]);
+    let mut table = if all.hides_sharing {
+        table(["repository", "size", "growth", "pulls", "last push"])
+    } else {
+        table(["repository", "size", "shared", "growth", "pulls", "last push"])
+    };
     for one in &all.repositories {
-        table.add_row([
-            one.repository.clone(),
-            ByteSize(one.bytes).to_string(),
-            ByteSize(one.shared_bytes).to_string(),
-            growth(one.growth_bytes),
-            one.pulls.map_or("-".to_owned(), |pulls| pulls.to_string()),
-            one.pushed.clone().unwrap_or_default(),
-        ]);
+        let mut row = vec![one.repository.clone(), ByteSize(one.bytes).to_string()];
+        if !all.hides_sharing {
+            row.push(ByteSize(one.shared_bytes).to_string());
+        }
+        row.push(growth(one.growth_bytes));
+        row.push(one.pulls.map_or("-".to_owned(), |pulls| pulls.to_string()));
+        row.push(one.pushed.clone().unwrap_or_default());
+        table.add_row(row);
     }
     let more = if all.total > all.repositories.len() as u64 { "\n… and more" } else { "" };
     let partial = if all.is_complete { "" } else { " The sizes are still being added up after an upgrade." };
     let count = if all.total == 1 { "1 repository".to_owned() } else { format!("{} repositories", all.total) };
     // The total is that of all repositories.
     let total = if is_filtered { String::new() } else { format!(", {} in total", ByteSize(all.bytes)) };
+    let is_sum = all.hides_sharing && !is_filtered && all.total > 1;
+    let sharing = if is_sum { " What repositories share counts in each of them." } else { "" };
     let period = match all.counted_days {
         Some(COUNTED_DAYS) => String::new(),
-        Some(days) => format!(" Pulls have only been counted for {}.", last_days(days)),
+        // The node counts a day that has begun.
+        Some(days) => format!(" Pulls are only known for {}.", whole_days(days.saturating_sub(1))),
         None => " Pulls are not counted until the upgrade is complete.".to_owned(),
     };
-    format!("{}{more}\n{count}{total}.{partial}{period}", table.trim_fmt())
+    format!("{}{more}\n{count}{total}.{sharing}{partial}{period}", table.trim_fmt())
 }
 
 /// A change of a size, such as `+1.5 GiB`.
@@ -397,5 +405,22 @@ fn growth(bytes: i64) -> String {
     match bytes {
         0 => "0 B".to_owned(),
         _ => format!("{}{}", if bytes > 0 { '+' } else { '-' }, ByteSize(bytes.unsigned_abs())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_says_what_its_figures_leave_out() {
+        let mut all = Repositories { total: 2, is_complete: true, counted_days: Some(1), ..Repositories::default() };
+        let text = sizes(&all, false);
+        assert!(text.contains("shared") && !text.contains("in each of them"), "{text}");
+        assert!(text.ends_with("Pulls are only known for less than a day."), "{text}");
+
+        all.hides_sharing = true;
+        let text = sizes(&all, false);
+        assert!(!text.contains("shared") && text.contains("counts in each of them"), "{text}");
     }
 }

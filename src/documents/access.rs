@@ -138,6 +138,8 @@ struct Rule {
     place: String,
     /// Among the rules in force: the name of its document, unless that is the default one.
     team: Option<String>,
+    /// Whether it stands for the `owners` of a delegation.
+    is_for_owners: bool,
     who: BTreeSet<String>,
     may: Permission,
     /// For `report`, these are the clusters. Their names are valid for repositories, too.
@@ -268,6 +270,11 @@ impl AccessRules {
         self.0.get(number)?.team.as_deref()
     }
 
+    /// Whether a rule in force stands for the `owners` of a delegation.
+    pub(crate) fn is_for_owners(&self, number: usize) -> bool {
+        self.0.get(number).is_some_and(|rule| rule.is_for_owners)
+    }
+
     /// What the rules allow one of these subjects, as permissions with the pattern that each is for, if any.
     pub(crate) fn granted(&self, subjects: &[String]) -> BTreeSet<(Permission, Option<&str>)> {
         let mut granted = BTreeSet::new();
@@ -311,7 +318,7 @@ impl Rule {
         let who = team.owners.clone().filter(|owners| !owners.is_empty())?;
         let repositories = team.paths.patterns().iter().filter_map(|pattern| glob(pattern).ok()).collect();
         let place = format!("the delegation {} of the document access", team.name);
-        Some(Self { place, team: None, who, may: Permission::Manage, repositories })
+        Some(Self { place, team: None, is_for_owners: true, who, may: Permission::Manage, repositories })
     }
 }
 
@@ -380,7 +387,7 @@ impl WrittenRule {
                 .map_err(|reason| format!("{list}[{number}]: {reason}"))
         });
         let repositories = compiled.collect::<Result<_, _>>()?;
-        Ok(Rule { place, team: None, repositories, who: who.into_iter().collect(), may })
+        Ok(Rule { place, team: None, is_for_owners: false, repositories, who: who.into_iter().collect(), may })
     }
 }
 

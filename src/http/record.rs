@@ -341,17 +341,16 @@ impl AuditDetails {
         self.digest.is_some() || !self.manifests.is_empty()
     }
 
-    /// What the access rule says that has allowed a change, or the first of its operations.
-    fn rule(&self, first: Option<&AuditOperation>) -> Option<String> {
+    /// Why a request was allowed, or the first of its operations.
+    fn reason_for(&self, first: Option<&AuditOperation>) -> Option<Reason> {
         let client = self.client.as_ref()?;
         // If the body names the repositories, the guard has accepted a rule for any repository.
         let repository = first.and_then(AuditOperation::repository);
-        let reason = match first.map(|operation| operation.verb) {
+        match first.map(|operation| operation.verb) {
             Some(AuditVerb::SetTag | AuditVerb::Promote) => client.reason(Permission::Push, Some(&repository?)),
             Some(AuditVerb::DeleteTag) => client.reason(Permission::Manage, Some(&repository?)),
             _ => self.reason,
-        };
-        client.rule(reason?)
+        }
     }
 }
 
@@ -499,8 +498,16 @@ impl Record {
             quorum_lost_s: details.quorum_lost_s,
             lost: 0,
         };
-        if matches!(reason, Some(Reason::Rule(_))) && record.is_change() {
-            record.rule = details.rule(record.operations.first());
+        if matches!(reason, Some(Reason::Rule(_)))
+            && let Some(client) = &details.client
+            && let Some(exact) = details.reason_for(record.operations.first())
+        {
+            if record.is_change() {
+                record.rule = client.rule(exact);
+            }
+            if client.is_ownership(exact) {
+                record.allowed_by = Reason::Owner.name();
+            }
         }
         details.log.add(&record);
     }

@@ -55,6 +55,15 @@ pub(crate) fn last_days(days: u64) -> String {
     if days == 1 { "the last day".to_owned() } else { format!("the last {days} days") }
 }
 
+/// A time that is rounded down to days: `less than a day`, `1 day` or `2 days`.
+pub(crate) fn whole_days(days: u64) -> String {
+    match days {
+        0 => "less than a day".to_owned(),
+        1 => "1 day".to_owned(),
+        _ => format!("{days} days"),
+    }
+}
+
 /// The largest unit of a duration, as in `3h ago`.
 pub(crate) fn passed(time: Duration) -> String {
     format!("{} ago", duration(Duration::from_secs(time.as_secs())).split(' ').next().unwrap_or_default())

@@ -75,7 +75,10 @@ fn a_pull_counts_once_at_whichever_nodes_and_survives_a_restart() -> Result<()> 
         let as_follower = [("user-agent", "flotilla/0.15.0"), ("accept", "*/*")];
         want(&nodes[1], Method::GET, &manifest_path(&index), &as_follower, "", &[200]).await?;
         let answer = unused(&nodes[0]).await?;
-        ensure!(answer["unused"].is_null() && answer.to_string().contains("0 of the last 30 days"), "{answer}");
+        ensure!(
+            answer["unused"].is_null() && answer.to_string().contains("less than a day, not for 30 days"),
+            "{answer}"
+        );
         has_pulls(&nodes[0], "v1", 0).await?;
 
         nodes[0].head(&manifest_path("v1")).await?.expect(&[200])?;
@@ -152,11 +155,19 @@ fn an_owner_sees_the_storage_of_the_path_and_no_names_from_outside() -> Result<(
         ensure!(list["paths"] == json!([{"path": "team", "repositories": 2, "bytes": bytes}]), "{list}");
         let quota = json!({"repositories": "team/**", "used_bytes": bytes, "limit_bytes": 1 << 30});
         ensure!(list["quotas"] == json!([quota]) && list["shared_bytes"] == 0, "{list}");
+        ensure!(list["hides_sharing"] == true && list["bytes"] == bytes, "{list}");
 
         // A client that pushes checks whether the manifest exists.
         let bearer = token(&ann, &["repository:team/app:pull,push"]).await?;
         let pusher = cluster.client().authorized(&format!("Bearer {bearer}"));
         pusher.head(&manifest_path("v1")).await?.expect(&[200])?;
+
+        until_ok(SOON, "the owner's request is recorded", async || {
+            let found = json_at(&ann, "/api/v1/audit?who=ann").await?;
+            ensure!(found["records"][0]["allowed_by"] == "owner", "{found}");
+            Ok(())
+        })
+        .await?;
 
         let for_owner = unused(&ann).await?.to_string();
         ensure!(for_owner.contains("cluster is silent") && !for_owner.contains("covert"), "{for_owner}");

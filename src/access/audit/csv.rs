@@ -13,7 +13,8 @@ impl AuditRecord<'_> {
         let mut names: Vec<&str> = Vec::new();
         for operation in operations.iter() {
             names.extend(operation.source.as_deref());
-            if !operation.name.is_empty() {
+            // The change of the account's document has its name already.
+            if !operation.name.is_empty() && !operation.verb.is_detail() {
                 names.push(&operation.name);
             }
         }

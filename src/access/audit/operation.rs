@@ -121,6 +121,14 @@ pub(crate) enum AuditVerb {
     ApplyDocument,
     /// An account that another site manages has lost a password or token, and its document has stayed.
     EndSecrets,
+    /// The new document of a robot has a token that it did not have before.
+    AddToken,
+    /// The new document of a robot has lost one token, and kept the other.
+    EndToken,
+    /// The new document of a robot has none of its earlier tokens.
+    EndAllTokens,
+    /// The new document of a user has another password.
+    SetPassword,
     ReadDocument,
     /// Documents were sent, and none of them has changed.
     KeepDocuments,
@@ -237,6 +245,11 @@ impl AuditVerb {
         )
     }
 
+    /// Whether it says more about a document that another operation of the same request has changed.
+    pub(super) fn is_detail(self) -> bool {
+        matches!(self, Self::AddToken | Self::EndToken | Self::EndAllTokens | Self::SetPassword)
+    }
+
     /// Whether the name of its operation is a document.
     pub(super) fn concerns_document(self) -> bool {
         matches!(
@@ -247,6 +260,10 @@ impl AuditVerb {
                 | Self::RollBackDocument
                 | Self::ApplyDocument
                 | Self::EndSecrets
+                | Self::AddToken
+                | Self::EndToken
+                | Self::EndAllTokens
+                | Self::SetPassword
                 | Self::ReadDocument
         )
     }

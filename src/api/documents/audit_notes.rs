@@ -8,7 +8,7 @@ use flotilla_storage::StorageError;
 use super::{ChangedDocument, DocumentResult};
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::Document;
-use crate::documents::account::Robot;
+use crate::documents::account::{Robot, RobotToken, User};
 use crate::http::operations::OperationNotes;
 use crate::node::Node;
 use crate::process::blocking::blocking;
@@ -31,7 +31,7 @@ pub(in crate::api) async fn results(node: &Node, request: &HttpRequest, changes:
     let notes = OperationNotes::of(request);
     let to_revision = notes.rollback_revision();
     let mut operations = Vec::new();
-    let mut robots = Vec::new();
+    let mut accounts = Vec::new();
     for change in changes {
         let verb = match change.result {
             DocumentResult::Skipped if change.ends_secrets => AuditVerb::EndSecrets,
@@ -41,9 +41,9 @@ pub(in crate::api) async fn results(node: &Node, request: &HttpRequest, changes:
             DocumentResult::Changed => AuditVerb::ChangeDocument,
             DocumentResult::Deleted => AuditVerb::DeleteDocument,
         };
-        if change.document.kind() == DocumentKind::Robot && !notes.is_dry_run() {
+        if matches!(change.document.kind(), DocumentKind::Robot | DocumentKind::User) && !notes.is_dry_run() {
             let before = if change.result.is_made() { change.revision.saturating_sub(1) } else { change.revision };
-            robots.push(ChangedRobot {
+            accounts.push(ChangedAccount {
                 position: operations.len(),
                 name: change.document.clone(),
                 revisions: [before, change.revision],
@@ -56,26 +56,26 @@ pub(in crate::api) async fn results(node: &Node, request: &HttpRequest, changes:
         operations.push(AuditOperation::unnamed(AuditVerb::KeepDocuments));
     }
     notes.set(operations.clone());
-    if robots.is_empty() {
+    if accounts.is_empty() {
         return;
     }
 
     let registry = node.consensus.registry().clone();
-    let with_teams = blocking(move || {
-        for robot in robots {
-            operations[robot.position].teams = robot.teams(&registry)?;
+    let with_details = blocking(move || {
+        for account in accounts {
+            account.describe(&registry, &mut operations)?;
         }
         Ok::<_, StorageError>(operations)
     });
-    match with_teams.await {
+    match with_details.await {
         Ok(Ok(operations)) => notes.set(operations),
         _ => tracing::warn!(
-            "cannot read the teams of changed robots, so their owners will not see this in the audit log"
+            "cannot read changed accounts, so the audit log will not mention their tokens and passwords, or show this to owners"
         ),
     }
 }
 
-struct ChangedRobot {
+struct ChangedAccount {
     /// Its place among the operations.
     position: usize,
     name: DocumentName,
@@ -83,15 +83,67 @@ struct ChangedRobot {
     revisions: [u64; 2],
 }
 
-impl ChangedRobot {
-    /// Does blocking I/O.
-    fn teams(&self, registry: &Registry) -> Result<Vec<String>, StorageError> {
-        let mut teams = Vec::new();
-        for revision in self.revisions {
-            let text = registry.document_at(&self.name, revision)?.and_then(|(_, version)| version.text);
-            teams.extend(text.and_then(|text| Robot::parse(&text).ok()?.team));
+impl ChangedAccount {
+    /// Adds the teams of a robot to its operation, and appends what happened to tokens or the password. Does blocking I/O.
+    fn describe(&self, registry: &Registry, operations: &mut Vec<AuditOperation>) -> Result<(), StorageError> {
+        let before = self.text_at(registry, self.revisions[0])?;
+        let after = self.text_at(registry, self.revisions[1])?;
+        if self.name.kind() == DocumentKind::User {
+            let before = before.and_then(|text| User::parse(&text).ok());
+            let after = after.and_then(|text| User::parse(&text).ok());
+            if before.zip(after).is_some_and(|(before, after)| before.password != after.password) {
+                operations.push(AuditOperation::new(AuditVerb::SetPassword, &self.name));
+            }
+            return Ok(());
         }
+
+        let before = before.and_then(|text| Robot::parse(&text).ok());
+        let after = after.and_then(|text| Robot::parse(&text).ok());
+        let mut teams = Vec::from_iter(before.iter().chain(&after).filter_map(|robot| robot.team.clone()));
         teams.dedup();
-        Ok(teams)
+        if let Some(after) = after {
+            let earlier = before.map(|robot| robot.tokens).unwrap_or_default();
+            for verb in token_changes(&earlier, &after.tokens) {
+                operations.push(AuditOperation { teams: teams.clone(), ..AuditOperation::new(verb, &self.name) });
+            }
+        }
+        operations[self.position].teams = teams;
+        Ok(())
+    }
+
+    fn text_at(&self, registry: &Registry, revision: u64) -> Result<Option<String>, StorageError> {
+        Ok(registry.document_at(&self.name, revision)?.and_then(|(_, version)| version.text))
+    }
+}
+
+fn token_changes(before: &[RobotToken], after: &[RobotToken]) -> Vec<AuditVerb> {
+    let has = |tokens: &[RobotToken], token: &RobotToken| tokens.iter().any(|other| other.hash() == token.hash());
+    let mut verbs = Vec::new();
+    if after.iter().any(|token| !has(before, token)) {
+        verbs.push(AuditVerb::AddToken);
+    }
+    let kept = before.iter().filter(|token| has(after, token)).count();
+    if kept < before.len() {
+        verbs.push(if kept == 0 { AuditVerb::EndAllTokens } else { AuditVerb::EndToken });
+    }
+    verbs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tokens(digits: &str) -> Vec<RobotToken> {
+        digits.chars().map(|digit| RobotToken { sha256: digit.to_string().repeat(64), expires: None }).collect()
+    }
+
+    #[test]
+    fn a_rotation_is_told_apart_from_a_revocation() {
+        let changes = |before: &str, after: &str| token_changes(&tokens(before), &tokens(after));
+        assert_eq!(changes("", "a"), [AuditVerb::AddToken]);
+        assert_eq!(changes("a", "ab"), [AuditVerb::AddToken]);
+        assert_eq!(changes("ab", "bc"), [AuditVerb::AddToken, AuditVerb::EndToken]);
+        assert_eq!(changes("ab", "c"), [AuditVerb::AddToken, AuditVerb::EndAllTokens]);
+        assert!(changes("ab", "BA").is_empty());
     }
 }

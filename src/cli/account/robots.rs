@@ -8,7 +8,7 @@ use flotilla_raft::DocumentKind;
 use reqwest::{Method, StatusCode};
 use serde_json::json;
 
-use super::{GroupChange, create, current, name, replace, show_groups};
+use super::{AccountExists, GroupChange, create, current, name, replace, show_groups};
 use crate::access::token::new_robot_token;
 use crate::api::documents::DocumentVersions;
 use crate::cli::api::{self, Node, Query, if_not_admin};
@@ -150,7 +150,7 @@ impl AddRobot {
             return query.show(&created, |_| document.trim_end().to_owned());
         }
 
-        let changes = create(&query.node, &robot).await.map_err(if_without_teams)?;
+        let changes = create(&query.node, &robot).await.map_err(|error| explain_refusal(error, &name))?;
         let of_team = team.as_ref().map_or_else(String::new, |team| format!(" of the team {team}"));
         query.show(&created, |_| format!("created robot {name}{of_team}\ntoken: {token}"))?;
         changes.iter().for_each(tell_warnings);
@@ -177,8 +177,13 @@ impl AddRobot {
     }
 }
 
-/// Explains the refusal of a release before 0.16.
-fn if_without_teams(error: anyhow::Error) -> anyhow::Error {
+/// Explains that the name of a new robot is taken, or the refusal of a release before 0.16.
+fn explain_refusal(error: anyhow::Error, name: &str) -> anyhow::Error {
+    if error.is::<AccountExists>() {
+        return anyhow::anyhow!(
+            "the robot {name} already exists: choose another name, or give it a new token with `flotilla robot token {name}`"
+        );
+    }
     if error.to_string().contains("unknown field `team`") {
         return anyhow::anyhow!(
             "this node runs an earlier release, which has no teams: upgrade it, or leave out --team"
@@ -213,10 +218,14 @@ impl Token {
         if revoke {
             robot.tokens.clear();
         }
+        let keeps_previous = robot.tokens.last().is_some_and(|last| last.expires_at().is_none_or(|end| end > now()));
         robot.add_token(stored);
         let changes = replace(&query.node, &robot, &text, revision).await?;
         let ended = if revoke { format!("ended all earlier tokens of {name}\n") } else { String::new() };
         query.show(&created, |_| format!("{ended}token: {token}"))?;
+        if keeps_previous {
+            complain("note: the previous token stays valid. To end it, run this command with --revoke");
+        }
         changes.iter().for_each(tell_warnings);
         Ok(())
     }

@@ -17,6 +17,7 @@ use crate::api::secret_files::SecretFiles;
 use crate::api::status::ClusterStatus;
 use crate::cli::api::Node;
 use crate::cli::documents::texts_at;
+use crate::cli::teams::TeamOwner;
 use crate::documents::follow::Follow;
 use crate::documents::settings::Settings;
 use crate::documents::signer::Signer;
@@ -75,6 +76,7 @@ type Setup = BTreeMap<String, Value>;
 impl CheckSites {
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         let here = &self.site.query.node;
+        check_sees_all_documents(here).await?;
         let status = self.site.current().await?;
         let follow = follows_of(here).await?.into_iter().find(|follow| follow.name == status.name);
         let follow = follow.with_context(|| format!("cannot read follow/{}", status.name))?;
@@ -87,6 +89,7 @@ impl CheckSites {
         // Release 0.14 does not list its secret files.
         if !status.upgrade_pending {
             let other = async {
+                check_sees_all_documents(&there).await?;
                 let (ClusterStatus { cluster_id, .. }, _) = there.get("/api/v1/cluster").await?;
                 anyhow::Ok((cluster_id, setup(&there, &follow).await?, obstacles_there(&there, &follow).await?))
             };
@@ -196,6 +199,15 @@ async fn obstacles_there(there: &Node, own: &Follow) -> anyhow::Result<Vec<Strin
 fn why_unanswered(answer: &FollowList) -> Option<&str> {
     let reason = answer.source_error.as_deref().unwrap_or("see the log of its leader");
     if answer.source_revision.is_some() { None } else { Some(reason) }
+}
+
+/// Fails for an owner without the permission `audit`. The documents that are not listed to them would seem to be missing.
+async fn check_sees_all_documents(node: &Node) -> anyhow::Result<()> {
+    ensure!(
+        TeamOwner::with_short_list(node).await?.is_none(),
+        "comparing the sites needs the permission audit at both: as an owner, you only see the documents of your teams"
+    );
+    Ok(())
 }
 
 async fn documents(

@@ -195,7 +195,7 @@ impl ImagesTab<'_> {
             }
             @if !self.of_attachments {
                 td.wrap { (ui::signature(image)) }
-                td { (ui::findings(image)) (scan_remarks(image, &facts, self.now_ms)) }
+                td { (ui::findings(image)) (scan_age(&facts, self.now_ms)) }
                 td.number data-label="Pulls" {
                     @if let Some(pulls) = image.pulls { (ui::number(pulls)) } @else { "–" }
                     @if let Some(time) = &image.last_pulled {
@@ -230,11 +230,10 @@ fn platforms(names: &[String]) -> Markup {
     } }
 }
 
-/// How old the findings are, and a doubt about them that [`ui::findings`] does not mention.
-fn scan_remarks(image: &Inspection, facts: &[Fact], now_ms: u64) -> Markup {
-    let scans = || facts.iter().filter(|fact| fact.topic == "Scanned");
-    let newest = scans().max_by(|one, other| one.time.cmp(&other.time));
-    let looks_complete = image.findings_gap.is_none() && image.unread.is_none() && image.unscanned.is_empty();
+/// How old the findings are.
+fn scan_age(facts: &[Fact], now_ms: u64) -> Markup {
+    let scans = facts.iter().filter(|fact| fact.topic == "Scanned");
+    let newest = scans.max_by(|one, other| one.time.cmp(&other.time));
     html! {
         @if let Some(Fact { time: Some(time), is_undated, assurance, .. }) = newest {
             div { small {
@@ -242,9 +241,6 @@ fn scan_remarks(image: &Inspection, facts: &[Fact], now_ms: u64) -> Markup {
                 (ui::ago_at(now_ms, time))
                 @if *assurance == Assurance::Unverified { " (unverified)" }
             } }
-        }
-        @for doubt in scans().filter(|fact| looks_complete && fact.assurance == Assurance::Missing) {
-            div { small title=(limited(&doubt.text)) { (ui::capitalized(limited(&doubt.brief))) } }
         }
     }
 }

@@ -84,6 +84,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let content = html! {
         (heading(team))
         (figures(&overview))
+        small { "What repositories share counts in each of them, for the storage and for quotas." }
         (ui::tabs("About this team", &tabs, current.name()))
         (body)
     };

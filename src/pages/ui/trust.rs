@@ -56,10 +56,13 @@ pub(in crate::pages) fn findings(image: &Inspection) -> Markup {
     let others: u64 = found.iter().skip(SEVERITIES_MAX).map(|(_, count)| count).sum();
     let gap = image.findings_gap.as_ref().or(image.unread.as_ref());
     let is_incomplete = gap.is_some() || !image.unscanned.is_empty();
+    let doubt = if gap.is_some() { None } else { image.unusable_scan() };
     html! { span.row {
         @for (level, count) in found.iter().take(SEVERITIES_MAX) { (severity(*level, format!("{} {level}", number(*count)))) }
         @if others > 0 { small { "+" (number(others)) } }
-        @if !is_scanned {
+        @if let Some(doubt) = &doubt {
+            small title=(limited(&doubt.text)) { (capitalized(limited(&doubt.brief))) }
+        } @else if !is_scanned {
             small title=[gap] { @if gap.is_some() { "Scan unknown" } @else if image.kind == "image" { "Not scanned" } @else { "–" } }
         } @else if is_incomplete {
             small title=[gap] { "Scan incomplete" }

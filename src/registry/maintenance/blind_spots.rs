@@ -10,6 +10,7 @@ use uuid::Uuid;
 use super::Maintenance;
 use crate::process::blocking::blocking;
 use crate::registry::other_clusters::followers::{FollowerDoubt, FollowerState};
+use crate::values::timestamp::whole_days;
 
 /// For how long an image must not have been pulled or pushed to be unused, in milliseconds.
 pub(super) const UNUSED_AFTER_MS: u64 = COUNTED_DAYS * DAY_MS;
@@ -113,7 +114,8 @@ impl Maintenance {
 
         let too_recent = |event: &str, since_ms: u64| {
             let days = timeline.now_ms.saturating_sub(since_ms) / DAY_MS;
-            let reason = format!("{event}, so pulls are only known for {days} of the last {COUNTED_DAYS} days");
+            let reason =
+                format!("{event}, so pulls are only known for {}, not for {COUNTED_DAYS} days", whole_days(days));
             if days < COUNTED_DAYS { Some(reason) } else { None }
         };
         // A gap may also be a restore of older disks, which lack the pulls of that time.

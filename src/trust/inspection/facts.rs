@@ -275,11 +275,7 @@ impl Inspection {
             return facts;
         }
 
-        if let Some(scan) = self.newer_unusable_scan(&facts) {
-            let reason = scan.objection.as_deref().unwrap_or("it has no result that can be read");
-            let text = format!("unknown: the last scan does not count, because {reason}");
-            facts.push(Fact::new("Scanned", text, "last scan unusable", Assurance::Missing));
-        }
+        facts.extend(self.unusable_scan());
         if facts.is_empty() {
             facts.push(Fact::new("Scanned", "unknown: no scan is attached", "not scanned", Assurance::Missing));
         } else if has_scans && !self.unscanned.is_empty() {
@@ -287,6 +283,16 @@ impl Inspection {
             facts.push(Fact::new("Scanned", text.clone(), text, Assurance::Missing));
         }
         facts
+    }
+
+    /// Says that the last scan does not count, if that is so. The findings may then be out of date.
+    pub(crate) fn unusable_scan(&self) -> Option<Fact> {
+        let current = self.valid(AttachmentRole::Scan).filter(|scan| scan.is_current);
+        let usable = Vec::from_iter(current.filter_map(|scan| Some(scan_fact(scan, scan.findings?))));
+        let scan = self.newer_unusable_scan(&usable)?;
+        let reason = scan.objection.as_deref().unwrap_or("it has no result that can be read");
+        let text = format!("unknown: the last scan does not count, because {reason}");
+        Some(Fact::new("Scanned", text, "last scan unusable", Assurance::Missing))
     }
 
     /// Finds a scan that does not count, and that is newer than the scans in `usable`. A verified scan is only compared

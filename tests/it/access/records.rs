@@ -142,7 +142,7 @@ fn changes_are_sentences_and_an_owner_only_gets_those_of_the_team() -> Result<()
             "user:root pushed hidden/app:v1.",
             "user:root promoted team/app:v1 to hidden/prod:v1 and hidden/app:v1 to hidden/prod:v2.",
             "user:root deleted the tags team/app:v1 and hidden/prod:v2.",
-            "user:root created the documents robot/builder and robot/team.hidden.",
+            "user:root created the documents robot/builder and robot/team.hidden, and gave robot/builder and robot/team.hidden a new token.",
             "user:root deleted the document robot/builder.",
             "user:root pushed team/app:v2.",
         ];
@@ -155,7 +155,7 @@ fn changes_are_sentences_and_an_owner_only_gets_those_of_the_team() -> Result<()
             "user:root pushed team/app:v1.",
             promoted,
             "user:root deleted the tag team/app:v1.",
-            "user:root created the document robot/builder.",
+            "user:root created the document robot/builder, and gave robot/builder a new token.",
             "user:root deleted the document robot/builder.",
             "user:root pushed team/app:v2.",
         ];

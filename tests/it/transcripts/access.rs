@@ -34,6 +34,7 @@ fn accounts_have_no_effect_without_logins() -> Result<()> {
 fn robots_get_tokens() -> Result<()> {
     Transcript::with_logins().record(&[
         "flotilla robot add ci --group builders --user $ADMIN",
+        "flotilla robot add ci --user $ADMIN",
         "flotilla robot token ci --expires 30d --user $ADMIN",
         "flotilla robot list --user $ADMIN",
         "flotilla robot token nobody --user $ADMIN",

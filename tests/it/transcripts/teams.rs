@@ -79,6 +79,7 @@ fn the_mistakes_of_an_owner_are_explained() -> Result<()> {
         "flotilla robot groups payments.ci --add builders",
         "flotilla user revoke payments.ci",
         "flotilla delete policy/production",
+        "flotilla follow check",
         "flotilla access can root pull shop/web",
         "flotilla undo --by robot:payments.ci --since 1h --block --yes",
     ])
