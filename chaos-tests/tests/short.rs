@@ -152,5 +152,5 @@ async fn images_keep_their_promises_through_their_whole_life() -> anyhow::Result
 #[ignore = "needs test tools"]
 async fn a_browser_finds_images_and_sees_pushes() -> anyhow::Result<()> {
     let _turn = ONE_AT_A_TIME.lock().await;
-    scenarios::pages(None).await
+    scenarios::pages(scenarios::PagesOptions::short()).await
 }

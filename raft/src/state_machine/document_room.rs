@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use flotilla_storage::StorageError;
 
-use super::documents::{forget_versions, is_deleted};
 use super::{State, keys};
 use crate::answer::Refusal;
 use crate::document_kind::DocumentKind;
 use crate::level;
 use crate::names::DocumentName;
+use crate::records::DocumentVersion;
+use crate::wire::{self, Kind};
 
 /// The largest number of documents that have no room of their own. The history of a deleted document is kept until a
 /// new document needs its room.
@@ -78,12 +79,12 @@ pub(super) struct Occupancy {
     deleted: Vec<(u64, DocumentName)>,
 }
 
-/// Makes room for new documents by forgetting deleted documents, oldest deletion first. Changes nothing if that would
+/// The deleted documents that must be forgotten to make room for new ones, oldest deletion first; a refusal if that would
 /// not free enough room.
-pub(super) fn make_room(
-    state: &mut State<'_>,
+pub(super) fn displaced(
+    state: &State<'_>,
     created: &BTreeSet<&DocumentName>,
-) -> Result<Result<(), Refusal>, StorageError> {
+) -> Result<Result<Vec<DocumentName>, Refusal>, StorageError> {
     let mut displaced = Vec::new();
     for room in [DocumentRoom::General, DocumentRoom::Blocks, DocumentRoom::Delegable] {
         let Occupancy { existing, mut deleted } = occupancy(state, created, room)?;
@@ -92,12 +93,9 @@ pub(super) fn make_room(
         }
         let excess = (existing + deleted.len()).saturating_sub(room.limit());
         deleted.sort();
-        displaced.extend(deleted.into_iter().take(excess));
+        displaced.extend(deleted.into_iter().take(excess).map(|(_, name)| name));
     }
-    for (_, name) in &displaced {
-        forget_versions(state, name, 0)?;
-    }
-    Ok(Ok(()))
+    Ok(Ok(displaced))
 }
 
 /// Counts the documents of a room, including the `created` ones. The result is empty if none of those is in the room.
@@ -128,4 +126,12 @@ pub(super) fn occupancy(
         }
     }
     Ok(found)
+}
+
+/// Whether a stored version says that the document was deleted. Such a version is never a long row.
+pub(super) fn is_deleted(row: &[u8]) -> Result<bool, StorageError> {
+    if wire::is_kind(Kind::LongRow, row) {
+        return Ok(false);
+    }
+    Ok(wire::decode::<DocumentVersion>(Kind::Row, row)?.text.is_none())
 }

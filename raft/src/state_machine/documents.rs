@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 
-use super::document_room::make_room;
+use super::document_room::{displaced, is_deleted};
 use super::{Applied, Reader, State, blocks, cursors, garbage, keys, long_rows, other_clusters, read_only};
 use crate::actor;
 use crate::answer::{Outcome, Refusal};
@@ -93,10 +93,14 @@ fn write(
             created.insert(name);
         }
     }
-    if let Err(refusal) = make_room(state, &created)? {
-        return Ok(Err(refusal));
-    }
+    let displaced = match displaced(state, &created)? {
+        Ok(displaced) => displaced,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
 
+    for name in &displaced {
+        forget_versions(state, name, 0)?;
+    }
     for change in changes {
         write_version(state, change)?;
     }
@@ -258,14 +262,6 @@ pub(super) fn last_change(state: &State<'_>, name: &DocumentName) -> Result<u64,
         Some((key, _)) => keys::revision_of_version(&key),
         None => Ok(0),
     }
-}
-
-/// Whether a stored version says that the document was deleted. Such a version is never a long row.
-pub(super) fn is_deleted(row: &[u8]) -> Result<bool, StorageError> {
-    if wire::is_kind(Kind::LongRow, row) {
-        return Ok(false);
-    }
-    Ok(wire::decode::<DocumentVersion>(Kind::Row, row)?.text.is_none())
 }
 
 /// Forgets all but the newest `kept` versions of a document.

@@ -22,7 +22,6 @@ use flotilla_raft::{Command, Consensus, Outcome, UndoStep, WholeState as _, acto
 use uuid::Uuid;
 
 use crate::access::fairness;
-use crate::access::fairness;
 use crate::http::error::{HttpError, blocking_http};
 use crate::registry::maintenance::{CollectError, Maintenance, RETENTION_ACTOR};
 use crate::values::timestamp::rfc3339;

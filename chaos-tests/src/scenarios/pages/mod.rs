@@ -41,6 +41,13 @@ pub struct PagesOptions {
     measure: bool,
 }
 
+impl PagesOptions {
+    /// Only the short part, in which a user finds and compares images. The release gate runs the others.
+    pub fn short() -> Self {
+        Self { screenshots: None, only: Some(PagesPart::Reading), look_around: None, measure: false }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum PagesPart {
     /// Visits every page in light and dark, on a desktop and on a phone.
