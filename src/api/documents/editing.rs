@@ -30,6 +30,12 @@ pub(crate) async fn read(
     }
 }
 
+/// Whether a document existed at a revision, even in a version that [`read`] hides from an owner. The caller must have
+/// checked that the client may read the document.
+pub(crate) async fn existed(node: &Node, name: &DocumentName, revision: u64) -> Result<bool, HttpError> {
+    Ok(text_at(node, name, revision).await?.is_some())
+}
+
 /// Applies some documents and deletes others: all of them or none.
 pub(crate) async fn apply(
     node: &Node,

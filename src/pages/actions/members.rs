@@ -143,7 +143,16 @@ async fn revert(
     let Some((revision, text)) = documents.read(name).await? else {
         return Err(HttpError::not_found(Code::Unsupported, "the team has no members"));
     };
-    let previous = editing::read(step.node, step.request, name, revision.saturating_sub(1)).await?;
+    let earlier = revision.saturating_sub(1);
+    let previous = editing::read(step.node, step.request, name, earlier).await?;
+    if previous.is_none() && editing::existed(step.node, name, earlier).await? {
+        return Err(HttpError::conflict(
+            "the earlier rules name repositories outside the team's paths: ask an administrator to bring them back",
+        ));
+    }
+    if previous.is_none() && earlier < step.node.oci.oldest_revision()? {
+        return Err(HttpError::conflict("the last change is too old to be undone: add or remove members instead"));
+    }
     let changes = match &previous {
         Some((began, _)) => {
             editing::roll_back(step.node, step.request, name, *began, Terms::since(step.seen, is_dry_run)).await?

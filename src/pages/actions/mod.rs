@@ -30,7 +30,7 @@ use kinds::ActionKind;
 pub(super) use offers::Offers;
 use offers::check_enabled;
 use results::ActionResult;
-use step::{ActionStep, invalid};
+use step::{ActionStep, invalid, outdated};
 
 /// Registers the routes below `/ui`.
 pub(super) fn configure(routes: &mut web::ServiceConfig) {
@@ -87,7 +87,11 @@ async fn submit(
     check_enabled(&node, &request).await?;
     let seen = fields.get("seen").and_then(|text| text.parse::<u64>().ok());
     let seen = seen.ok_or_else(|| invalid("this form does not say when it was shown: load the page again"))?;
-    let step = ActionStep::new(kind, &node, &request, fields, seen.min(node.consensus.applied_index()))?;
+    let step = ActionStep::new(kind, &node, &request, fields, seen)?;
+    // The cluster has been restored since the form was shown, so the plan was for another state.
+    if seen > node.consensus.applied_index() {
+        return dialogs::refusal(&step, outdated());
+    }
     match run(&step).await {
         Ok(result) => results::respond(&step, result),
         Err(error) => dialogs::refusal(&step, error),

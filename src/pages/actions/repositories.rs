@@ -1,5 +1,7 @@
 //! Deletes whole repositories, and restores them.
 
+use std::collections::BTreeMap;
+
 use flotilla_raft::{Place, Tag};
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
@@ -114,11 +116,22 @@ pub(super) async fn restore(step: &ActionStep<'_>) -> Result<ActionResult, HttpE
     let mut result =
         ActionResult::new("Repository restored", sentence, revision, addresses::of_repository(&repository));
     result.warnings = warnings(&report);
-    // Another deletion would also take what was pushed before the repository was restored.
-    if !was_in_use {
+    // Another deletion would also take what was pushed before or while the repository was restored. What is pushed after
+    // `revision` makes the form outdated.
+    if !was_in_use && has_only_restored_tags(&repository, &report).await {
         result.undo = step.undo_by(Action::DeleteRepository { repository: repository.name().clone() }).await;
     }
     Ok(result)
+}
+
+/// Whether the tags of a repository are exactly those that were restored; `false` if that cannot be told.
+async fn has_only_restored_tags(repository: &Repository, report: &UndoReport) -> bool {
+    let restored: BTreeMap<_, _> = report.tags.iter().map(|reverted| (reverted.tag.clone(), reverted.to)).collect();
+    let reader = repository.clone();
+    let limit = restored.len() + 1;
+    let Ok(records) = blocking_http(move || reader.tag_records(None, limit)).await else { return false };
+    let current: BTreeMap<_, _> = records.into_iter().map(|(tag, record)| (tag, Some(record.digest))).collect();
+    current == restored
 }
 
 /// Refuses with 412 if a tag or a manifest of the repository has changed since the plan, or if that cannot be told.

@@ -14,7 +14,8 @@ use super::team::{TeamDocuments, warnings_of};
 use crate::access::token::new_robot_token;
 use crate::api::documents::DocumentChanges;
 use crate::documents::account::{Robot, RobotToken, is_name};
-use crate::http::error::{Code, HttpError};
+use crate::documents::members;
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::pages::addresses;
 use crate::values::timestamp::rfc3339;
 
@@ -41,6 +42,8 @@ struct RobotChange {
     /// How many tokens it has before.
     earlier_tokens: usize,
     rules: Option<RulesChange>,
+    /// Whether rules of the team that this change leaves alone name the robot. Not looked up for a new token.
+    has_other_rules: bool,
 }
 
 /// The fields for a new robot.
@@ -85,8 +88,12 @@ pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError>
         None => html! {},
     };
     let (summary, undo) = match step.kind {
+        ActionKind::AddRobot if change.has_other_rules => (
+            "This creates a robot, and shows its token once. The team's rules already name it, so it gets their permissions.",
+            "You can delete the robot later. That also takes it out of those rules, unless they come from Git or from another site.",
+        ),
         ActionKind::AddRobot if change.rules.is_none() => (
-            "This creates a robot, and shows its token once. It gets no permission until you add it as a member.",
+            "This creates a robot, and shows its token once. No rule is added, so it only gets what existing rules give it.",
             "You can undo this by deleting the robot.",
         ),
         ActionKind::AddRobot => {
@@ -94,6 +101,11 @@ pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError>
         }
         ActionKind::RenewToken => (
             "This creates a token, and shows it once.",
+            "This cannot be undone: a token that has ended never works again.",
+        ),
+        _ if change.has_other_rules => (
+            "This deletes a robot. Programs that use its tokens can no longer log in. The rules that name it stay, because \
+             they come from Git or from another site. Remove them there, or a later robot with this name gets its permissions.",
             "This cannot be undone: a token that has ended never works again.",
         ),
         _ => (
@@ -123,7 +135,8 @@ pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError
     };
     let mut result = ActionResult::new(title, sentence, changes.revision(), addresses::of_team(&team));
     result.warnings = warnings_of(&changes);
-    if step.kind == ActionKind::AddRobot {
+    // A deletion would also remove the rules that were there before.
+    if step.kind == ActionKind::AddRobot && !change.has_other_rules {
         result.undo = Some(Action::DeleteRobot { team, robot: robot.clone() }.form());
     }
     result.token = change.token.map(|token| NewToken { robot, token });
@@ -153,7 +166,8 @@ impl RobotChange {
         };
         let (token, stored) = new_token(step)?;
         let robot = Robot::of_team(name.name().to_owned(), documents.team.name.clone(), vec![stored]);
-        Ok(Self { name, robot: Some(robot), token: Some(token), earlier_tokens: 0, rules })
+        let has_other_rules = is_member(documents, &name).await?;
+        Ok(Self { name, robot: Some(robot), token: Some(token), earlier_tokens: 0, rules, has_other_rules })
     }
 
     async fn renewal(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
@@ -164,7 +178,7 @@ impl RobotChange {
         }
         let (token, stored) = new_token(step)?;
         robot.add_token(stored);
-        Ok(Self { name, robot: Some(robot), token: Some(token), earlier_tokens, rules: None })
+        Ok(Self { name, robot: Some(robot), token: Some(token), earlier_tokens, rules: None, has_other_rules: false })
     }
 
     /// The robot leaves the team's rules as well, or a later robot with its name would have its rights.
@@ -175,7 +189,8 @@ impl RobotChange {
             let change = RulesChange::removing(documents, format!("robot:{}", name.name())).await?;
             rules = (change.before != change.after).then_some(change);
         }
-        Ok(Self { name, robot: None, token: None, earlier_tokens: robot.tokens.len(), rules })
+        let has_other_rules = rules.is_none() && is_member(documents, &name).await?;
+        Ok(Self { name, robot: None, token: None, earlier_tokens: robot.tokens.len(), rules, has_other_rules })
     }
 
     async fn apply(&self, documents: &TeamDocuments<'_>, is_dry_run: bool) -> Result<DocumentChanges, HttpError> {
@@ -231,6 +246,17 @@ async fn read(documents: &TeamDocuments<'_>, name: &DocumentName) -> Result<Opti
         Err(error) if error.status_code() == StatusCode::NOT_FOUND => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Whether the team's rules name a robot, which need not exist.
+async fn is_member(documents: &TeamDocuments<'_>, robot: &DocumentName) -> Result<bool, HttpError> {
+    let Some((_, text)) = documents.read(&documents.access).await? else { return Ok(false) };
+    let who = format!("robot:{}", robot.name());
+    blocking_http(move || {
+        let all = members::of(&text).map_err(invalid)?;
+        Ok::<_, HttpError>(all.iter().any(|member| member.who == who))
+    })
+    .await
 }
 
 fn robot_name(text: &str) -> Result<DocumentName, HttpError> {

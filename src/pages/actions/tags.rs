@@ -1,6 +1,7 @@
 //! Deletes tags, restores them, and rolls them back.
 
 use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use flotilla_raft::{Condition, Tag, TagChange};
 use flotilla_storage::Digest;
@@ -10,7 +11,7 @@ use super::dialogs::ActionPlan;
 use super::kinds::{Action, ActionKind};
 use super::offers::TAGS_MAX;
 use super::results::ActionResult;
-use super::step::{ActionStep, invalid};
+use super::step::{ActionStep, invalid, outdated};
 use crate::api::tags::roll_back;
 use crate::api::transaction::change_tags;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -45,13 +46,14 @@ pub(super) async fn plan_deletion(step: &ActionStep<'_>) -> Result<ActionPlan, H
         true => "This repository is a cache, so the next pull fetches a tag again.".to_owned(),
         false => format!("You can undo this until {}.", step.kept_until(repository.name())),
     };
-    Ok(ActionPlan::new(facts, undo))
+    Ok(ActionPlan { conditions: vec![("shown", fingerprint(&transitions))], ..ActionPlan::new(facts, undo) })
 }
 
 /// Deletes all of the tags, or none.
 pub(super) async fn delete(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
     let repository = Repository::of(step.request)?;
     let transitions = deletions(step, &repository).await?;
+    check_shown(step, &transitions)?;
     let revision = change_tags(step.node, step.request, changes(&repository, &transitions), false).await?.revision;
     let tags = tags_of(&transitions);
     let title = if tags.len() == 1 { "Tag deleted" } else { "Tags deleted" };
@@ -87,6 +89,7 @@ pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, Htt
         (table(&transitions))
     };
     let mut plan = ActionPlan::new(facts, format!("You can undo this until {}.", step.kept_until(repository.name())));
+    plan.conditions.push(("shown", fingerprint(&transitions)));
     let rules = step.node.consensus.rules();
     for TagTransition { tag, before, after, .. } in &transitions {
         if before.is_none() && rules.immutable(repository.name(), tag).is_some() {
@@ -105,6 +108,7 @@ pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, Htt
 pub(super) async fn bring_back(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
     let repository = Repository::of(step.request)?;
     let transitions = returns(step, &repository).await?;
+    check_shown(step, &transitions)?;
     let revision = match transitions.as_slice() {
         [only] => {
             let condition = Some(only.condition());
@@ -194,6 +198,23 @@ impl TagTransition {
     fn condition(&self) -> Condition {
         self.before.map_or(Condition::Absent, Condition::At)
     }
+}
+
+/// Stands for the digests in a plan. If a node of another release computes it differently, the plan is only shown again.
+fn fingerprint(transitions: &[TagTransition]) -> String {
+    let mut hasher = DefaultHasher::new();
+    for transition in transitions {
+        transition.before.hash(&mut hasher);
+        transition.after.hash(&mut hasher);
+    }
+    hasher.finish().to_string()
+}
+
+/// Refuses with 412 if the plan showed other digests. Revisions cannot tell that once the cluster has been restored.
+fn check_shown(step: &ActionStep<'_>, transitions: &[TagTransition]) -> Result<(), HttpError> {
+    // "Undo" has no plan.
+    let shown = step.field("shown");
+    if shown.is_empty() || shown == fingerprint(transitions) { Ok(()) } else { Err(outdated()) }
 }
 
 fn wanted_tags(step: &ActionStep<'_>) -> Result<BTreeSet<Tag>, HttpError> {

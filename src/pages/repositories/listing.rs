@@ -70,7 +70,7 @@ pub(super) struct RepositoryList {
     pub(super) total: u64,
     /// The first path segments, each with its number of repositories.
     pub(super) folders: BTreeMap<String, u64>,
-    /// Whether some descriptions were not searched.
+    /// Whether some descriptions or digests were not searched.
     pub(super) is_partial: bool,
 }
 
@@ -120,18 +120,30 @@ impl ListQuery {
         let search = self.search.as_str();
         let digits = search.rsplit('@').next().unwrap_or_default();
         let digest = ShortDigest::parse(digits).or_else(|| ShortDigest::parse(&format!("sha256:{digits}")));
+        let is_partial = Cell::new(false);
         let manifest_in = |name: &RepositoryName| {
-            view.repository(name.clone())?.manifests_beginning(digest.as_ref()?).ok()?.into_iter().next()
+            let found = view.repository(name.clone())?.manifests_beginning(digest.as_ref()?);
+            if found.is_err() {
+                is_partial.set(true);
+            }
+            found.ok()?.into_iter().next()
         };
         let deadline = Instant::now() + DESCRIPTIONS_TIMEOUT;
-        let is_partial = Cell::new(false);
         let is_described = |name: &RepositoryName| {
             if Instant::now() >= deadline {
                 is_partial.set(true);
                 return false;
             }
-            let about = view.repository(name.clone()).and_then(|it| examiner.about_repository(&it).ok().flatten());
-            about.is_some_and(|about| about.description.to_lowercase().contains(search))
+            let Some(repository) = view.repository(name.clone()) else { return false };
+            let Ok(about) = examiner.about_repository(&repository) else {
+                is_partial.set(true);
+                return false;
+            };
+            let Some(about) = about else { return false };
+            if about.is_partly_read {
+                is_partial.set(true);
+            }
+            about.description.to_lowercase().contains(search)
         };
         let can_be_name = !search.starts_with("sha256:") && !search.starts_with('@');
         let folders = RefCell::new(BTreeMap::new());

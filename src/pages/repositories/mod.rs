@@ -88,7 +88,7 @@ async fn current(node: &Node, request: &HttpRequest, asked: &ListQuery) -> Resul
     Ok(html! {
         (table::form(asked, &list))
         @if list.is_partial {
-            (ui::note(Tone::Warning, "Not all descriptions could be searched in time. Search again to include more."))
+            (ui::note(Tone::Warning, "Not all descriptions and digests could be searched. Searching again may find more."))
         }
         @if list.rows.is_empty() { (nothing_found(asked, list.total)) } @else { (table::rows(asked, &list.rows, now_ms)) }
         @if list.total > 0 { (table::pager(asked, &list)) }

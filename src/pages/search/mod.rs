@@ -153,7 +153,7 @@ impl RegistrySearch {
             warnings.push(ui::note(Tone::Warning, format!("{subject} too many tags to search them all.")));
         }
         let partly_read = read().filter(|synopsis| synopsis.is_partly_read).count() as u64;
-        if partly_read > 0 && self.terms.commit.is_some() {
+        if partly_read > 0 {
             let subject = counted(partly_read, "release", "releases");
             warnings.push(ui::note(Tone::Warning, format!("{subject} could only be read in part.")));
         }

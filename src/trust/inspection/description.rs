@@ -185,7 +185,7 @@ impl Examiner {
         let summary = ImageSummary::of(repository, &digest)?;
         let parts = Vec::from_iter(found.platforms.iter().map(|part| part.digest));
         let mut builds =
-            Vec::from_iter(self.outlines(name, &digest).iter().filter_map(|outline| outline.build.clone()));
+            Vec::from_iter(self.outlines(name, &digest).all.iter().filter_map(|outline| outline.build.clone()));
         // A build that names its commit is preferred.
         builds.sort_by_key(|build| build.commit.is_empty());
         Ok(Inspection {

@@ -29,6 +29,15 @@ pub(super) struct Outline {
     pub(super) build: Option<Build>,
     platform: Option<Platform>,
     entries: Vec<Entry>,
+    /// Whether its configuration could not be read.
+    lacks_config: bool,
+}
+
+/// The outlines that describe an image.
+pub(super) struct ImageOutlines {
+    pub(super) all: Vec<Arc<Outline>>,
+    /// Whether a manifest or a configuration could not be read. Another attempt may find more.
+    pub(super) is_partly_read: bool,
 }
 
 /// An entry of an index.
@@ -116,7 +125,8 @@ impl Examiner {
         };
         let Ok(config) = config else {
             // This outline is not remembered, because a cache may get the configuration later.
-            return Err(OutlineError::ConfigUnread(Arc::new(Outline::of(&manifest, &Value::Null))));
+            let outline = Outline { lacks_config: true, ..Outline::of(&manifest, &Value::Null) };
+            return Err(OutlineError::ConfigUnread(Arc::new(outline)));
         };
         let outline = Outline::of(&manifest, &config.unwrap_or(Value::Null));
         let bytes = 2 * DESCRIPTION_MAX + outline.entries.len() * size_of::<Entry>();
@@ -124,11 +134,39 @@ impl Examiner {
     }
 
     /// The outlines of an image and of its first platform. Build tools put their labels on either of the two.
-    pub(super) fn outlines(&self, repository: &RepositoryName, digest: &Digest) -> Vec<Arc<Outline>> {
-        let platforms = self.image_manifests(repository, digest).unwrap_or_default().platforms;
-        let read = |digest: &Digest| self.outline(repository, digest).ok().flatten();
+    pub(super) fn outlines(&self, repository: &RepositoryName, digest: &Digest) -> ImageOutlines {
+        let manifests = self.image_manifests(repository, digest);
+        let mut is_partly_read = manifests.is_err();
+        let platforms = manifests.unwrap_or_default().platforms;
+        let mut read = |part: &Digest| match self.visible_outline(repository, digest, part) {
+            Ok(outline) => {
+                is_partly_read |= outline.as_ref().is_some_and(|outline| outline.lacks_config);
+                outline
+            }
+            Err(_) => {
+                is_partly_read = true;
+                None
+            }
+        };
         let first_platform = platforms.iter().filter(|part| part.digest != *digest).find_map(|part| read(&part.digest));
-        read(digest).into_iter().chain(first_platform).collect()
+        let all = read(digest).into_iter().chain(first_platform).collect();
+        ImageOutlines { all, is_partly_read }
+    }
+
+    /// The outline of a manifest of an image. It only has the kind of artifact if a block withholds either from the client.
+    fn visible_outline(
+        &self,
+        repository: &RepositoryName,
+        image: &Digest,
+        part: &Digest,
+    ) -> Result<Option<Arc<Outline>>, Unread> {
+        let Some(outline) = self.outline(repository, part)? else { return Ok(None) };
+        if let Some(view) = &self.view
+            && (view.withholds(image)? || view.withholds(part)?)
+        {
+            return Ok(Some(Arc::new(Outline { artifact: outline.artifact, ..Outline::default() })));
+        }
+        Ok(Some(outline))
     }
 
     /// Lists the indexes, the platforms and BuildKit's attestations of an image.
@@ -200,6 +238,7 @@ impl Outline {
             build: Build::new(source, label("revision").unwrap_or_default(), ""),
             platform: Platform::of(config).filter(Platform::is_real).map(Platform::shortened),
             entries: entries.collect(),
+            lacks_config: false,
         }
     }
 }

@@ -130,7 +130,7 @@ impl Examiner {
         // Each with the time of its last reading. Those that were never read sort first.
         let mut due = Vec::new();
         for (index, image) in images.iter().enumerate() {
-            let known = self.known_synopsis(image, &terms)?;
+            let known = self.known_synopsis(image, &terms).unwrap_or_default();
             match &known {
                 None => due.push((None, index)),
                 Some(known) if known.synopsis.is_partly_read => {
@@ -150,7 +150,7 @@ impl Examiner {
                 ReadingEffort::Usual if read_at.is_none() && images.len() <= FEW_MAX => FEW_TIMEOUT,
                 ReadingEffort::Usual => MANY_TIMEOUT,
             };
-            synopses[index] = Some(self.read_synopsis(&images[index], &terms)?);
+            synopses[index] = Some(self.read_synopsis(&images[index], &terms));
             // The time is checked afterwards, so that every request makes progress.
             if began.elapsed() >= timeout || !self.has_time() {
                 break;
@@ -194,11 +194,13 @@ impl Examiner {
         Ok(is_current.then_some(known))
     }
 
-    fn read_synopsis(&self, image: &SynopsisOf, terms: &SynopsisTerms) -> Result<Arc<Synopsis>, StorageError> {
-        let synopsis = Arc::new(match image {
-            SynopsisOf::Release { repository, .. } => self.release_synopsis(repository)?,
-            SynopsisOf::Manifest { repository, digest } => self.image_synopsis(repository.as_ref(), *digest)?,
-        });
+    fn read_synopsis(&self, image: &SynopsisOf, terms: &SynopsisTerms) -> Arc<Synopsis> {
+        let read = match image {
+            SynopsisOf::Release { repository, .. } => self.release_synopsis(repository),
+            SynopsisOf::Manifest { repository, digest } => self.image_synopsis(repository.as_ref(), *digest),
+        };
+        // One damaged repository must not take the results for all others with it.
+        let synopsis = Arc::new(read.unwrap_or_else(|_| Synopsis::unreadable()));
         let known = KnownSynopsis {
             synopsis: synopsis.clone(),
             revision: terms.revision,
@@ -206,6 +208,6 @@ impl Examiner {
             read_at: Instant::now(),
         };
         self.shared.synopses.known.put(image.key(terms.visibility), known, synopsis.bytes());
-        Ok(synopsis)
+        synopsis
     }
 }

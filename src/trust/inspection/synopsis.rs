@@ -82,6 +82,11 @@ impl Synopsis {
         Self { coverage: ScanCoverage::Incomplete(reason.to_owned()), ..Self::default() }
     }
 
+    /// The synopsis of an image whose records cannot be read now.
+    pub(super) fn unreadable() -> Self {
+        Self { is_partly_read: true, ..Self::unknown("its records could not be read") }
+    }
+
     /// The memory that it uses, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let commits: usize = self.commits.iter().map(|commit| size_of::<SourceCommit>() + commit.id.len()).sum();
@@ -171,7 +176,9 @@ impl Examiner {
             let about = self.about(repository, &image);
             synopsis.artifact = about.artifact;
             synopsis.description = about.description;
-            for outline in self.outlines(repository, &image) {
+            let outlines = self.outlines(repository, &image);
+            synopsis.is_partly_read = about.is_partly_read || outlines.is_partly_read;
+            for outline in outlines.all {
                 if let Some(build) = &outline.build {
                     let id = build.commit.to_lowercase();
                     add_commit(&mut synopsis.commits, SourceCommit { id, is_label: true, is_verified: false });
@@ -198,7 +205,7 @@ impl Examiner {
             ScanCoverage::Complete
         };
         synopsis.is_unverified = platforms.iter().any(|platform| has_only_unverified(&scans, platform));
-        synopsis.is_partly_read = found.unread.is_some() || !self.has_time();
+        synopsis.is_partly_read |= found.unread.is_some() || !self.has_time();
         self.shared.synopses.findings.share(findings.rows, &mut synopsis);
         Ok(synopsis)
     }

@@ -9,7 +9,7 @@ use chaos_tests::signing::Key;
 use serde_json::json;
 
 use super::page;
-use crate::fixture::on_cluster_with;
+use crate::fixture::{add, on_cluster_with};
 
 const OPENSSL: Finding<'_> = ["CVE-2026-1234", "CRITICAL", "libssl3", "3.5.1", "3.5.2"];
 
@@ -23,6 +23,33 @@ async fn shows(client: &Client, path: &str, wanted: &[&str]) -> Result<()> {
         ensure!(is_right, "{part} at {path}: {text}");
     }
     Ok(())
+}
+
+#[test]
+fn only_auditors_find_the_labels_of_a_blocked_image() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, auth: true, ..Options::default() }, async |cluster| {
+        let token = add(cluster, &["robot", "add", "root", "--group", "admins"]).await?;
+        let root = cluster.client().logged_in("root", &token);
+        let token = add(cluster, &["robot", "add", "reader"]).await?;
+        let reader = cluster.client().logged_in("reader", &token);
+        root.apply("{kind: access, rules: [{who: ['robot:reader'], may: pull, repositories: ['pay/**']}]}").await?;
+        let labels = json!({
+            "org.opencontainers.image.description": "Charges cards",
+            "org.opencontainers.image.revision": COMMIT,
+        });
+        let config = json!({"os": "linux", "architecture": "amd64", "config": {"Labels": labels}});
+        let image = Image::of(config.to_string().into(), vec!["layer".into()]);
+        root.push("pay/api", "v1", &image, Way::Put).await?;
+        shows(&reader, "/ui/search?q=cards", &["Charges cards"]).await?;
+
+        root.apply(&format!("{{kind: block, name: b, image: 'a:b', reason: CVE-1, digests: ['{}']}}", image.digest))
+            .await?;
+        for path in ["/", "/ui/search?q=cards", "/ui/repositories/pay/api", "/ui/repositories/pay/api?image=v1"] {
+            shows(&root, path, &["Charges cards"]).await?;
+            shows(&reader, path, &["!Charges cards"]).await?;
+        }
+        shows(&reader, &format!("/ui/search?q={COMMIT}"), &["!?image=v1"]).await
+    })
 }
 
 #[test]

@@ -145,6 +145,7 @@ fn an_action_does_what_was_shown_or_nothing_and_can_be_undone() -> Result<()> {
         sentences(root).await.context("the audit log")?;
         results_are_personal(root, &owner, admin).await.context("results")?;
         documents_from_git(root, admin).await.context("Git")?;
+        earlier_rules(cluster, root).await.context("earlier rules")?;
         the_switch(root, admin).await.context("the switch")
     })
 }
@@ -160,6 +161,9 @@ async fn tags(root: &Client, owner: &FormBrowser) -> Result<()> {
     points_at(root, "pay/app", "v2", Some(&other)).await?;
 
     let form = owner.plan(delete).await?;
+    // Such forms were shown before the cluster was restored.
+    owner.is_outdated(&form.with("seen", &u64::MAX.to_string())).await?;
+    owner.is_outdated(&form.with("shown", "0")).await?;
     let result = owner.confirm(&form).await?;
     points_at(root, "pay/app", "v2", None).await?;
     owner.undo(&result).await?;
@@ -310,12 +314,29 @@ async fn documents_from_git(root: &Client, admin: &FormBrowser) -> Result<()> {
     let rules = root.get("/api/v1/documents/access/pay").await?.expect(&[200])?.text();
     want(root, Method::POST, "/api/v1/documents/sync?source=git", &[], rules, &[200]).await?;
     ensure!(admin.page(remove, 403).await?.contains("comes from the source git"));
-    admin.post(&form.with("seen", &u64::MAX.to_string()), &[]).await?.expect(&[403])?;
+    admin.post(&form, &[]).await?.expect(&[403])?;
     admin.page("/ui/actions/add-robot/pay?name=pay.git&days=30&may=pull&patterns=pay/ci&review=1", 403).await?;
     let team = admin.page("/ui/teams/pay", 200).await?;
     ensure!(team.contains("/ui/actions/add-robot/") && !team.contains("/ui/actions/add-member/"), "{team}");
     // A session's cookie still does not count for the API.
     admin.get("/api/v1/documents", &[]).await?.expect(&[401])?;
+    Ok(())
+}
+
+/// "Undo" never removes rules that were there before the change.
+async fn earlier_rules(cluster: &Cluster, root: &Client) -> Result<()> {
+    let rival = browser_of(cluster, "rival").await?;
+    root.apply("{kind: access, name: web, rules: [{who: ['robot:web.ci'], may: pull, repositories: ['web/**']}]}")
+        .await?;
+    let page = rival.page("/ui/actions/add-robot/web?name=web.ci&days=30&review=1", 200).await?;
+    ensure!(page.contains("already name it"), "{page}");
+    let added = rival.confirm(&PostForm::only_in(&page)?).await?;
+    ensure!(PostForm::all_in(&added)?.is_empty(), "{added}");
+
+    root.apply("{kind: access, name: web, rules: []}").await?;
+    root.apply(&TEAMS.replace("path: web", "path: site")).await?;
+    let page = rival.page("/ui/actions/revert-members/web", 409).await?;
+    ensure!(page.contains("ask an administrator"), "{page}");
     Ok(())
 }
 
