@@ -352,11 +352,11 @@ fn blocks_and_signers_are_refused_while_a_node_runs_release_0_11() -> Result<()>
     })
 }
 
-/// Applies as many policies as there may be documents.
+/// Applies as many users as there may be documents.
 async fn use_up_documents(client: &Client) -> Result<()> {
-    let policy =
-        |number| format!("{{kind: policy, name: p{number}, namespaces: [n{number}], mode: warn, default: deny}}\n");
-    client.apply(&Vec::from_iter((0..DOCUMENTS_MAX).map(policy)).join("---\n")).await?;
+    let hash = "$argon2id$v=19$m=19456,t=2,p=1$c29tZXNhbHRzb21l$fLwZbvh2cp8bzSnTI8rTvdnS5Xe3FOTDwtXrfMoMzMk";
+    let user = |number| format!("{{kind: user, name: u{number}, password: '{hash}'}}\n");
+    client.apply(&Vec::from_iter((0..DOCUMENTS_MAX).map(user)).join("---\n")).await?;
     Ok(())
 }
 
