@@ -261,7 +261,7 @@ impl Instructions<'_> {
         };
         let authority = self.option(" --node-ca ca.crt", "");
         html! {
-            p { "With docker. cosign, crane and syft use this login, too:" }
+            p { "With docker, whose login cosign, crane and syft also use:" }
             (log_in("docker login", ""))
             p { "With podman:" }
             (log_in("podman login", self.option("", " --tls-verify=false")))

@@ -153,6 +153,8 @@ fn table(records: &[AuditRecord<'_>], now_ms: u64) -> Markup {
 
 fn what_happened(record: &AuditRecord<'_>) -> Markup {
     let sentence = record.sentence.as_deref().unwrap_or_default();
+    // A shortened digest needs no full stop after its ellipsis.
+    let sentence = if sentence.ends_with("….") { sentence.trim_end_matches('.') } else { sentence };
     let predicate = sentence.strip_prefix(&*record.who).filter(|rest| rest.starts_with(' '));
     html! {
         td.name title={ (record.method) " " (record.path) " (" (record.status) ")" } {

@@ -21,7 +21,6 @@ use crate::node::health::members::{NodeStatus, Role};
 use crate::pages::ui::{self, Icon, Tone};
 use crate::peers::node_id::node_id_text;
 use crate::process::problems::{Problem, ProblemKind};
-use crate::values::timestamp::passed;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -92,7 +91,7 @@ fn problem(problem: &Problem, headline: &str, now_ms: u64) -> Markup {
     let is_grave = problem.degrades && !problem.is(ProblemKind::CopiesUnchecked);
     let content = html! {
         // The message may quote an upstream, which must not be able to suggest a command.
-        p { strong { (headline) } }
+        p { strong { (ui::with_quotes(headline)) } }
         p { (with_code(&with_full_stop(&problem.remedy))) }
         small title={ "The manual and the metrics call this " (problem.name) } {
             "Began " (ui::ago_at(now_ms, &problem.since))
@@ -171,7 +170,7 @@ fn charts(nodes: &[NodeStatus], reports: &ReportsById, now_ms: u64) -> Markup {
     let silent = Vec::from_iter(silent.map(|node| node.name.as_str()));
     let restarts = Vec::from_iter(nodes.iter().filter_map(|node| {
         let age = Duration::from_secs(reports.get(&node.id)?.counted_seconds?);
-        (age < HOUR).then(|| format!("{} ({})", node.name, passed(age)))
+        (age < HOUR).then(|| format!("{} ({} ago)", node.name, ui::time_span(age)))
     }));
     html! {
         h2 { "Activity" }

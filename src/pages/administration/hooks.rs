@@ -95,17 +95,17 @@ fn state(status: &HookStatus) -> Markup {
 /// The reasons may quote a receiver, so nothing in them is shown as a command.
 fn errors(status: &HookStatus, now_ms: u64) -> Markup {
     html! {
-        @if let Some(error) = &status.error { p { "The hook cannot run: " bdi { (with_full_stop(error)) } } }
+        @if let Some(error) = &status.error { p { "The hook cannot run: " bdi { (ui::with_quotes(&with_full_stop(error))) } } }
         @if let Some(failure) = &status.failure {
-            p { bdi { (sentence(&failure.reason)) } }
+            p { bdi { (ui::with_quotes(&sentence(&failure.reason))) } }
             small { "It began to fail " (ui::ago_at(now_ms, &failure.since)) "." }
         } @else if let Some(error) = &status.file_error {
-            p { (with_full_stop(error)) }
+            p { (ui::with_quotes(&with_full_stop(error))) }
         }
         @if let Some(dropped) = &status.dropped {
             p {
                 "A message was dropped " (ui::ago_at(now_ms, &dropped.dropped_at)) ": "
-                bdi { (with_full_stop(&dropped.reason)) }
+                bdi { (ui::with_quotes(&with_full_stop(&dropped.reason))) }
             }
         }
         @if let Some(gap) = &status.gap {

@@ -151,7 +151,7 @@ fn image_name(name: &str, address: Option<String>) -> Markup {
 }
 
 fn users(names: &[String]) -> Markup {
-    html! { @for name in names { div { bdi { (name) } } } }
+    html! { @for name in names { div { bdi { (ui::capitalized(name)) } } } }
 }
 
 fn exposure(question: &Question, found: &Exposure, client: &Client, now_ms: u64) -> Markup {

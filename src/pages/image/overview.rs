@@ -56,8 +56,12 @@ fn origin(facts: &[Fact], now_ms: u64) -> Markup {
 }
 
 fn fact(fact: &Fact, now_ms: u64) -> Markup {
+    let text = match fact.text.strip_prefix("unknown: ") {
+        Some(reason) => format!("Unknown: {reason}"),
+        None => capitalized(&fact.text),
+    };
     html! { p.muted[fact.assurance == Assurance::Missing] {
-        bdi { (capitalized(&fact.text)) }
+        bdi { (text) }
         @if let Some(time) = &fact.time {
             ", "
             @if fact.is_undated { "attached " }

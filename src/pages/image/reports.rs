@@ -126,7 +126,7 @@ fn findings_table(inspection: &Inspection) -> Markup {
         td { (ui::severity(one.severity, capitalized(&one.severity.to_string()))) }
         td.wrap { bdi { (limited(&one.package)) } " " bdi.muted { (limited(&one.version)) } }
         @if one.fixed.is_empty() {
-            td.nowrap.muted { "No fix known" }
+            td.nowrap.muted { "No known fix" }
         } @else {
             td.wrap data-label="Fixed in" { bdi { (limited(&one.fixed)) } }
         }

@@ -190,7 +190,7 @@ impl ImagesTab<'_> {
                 (self.tags(row))
                 small { (ui::short(&image.digest.to_string())) (platforms(&image.platforms)) }
                 @for fact in facts.iter().filter(|fact| fact.topic == "Runs" && !fact.brief.is_empty()) {
-                    small { bdi { (ui::capitalized(limited(&fact.brief))) } }
+                    small { bdi { (limited(&fact.brief).replacen("runs:", "Runs:", 1)) } }
                 }
             }
             @if !self.of_attachments {

@@ -9,7 +9,7 @@ use crate::documents::members::Member;
 use crate::documents::teams::Paths;
 use crate::pages::addresses::{self, ROWS};
 use crate::pages::ui::{self, Tone};
-use crate::values::timestamp::{passed, rfc3339};
+use crate::values::timestamp::rfc3339;
 
 /// Which rows of a list a page shows.
 pub(super) struct Paging {
@@ -51,8 +51,8 @@ pub(super) fn right(member: &Member, paths: &Paths) -> Markup {
 
 /// How long it is until a time, with the exact time as a tooltip.
 pub(super) fn time_left(now_ms: u64, time_ms: u64) -> Markup {
-    let left = passed(Duration::from_millis(time_ms.saturating_sub(now_ms)));
+    let left = ui::time_span(Duration::from_millis(time_ms.saturating_sub(now_ms)));
     let exact = rfc3339(time_ms);
     let readable = format!("{} UTC", exact.get(..19).unwrap_or(&exact).replace('T', " "));
-    html! { time datetime=(exact) title=(readable) { "in " (left.trim_end_matches(" ago")) } }
+    html! { time datetime=(exact) title=(readable) { "in " (left) } }
 }

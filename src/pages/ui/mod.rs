@@ -11,7 +11,9 @@ use maud::{Markup, Render, html};
 pub(super) use advisory::advisory;
 pub(super) use icons::Icon;
 pub(super) use moment::{moment, with_readable_times};
-pub(super) use text::{account, ago, ago_at, by, capitalized, counted, limited, number, short, source_link};
+pub(super) use text::{
+    account, ago, ago_at, by, capitalized, counted, limited, number, short, source_link, time_span, with_quotes,
+};
 pub(super) use trust::{findings, severity, signature};
 
 /// What kind of news something is. The words must say it, too.

@@ -1,4 +1,4 @@
-//! Points in time as dates, where "3h ago" will not do.
+//! Points in time as dates, where "3 hours ago" will not do.
 
 use std::time::Duration;
 

@@ -6,17 +6,27 @@ use maud::{Markup, html};
 
 use super::Icon;
 use crate::access::Client;
-use crate::values::timestamp::{self, passed, rfc3339};
+use crate::values::timestamp::{self, rfc3339};
 
 /// How many characters of a label, a command or an annotation are shown.
 const TEXT_MAX: usize = 300;
 
 /// How long ago something happened, with the exact time as a tooltip.
 pub(in crate::pages) fn ago(now_ms: u64, time_ms: u64) -> Markup {
-    let passed = passed(Duration::from_millis(now_ms.saturating_sub(time_ms)));
+    let passed = time_span(Duration::from_millis(now_ms.saturating_sub(time_ms)));
     let exact = rfc3339(time_ms);
     let readable = format!("{} UTC", exact.get(..19).unwrap_or(&exact).replace('T', " "));
-    html! { time datetime=(exact) title=(readable) { (passed) } }
+    html! { time datetime=(exact) title=(readable) { (passed) " ago" } }
+}
+
+/// A length of time in its largest unit, such as `4 hours`. Less than a minute is just `seconds`.
+pub(in crate::pages) fn time_span(time: Duration) -> String {
+    match time.as_secs() {
+        0..60 => "seconds".to_owned(),
+        seconds @ 60..3600 => counted(seconds / 60, "minute", "minutes"),
+        seconds @ 3600..86_400 => counted(seconds / 3600, "hour", "hours"),
+        seconds => counted(seconds / 86_400, "day", "days"),
+    }
 }
 
 /// How long ago a time in RFC 3339 format was, with the exact time as a tooltip.
@@ -84,6 +94,20 @@ pub(in crate::pages) fn capitalized(text: &str) -> String {
     letters.next().map(|first| first.to_uppercase().chain(letters).collect()).unwrap_or_default()
 }
 
+/// A message with quotation marks for its backticks. It may quote strangers, so nothing in it is shown as a command.
+pub(in crate::pages) fn with_quotes(message: &str) -> String {
+    let mut quoted = String::new();
+    let mut rest = message;
+    while let Some((before, opened)) = rest.split_once('`')
+        && let Some((inside, after)) = opened.split_once('`')
+    {
+        quoted.extend([before, "“", inside, "”"]);
+        rest = after;
+    }
+    quoted.push_str(rest);
+    quoted
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -91,5 +115,16 @@ mod tests {
     #[test]
     fn thousands_are_set_apart() {
         assert_eq!([0, 999, 1000, 12_045_006].map(number), ["0", "999", "1,000", "12,045,006"]);
+    }
+
+    #[test]
+    fn a_length_of_time_has_its_largest_unit() {
+        let spans = [59, 60, 3599, 3600, 86_399, 259_200].map(Duration::from_secs).map(time_span);
+        assert_eq!(spans, ["seconds", "1 minute", "59 minutes", "1 hour", "23 hours", "3 days"]);
+    }
+
+    #[test]
+    fn pairs_of_backticks_become_quotation_marks() {
+        assert_eq!(with_quotes("correct `url` or `ca`, not `"), "correct “url” or “ca”, not `");
     }
 }

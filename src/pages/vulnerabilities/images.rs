@@ -67,7 +67,7 @@ impl RunningPlaces {
                 None => strong { bdi { (name) } },
             }
             small {
-                bdi { (limited(&self.used_by[..shown].join(", "))) }
+                bdi { (capitalized(limited(&self.used_by[..shown].join(", ")))) }
                 @if shown < self.used_by.len() { " and others" }
             }
         }

@@ -111,8 +111,8 @@ fn scan_state(image: &CoveredImage) -> Markup {
             small { bdi { (capitalized(limited(reason))) } "." }
         },
         ScanCoverage::Complete if synopsis.is_unverified => unverified(),
-        ScanCoverage::Complete if has_claims => html! { small { "Partly verified" } },
-        ScanCoverage::Complete => html! { small { "Verified" } },
+        ScanCoverage::Complete if has_claims => html! { small { "Partly signed reports" } },
+        ScanCoverage::Complete => html! { small { "Signed report" } },
     }
 }
 

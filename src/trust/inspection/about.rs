@@ -32,7 +32,7 @@ impl Examiner {
 
     /// What an image says about itself.
     pub(crate) fn about(&self, repository: &RepositoryName, image: &Digest) -> About {
-        let ImageOutlines { all: outlines, is_partly_read } = self.outlines(repository, image);
+        let ImageOutlines { all: outlines, is_partly_read, .. } = self.outlines(repository, image);
         let mut descriptions = outlines.iter().map(|outline| &outline.description);
         let mut sources = outlines.iter().filter_map(|outline| outline.build.as_ref()).map(|build| &build.source);
         About {

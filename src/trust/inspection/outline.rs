@@ -31,6 +31,8 @@ pub(super) struct Outline {
     entries: Vec<Entry>,
     /// Whether its configuration could not be read.
     lacks_config: bool,
+    /// Whether that is because the repository does not hold it.
+    awaits_config: bool,
 }
 
 /// The outlines that describe an image.
@@ -38,6 +40,8 @@ pub(super) struct ImageOutlines {
     pub(super) all: Vec<Arc<Outline>>,
     /// Whether a manifest or a configuration could not be read. Another attempt may find more.
     pub(super) is_partly_read: bool,
+    /// Whether a configuration is not stored here. That is normal in a cache, until a client pulls it.
+    pub(super) awaits_config: bool,
 }
 
 /// An entry of an index.
@@ -125,7 +129,9 @@ impl Examiner {
         };
         let Ok(config) = config else {
             // This outline is not remembered, because a cache may get the configuration later.
-            let outline = Outline { lacks_config: true, ..Outline::of(&manifest, &Value::Null) };
+            let is_absent = |digest: &Digest| matches!(self.registry().link(repository, digest), Ok(None));
+            let awaits_config = manifest.config.as_ref().is_some_and(|config| is_absent(&config.digest));
+            let outline = Outline { lacks_config: true, awaits_config, ..Outline::of(&manifest, &Value::Null) };
             return Err(OutlineError::ConfigUnread(Arc::new(outline)));
         };
         let outline = Outline::of(&manifest, &config.unwrap_or(Value::Null));
@@ -137,10 +143,13 @@ impl Examiner {
     pub(super) fn outlines(&self, repository: &RepositoryName, digest: &Digest) -> ImageOutlines {
         let manifests = self.image_manifests(repository, digest);
         let mut is_partly_read = manifests.is_err();
+        let mut awaits_config = false;
         let platforms = manifests.unwrap_or_default().platforms;
         let mut read = |part: &Digest| match self.visible_outline(repository, digest, part) {
             Ok(outline) => {
-                is_partly_read |= outline.as_ref().is_some_and(|outline| outline.lacks_config);
+                is_partly_read |=
+                    outline.as_ref().is_some_and(|outline| outline.lacks_config && !outline.awaits_config);
+                awaits_config |= outline.as_ref().is_some_and(|outline| outline.awaits_config);
                 outline
             }
             Err(_) => {
@@ -150,7 +159,7 @@ impl Examiner {
         };
         let first_platform = platforms.iter().filter(|part| part.digest != *digest).find_map(|part| read(&part.digest));
         let all = read(digest).into_iter().chain(first_platform).collect();
-        ImageOutlines { all, is_partly_read }
+        ImageOutlines { all, is_partly_read, awaits_config }
     }
 
     /// The outline of a manifest of an image. It only has the kind of artifact if a block withholds either from the client.
@@ -239,6 +248,7 @@ impl Outline {
             platform: Platform::of(config).filter(Platform::is_real).map(Platform::shortened),
             entries: entries.collect(),
             lacks_config: false,
+            awaits_config: false,
         }
     }
 }

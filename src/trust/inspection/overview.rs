@@ -133,7 +133,7 @@ impl Examiner {
             let known = self.known_synopsis(image, &terms).unwrap_or_default();
             match &known {
                 None => due.push((None, index)),
-                Some(known) if known.synopsis.is_partly_read => {
+                Some(known) if known.synopsis.is_partly_read || known.synopsis.awaits_config => {
                     if effort == ReadingEffort::Patient || known.read_at.elapsed() >= RETRY_EVERY {
                         due.push((Some(known.read_at), index));
                     }

@@ -49,6 +49,8 @@ pub(crate) struct Synopsis {
     pub(crate) is_unverified: bool,
     /// Whether something could not be read. Another attempt may find more.
     pub(crate) is_partly_read: bool,
+    /// Whether a cache has not fetched its configuration yet, whose labels may say more.
+    pub(super) awaits_config: bool,
     /// The memory of the findings that are not among the [`SharedFindings`], in bytes.
     unshared_bytes: usize,
 }
@@ -178,6 +180,7 @@ impl Examiner {
             synopsis.description = about.description;
             let outlines = self.outlines(repository, &image);
             synopsis.is_partly_read = about.is_partly_read || outlines.is_partly_read;
+            synopsis.awaits_config = outlines.awaits_config;
             for outline in outlines.all {
                 if let Some(build) = &outline.build {
                     let id = build.commit.to_lowercase();
