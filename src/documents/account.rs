@@ -193,15 +193,6 @@ impl RobotToken {
         hex::decode_to_slice(&self.sha256, &mut hash).ok().map(|()| hash)
     }
 
-    /// Says whether it has expired or will, and when. `now` is the time since the Unix epoch.
-    pub(crate) fn expiry(&self, now: Duration) -> String {
-        match self.expires.as_ref().zip(self.expires_at()) {
-            Some((time, at)) if at <= now => format!("expired {time}"),
-            Some((time, _)) => format!("expires {time}"),
-            None => "never expires".to_owned(),
-        }
-    }
-
     /// When it expires, since the Unix epoch; `None` if never.
     pub(crate) fn expires_at(&self) -> Option<Duration> {
         duration::since_epoch(self.expires.as_deref()?).ok()
