@@ -181,6 +181,28 @@ fn literals(path: &Path, before: &str) -> Result<BTreeSet<String>> {
     Ok(code.split(before).skip(1).filter_map(literal).collect())
 }
 
+/// The parameters that the code of a page reads. Trying each page with those of all pages would take many minutes.
+fn parameters_of_page(source: &Path, path: &str) -> Result<BTreeSet<String>> {
+    let name = path.trim_start_matches("/ui").split('/').nth(1).unwrap_or_default();
+    let own = [format!("pages/{name}"), format!("pages/{name}.rs")];
+    let parts = match name {
+        "" => vec!["pages/repositories", "api/repositories.rs"],
+        "repositories" | "attachments" => vec!["pages/repository", "pages/image", "pages/mod.rs"],
+        "audit" => vec!["pages/audit.rs", "api/audit.rs"],
+        _ => match own.iter().find(|part| source.join(part).exists()) {
+            Some(part) => vec![part.as_str()],
+            None => vec!["pages/administration"],
+        },
+    };
+    let mut found = literals(&source.join("pages/addresses.rs"), "request,")?;
+    for part in parts {
+        for before in ["request,", "field("] {
+            found.extend(literals(&source.join(part), before)?);
+        }
+    }
+    Ok(found)
+}
+
 /// A JSON document of a schema that names the hidden image in a repository.
 fn example(api: &Value, schema: &Value, field: &str, repository: &str, digest: &str) -> Value {
     let inner = |schema, field| example(api, schema, field, repository, digest);
@@ -214,9 +236,12 @@ fn routes(images: &Images) -> Result<Vec<Route>> {
     ensure!(described.keys().all(|path| paths.contains(path)), "not all routes were found: {paths:?}");
     ensure!(["/ui/rules", "/v2/{repository}/manifests/{reference}"].iter().all(|path| paths.contains(*path)));
     let parameters_in = |folder: &str| literals(&source.join(folder), "request,");
-    let of_pages = &parameters_in("pages")? | &parameters_in("api/repositories.rs")?;
+    let of_page = |path: &str| parameters_of_page(&source, path);
     let of_distribution = &parameters_in("registry/oci")? | &parameters_in("cache")?;
-    ensure!(of_pages.contains("with") && of_distribution.contains("from"), "{of_pages:?} {of_distribution:?}");
+    ensure!(of_distribution.contains("from"), "{of_distribution:?}");
+    for (path, parameter) in [("/", "sort"), ("/ui/repositories/a", "with"), ("/ui/actions/promote", "target")] {
+        ensure!(of_page(path)?.contains(parameter), "the parameter {parameter} of {path} was not found");
+    }
 
     let mut routes = Vec::new();
     for method in [Method::GET, Method::POST, Method::PUT, Method::PATCH, Method::DELETE] {
@@ -237,7 +262,7 @@ fn routes(images: &Images) -> Result<Vec<Route>> {
             } else if described.contains_key(path) {
                 named("query").collect()
             } else {
-                of_pages.clone()
+                of_page(path)?
             };
             let headers = named("header").filter(|name| name != "authorization").collect();
             routes.push(Route { method: method.clone(), path: path.clone(), queries, headers, bodies });
@@ -315,7 +340,8 @@ impl Route {
                 requests.extend(values.map(header));
             }
         }
-        if self.path.replace("{repository}", "").contains('{') {
+        // An action has too many fields for all pairs. `coarse` sets them together.
+        if self.path.replace("{repository}", "").contains('{') || self.path.starts_with("/ui/actions/") {
             return requests;
         }
         let layer = images.digests().pop().unwrap_or_default();

@@ -117,7 +117,7 @@ fn a_promotion_needs_pull_at_the_source_and_push_at_the_target() -> Result<()> {
         says(
             cluster,
             &format!("audit --digest team/app:v1 --secret-file {}", cluster.secret_file().display()),
-            &["POST /api/v1/promotions"],
+            &["user:writer promoted team/app:v1 to team/copy:v1."],
         )
         .await
         .map(drop)

@@ -317,7 +317,9 @@ async fn documents_from_git(root: &Client, admin: &FormBrowser) -> Result<()> {
     admin.post(&form, &[]).await?.expect(&[403])?;
     admin.page("/ui/actions/add-robot/pay?name=pay.git&days=30&may=pull&patterns=pay/ci&review=1", 403).await?;
     let team = admin.page("/ui/teams/pay", 200).await?;
-    ensure!(team.contains("/ui/actions/add-robot/") && !team.contains("/ui/actions/add-member/"), "{team}");
+    ensure!(team.contains("the source") && !team.contains("/ui/actions/add-member/"), "{team}");
+    let robots = admin.page("/ui/teams/pay?tab=robots", 200).await?;
+    ensure!(robots.contains("/ui/actions/add-robot/"), "{robots}");
     // A session's cookie still does not count for the API.
     admin.get("/api/v1/documents", &[]).await?.expect(&[401])?;
     Ok(())
