@@ -125,7 +125,8 @@ fn images_are_found_and_described_on_every_node() -> Result<()> {
         ensure!(beyond.contains("There are no more tags") && !beyond.contains("Next page"), "{beyond}");
 
         let start = page(&client, "/", 200).await?;
-        let style = start.split('"').find(|part| part.starts_with("/ui/static/")).unwrap_or_default();
+        let style =
+            start.split('"').find(|part| part.starts_with("/ui/static/") && part.ends_with(".css")).unwrap_or_default();
         let style = client.get(style).await?.expect(&[200])?;
         has(&style, "content-type", "text/css; charset=utf-8")?;
         ensure!(start.len() + style.body.len() < 100_000, "{} bytes", start.len());

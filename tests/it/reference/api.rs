@@ -26,6 +26,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
             "promotions",
             "undo",
             "deleted-repositories",
+            "unused-images",
         ],
     ),
     ("Documents", &["documents", "hooks"]),
