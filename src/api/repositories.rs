@@ -239,8 +239,12 @@ pub(crate) fn first_by(
         if !is_wanted(&repository) {
             continue;
         }
-        let one = sized(repository, &size, now_ms / DAY_MS);
         total += 1;
+        // They are read in this order.
+        if sort == Sort::Name && found.len() == limit {
+            continue;
+        }
+        let one = sized(repository, &size, now_ms / DAY_MS);
         found.push(Reverse((sort.rank(&one), one)));
         if found.len() > limit {
             found.pop();

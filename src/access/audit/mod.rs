@@ -10,6 +10,7 @@
 //! [`sentence`], whether it is a change, and what is in the [`scope`] of an owner all follow from these.
 
 mod csv;
+mod lines;
 mod operation;
 mod paging;
 mod pruning;

@@ -25,6 +25,12 @@ pub(crate) struct AuditScope {
 }
 
 impl AuditScope {
+    /// Whether a stored record may have a part for the owner. That is much faster than parsing it.
+    pub(super) fn may_be_in(&self, line: &str) -> bool {
+        let names = self.teams.iter().chain(&self.documents).map(String::as_str);
+        self.paths.iter().chain(names).any(|name| line.contains(name))
+    }
+
     /// The owner's part of a record; `None` if there is none. Confining it again changes nothing.
     pub(super) fn confine(&self, record: AuditRecord<'static>) -> Option<AuditRecord<'static>> {
         let repository = record.repository.as_deref();

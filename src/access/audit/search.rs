@@ -2,11 +2,12 @@
 
 use std::collections::HashSet;
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, ErrorKind};
+use std::io::ErrorKind;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use flotilla_raft::rules::GlobMatcher;
 
+use super::lines::each_block_from_the_end;
 use super::operation::{AuditVerb, abbreviated, repository_in};
 use super::paging::{AuditPage, NewestRecords};
 use super::scope::AuditScope;
@@ -61,26 +62,23 @@ impl Log {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 opened => opened?,
             };
-            for line in BufReader::new(file).split(b'\n') {
-                // After a crash, a line may be incomplete.
-                let Ok(line) = String::from_utf8(line?) else { continue };
-                if let Some(time) = time_in(&line) {
-                    if oldest_seen.as_deref().is_none_or(|oldest| time < oldest) {
-                        oldest_seen = Some(time.to_owned());
+            each_block_from_the_end(&file, |block| {
+                for line in block.split(|byte| *byte == b'\n') {
+                    // After a crash, a line may be incomplete.
+                    let Ok(line) = std::str::from_utf8(line) else { continue };
+                    if let Some(time) = time_in(line) {
+                        if oldest_seen.as_deref().is_none_or(|oldest| time < oldest) {
+                            oldest_seen = Some(time.to_owned());
+                        }
+                        if time < newest.begins_at() || !wanted.includes_time(time) {
+                            continue;
+                        }
                     }
-                    if time < newest.begins_at() || !wanted.includes_time(time) {
-                        continue;
+                    if let Some(record) = wanted.record_in(line, &digests) {
+                        newest.add(record);
                     }
                 }
-                if (wanted.only_changes && is_read(&line)) || (!digests.is_empty() && !may_mention(&line, &digests)) {
-                    continue;
-                }
-                let Ok(mut record) = serde_json::from_str::<AuditRecord<'static>>(&line) else { continue };
-                keep_manifests(&mut record, &digests);
-                if let Some(record) = wanted.select(record) {
-                    newest.add(record);
-                }
-            }
+            })?;
         }
         Ok(())
     }
@@ -153,6 +151,19 @@ impl AuditFilter {
             None => record,
         };
         self.matches(&visible).then_some(visible)
+    }
+
+    /// As [`Self::select`] for a line, which is only parsed if it may match. `digests` are the abbreviated ones.
+    fn record_in(&self, line: &str, digests: &HashSet<&str>) -> Option<AuditRecord<'static>> {
+        let cannot_match = (self.only_changes && is_read(line))
+            || (!digests.is_empty() && !may_mention(line, digests))
+            || self.scope.as_ref().is_some_and(|scope| !scope.may_be_in(line));
+        if cannot_match {
+            return None;
+        }
+        let mut record = serde_json::from_str::<AuditRecord<'static>>(line).ok()?;
+        keep_manifests(&mut record, digests);
+        self.select(record)
     }
 
     fn includes_time(&self, time: &str) -> bool {

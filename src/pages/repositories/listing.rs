@@ -2,11 +2,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::collections::{BTreeMap, HashSet};
+use std::time::Duration;
 
 use actix_web::HttpRequest;
-use flotilla_raft::{RepositoryName, Tag};
+use flotilla_raft::{RepositoryName, RepositorySize, Tag, paging};
 use flotilla_storage::{Digest, StorageError};
 
 use crate::api::repositories::{SizedRepository, Sort, add_pulls, first_by};
@@ -17,13 +17,16 @@ use crate::pages::repository::RepositoryOrigin;
 use crate::pages::ui::limited;
 use crate::registry::image::ShortDigest;
 use crate::registry::view::{Repository, View};
-use crate::trust::inspection::{About, Examiner, Inspection, Wanted, WantedRows};
+use crate::trust::inspection::{About, Examiner, Inspection, ReadingEffort, SynopsisOf, Wanted, WantedRows};
 
 /// The most first path segments that the page offers.
 const FOLDERS_MAX: usize = 300;
 
+/// How many repositories are read at a time.
+const PAGE: usize = 1000;
+
 /// How long a search may read descriptions. Those that it has read are remembered.
-const DESCRIPTIONS_TIMEOUT: Duration = Duration::from_secs(2);
+const DESCRIPTIONS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the page may read the releases of its rows. Those that it does not get to are read for the next update.
 const RELEASES_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -128,23 +131,10 @@ impl ListQuery {
             }
             found.ok()?.into_iter().next()
         };
-        let deadline = Instant::now() + DESCRIPTIONS_TIMEOUT;
-        let is_described = |name: &RepositoryName| {
-            if Instant::now() >= deadline {
-                is_partial.set(true);
-                return false;
-            }
-            let Some(repository) = view.repository(name.clone()) else { return false };
-            let Ok(about) = examiner.about_repository(&repository) else {
-                is_partial.set(true);
-                return false;
-            };
-            let Some(about) = about else { return false };
-            if about.is_partly_read {
-                is_partial.set(true);
-            }
-            about.description.to_lowercase().contains(search)
-        };
+        let mut described = HashSet::new();
+        if digest.is_none() && !search.is_empty() {
+            is_partial.set(!self.find_described(examiner, view, &mut described)?);
+        }
         let can_be_name = !search.starts_with("sha256:") && !search.starts_with('@');
         let folders = RefCell::new(BTreeMap::new());
         let is_wanted = |name: &RepositoryName| {
@@ -155,7 +145,7 @@ impl ListQuery {
             if can_be_name && is_found(name, search) {
                 return true;
             }
-            if digest.is_some() { manifest_in(name).is_some() } else { is_described(name) }
+            if digest.is_some() { manifest_in(name).is_some() } else { described.contains(name) }
         };
         let (found, total) = self.page(view, now_ms, is_wanted)?;
 
@@ -173,6 +163,38 @@ impl ListQuery {
             });
         }
         Ok(RepositoryList { rows, total, folders: folders.into_inner(), is_partial: is_partial.get() })
+    }
+
+    /// Adds the repositories whose descriptions match, unless their names do. Returns whether all could be searched.
+    fn find_described(
+        &self,
+        examiner: &Examiner,
+        view: &View,
+        found: &mut HashSet<RepositoryName>,
+    ) -> Result<bool, StorageError> {
+        let read =
+            |last: Option<&(RepositoryName, RepositorySize)>| view.repository_sizes(last.map(|(name, _)| name), PAGE);
+        let mut releases = Vec::new();
+        for row in paging::rows(read) {
+            let (name, size) = row?;
+            if is_in_path(&name, &self.path)
+                && !is_found(&name, &self.search)
+                && let Some(repository) = view.repository(name)
+            {
+                releases.push(SynopsisOf::Release { repository, bytes: size.bytes });
+            }
+        }
+
+        let mut is_complete = true;
+        for (release, synopsis) in releases.iter().zip(examiner.synopses(&releases, ReadingEffort::Usual)?) {
+            is_complete &= synopsis.as_ref().is_some_and(|synopsis| !synopsis.is_partly_read);
+            if let SynopsisOf::Release { repository, .. } = release
+                && synopsis.is_some_and(|synopsis| synopsis.description.to_lowercase().contains(&self.search))
+            {
+                found.insert(repository.name().clone());
+            }
+        }
+        Ok(is_complete)
     }
 
     /// The wanted repositories on the page, and the number of those on all pages.

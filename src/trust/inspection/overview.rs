@@ -24,7 +24,7 @@ const SYNOPSES_MAX: u64 = 48 << 20;
 const FEW_MAX: usize = 1000;
 
 /// How long a request begins to read further images: if there are many, if there are few, and if the client has asked to wait.
-const MANY_TIMEOUT: Duration = Duration::from_millis(120);
+const MANY_TIMEOUT: Duration = Duration::from_millis(80);
 const FEW_TIMEOUT: Duration = Duration::from_secs(4);
 const PATIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
