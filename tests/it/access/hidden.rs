@@ -440,6 +440,22 @@ async fn compare_all(twins: [&Client; 2], routes: &[Route], images: &Images) -> 
 
 #[test]
 fn no_response_depends_on_repositories_that_the_client_may_not_see() -> Result<()> {
+    compare_registries(Viewer::Anonymous)
+}
+
+#[test]
+fn no_response_to_an_owner_depends_on_repositories_of_others() -> Result<()> {
+    compare_registries(Viewer::Owner)
+}
+
+/// A client that sees only a part of a registry, by its place in the result of [`fill`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Viewer {
+    Anonymous,
+    Owner,
+}
+
+fn compare_registries(viewer: Viewer) -> Result<()> {
     RUNTIME.block_on(async {
         let start = || Cluster::start(Options { nodes: 1, auth: true, ..Options::default() });
         let (full, bare) = tokio::try_join!(start(), start())?;
@@ -453,11 +469,11 @@ fn no_response_depends_on_repositories_that_the_client_may_not_see() -> Result<(
                 let other = other_root.get(path).await?;
                 ensure!(steady(&one) != steady(&other), "an administrator sees no difference at {path}");
             }
-            search_audit_log(&clients[1], &routes, &images).await?;
-            for (client, other) in clients.iter().zip(&others) {
-                let count = compare_all([client, other], &routes, &images).await?;
-                println!("{count} requests got the same responses");
+            let twins = [&clients[viewer as usize], &others[viewer as usize]];
+            if viewer == Viewer::Owner {
+                search_audit_log(twins[0], &routes, &images).await?;
             }
+            println!("{} requests got the same responses", compare_all(twins, &routes, &images).await?);
             Ok(())
         };
         let result = result.await;

@@ -32,7 +32,7 @@ async fn find_and_compare(window: &BrowserWindow<'_>) -> Result<()> {
     }
     window.click("shop/cart", "").await?;
     window.click("1.5.0", "").await?;
-    window.shows(&["release", &COMMIT[..7], "CVE-2026-2817", "It may run in default."]).await?;
+    window.shows(&["release", &COMMIT[..7], "CVE-2026-2817", "Check whether it may run"]).await?;
 
     window.control("Copy", "").await?.context("no command can be copied")?.click().await?;
     with_retries(SOON, "the command is copied", async || window.control("Copied", "").await?.context("not yet"))
