@@ -46,7 +46,8 @@ fn pods_upstreams_and_documents_reach_people_escaped_and_programs_unchanged() ->
         until_ok(SOON, "the upstream is reported", async || {
             client.manifest("hub/app", "v1").await?;
             is_escaped(&command(cluster, &["status"]).await?.1, shown)?;
-            is_escaped(&client.get("/ui/cluster").await?.text(), shown)?;
+            // The page quotes it, and does not set it like the commands of its own remedies.
+            is_escaped(&client.get("/ui/cluster").await?.text(), r"run “flotilla node remove n1” \u202e")?;
             is_escaped(&cluster.node(0).log(), shown)
         })
         .await
