@@ -10,10 +10,11 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::image::{Image, OCI_MANIFEST, sha256};
+use chaos_tests::wait::until_ok;
 use serde_json::json;
 
 use crate::access::on_protected_with;
-use crate::fixture::{add, has, on_cluster};
+use crate::fixture::{SOON, add, has, on_cluster};
 use crate::tags::put_tags;
 
 /// The text of a page.
@@ -188,8 +189,11 @@ fn pages_only_show_what_a_user_may_pull() -> Result<()> {
         ensure!(rules.contains("notice bad") && rules.contains("What may a client do?"), "{rules}");
         let rules = page(root, "/ui/rules?image=%3Cscript%3E&namespace=default", 200).await?;
         ensure!(rules.contains("&lt;script&gt;") && !rules.contains("<script>"), "{rules}");
-        let refused = page(root, "/ui/audit?action=refused&who=user:reader&repository=&since=1h", 200).await?;
-        ensure!(refused.contains("/ui/repositories/secret/app") && !refused.contains("user:writer"), "{refused}");
-        Ok(())
+        until_ok(SOON, "the refusal is recorded", async || {
+            let refused = page(root, "/ui/audit?action=refused&who=user:reader&repository=&since=1h", 200).await?;
+            ensure!(refused.contains("/ui/repositories/secret/app") && !refused.contains("user:writer"), "{refused}");
+            Ok(())
+        })
+        .await
     })
 }

@@ -2,9 +2,11 @@
 
 use anyhow::{Result, ensure};
 use chaos_tests::client::Client;
+use chaos_tests::wait::until_ok;
 use serde_json::json;
 
 use super::{Token, global_robot, joined, on_teams, push_tags, team_robot};
+use crate::fixture::SOON;
 
 const TABS: [&str; 6] = ["members", "robots", "changes", "retention", "unused", "deleted"];
 
@@ -47,6 +49,12 @@ fn the_page_of_a_team_shows_that_team_and_no_other() -> Result<()> {
         for repository in ["pay/old", "web/covert"] {
             staff.root.delete(&format!("/api/v1/repositories/{repository}")).await?.expect(&[200])?;
         }
+
+        // Records reach the audit log a moment after their requests.
+        until_ok(SOON, "the last change is recorded", async || {
+            shows(&staff.root, "/ui/audit", &["deleted the repository web/covert"]).await
+        })
+        .await?;
 
         let wanted = ["pay/api", "Never expires", "pay/api", "Keeps the newest 20 tags.", "cannot tell", "pay/old"];
         for client in [&staff.lead, &staff.root] {
