@@ -117,6 +117,8 @@ fn the_pulls_at_a_follower_count_once_at_its_source() -> Result<()> {
         push_small(source, APP, "v1").await?;
         follow(follower, source, "").await?;
         catch_up(follower, &there).await?;
+        // This makes the source report what it has counted.
+        unused(&there).await?;
         has_pulls(&there, "v1", 0).await?;
 
         for expected in [2, 4] {

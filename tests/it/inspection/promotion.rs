@@ -6,11 +6,12 @@ use chaos_tests::cluster::Options;
 use chaos_tests::image::{Image, OCI_MANIFEST, descriptor, sha256};
 use chaos_tests::reports::{SCAN, Subject, scan};
 use chaos_tests::signing::Key;
+use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
 use super::{push_both, push_for, refuses, says};
 use crate::access::on_protected;
-use crate::fixture::{add, has_file, on_cluster_with, tags_of};
+use crate::fixture::{SOON, add, has_file, on_cluster_with, tags_of};
 use crate::signatures::POLICIES;
 use crate::stand_in::{on_registries, status};
 use crate::upstreams::settings;
@@ -114,13 +115,11 @@ fn a_promotion_needs_pull_at_the_source_and_push_at_the_target() -> Result<()> {
                 .await?
                 .expect(&[status])?;
         }
-        says(
-            cluster,
-            &format!("audit --digest team/app:v1 --secret-file {}", cluster.secret_file().display()),
-            &["user:writer promoted team/app:v1 to team/copy:v1."],
-        )
+        let search = format!("audit --digest team/app:v1 --secret-file {}", cluster.secret_file().display());
+        until_ok(SOON, "the promotion is recorded", async || {
+            says(cluster, &search, &["user:writer promoted team/app:v1 to team/copy:v1."]).await.map(drop)
+        })
         .await
-        .map(drop)
     })
 }
 
