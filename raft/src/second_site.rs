@@ -179,6 +179,11 @@ pub struct FollowRecord {
 }
 
 impl FollowRecord {
+    /// Whether this site's accounts are copies of those of the source.
+    pub fn receives_accounts(&self) -> bool {
+        self.role.copies() && self.standing.copies_accounts
+    }
+
     /// The record of a document that has not taken effect yet.
     pub fn new(name: DocumentName, scope: FollowScope, role: FollowRole) -> Self {
         Self {

@@ -250,9 +250,8 @@ impl Offer {
         clusters.sort();
         clusters.dedup();
 
-        let copies_your_accounts = all.iter().any(|record| {
-            record.role.copies() && record.standing.copies_accounts && record.source == Some(asked.follower)
-        });
+        let copies_your_accounts =
+            all.iter().any(|record| record.receives_accounts() && record.source == Some(asked.follower));
         let following = all.iter().filter(|record| record.role == FollowRole::Following);
         Ok(Some(SiteTerms {
             claims: records.iter().filter_map(|record| claim(record, all, &self.scope, asked.follower)).collect(),

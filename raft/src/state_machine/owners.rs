@@ -9,11 +9,13 @@ use flotilla_storage::StorageError;
 
 use super::document_room::{DocumentRoom, OWNED_MAX, occupancy};
 use super::documents::{forget_versions, last_change, revision};
+use super::read_only::records;
 use super::{Applied, State, accounts, keys};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentChange, OwnerChange};
 use crate::document_kind::DocumentKind;
 use crate::names::DocumentName;
+use crate::second_site::FollowRecord;
 
 /// Changes the documents of teams.
 pub(super) fn change(state: &mut State<'_>, owners: &OwnerChange) -> Applied {
@@ -56,8 +58,20 @@ fn changed_basis(
             return Ok(Some(name.clone()));
         }
     }
-    // A team's share depends on its other robots.
-    let Some(&robot) = created.iter().find(|name| name.kind() == DocumentKind::Robot) else { return Ok(None) };
-    let robots_revision: u64 = state.get(&keys::kind_revision(DocumentKind::Robot))?.unwrap_or(0);
-    Ok(if robots_revision > owners.decided_at { Some(robot.clone()) } else { None })
+    match created.iter().find(|name| name.kind() == DocumentKind::Robot) {
+        Some(&robot) if !may_still_create_robot(state, owners.decided_at)? => Ok(Some(robot.clone())),
+        _ => Ok(None),
+    }
+}
+
+/// Whether a decision to create a robot still holds. The team's share depends on its other robots. The name must not be in
+/// anybody else's rules, and that cannot be known at a site that copies its accounts.
+fn may_still_create_robot(state: &State<'_>, decided_at: u64) -> Result<bool, StorageError> {
+    for kind in [DocumentKind::Robot, DocumentKind::Access] {
+        let changed: u64 = state.get(&keys::kind_revision(kind))?.unwrap_or(0);
+        if changed > decided_at {
+            return Ok(false);
+        }
+    }
+    Ok(!records(state)?.iter().any(FollowRecord::receives_accounts))
 }

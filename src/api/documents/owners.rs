@@ -155,7 +155,7 @@ async fn attempt(
 
     let copies = CopyChanges::take(node, &mut put, &mut deleted, CopyHandling::EndOrRefuse).await?;
     let (mut changes, differing) = plan(node, put, deleted.clone(), terms, Some(teams)).await?;
-    check_no_robot_at_follower(node, &changes)?;
+    check_no_robot_at_follower(node, &changes).await?;
     if !terms.is_dry_run && (!differing.is_empty() || !deleted.is_empty()) {
         let space = space_change(node, &differing, &deleted).await.map_err(without_other_documents)?;
         let batch = documents::batch(differing, deleted, None, space);
@@ -177,12 +177,16 @@ async fn attempt(
 
 /// Refuses a new robot at a site that copies its accounts. The other site would not know that the name is taken, and the
 /// rules that it writes for that name would count here.
-fn check_no_robot_at_follower(node: &Node, changes: &[ChangedDocument]) -> Result<(), HttpError> {
+async fn check_no_robot_at_follower(node: &Node, changes: &[ChangedDocument]) -> Result<(), HttpError> {
     let creates_robot = changes
         .iter()
         .any(|change| change.document.kind() == DocumentKind::Robot && change.result == DocumentResult::Created);
-    let records = node.consensus.registry().follows()?;
-    if creates_robot && records.iter().any(|record| record.role.copies() && record.standing.copies_accounts) {
+    if !creates_robot {
+        return Ok(());
+    }
+    let registry = node.consensus.registry().clone();
+    let records = blocking_http(move || Ok(registry.follows()?)).await?;
+    if records.iter().any(|record| record.receives_accounts()) {
         return Err(denied("this site copies its accounts from another one: create the robot there"));
     }
     Ok(())

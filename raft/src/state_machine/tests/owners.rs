@@ -4,8 +4,11 @@ use super::accounts::accounts;
 use super::memory::Memory;
 use super::scenario::{command, digest};
 use crate::answer::{Outcome, Refusal};
-use crate::command::{AccountsChange, Command, DocumentBatch, DocumentChange, OwnerChange};
+use crate::command::{
+    AccountsChange, Command, DocumentBatch, DocumentChange, FirstRole, FollowAction, FollowCommand, OwnerChange,
+};
 use crate::rules::{Retained, Rules, SpaceRules};
+use crate::second_site::FollowScope;
 use crate::secrets::EndedRecords;
 use crate::state_machine::{DELEGABLE_MAX, DOCUMENTS_MAX, OWNED_MAX, Reader as _, keys, load_rules};
 
@@ -35,7 +38,8 @@ fn an_owners_change_is_refused_if_its_basis_has_changed() {
         ("robot/ci=c", "robot/ci=b", true),
         ("robot/other=c", "robot/new=b", true),
         ("robot/other=c", "robot/ci=b", false),
-        ("document access/shop - x", "robot/new=b", false),
+        ("document access/shop - x", "robot/new=b", true),
+        ("document access/shop - x", "robot/ci=b", false),
     ] {
         let mut memory = upgraded();
         let decided_at = as_admin(&mut memory, "robot/ci=a");
@@ -46,6 +50,24 @@ fn an_owners_change_is_refused_if_its_basis_has_changed() {
         }
         let result = as_owner(&mut memory, change, decided_at, &[]);
         assert_eq!(matches!(result, Err(Refusal::DocumentChanged { .. })), is_refused, "{meanwhile}: {result:?}");
+    }
+}
+
+#[test]
+fn an_owner_creates_no_robot_once_the_site_copies_its_accounts() {
+    for copies_accounts in [false, true] {
+        let mut memory = upgraded();
+        let decided_at = as_admin(&mut memory, "robot/ci=a");
+        let action = FollowAction::Define {
+            document: memory.one(command("document follow/a - text")).revision,
+            scope: FollowScope(vec!["**".into()]),
+            caches: FollowScope::default(),
+            copies_accounts,
+            first: FirstRole::Following,
+        };
+        let follow = FollowCommand { name: "follow/a".parse().unwrap(), since: 0, action };
+        memory.one(Command::Follow(Box::new(follow))).result.unwrap();
+        assert_eq!(as_owner(&mut memory, "robot/new=b", decided_at, &[]).is_err(), copies_accounts);
     }
 }
 
