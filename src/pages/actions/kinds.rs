@@ -9,7 +9,7 @@ use crate::pages::ui::Icon;
 
 /// What a page can offer.
 #[derive(Clone)]
-pub(in crate::pages) enum Action {
+pub(in crate::pages) enum PageAction {
     DeleteTags { repository: RepositoryName, tags: Vec<Tag> },
     RestoreTag { repository: RepositoryName, tag: Tag },
     RollBackTag { repository: RepositoryName, tag: Tag, revision: u64 },
@@ -23,7 +23,7 @@ pub(in crate::pages) enum Action {
     RemoveMember { team: String, who: String },
 }
 
-impl Action {
+impl PageAction {
     /// Where its page is, and what that is told.
     pub(super) fn form(&self) -> ActionForm {
         match self {

@@ -9,7 +9,7 @@ use flotilla_raft::rules::Rules;
 use flotilla_raft::{DocumentKind, DocumentName, RepositoryName, level};
 use maud::{Markup, html};
 
-use super::kinds::Action;
+use super::kinds::PageAction;
 use crate::access::Client;
 use crate::api::documents::editing;
 use crate::cache::Fetcher;
@@ -56,7 +56,7 @@ impl Offers {
     }
 
     /// A link to the page that confirms an action, styled as a button; nothing if the client cannot do it.
-    pub(in crate::pages) fn button(&self, action: &Action) -> Markup {
+    pub(in crate::pages) fn button(&self, action: &PageAction) -> Markup {
         if !self.allows(action) {
             return html! {};
         }
@@ -66,31 +66,31 @@ impl Offers {
     }
 
     /// Whether the client can do this, as far as that is known without a plan.
-    pub(super) fn allows(&self, action: &Action) -> bool {
+    pub(super) fn allows(&self, action: &PageAction) -> bool {
         if !self.is_enabled {
             return false;
         }
         match action {
-            Action::DeleteTags { repository, tags } => {
+            PageAction::DeleteTags { repository, tags } => {
                 (1..=TAGS_MAX).contains(&tags.len())
                     && self.may_manage(repository)
                     && tags.iter().all(|tag| self.rules.immutable(repository, tag).is_none())
             }
-            Action::RestoreTag { repository, .. } => self.may_set_tags(repository),
-            Action::RollBackTag { repository, tag, .. } => {
+            PageAction::RestoreTag { repository, .. } => self.may_set_tags(repository),
+            PageAction::RollBackTag { repository, tag, .. } => {
                 self.may_set_tags(repository) && self.rules.forbids_move(repository, tag).is_none()
             }
-            Action::Promote { repository, .. } => {
+            PageAction::Promote { repository, .. } => {
                 self.client.may(Permission::Pull, Some(repository)) && self.client.may(Permission::Push, None)
             }
-            Action::DeleteRepository { repository } | Action::RestoreRepository { repository } => {
+            PageAction::DeleteRepository { repository } | PageAction::RestoreRepository { repository } => {
                 self.may_manage(repository)
             }
-            Action::AddRobot { team } => self.looks_after(team),
-            Action::RenewToken { team, robot } | Action::DeleteRobot { team, robot } => {
+            PageAction::AddRobot { team } => self.looks_after(team),
+            PageAction::RenewToken { team, robot } | PageAction::DeleteRobot { team, robot } => {
                 self.looks_after(team) && self.is_changed_here(DocumentKind::Robot, robot)
             }
-            Action::AddMember { team } | Action::RemoveMember { team, .. } => {
+            PageAction::AddMember { team } | PageAction::RemoveMember { team, .. } => {
                 self.looks_after(team) && self.is_changed_here(DocumentKind::Access, team)
             }
         }

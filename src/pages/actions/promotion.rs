@@ -6,7 +6,7 @@ use flotilla_storage::Digest;
 use maud::{Markup, html};
 
 use super::dialogs::{ActionPlan, text_field};
-use super::kinds::Action;
+use super::kinds::PageAction;
 use super::results::ActionResult;
 use super::step::{ActionStep, invalid};
 use crate::api::promotions::{Promoted, PromotedImage, Promotion, Promotions, promote_images};
@@ -115,12 +115,12 @@ fn place(step: &ActionStep<'_>, target: &str) -> Result<(Repository, Tag), HttpE
 }
 
 /// The action that makes the tag what it was at a revision before the promotion; `None` if the tag does not move.
-fn undo_action(target: &Repository, tag: Tag, image: &PromotedImage, revision: u64) -> Option<Action> {
+fn undo_action(target: &Repository, tag: Tag, image: &PromotedImage, revision: u64) -> Option<PageAction> {
     let repository = target.name().clone();
     match image.previous {
-        None => Some(Action::DeleteTags { repository, tags: vec![tag] }),
+        None => Some(PageAction::DeleteTags { repository, tags: vec![tag] }),
         Some(previous) if previous == image.digest => None,
-        Some(_) => Some(Action::RollBackTag { repository, tag, revision }),
+        Some(_) => Some(PageAction::RollBackTag { repository, tag, revision }),
     }
 }
 

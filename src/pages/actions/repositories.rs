@@ -7,7 +7,7 @@ use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
 use super::dialogs::ActionPlan;
-use super::kinds::{Action, ActionKind};
+use super::kinds::{ActionKind, PageAction};
 use super::results::ActionResult;
 use super::step::{ActionStep, outdated, readable_time};
 use crate::api::repositories::delete_whole;
@@ -119,7 +119,7 @@ pub(super) async fn restore(step: &ActionStep<'_>) -> Result<ActionResult, HttpE
     // Another deletion would also take what was pushed before or while the repository was restored. What is pushed after
     // `revision` makes the form outdated.
     if !was_in_use && has_only_restored_tags(&repository, &report).await {
-        result.undo = step.undo_by(Action::DeleteRepository { repository: repository.name().clone() }).await;
+        result.undo = step.undo_by(PageAction::DeleteRepository { repository: repository.name().clone() }).await;
     }
     Ok(result)
 }

@@ -6,7 +6,7 @@ use flotilla_raft::{DocumentKind, DocumentName};
 use maud::{Markup, html};
 
 use super::dialogs::{ActionPlan, choice, text_field};
-use super::kinds::{Action, ActionKind};
+use super::kinds::{ActionKind, PageAction};
 use super::members::{PERMISSIONS, RulesChange, patterns_field};
 use super::results::{ActionResult, NewToken};
 use super::step::{ActionStep, invalid, readable_time};
@@ -137,7 +137,7 @@ pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError
     result.warnings = warnings_of(&changes);
     // A deletion would also remove the rules that were there before.
     if step.kind == ActionKind::AddRobot && !change.has_other_rules {
-        result.undo = Some(Action::DeleteRobot { team, robot: robot.clone() }.form());
+        result.undo = Some(PageAction::DeleteRobot { team, robot: robot.clone() }.form());
     }
     result.token = change.token.map(|token| NewToken { robot, token });
     Ok(result)

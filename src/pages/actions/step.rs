@@ -7,7 +7,7 @@ use actix_web::{HttpRequest, web};
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 
-use super::kinds::{Action, ActionForm, ActionKind};
+use super::kinds::{ActionForm, ActionKind, PageAction};
 use super::offers::Offers;
 use crate::documents::account::is_name;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -101,7 +101,7 @@ impl<'a> ActionStep<'a> {
     }
 
     /// The form of an action that takes this one back; `None` if the client cannot use it.
-    pub(super) async fn undo_by(&self, action: Action) -> Option<ActionForm> {
+    pub(super) async fn undo_by(&self, action: PageAction) -> Option<ActionForm> {
         // The change has been made, so a failure here must not look like its refusal.
         let offers = Offers::of(self.node, self.request).await.ok()?;
         offers.allows(&action).then(|| action.form())

@@ -8,7 +8,7 @@ use flotilla_storage::Digest;
 use maud::{Markup, html};
 
 use super::dialogs::ActionPlan;
-use super::kinds::{Action, ActionKind};
+use super::kinds::{ActionKind, PageAction};
 use super::offers::TAGS_MAX;
 use super::results::ActionResult;
 use super::step::{ActionStep, invalid, outdated};
@@ -123,14 +123,14 @@ pub(super) async fn bring_back(step: &ActionStep<'_>) -> Result<ActionResult, Ht
     if let [TagTransition { tag, before: Some(_), .. }] = transitions.as_slice() {
         let sentence = format!("You rolled {name}:{tag} back to its earlier image.");
         let mut result = ActionResult::new("Tag rolled back", sentence, revision, addresses::of_image(&name, tag));
-        let undo = Action::RollBackTag { repository: name, tag: tag.clone(), revision: revision.saturating_sub(1) };
+        let undo = PageAction::RollBackTag { repository: name, tag: tag.clone(), revision: revision.saturating_sub(1) };
         result.undo = step.undo_by(undo).await;
         return Ok(result);
     }
     let title = if tags.len() == 1 { "Tag restored" } else { "Tags restored" };
     let sentence = format!("You restored {} of {name}.", named(&tags));
     let mut result = ActionResult::new(title, sentence, revision, addresses::of_repository(&name));
-    result.undo = step.undo_by(Action::DeleteTags { repository: name, tags }).await;
+    result.undo = step.undo_by(PageAction::DeleteTags { repository: name, tags }).await;
     Ok(result)
 }
 

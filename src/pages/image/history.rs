@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use super::{NamedImage, folded_commands};
 use crate::documents::access::Permission;
 use crate::http::error::{HttpError, blocking_http};
-use crate::pages::actions::Action;
+use crate::pages::actions::PageAction;
 use crate::pages::addresses;
 use crate::pages::ui::{self, Heading, Icon, Tone};
 
@@ -45,7 +45,7 @@ pub(super) async fn of_deleted_tag(named: &NamedImage<'_>) -> Result<Option<Mark
     if history.is_empty() {
         return Ok(None);
     }
-    let restore = Action::RestoreTag { repository: named.repository.name().clone(), tag: tag.clone() };
+    let restore = PageAction::RestoreTag { repository: named.repository.name().clone(), tag: tag.clone() };
     let heading = Heading {
         crumbs: addresses::crumbs_through(named.repository.name()),
         buttons: Some(named.offers.button(&restore)),
@@ -107,7 +107,7 @@ fn other_than(current: Option<Digest>, version: &TagVersion) -> Option<Digest> {
 }
 
 fn roll_back(named: &NamedImage<'_>, tag: &Tag, revision: u64) -> Markup {
-    named.offers.button(&Action::RollBackTag {
+    named.offers.button(&PageAction::RollBackTag {
         repository: named.repository.name().clone(),
         tag: tag.clone(),
         revision,

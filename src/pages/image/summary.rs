@@ -5,7 +5,7 @@ use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
 use super::ImagePage;
-use crate::pages::actions::Action;
+use crate::pages::actions::PageAction;
 use crate::pages::addresses;
 use crate::pages::ui::{self, Heading, Icon, Tone, ago_at, capitalized, limited};
 use crate::registry::image::Artifact;
@@ -65,10 +65,10 @@ fn buttons(page: &ImagePage<'_>) -> Markup {
     let reference = named.tag.as_ref().map_or_else(|| page.image.digest.to_string(), ToString::to_string);
     let mut actions = Vec::new();
     if page.inspection.blocked.is_none() {
-        actions.push(Action::Promote { repository: repository.clone(), reference });
+        actions.push(PageAction::Promote { repository: repository.clone(), reference });
     }
     if let Some(tag) = &named.tag {
-        actions.push(Action::DeleteTags { repository: repository.clone(), tags: vec![tag.clone()] });
+        actions.push(PageAction::DeleteTags { repository: repository.clone(), tags: vec![tag.clone()] });
     }
     html! { @for action in &actions { (named.offers.button(action)) } }
 }

@@ -9,7 +9,7 @@ use crate::documents::access::Permission;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{client, query};
 use crate::node::Node;
-use crate::pages::actions::{Action, Offers};
+use crate::pages::actions::{Offers, PageAction};
 use crate::pages::addresses::{self, ROWS};
 use crate::pages::repository::date;
 use crate::pages::ui::{self, Icon};
@@ -37,7 +37,7 @@ pub(super) async fn tab(node: &Node, request: &HttpRequest) -> Result<Markup, Ht
     };
 
     let offers = Offers::of(node, request).await?;
-    let restore = |name: &RepositoryName| offers.button(&Action::RestoreRepository { repository: name.clone() });
+    let restore = |name: &RepositoryName| offers.button(&PageAction::RestoreRepository { repository: name.clone() });
     let buttons = Vec::from_iter(found.iter().map(|(name, ..)| restore(name)));
     let has_buttons = buttons.iter().any(|button| !button.0.is_empty());
     let head = html! {

@@ -5,7 +5,7 @@ use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
 use crate::access::Client;
-use crate::pages::actions::{Action, Offers};
+use crate::pages::actions::{Offers, PageAction};
 use crate::pages::addresses::{self, ROWS};
 use crate::pages::ui::{self, Icon};
 use crate::registry::view::Repository;
@@ -53,7 +53,7 @@ impl DeletedTagRows {
 
     pub(super) fn show(&self, repository: &RepositoryName, client: &Client, offers: &Offers, now_ms: u64) -> Markup {
         let restore =
-            |tag: &Tag| offers.button(&Action::RestoreTag { repository: repository.clone(), tag: tag.clone() });
+            |tag: &Tag| offers.button(&PageAction::RestoreTag { repository: repository.clone(), tag: tag.clone() });
         let buttons = Vec::from_iter(self.tags.iter().map(|(tag, _)| restore(tag)));
         let has_buttons = buttons.iter().any(|button| !button.0.is_empty());
         let head = html! {

@@ -8,7 +8,7 @@ use maud::{Markup, html};
 
 use crate::access::Client;
 use crate::http::request::query;
-use crate::pages::actions::{Action, Offers};
+use crate::pages::actions::{Offers, PageAction};
 use crate::pages::addresses::{self, ROWS, in_query};
 use crate::pages::ui::{self, Icon, Tone, limited};
 use crate::registry::view::Repository;
@@ -157,7 +157,7 @@ impl ImagesTab<'_> {
 
     fn table(&self, rows: &[ImageRow]) -> Markup {
         let delete = |row: &ImageRow| {
-            self.offers.button(&Action::DeleteTags { repository: self.repository.clone(), tags: row.tags.clone() })
+            self.offers.button(&PageAction::DeleteTags { repository: self.repository.clone(), tags: row.tags.clone() })
         };
         let buttons = Vec::from_iter(rows.iter().map(delete));
         let has_buttons = buttons.iter().any(|button| !button.0.is_empty());

@@ -12,7 +12,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use flotilla_raft::{RepositoryDeletion, RepositoryName};
 use maud::{Markup, html};
 
-use super::actions::{Action, Offers};
+use super::actions::{Offers, PageAction};
 use super::addresses::{self, crumbs_to, see};
 use super::layout::{Live, Page, Section};
 use super::ui::{self, Heading, Icon, Tab, Tone, limited};
@@ -128,7 +128,7 @@ impl RepositoryPage<'_> {
             @if has_description && has_source { br; }
             @if has_source { "Source: " (ui::source_link(&about.source)) }
         };
-        let delete = Action::DeleteRepository { repository: self.name.clone() };
+        let delete = PageAction::DeleteRepository { repository: self.name.clone() };
         Heading {
             crumbs: crumbs_to(self.name),
             title: self.name.to_string(),
@@ -184,7 +184,7 @@ impl RepositoryPage<'_> {
         let advice = html! {
             p { "It was deleted " (ui::ago(self.now_ms, deletion.time_ms)) (ui::by(self.client, &deletion.actor)) "." }
             p { "It can be restored with its images and tags until " (date(kept_until_ms)) "." }
-            (self.offers.button(&Action::RestoreRepository { repository: self.name.clone() }))
+            (self.offers.button(&PageAction::RestoreRepository { repository: self.name.clone() }))
         };
         html! {
             (heading)

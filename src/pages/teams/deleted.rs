@@ -9,7 +9,7 @@ use super::parts::{Paging, time_left};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::client;
 use crate::node::Node;
-use crate::pages::actions::{Action, Offers};
+use crate::pages::actions::{Offers, PageAction};
 use crate::pages::addresses::ROWS;
 use crate::pages::ui::{self, Icon};
 use crate::registry::view::View;
@@ -57,7 +57,7 @@ pub(super) async fn tab(
             td.number { (ByteSize(*bytes).to_string()) }
             td.wrap data-label="Deleted" { (ui::ago(now_ms, deletion.time_ms)) (ui::by(&client, &deletion.actor)) }
             td data-label="Gone for good" { (time_left(now_ms, deletion.kept_until_ms(name, &rules))) }
-            td.buttons { (offers.button(&Action::RestoreRepository { repository: name.clone() })) }
+            td.buttons { (offers.button(&PageAction::RestoreRepository { repository: name.clone() })) }
         }
     } };
     let content = html! {

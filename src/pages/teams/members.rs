@@ -8,12 +8,12 @@ use super::overview::TeamOverview;
 use super::parts::{Paging, client_name, right};
 use crate::documents::members::Member;
 use crate::documents::teams::Team;
-use crate::pages::actions::{Action, Offers};
+use crate::pages::actions::{Offers, PageAction};
 use crate::pages::ui::{self, Icon, Tone};
 
 pub(super) fn tab(overview: &TeamOverview, offers: &Offers, paging: &Paging) -> Markup {
     let team = &overview.team;
-    let add = offers.button(&Action::AddMember { team: team.name.clone() });
+    let add = offers.button(&PageAction::AddMember { team: team.name.clone() });
     let content = match &overview.members {
         None => ui::note(Tone::Warning, "This release cannot read the rules of the team, so they allow nothing."),
         Some(members) if members.is_empty() => {
@@ -45,7 +45,7 @@ fn table(team: &Team, members: &BTreeMap<String, Vec<Member>>, offers: &Offers, 
         tr {
             td.name { (client_name(who)) }
             td.wrap { @for rule in rules { (right(rule, &team.paths)) } }
-            td.buttons { (offers.button(&Action::RemoveMember { team: team.name.clone(), who: who.clone() })) }
+            td.buttons { (offers.button(&PageAction::RemoveMember { team: team.name.clone(), who: who.clone() })) }
         }
     } };
     html! {

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 
 use super::overview::{ManagedElsewhere, TeamOverview};
 use super::parts::{Paging, right, time_left};
-use crate::pages::actions::{Action, Offers};
+use crate::pages::actions::{Offers, PageAction};
 use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::view::TeamRobot;
 
@@ -25,7 +25,7 @@ pub(super) fn figure(overview: &TeamOverview) -> Markup {
 
 pub(super) fn tab(overview: &TeamOverview, offers: &Offers, paging: &Paging) -> Markup {
     let robots = overview.robots.as_deref().unwrap_or_default();
-    let add = offers.button(&Action::AddRobot { team: overview.team.name.clone() });
+    let add = offers.button(&PageAction::AddRobot { team: overview.team.name.clone() });
     if robots.is_empty() {
         let advice = html! { p { "A robot lets CI or another program log in with a token of its own." } };
         return ui::card("Robots", &add, &ui::empty(Icon::Robot, "This team has no robots yet", &advice));
@@ -48,8 +48,8 @@ fn row(overview: &TeamOverview, offers: &Offers, robot: &TeamRobot, from: Option
     let team = &overview.team;
     let subject = format!("robot:{}", robot.name);
     let rules = overview.members.as_ref().and_then(|members| members.get(&subject));
-    let renew = Action::RenewToken { team: team.name.clone(), robot: robot.name.clone() };
-    let delete = Action::DeleteRobot { team: team.name.clone(), robot: robot.name.clone() };
+    let renew = PageAction::RenewToken { team: team.name.clone(), robot: robot.name.clone() };
+    let delete = PageAction::DeleteRobot { team: team.name.clone(), robot: robot.name.clone() };
     html! { tr {
         td.name {
             (ui::account(&subject))

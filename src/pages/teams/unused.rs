@@ -9,7 +9,7 @@ use super::overview::TeamOverview;
 use super::parts::Paging;
 use crate::http::error::HttpError;
 use crate::node::Node;
-use crate::pages::actions::{Action, Offers};
+use crate::pages::actions::{Offers, PageAction};
 use crate::pages::addresses;
 use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::maintenance::{UnusedImage, UnusedList};
@@ -84,7 +84,7 @@ fn row(view: &View, offers: &Offers, image: &UnusedImage, now_ms: u64) -> Markup
     let delete = if tags.is_empty() {
         html! {}
     } else {
-        offers.button(&Action::DeleteTags { repository, tags })
+        offers.button(&PageAction::DeleteTags { repository, tags })
     };
     html! { tr {
         td.name {
