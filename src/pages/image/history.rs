@@ -4,7 +4,7 @@ use flotilla_raft::{Tag, TagVersion};
 use flotilla_storage::{Digest, StorageError};
 use maud::{Markup, html};
 
-use super::{NamedImage, folded_commands};
+use super::{RequestedImage, folded_commands};
 use crate::documents::access::Permission;
 use crate::http::error::{HttpError, blocking_http};
 use crate::pages::actions::PageAction;
@@ -18,7 +18,7 @@ const VERSIONS_MAX: usize = 20;
 const SUGGESTED_MAX: usize = 100;
 
 /// The tab with the history of the tag, and the form that compares it with another.
-pub(super) async fn tab(named: &NamedImage<'_>) -> Result<Markup, HttpError> {
+pub(super) async fn tab(named: &RequestedImage<'_>) -> Result<Markup, HttpError> {
     let Some(tag) = &named.tag else {
         return Ok(ui::empty(Icon::Clock, "Only tags have a history", &html! { p { "A digest never changes." } }));
     };
@@ -37,7 +37,7 @@ pub(super) async fn tab(named: &NamedImage<'_>) -> Result<Markup, HttpError> {
 }
 
 /// What is known about a deleted tag; `None` if there was no such tag.
-pub(super) async fn of_deleted_tag(named: &NamedImage<'_>) -> Result<Option<Markup>, HttpError> {
+pub(super) async fn of_deleted_tag(named: &RequestedImage<'_>) -> Result<Option<Markup>, HttpError> {
     let Some(tag) = &named.tag else { return Ok(None) };
     let repository = named.repository.clone();
     let own = tag.clone();
@@ -58,7 +58,7 @@ pub(super) async fn of_deleted_tag(named: &NamedImage<'_>) -> Result<Option<Mark
     }))
 }
 
-fn compare_form(named: &NamedImage<'_>, others: &[Tag]) -> Markup {
+fn compare_form(named: &RequestedImage<'_>, others: &[Tag]) -> Markup {
     html! { form.filters method="get" action=(addresses::of_repository(named.repository)) {
         input type="hidden" name="image" value=(named.reference);
         label { "Compare with another tag" input name="with" list="tags" required; }
@@ -68,7 +68,7 @@ fn compare_form(named: &NamedImage<'_>, others: &[Tag]) -> Markup {
 }
 
 /// The versions of a tag, each with its revision and the newest first.
-fn versions(named: &NamedImage<'_>, tag: &Tag, history: &[(u64, TagVersion)]) -> Markup {
+fn versions(named: &RequestedImage<'_>, tag: &Tag, history: &[(u64, TagVersion)]) -> Markup {
     let current = history.first().and_then(|(_, version)| version.digest);
     let head = html! { th { "Image" } th { "Changed" } (ui::buttons_heading()) };
     let rows = html! { @for (number, (revision, version)) in history.iter().enumerate() { tr {
@@ -106,7 +106,7 @@ fn other_than(current: Option<Digest>, version: &TagVersion) -> Option<Digest> {
     version.digest.filter(|digest| Some(*digest) != current)
 }
 
-fn roll_back(named: &NamedImage<'_>, tag: &Tag, revision: u64) -> Markup {
+fn roll_back(named: &RequestedImage<'_>, tag: &Tag, revision: u64) -> Markup {
     named.offers.button(&PageAction::RollBackTag {
         repository: named.repository.name().clone(),
         tag: tag.clone(),
@@ -115,7 +115,7 @@ fn roll_back(named: &NamedImage<'_>, tag: &Tag, revision: u64) -> Markup {
 }
 
 /// `previous` is the revision at which the tag last got another image than it has now.
-fn commands(named: &NamedImage<'_>, previous: Option<u64>) -> Markup {
+fn commands(named: &RequestedImage<'_>, previous: Option<u64>) -> Markup {
     let name = named.title();
     let may_manage = named.client.may(Permission::Manage, Some(named.repository.name()));
     let previous = if may_manage { previous } else { None };

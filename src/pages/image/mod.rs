@@ -36,7 +36,7 @@ use tabs::ImageTab;
 const LINES_MAX: usize = 100;
 
 /// An image as a request names it, whether it exists or not.
-struct NamedImage<'a> {
+struct RequestedImage<'a> {
     node: &'a Node,
     request: &'a HttpRequest,
     client: &'a Client,
@@ -51,7 +51,7 @@ struct NamedImage<'a> {
 
 /// What all tabs know about an image.
 struct ImagePage<'a> {
-    named: &'a NamedImage<'a>,
+    named: &'a RequestedImage<'a>,
     image: Image,
     /// The image below an index for a single platform.
     only_platform: Option<Image>,
@@ -75,7 +75,7 @@ pub(super) async fn show(
     let client = client(request)?;
     let freshness = node.catch_up().await?;
     let live = Live::images(node, repository.name().as_str());
-    let named = NamedImage {
+    let named = RequestedImage {
         node,
         request,
         client: &client,
@@ -115,7 +115,7 @@ pub(super) async fn show(
     Ok(Page { live, ..frame }.show(&content))
 }
 
-impl NamedImage<'_> {
+impl RequestedImage<'_> {
     /// The repository with the tag, or with the beginning of the digest.
     fn title(&self) -> String {
         match self.reference.split_once(':') {
@@ -135,7 +135,7 @@ impl NamedImage<'_> {
 }
 
 impl<'a> ImagePage<'a> {
-    async fn read(named: &'a NamedImage<'a>, image: Image, tab: ImageTab) -> Result<Self, HttpError> {
+    async fn read(named: &'a RequestedImage<'a>, image: Image, tab: ImageTab) -> Result<Self, HttpError> {
         let node = named.node;
         let view = View::of(named.request)?;
         let only_platform = image.read_only_platform(node, named.repository).await?;
