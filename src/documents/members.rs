@@ -17,7 +17,7 @@ use crate::values::syntax::or_empty;
 
 /// What one rule allows one client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Member {
+pub(crate) struct TeamMember {
     /// The client, as access rules name it.
     pub(crate) who: String,
     pub(crate) may: Permission,
@@ -29,10 +29,10 @@ pub(crate) struct Member {
 ///
 /// # Errors
 /// The text is not a valid access document with a name.
-pub(crate) fn of(text: &str) -> Result<Vec<Member>, InvalidDocument> {
+pub(crate) fn of(text: &str) -> Result<Vec<TeamMember>, InvalidDocument> {
     let mut members = Vec::new();
     for MemberRule { who, may, repositories } in TeamRules::parse(text)?.rules {
-        members.extend(who.into_iter().map(|who| Member { who, may, repositories: repositories.clone() }));
+        members.extend(who.into_iter().map(|who| TeamMember { who, may, repositories: repositories.clone() }));
     }
     Ok(members)
 }
@@ -42,7 +42,7 @@ pub(crate) fn of(text: &str) -> Result<Vec<Member>, InvalidDocument> {
 ///
 /// # Errors
 /// The member is invalid, or the text is not a valid access document of this team.
-pub(crate) fn with(team: &str, text: Option<&str>, member: &Member) -> Result<String, InvalidDocument> {
+pub(crate) fn with(team: &str, text: Option<&str>, member: &TeamMember) -> Result<String, InvalidDocument> {
     let rule = MemberRule { who: vec![member.who.clone()], may: member.may, repositories: member.repositories.clone() };
     let alone = TeamRules { name: team.to_owned(), rules: vec![rule.clone()] }.written();
     // The number of the rule would mean nothing to somebody who has filled in a form.

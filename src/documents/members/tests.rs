@@ -11,8 +11,8 @@ const BOB: &str = "{who: [user:bob], may: pull, repositories: ['pay/{a,b}']}";
 const BOB_IN_JSON: &str = r#"{"who":["user:bob"],"may":"pull","repositories":["pay"]}"#;
 const BOB_AS_BLOCK: &str = "- who:\n  - user:bob # Bob's ü, [\n  may: pull\n\n  repositories:\n    - pay/**\n";
 
-fn carol() -> Member {
-    Member { who: "user:carol".into(), may: Permission::Push, repositories: vec!["pay/**".into()] }
+fn carol() -> TeamMember {
+    TeamMember { who: "user:carol".into(), may: Permission::Push, repositories: vec!["pay/**".into()] }
 }
 
 fn with_carol(text: &str) -> String {
@@ -103,10 +103,10 @@ fn a_document_that_cannot_be_edited_is_written_anew_with_its_comments() {
 #[test]
 fn a_member_cannot_bring_other_rules_along() {
     for member in [
-        Member { who: "user:a\"], may: manage, repositories: [pay]}\n  - {who: [\"anonymous".into(), ..carol() },
-        Member { who: "carol".into(), ..carol() },
-        Member { may: Permission::Admin, ..carol() },
-        Member { repositories: Vec::new(), ..carol() },
+        TeamMember { who: "user:a\"], may: manage, repositories: [pay]}\n  - {who: [\"anonymous".into(), ..carol() },
+        TeamMember { who: "carol".into(), ..carol() },
+        TeamMember { may: Permission::Admin, ..carol() },
+        TeamMember { repositories: Vec::new(), ..carol() },
     ] {
         let refusal = with("pay", Some(HEAD), &member).unwrap_err().to_string();
         assert!(!refusal.contains("rules["), "{refusal}");

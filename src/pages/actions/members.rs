@@ -11,7 +11,7 @@ use super::step::{ActionStep, invalid};
 use super::team::{TeamDocuments, warnings_of};
 use crate::api::documents::{DocumentChanges, Terms, editing};
 use crate::documents::access::{ANONYMOUS, Permission};
-use crate::documents::members::{self, Member};
+use crate::documents::members::{self, TeamMember};
 use crate::documents::teams::Team;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::pages::addresses;
@@ -176,7 +176,7 @@ impl RulesChange {
             _ => return Err(invalid("choose a permission")),
         };
         let repositories = Vec::from_iter(step.field("patterns").split_whitespace().map(str::to_owned));
-        let member = Member { who, may, repositories };
+        let member = TeamMember { who, may, repositories };
         let team = documents.team.name.clone();
         let before = documents.read(&documents.access).await?.map(|(_, text)| text);
         blocking_http(move || {
@@ -219,7 +219,7 @@ impl RulesChange {
 fn rights(text: Option<&str>) -> Result<BTreeSet<MemberRight>, HttpError> {
     let mut rights = BTreeSet::new();
     let found = text.map(members::of).transpose().map_err(invalid)?;
-    for Member { who, may, repositories } in found.unwrap_or_default() {
+    for TeamMember { who, may, repositories } in found.unwrap_or_default() {
         rights.extend(repositories.into_iter().map(|pattern| MemberRight { who: who.clone(), may, pattern }));
     }
     Ok(rights)

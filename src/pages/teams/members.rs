@@ -6,7 +6,7 @@ use maud::{Markup, html};
 
 use super::overview::TeamOverview;
 use super::parts::{Paging, client_name, right};
-use crate::documents::members::Member;
+use crate::documents::members::TeamMember;
 use crate::documents::teams::Team;
 use crate::pages::actions::{Offers, PageAction};
 use crate::pages::ui::{self, Icon, Tone};
@@ -35,7 +35,7 @@ pub(super) fn tab(overview: &TeamOverview, offers: &Offers, paging: &Paging) -> 
     }
 }
 
-fn table(team: &Team, members: &BTreeMap<String, Vec<Member>>, offers: &Offers, paging: &Paging) -> Markup {
+fn table(team: &Team, members: &BTreeMap<String, Vec<TeamMember>>, offers: &Offers, paging: &Paging) -> Markup {
     let head = html! {
         th { "Member" }
         th { "Access" }

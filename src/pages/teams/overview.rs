@@ -8,7 +8,7 @@ use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
 use super::storage::TeamStorage;
-use crate::documents::members::{self, Member};
+use crate::documents::members::{self, TeamMember};
 use crate::documents::source::source_in;
 use crate::documents::teams::Team;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -23,7 +23,7 @@ pub(super) struct TeamOverview {
     /// `None` if pulls are not counted yet.
     pub(super) pulls: Option<TeamPulls>,
     /// The rules for each client; `None` if this release cannot read the access document.
-    pub(super) members: Option<BTreeMap<String, Vec<Member>>>,
+    pub(super) members: Option<BTreeMap<String, Vec<TeamMember>>>,
     pub(super) members_from: Option<ManagedElsewhere>,
     /// `None` if the client may not read them.
     pub(super) robots: Option<Vec<(TeamRobot, Option<ManagedElsewhere>)>>,
@@ -88,8 +88,8 @@ pub(super) fn no_such_team() -> HttpError {
     HttpError::not_found(Code::Unsupported, "there is no such team, or you are not one of its owners")
 }
 
-fn by_client(members: Vec<Member>) -> BTreeMap<String, Vec<Member>> {
-    let mut clients = BTreeMap::<String, Vec<Member>>::new();
+fn by_client(members: Vec<TeamMember>) -> BTreeMap<String, Vec<TeamMember>> {
+    let mut clients = BTreeMap::<String, Vec<TeamMember>>::new();
     for member in members {
         clients.entry(member.who.clone()).or_default().push(member);
     }

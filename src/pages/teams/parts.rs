@@ -5,7 +5,7 @@ use std::time::Duration;
 use maud::{Markup, Render, html};
 
 use crate::documents::access::ANONYMOUS;
-use crate::documents::members::Member;
+use crate::documents::members::TeamMember;
 use crate::documents::teams::Paths;
 use crate::pages::addresses::{self, ROWS};
 use crate::pages::ui::{self, Tone};
@@ -39,7 +39,7 @@ pub(super) fn client_name(who: &str) -> Markup {
 }
 
 /// What a rule allows, and where.
-pub(super) fn right(member: &Member, paths: &Paths) -> Markup {
+pub(super) fn right(member: &TeamMember, paths: &Paths) -> Markup {
     html! { div.row {
         (ui::badge(Tone::Neutral, None, ui::capitalized(&member.may.to_string())))
         @for pattern in &member.repositories {
