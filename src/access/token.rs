@@ -36,13 +36,13 @@ pub(super) const ROBOT_PREFIX: &str = "flotilla-robot-";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Scopes {
     catalog: bool,
-    repositories: BTreeMap<String, BTreeSet<Action>>,
+    repositories: BTreeMap<String, BTreeSet<ScopeAction>>,
 }
 
 /// An action in a scope.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Action {
+enum ScopeAction {
     Pull,
     Push,
     Delete,
@@ -66,10 +66,10 @@ impl Scopes {
                     let known = scopes.repositories.entry(name.to_owned()).or_default();
                     for action in actions.split(',') {
                         known.extend(match action {
-                            "pull" => &[Action::Pull][..],
-                            "push" => &[Action::Push],
-                            "delete" => &[Action::Delete],
-                            "*" => &[Action::Pull, Action::Push, Action::Delete],
+                            "pull" => &[ScopeAction::Pull][..],
+                            "push" => &[ScopeAction::Push],
+                            "delete" => &[ScopeAction::Delete],
+                            "*" => &[ScopeAction::Pull, ScopeAction::Push, ScopeAction::Delete],
                             _ => &[],
                         });
                     }
@@ -83,13 +83,13 @@ impl Scopes {
     /// Whether they are for this. Requests for no particular repository need `registry:catalog:*`.
     pub(super) fn include(&self, needed: Permission, repository: Option<&RepositoryName>) -> bool {
         let action = match needed {
-            Permission::Pull => Action::Pull,
-            Permission::Push => Action::Push,
-            Permission::Manage => Action::Delete,
+            Permission::Pull => ScopeAction::Pull,
+            Permission::Push => ScopeAction::Push,
+            Permission::Manage => ScopeAction::Delete,
             _ => return false,
         };
         match repository {
-            None => self.catalog && action == Action::Pull,
+            None => self.catalog && action == ScopeAction::Pull,
             Some(name) => self.repositories.get(name.as_str()).is_some_and(|actions| actions.contains(&action)),
         }
     }
