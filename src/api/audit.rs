@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use super::documents::{owners, refused};
 use crate::access::Client;
 use crate::access::audit::{
-    Action, AuditFilter, AuditPage, AuditRecord, AuditScope, CSV_HEADER, FOUND_MAX, NewestRecords, SearchError,
+    AuditAction, AuditFilter, AuditPage, AuditRecord, AuditScope, CSV_HEADER, FOUND_MAX, NewestRecords, SearchError,
     csv_remark,
 };
 use crate::documents::access::Permission;
@@ -131,7 +131,7 @@ impl AuditQuery {
 
     fn filter(&self, scope: Option<AuditScope>) -> Result<AuditFilter, HttpError> {
         let repository = self.repository.as_deref().map(patterns::filter).transpose();
-        let action = self.action.as_deref().map(|name| Action::from_str(name, false)).transpose();
+        let action = self.action.as_deref().map(|name| AuditAction::from_str(name, false)).transpose();
         let mut digests = Vec::new();
         for text in &self.digests {
             digests.push(text.parse::<Digest>()?.to_string());

@@ -11,7 +11,7 @@ use super::api::{self, Query};
 use super::image_names::{self, Digestible};
 use super::input;
 use super::output::{self, complain};
-use crate::access::audit::{Action, CSV_HEADER};
+use crate::access::audit::{AuditAction, CSV_HEADER};
 use crate::api::audit::{AuditQuery, AuditRecords};
 use crate::values::escape;
 
@@ -38,7 +38,7 @@ pub(super) struct Audit {
 
     /// Only requests that read something, that change something, or that were refused
     #[arg(long)]
-    action: Option<Action>,
+    action: Option<AuditAction>,
 
     /// Only changes: no reads, uploads of layers, logins, dry runs, reports or refusals
     #[arg(long, conflicts_with = "action")]

@@ -44,7 +44,7 @@ use pruning::{CURRENT, ExpiryTime, FILES, Pruner, distance, files};
 pub(crate) use record::AuditRecord;
 use record::Lines;
 pub(crate) use scope::AuditScope;
-pub(crate) use search::{Action, AuditFilter, FOUND_MAX, SearchError};
+pub(crate) use search::{AuditAction, AuditFilter, FOUND_MAX, SearchError};
 
 /// The most bytes that may wait to be written.
 const WAITING_MAX: usize = 8 << 20;

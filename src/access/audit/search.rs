@@ -122,7 +122,7 @@ pub(crate) struct AuditFilter {
     pub(crate) until: Option<String>,
     pub(crate) who: Option<String>,
     pub(crate) repository: Option<GlobMatcher>,
-    pub(crate) action: Option<Action>,
+    pub(crate) action: Option<AuditAction>,
     /// A record must have one of these digests. An empty list includes all records.
     pub(crate) digests: Vec<String>,
     /// Whether only [changes](AuditRecord::is_change) are wanted.
@@ -133,7 +133,7 @@ pub(crate) struct AuditFilter {
 
 /// A kind of request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Action {
+pub(crate) enum AuditAction {
     /// Something was read.
     Read,
     /// Something was changed, or would have been.
@@ -192,9 +192,11 @@ impl AuditFilter {
             && self.repository.as_ref().is_none_or(is_repository)
             && (self.digests.is_empty() || self.digests.iter().any(|digest| record.is_about(digest)))
             && self.action.is_none_or(|action| match action {
-                Action::Read => record.is_read(),
-                Action::Write => !record.is_read(),
-                Action::Refused => record.status == 403 || (matches!(record.status, 401 | 429) && record.is_login()),
+                AuditAction::Read => record.is_read(),
+                AuditAction::Write => !record.is_read(),
+                AuditAction::Refused => {
+                    record.status == 403 || (matches!(record.status, 401 | 429) && record.is_login())
+                }
             })
             && (!self.only_changes || record.is_change())
     }
@@ -273,16 +275,16 @@ mod tests {
     #[test]
     fn an_action_is_a_kind_of_request() {
         for (method, status, login, actions) in [
-            ("GET", 200, None, &[Action::Read][..]),
-            ("HEAD", 403, None, &[Action::Read, Action::Refused]),
-            ("PUT", 201, None, &[Action::Write]),
-            ("GET", 401, None, &[Action::Read]),
-            ("GET", 429, Some("alice"), &[Action::Read, Action::Refused]),
-            ("DELETE", 401, Some("alice"), &[Action::Write, Action::Refused]),
+            ("GET", 200, None, &[AuditAction::Read][..]),
+            ("HEAD", 403, None, &[AuditAction::Read, AuditAction::Refused]),
+            ("PUT", 201, None, &[AuditAction::Write]),
+            ("GET", 401, None, &[AuditAction::Read]),
+            ("GET", 429, Some("alice"), &[AuditAction::Read, AuditAction::Refused]),
+            ("DELETE", 401, Some("alice"), &[AuditAction::Write, AuditAction::Refused]),
         ] {
             let login = login.map(Into::into);
             let record = AuditRecord { method: method.into(), status, login, ..AuditRecord::default() };
-            for action in [Action::Read, Action::Write, Action::Refused] {
+            for action in [AuditAction::Read, AuditAction::Write, AuditAction::Refused] {
                 let wanted = AuditFilter { action: Some(action), ..AuditFilter::default() };
                 assert_eq!(wanted.matches(&record), actions.contains(&action), "{method} {status} {action:?}");
             }
