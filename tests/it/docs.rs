@@ -9,7 +9,8 @@ use anyhow::{Context, Result, ensure};
 
 fn documents() -> Result<Vec<PathBuf>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let folders = ["", "docs", "docs/adr", "docs/install", "benches", "deploy"].map(|folder| root.join(folder));
+    let folders = ["", "docs", "docs/adr", "docs/install", "benches", "chaos-tests", "deploy", "simulation"];
+    let folders = folders.map(|folder| root.join(folder));
     let mut found = Vec::new();
     for folder in folders {
         for entry in fs::read_dir(&folder).with_context(|| folder.display().to_string())? {
