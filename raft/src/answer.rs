@@ -227,4 +227,7 @@ pub enum Refusal {
         /// The `follow` document that makes the copy.
         follow: DocumentName,
     },
+    /// The repository does not meet a [`crate::UnchangedRepository`] condition. From level 9 on.
+    #[error("the repository may have changed in the meantime: review it, and try again")]
+    RepositoryChanged,
 }

@@ -288,6 +288,20 @@ pub enum Command {
     ChangeAsOwner(Box<OwnerChange>),
     /// Adds to the counts of pulls. From level 9 on.
     CountPulls(PullReport),
+    /// Does the same as `ShelveRepository`, if the repository meets the condition. From level 9 on.
+    ShelveIfUnchanged(UnchangedRepository),
+    /// Does the same as `Undo`, if a repository meets the condition. From level 9 on.
+    UndoIfUnchanged(UnchangedRepository, Vec<UndoStep>),
+}
+
+/// The condition that no tag or manifest of a repository has changed after a revision. It also fails if that cannot be
+/// told, because the changes since then are forgotten or too many to read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnchangedRepository {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// The revision.
+    pub since: u64,
 }
 
 /// The parameters of a [`Command::RollBackTag`].
@@ -483,6 +497,8 @@ impl Command {
             Self::ChangeClock(_) => "change-clock",
             Self::ChangeAsOwner(_) => "change-as-owner",
             Self::CountPulls(_) => "count-pulls",
+            Self::ShelveIfUnchanged(_) => "shelve-if-unchanged",
+            Self::UndoIfUnchanged(..) => "undo-if-unchanged",
         }
     }
 
@@ -524,6 +540,7 @@ impl Command {
             Self::ChangeClock(_) => level::CLOCKS,
             Self::ChangeAsOwner(_) => level::TEAMS,
             Self::CountPulls(_) => level::PULL_COUNTS,
+            Self::ShelveIfUnchanged(_) | Self::UndoIfUnchanged(..) => level::PAGE_ACTIONS,
             Self::AdoptAccounts { .. } | Self::ChangeAccounts(_) => level::ENDED_SECRETS,
             Self::RollBackTag(_) | Self::DeleteUnneededManifest { .. } => level::PRECONDITIONS,
         }
@@ -579,13 +596,14 @@ impl Command {
             | Self::DeleteRepository { .. }
             | Self::MoveCursor { .. }
             | Self::ShelveRepository { .. }
+            | Self::ShelveIfUnchanged(_)
             | Self::ResumeDeletion { .. }
             | Self::RequestReports
             | Self::SetSurplus(_)
             | Self::RecordDeclared(_)
             | Self::ChangeClock(_)
             | Self::EvictManifest { .. } => 0,
-            Self::Undo(steps) => steps.len() * TAG_CHANGE_BYTES,
+            Self::Undo(steps) | Self::UndoIfUnchanged(_, steps) => steps.len() * TAG_CHANGE_BYTES,
             // A namespace is shorter than a digest.
             Self::ChangeReport(change) => {
                 change.added.iter().chain(&change.removed).map(|entry| entry.image.len() + 2 * DIGEST_BYTES).sum()
@@ -632,10 +650,12 @@ impl Command {
             | Self::ChangeAsOwner(_)
             | Self::MoveCursor { .. }
             | Self::ShelveRepository { .. }
+            | Self::ShelveIfUnchanged(_)
             | Self::ResumeDeletion { .. }
             | Self::RollBackTag(_)
             | Self::DeleteUnneededManifest { .. }
             | Self::Undo(_)
+            | Self::UndoIfUnchanged(..)
             | Self::ChangeReport(_)
             | Self::ChangeFollowers(_)
             | Self::SetSurplus(_)

@@ -55,7 +55,7 @@ mod wire_tests;
 pub use answer::{Answer, Collected, Outcome, Refusal};
 pub use command::{
     Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange, TagRollback,
-    UndoAction, UndoStep,
+    UnchangedRepository, UndoAction, UndoStep,
 };
 pub use consensus::{
     Absence, AppliedBlob, BlobCounts, Consensus, Latencies, Options, ProposeError, RaftStatus, ReadError, Removal,

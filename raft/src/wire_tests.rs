@@ -513,6 +513,16 @@ fn counts_of_pulls_keep_their_form() {
     golden("row-pull-counts", Kind::Row, &counts);
 }
 
+pub(crate) fn unchanged_commands() -> Vec<Command> {
+    let condition = crate::UnchangedRepository { repository: "library/redis".parse().expect("a name"), since: 7 };
+    vec![Command::ShelveIfUnchanged(condition.clone()), Command::UndoIfUnchanged(condition, undo_steps())]
+}
+
+#[test]
+fn conditions_on_repositories_keep_their_form() {
+    golden("commands-unchanged", Kind::Entry, &unchanged_commands());
+}
+
 pub(crate) fn clock_commands() -> Vec<Command> {
     let gaps = vec![ClockGap { from_ms: 5, until_ms: 100_000_000 }];
     [ClockAction::RecordGaps(gaps), ClockAction::Reset, ClockAction::Resume].map(Command::ChangeClock).into()

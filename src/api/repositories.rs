@@ -402,19 +402,21 @@ async fn delete_repository(node: web::Data<Node>, request: HttpRequest) -> Resul
         let erased = RepositoryDeleted { revision, restorable_until: None, only_history: true };
         return Ok(at_revision(revision, Freshness::Current, &erased));
     }
-    let deleted = delete_whole(&node, &repository, erases).await?;
+    let deleted = delete_whole(&node, &repository, erases, None).await?;
     Ok(at_revision(deleted.revision, Freshness::Current, &deleted))
 }
 
 /// Deletes a repository. The route must need the permission `manage` for it, and only administrators may erase it.
+/// With `unchanged_since`, a deletion gets 412 if the repository has changed after that revision.
 pub(crate) async fn delete_whole(
     node: &Node,
     repository: &Repository,
     erases: bool,
+    unchanged_since: Option<u64>,
 ) -> Result<RepositoryDeleted, HttpError> {
     node.oci.check_deletable(repository, None).await?;
     super::require_level(node, level::RETENTION).await?;
-    let answer = node.maintenance.delete_repository(repository.name(), erases).await?;
+    let answer = node.maintenance.delete_repository(repository.name(), erases, unchanged_since).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
     node.consensus.wait_applied_everywhere(answer.revision).await;
     let kept_until_ms = repository.deletion()?.map(|it| it.kept_until_ms(repository.name(), &node.consensus.rules()));

@@ -2,7 +2,7 @@
 
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{RepositoryName, level};
+use flotilla_raft::{RepositoryName, UnchangedRepository, level};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -114,7 +114,7 @@ async fn undo_changes(
     let is_in_future = *incident.times_ms.start() > node.consensus.now_ms();
     let unnamed = AuditOperation { account: incident.actor.clone(), ..AuditOperation::unnamed(AuditVerb::Undo) };
     notes.set([unnamed.clone()]);
-    let mut report = undo::undo(&node.consensus, &node.maintenance, incident, asked.dry_run).await?;
+    let mut report = undo::undo(&node.consensus, &node.maintenance, incident, asked.dry_run, None).await?;
     if !asked.dry_run {
         notes.set(operations(&report, &unnamed));
     }
@@ -234,12 +234,18 @@ async fn list_deleted(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
 )]
 #[post("/api/v1/deleted-repositories/{repository:.+}/restore")]
 async fn restore_repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    let report = restore(&node, &Repository::of(&request)?, false).await?;
+    let report = restore(&node, &Repository::of(&request)?, false, None).await?;
     Ok(respond(&node, &request, &report))
 }
 
-/// Takes back the last deletion of a repository. The route must need the permission `manage` for it.
-pub(crate) async fn restore(node: &Node, repository: &Repository, is_dry_run: bool) -> Result<UndoReport, HttpError> {
+/// Takes back the last deletion of a repository. The route must need the permission `manage` for it. With
+/// `unchanged_since`, it gets 412 if the repository has changed after that revision.
+pub(crate) async fn restore(
+    node: &Node,
+    repository: &Repository,
+    is_dry_run: bool,
+    unchanged_since: Option<u64>,
+) -> Result<UndoReport, HttpError> {
     require_upgrade(node).await?;
     let rules = node.consensus.rules();
     let now_ms = node.consensus.now_ms();
@@ -261,5 +267,6 @@ pub(crate) async fn restore(node: &Node, repository: &Repository, is_dry_run: bo
         repositories: vec![name],
         owned: None,
     };
-    undo::undo(&node.consensus, &node.maintenance, incident, is_dry_run).await
+    let condition = unchanged_since.map(|since| UnchangedRepository { repository: repository.name().clone(), since });
+    undo::undo(&node.consensus, &node.maintenance, incident, is_dry_run, condition).await
 }

@@ -330,7 +330,9 @@ impl From<Refusal> for HttpError {
             | Refusal::Blocked { .. } => Self::new(StatusCode::FORBIDDEN, Code::Denied, message),
             Refusal::MediaTypeDiffers { .. } => Self::bad_request(Code::ManifestInvalid, message),
             Refusal::DocumentUnknown { .. } => Self::not_found(Code::Unsupported, message),
-            Refusal::DocumentChanged { .. } => Self::new(StatusCode::PRECONDITION_FAILED, Code::Denied, message),
+            Refusal::DocumentChanged { .. } | Refusal::RepositoryChanged => {
+                Self::new(StatusCode::PRECONDITION_FAILED, Code::Denied, message)
+            }
             Refusal::DocumentsFull { .. } | Refusal::BlocksFull { .. } => {
                 Self::new(StatusCode::FORBIDDEN, Code::Denied, message)
             }

@@ -6,6 +6,7 @@ use flotilla_storage::{Digest, StorageError};
 
 use super::journal::{CHANGES, envelopes};
 use super::{State, clock, keys};
+use crate::command::UnchangedRepository;
 use crate::cursor::Place;
 use crate::level;
 use crate::names::{RepositoryName, Tag};
@@ -21,6 +22,10 @@ const FEW_CHANGES: u64 = 8;
 
 /// How many pairs of a tag and a manifest are forgotten at a time.
 const PAIRS_MAX: usize = 1000;
+
+/// How many changes are read for an [`UnchangedRepository`] condition. Other entries wait while they are read. The
+/// number is small in tests, so that they reach it.
+const COMPARED_MAX: usize = if cfg!(test) { 100 } else { 20_000 };
 
 /// Records that a tag was moved or removed.
 pub(super) fn tag_changed(
@@ -122,6 +127,29 @@ pub(super) fn manifest_changed(
 pub(super) fn raise_floor(state: &mut State<'_>, revision: u64) -> Result<(), StorageError> {
     let floor: u64 = state.get(&keys::history_floor())?.unwrap_or(0);
     if revision > floor { state.put(keys::history_floor(), &revision) } else { Ok(()) }
+}
+
+/// Whether the journal of changes shows that a repository meets the condition.
+pub(super) fn is_unchanged(state: &State<'_>, condition: &UnchangedRepository) -> Result<bool, StorageError> {
+    let forgotten_until: u64 = state.get(&keys::changes_floor())?.unwrap_or(0);
+    if forgotten_until > condition.since {
+        return Ok(false);
+    }
+    let mut compared = 0;
+    let mut last = CHANGES.before(condition.since);
+    while let Some((key, row)) = state.first_after(&CHANGES.rows(), last.as_deref())? {
+        for (place, change) in decode_changes(&row)? {
+            compared += 1;
+            if place.revision > condition.since && change.repository == condition.repository {
+                return Ok(false);
+            }
+        }
+        if compared > COMPARED_MAX {
+            return Ok(false);
+        }
+        last = Some(key);
+    }
+    Ok(true)
 }
 
 /// Appends a change to the journal of changes.

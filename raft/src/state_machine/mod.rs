@@ -131,6 +131,8 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::ShelveRepository { repository } => repositories::shelve(state, repository),
         Command::ResumeDeletion { repository } => repositories::resume(state, repository),
         Command::Undo(steps) => undo::take(state, steps),
+        Command::ShelveIfUnchanged(condition) => repositories::shelve_if_unchanged(state, condition),
+        Command::UndoIfUnchanged(condition, steps) => undo::take_if_unchanged(state, condition, steps),
         Command::ChangeReport(change) => other_clusters::change(state, change),
         Command::RequestReports => other_clusters::request(state),
         Command::MoveCursor { document, cursor } => cursors::advance(state, document, cursor),

@@ -5,6 +5,7 @@ use flotilla_storage::{Digest, StorageError};
 use super::manifests::Keep;
 use super::{Applied, State, blobs, blocks, history, keys, manifests, tags, uses};
 use crate::answer::{Outcome, Refusal};
+use crate::command::UnchangedRepository;
 use crate::level;
 use crate::names::RepositoryName;
 use crate::records::{ManifestRecord, RepositoryDeletion};
@@ -151,6 +152,14 @@ pub(super) fn shelve(state: &mut State<'_>, repository: &RepositoryName) -> Appl
         keep_earlier(state, repository, &earlier)?;
     }
     Ok(result)
+}
+
+/// Does the same as [`shelve`], if the repository meets the condition.
+pub(super) fn shelve_if_unchanged(state: &mut State<'_>, condition: &UnchangedRepository) -> Applied {
+    if !history::is_unchanged(state, condition)? {
+        return Ok(Err(Refusal::RepositoryChanged));
+    }
+    shelve(state, &condition.repository)
 }
 
 /// Forgets the last deletion of a repository, if it began at this revision. The previous deletion then becomes the

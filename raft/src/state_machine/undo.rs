@@ -3,9 +3,9 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::manifests::Keep;
-use super::{Applied, State, blobs, blocks, keys, manifests, repositories, sizes, tags};
+use super::{Applied, State, blobs, blocks, history, keys, manifests, repositories, sizes, tags};
 use crate::answer::{Outcome, Refusal};
-use crate::command::{UndoAction, UndoStep};
+use crate::command::{UnchangedRepository, UndoAction, UndoStep};
 use crate::names::{RepositoryName, Tag};
 use crate::records::{BlobRecord, FormerManifest, Lineage, ManifestRecord, TagPush, TagRecord, TagVersion};
 use crate::rules::{MissingContent, Rules};
@@ -31,6 +31,14 @@ pub(super) fn take(state: &mut State<'_>, steps: &[UndoStep]) -> Applied {
         }
     }
     Ok(Ok(Outcome::Done))
+}
+
+/// Does the same as [`take`], if a repository meets the condition.
+pub(super) fn take_if_unchanged(state: &mut State<'_>, condition: &UnchangedRepository, steps: &[UndoStep]) -> Applied {
+    if !history::is_unchanged(state, condition)? {
+        return Ok(Err(Refusal::RepositoryChanged));
+    }
+    take(state, steps)
 }
 
 /// Brings a deleted manifest back with its blobs, unless there is a [`revival_refusal`].

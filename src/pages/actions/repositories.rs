@@ -52,8 +52,8 @@ pub(super) async fn plan_deletion(step: &ActionStep<'_>) -> Result<ActionPlan, H
 /// Deletes the repository so that it can be restored.
 pub(super) async fn delete(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
     let repository = Repository::of(step.request)?;
-    check_unchanged(step, &repository).await?;
-    let deleted = delete_whole(step.node, &repository, false).await?;
+    let checked_at = check_unchanged(step, &repository).await?;
+    let deleted = delete_whole(step.node, &repository, false, Some(checked_at)).await?;
     let sentence = format!("You deleted the repository {repository}.");
     let mut result = ActionResult::new("Repository deleted", sentence, deleted.revision, "/".to_owned());
     if deleted.restorable_until.is_some() {
@@ -71,7 +71,7 @@ pub(super) async fn plan_restoration(step: &ActionStep<'_>) -> Result<ActionPlan
     if deletion.as_ref().is_some_and(|deletion| deletion.ended == u64::MAX) {
         return Err(HttpError::conflict(format!("{repository} is still being deleted: try again in a moment")));
     }
-    let mut report = undo::restore(step.node, &repository, true).await?;
+    let mut report = undo::restore(step.node, &repository, true, None).await?;
     if let Some(refusal) = report.refusal.take() {
         return Err(HttpError::conflict(refusal));
     }
@@ -105,9 +105,9 @@ pub(super) async fn restore(step: &ActionStep<'_>) -> Result<ActionResult, HttpE
     let repository = Repository::of(step.request)?;
     step.node.second_sites.check_change(repository.name())?;
     step.check_not_after(repository.deletion()?.map_or(0, |deletion| deletion.ended))?;
-    check_unchanged(step, &repository).await?;
+    let checked_at = check_unchanged(step, &repository).await?;
     let was_in_use = repository.exists()?;
-    let report = undo::restore(step.node, &repository, false).await?;
+    let report = undo::restore(step.node, &repository, false, Some(checked_at)).await?;
     undo::note_tags(step.request, &report);
 
     let tags = ui::counted(report.tags.len() as u64, "tag", "tags");
@@ -135,7 +135,9 @@ async fn has_only_restored_tags(repository: &Repository, report: &UndoReport) ->
 }
 
 /// Refuses with 412 if a tag or a manifest of the repository has changed since the plan, or if that cannot be told.
-async fn check_unchanged(step: &ActionStep<'_>, repository: &Repository) -> Result<(), HttpError> {
+/// Returns the revision up to which this was checked. Make it a condition of the change, so that apply checks the rest.
+async fn check_unchanged(step: &ActionStep<'_>, repository: &Repository) -> Result<u64, HttpError> {
+    let checked_at = step.node.consensus.applied_index();
     let view = View::of(step.request)?;
     let name = repository.name().clone();
     let mut after = Place::after(step.seen);
@@ -156,7 +158,8 @@ async fn check_unchanged(step: &ActionStep<'_>, repository: &Repository) -> Resu
         return Err(outdated());
     }
     // Older changes may have been forgotten.
-    step.check_not_after(step.node.oci.oldest_revision()?)
+    step.check_not_after(step.node.oci.oldest_revision()?)?;
+    Ok(checked_at)
 }
 
 fn warnings(report: &UndoReport) -> Vec<String> {

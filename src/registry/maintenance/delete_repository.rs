@@ -1,7 +1,8 @@
 //! Deletes whole repositories, which takes several log entries. If the node that began fails, the leader continues.
 
 use flotilla_raft::{
-    Answer, Command, Outcome, ProposeError, Refusal, RepositoryName, UndoAction, UndoStep, WholeState as _, level,
+    Answer, Command, Outcome, ProposeError, Refusal, RepositoryName, UnchangedRepository, UndoAction, UndoStep,
+    WholeState as _, level,
 };
 use uuid::Uuid;
 
@@ -13,15 +14,24 @@ const PAGE: usize = 200;
 
 impl Maintenance {
     /// Deletes a repository with everything in it. The repository can be restored, unless `erases` is set or an upgrade
-    /// is under way.
+    /// is under way. With `unchanged_since`, which needs [`level::PAGE_ACTIONS`] and has no effect on an erasure, the
+    /// deletion is refused if the repository has changed after that revision.
     ///
     /// # Errors
     /// Fails without a quorum. If the deletion has begun, the leader continues it.
-    pub(crate) async fn delete_repository(&self, name: &RepositoryName, erases: bool) -> Result<Answer, ProposeError> {
+    pub(crate) async fn delete_repository(
+        &self,
+        name: &RepositoryName,
+        erases: bool,
+        unchanged_since: Option<u64>,
+    ) -> Result<Answer, ProposeError> {
         let repository = name.clone();
         let is_kept = !erases && self.consensus.level() >= level::UNDO;
-        let first =
-            if is_kept { Command::ShelveRepository { repository } } else { Command::DeleteRepository { repository } };
+        let first = match unchanged_since {
+            _ if !is_kept => Command::DeleteRepository { repository },
+            Some(since) => Command::ShelveIfUnchanged(UnchangedRepository { repository, since }),
+            None => Command::ShelveRepository { repository },
+        };
         self.delete_from(first, name).await
     }
 

@@ -18,7 +18,7 @@ mod versions;
 
 use std::time::Duration;
 
-use flotilla_raft::{Command, Consensus, Outcome, UndoStep, WholeState as _, actor};
+use flotilla_raft::{Command, Consensus, Outcome, UnchangedRepository, UndoStep, WholeState as _, actor};
 use uuid::Uuid;
 
 use crate::access::fairness;
@@ -39,13 +39,14 @@ const RETENTION_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Plans the undo of an incident, and carries it out unless `is_dry_run` is set.
 ///
 /// # Errors
-/// 400 if the undo is too large, 409 if retention would delete the tags again or an owner would exceed a quota, 503
-/// without a quorum.
+/// 400 if the undo is too large, 409 if retention would delete the tags again or an owner would exceed a quota, 412
+/// if the `condition` is not met when the first step is taken, 503 without a quorum.
 pub(crate) async fn undo(
     consensus: &Consensus,
     maintenance: &Maintenance,
     mut incident: Incident,
     is_dry_run: bool,
+    condition: Option<UnchangedRepository>,
 ) -> Result<UndoReport, HttpError> {
     consensus.read_barrier().await?;
     // Nothing can be restored in a repository while the repository is being deleted.
@@ -69,7 +70,7 @@ pub(crate) async fn undo(
         return Err(HttpError::conflict(refusal));
     }
 
-    apply_steps(consensus, &steps).await?;
+    apply_steps(consensus, &steps, condition).await?;
     fairness::without_turns(Box::pin(review(consensus, maintenance, &incident, report))).await
 }
 
@@ -176,11 +177,20 @@ fn retention_failure(incident: &Incident, error: CollectError) -> HttpError {
 }
 
 /// Proposes the steps in batches, and waits for the nodes to apply them.
-async fn apply_steps(consensus: &Consensus, steps: &[UndoStep]) -> Result<(), HttpError> {
+async fn apply_steps(
+    consensus: &Consensus,
+    steps: &[UndoStep],
+    mut condition: Option<UnchangedRepository>,
+) -> Result<(), HttpError> {
     for batch in steps.chunks(STEPS_PER_ENTRY) {
         // Each log entry completes at least one step, so this many attempts are enough.
         for _ in 0..batch.len() {
-            let outcome = consensus.propose(Uuid::new_v4(), Command::Undo(batch.to_vec())).await?.result?;
+            // Only the first entry has the condition, because that entry itself changes the repository.
+            let command = match condition.take() {
+                Some(condition) => Command::UndoIfUnchanged(condition, batch.to_vec()),
+                None => Command::Undo(batch.to_vec()),
+            };
+            let outcome = consensus.propose(Uuid::new_v4(), command).await?.result?;
             if outcome != Outcome::Unfinished {
                 break;
             }

@@ -7,7 +7,7 @@ use flotilla_storage::{Rows, StorageError};
 use super::memory::Memory;
 use super::scenario::{command, digest};
 use crate::answer::{Outcome, Refusal};
-use crate::command::{Command, FollowAction, FollowCommand};
+use crate::command::{Command, FollowAction, FollowCommand, UnchangedRepository};
 use crate::level::Levels;
 use crate::records::{FormerManifest, Referrer, TagRecord};
 use crate::rules::Rules;
@@ -51,6 +51,7 @@ fn samples() -> Vec<Command> {
     samples.extend(wire_tests::clock_commands());
     samples.extend(wire_tests::owner_commands());
     samples.extend(wire_tests::pull_commands());
+    samples.extend(wire_tests::unchanged_commands());
     let follow = FollowCommand { name: "follow/main".parse().unwrap(), since: 0, action: FollowAction::Lead };
     samples.push(Command::Follow(Box::new(follow)));
     samples
@@ -197,4 +198,62 @@ fn from_level_8_on_the_state_knows_up_to_which_revision_it_has_forgotten_blocks(
         }
         assert_eq!(memory.row(&keys::blocks_floor()), floor);
     }
+}
+
+fn app_is_unchanged(memory: &Memory) -> UnchangedRepository {
+    UnchangedRepository { repository: "app".parse().unwrap(), since: memory.index }
+}
+
+#[test]
+fn a_confirmed_deletion_is_refused_after_any_change_of_the_repository() {
+    for (changes, is_deleted) in
+        [("put other image v1 -", true), ("put app new v2 -", false), ("move app:v2=image; delete-tag app v2", false)]
+    {
+        let mut memory = after("level 9; put app image v1 -");
+        let condition = app_is_unchanged(&memory);
+        for line in changes.split("; ") {
+            memory.one(command(line)).result.expect(line);
+        }
+        let refusal = memory.one(Command::ShelveIfUnchanged(condition)).result.err();
+        assert_eq!(refusal, if is_deleted { None } else { Some(Refusal::RepositoryChanged) }, "{changes}");
+        assert_eq!(memory.rows.contains_key(&keys::deleted(&"app".parse().unwrap())), is_deleted, "{changes}");
+    }
+}
+
+#[test]
+fn a_confirmed_restoration_is_refused_after_a_push() {
+    let mut memory = after("level 9; put app image v1 -; shelve app; resume app");
+    let Command::Undo(steps) = command("revive app image") else { unreachable!() };
+    let outdated = app_is_unchanged(&memory);
+    memory.one(command("put app new v1 -")).result.unwrap();
+    assert_eq!(memory.one(Command::UndoIfUnchanged(outdated, steps.clone())).result, Err(Refusal::RepositoryChanged));
+    assert!(!holds(&memory, "image"));
+
+    let current = app_is_unchanged(&memory);
+    assert_eq!(memory.one(Command::UndoIfUnchanged(current, steps)).result, Ok(Outcome::Done));
+    assert!(holds(&memory, "image"));
+}
+
+#[test]
+fn a_repository_counts_as_changed_after_too_many_changes_of_others() {
+    let mut memory = after("level 9; put app image v1 -; put other image v1 -");
+    let condition = app_is_unchanged(&memory);
+    for number in 0..101 {
+        memory.one(command(&format!("move other:t{number}=image"))).result.unwrap();
+    }
+    assert_eq!(memory.one(Command::ShelveIfUnchanged(condition)).result, Err(Refusal::RepositoryChanged));
+}
+
+#[test]
+fn a_repository_counts_as_changed_if_changes_have_been_forgotten() {
+    let mut memory = after("level 9; put app image v1 -");
+    let condition = app_is_unchanged(&memory);
+    memory.one(command("put app new v2 -")).result.unwrap();
+    // Twice the time of the history passes in steps, because a gap would pause the forgetting.
+    for _ in 0..14 * 24 {
+        memory.waited_ms += 60 * 60 * 1000;
+        memory.one(command("level 9")).result.unwrap();
+    }
+    assert!(memory.rows.contains_key(&keys::changes_floor()));
+    assert_eq!(memory.one(Command::ShelveIfUnchanged(condition)).result, Err(Refusal::RepositoryChanged));
 }
