@@ -292,6 +292,8 @@ pub enum Command {
     ShelveIfUnchanged(UnchangedRepository),
     /// Does the same as `Undo`, if a repository meets the condition. From level 9 on.
     UndoIfUnchanged(UnchangedRepository, Vec<UndoStep>),
+    /// Does the same as `Undo`, unless the images that would return exceed a quota. From level 9 on.
+    UndoAsOwner(Vec<UndoStep>),
 }
 
 /// The condition that no tag or manifest of a repository has changed after a revision. It also fails if that cannot be
@@ -499,6 +501,7 @@ impl Command {
             Self::CountPulls(_) => "count-pulls",
             Self::ShelveIfUnchanged(_) => "shelve-if-unchanged",
             Self::UndoIfUnchanged(..) => "undo-if-unchanged",
+            Self::UndoAsOwner(_) => "undo-as-owner",
         }
     }
 
@@ -538,7 +541,7 @@ impl Command {
             Self::SetSurplus(_) => level::SURPLUS_NODES,
             Self::RecordDeclared(_) => level::DECLARED_DOCUMENTS,
             Self::ChangeClock(_) => level::CLOCKS,
-            Self::ChangeAsOwner(_) => level::TEAMS,
+            Self::ChangeAsOwner(_) | Self::UndoAsOwner(_) => level::TEAMS,
             Self::CountPulls(_) => level::PULL_COUNTS,
             Self::ShelveIfUnchanged(_) | Self::UndoIfUnchanged(..) => level::PAGE_ACTIONS,
             Self::AdoptAccounts { .. } | Self::ChangeAccounts(_) => level::ENDED_SECRETS,
@@ -603,7 +606,9 @@ impl Command {
             | Self::RecordDeclared(_)
             | Self::ChangeClock(_)
             | Self::EvictManifest { .. } => 0,
-            Self::Undo(steps) | Self::UndoIfUnchanged(_, steps) => steps.len() * TAG_CHANGE_BYTES,
+            Self::Undo(steps) | Self::UndoIfUnchanged(_, steps) | Self::UndoAsOwner(steps) => {
+                steps.len() * TAG_CHANGE_BYTES
+            }
             // A namespace is shorter than a digest.
             Self::ChangeReport(change) => {
                 change.added.iter().chain(&change.removed).map(|entry| entry.image.len() + 2 * DIGEST_BYTES).sum()
@@ -656,6 +661,7 @@ impl Command {
             | Self::DeleteUnneededManifest { .. }
             | Self::Undo(_)
             | Self::UndoIfUnchanged(..)
+            | Self::UndoAsOwner(_)
             | Self::ChangeReport(_)
             | Self::ChangeFollowers(_)
             | Self::SetSurplus(_)

@@ -490,6 +490,16 @@ fn changes_by_owners_keep_their_form() {
     golden("row-later-patterns", Kind::Row, &crate::rules::LaterPatterns::from([("pay/**".to_owned(), 5)]));
 }
 
+pub(crate) fn undo_as_owner() -> Command {
+    let repository = "app".parse().expect("a name");
+    Command::UndoAsOwner(vec![UndoStep { repository, action: UndoAction::Revive(digest("m")) }])
+}
+
+#[test]
+fn an_undo_by_an_owner_keeps_its_form() {
+    golden("command-undo-as-owner", Kind::Entry, &undo_as_owner());
+}
+
 fn daily_pulls() -> DailyPulls {
     DailyPulls { repository: "library/redis".parse().expect("a name"), digest: digest("m"), time_ms: 5, pulls: 4 }
 }

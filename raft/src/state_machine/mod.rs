@@ -133,6 +133,7 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::Undo(steps) => undo::take(state, steps),
         Command::ShelveIfUnchanged(condition) => repositories::shelve_if_unchanged(state, condition),
         Command::UndoIfUnchanged(condition, steps) => undo::take_if_unchanged(state, condition, steps),
+        Command::UndoAsOwner(steps) => undo::take_within_quotas(state, steps),
         Command::ChangeReport(change) => other_clusters::change(state, change),
         Command::RequestReports => other_clusters::request(state),
         Command::MoveCursor { document, cursor } => cursors::advance(state, document, cursor),

@@ -80,7 +80,7 @@ pub(super) fn refusal(state: &State<'_>, command: &Command) -> Result<Option<Ref
         Command::ShelveIfUnchanged(condition) => vec![&condition.repository],
         Command::RollBackTag(rollback) => vec![&rollback.repository],
         Command::MoveTags(changes) => changes.iter().map(|change| &change.repository).collect(),
-        Command::Undo(steps) | Command::UndoIfUnchanged(_, steps) => steps
+        Command::Undo(steps) | Command::UndoIfUnchanged(_, steps) | Command::UndoAsOwner(steps) => steps
             .iter()
             .filter(|step| !matches!(step.action, UndoAction::ForgetDeletion(_)))
             .map(|step| &step.repository)

@@ -8,7 +8,7 @@ use flotilla_storage::{Digest, StorageError};
 use super::{Applied, State, keys, sizes, tags, undo};
 use crate::answer::{Outcome, Refusal};
 use crate::command::TagRollback;
-use crate::records::{BlobRecord, FormerManifest, RepositoryDeletion};
+use crate::records::{FormerManifest, RepositoryDeletion};
 
 /// Brings the deleted manifests back and moves the tag: both or neither.
 pub(super) fn roll_back(state: &mut State<'_>, rollback: &TagRollback) -> Applied {
@@ -68,7 +68,7 @@ fn refusal(state: &State<'_>, rollback: &TagRollback) -> Result<Option<Refusal>,
     if returning.is_empty() {
         return Ok(None);
     }
-    let returning_bytes = size_bytes(state, &returning)?;
+    let returning_bytes = sizes::total_bytes(state, &returning)?;
     let may_be_signature = tag.companion_of().is_some();
     sizes::over_quota_after_revival(state, repository, returning_bytes, may_be_signature)
 }
@@ -93,13 +93,4 @@ fn was_deleted_with_repository(state: &State<'_>, rollback: &TagRollback) -> Res
     };
     let former: Option<FormerManifest> = state.get(&keys::former(&rollback.repository, &rollback.digest))?;
     Ok(former.is_some_and(|former| former.deleted_at <= deletion.ended))
-}
-
-fn size_bytes(state: &State<'_>, digests: &BTreeSet<Digest>) -> Result<u64, StorageError> {
-    let mut total = 0_u64;
-    for digest in digests {
-        let blob: BlobRecord = state.get(&keys::blob(digest))?.unwrap_or_default();
-        total = total.saturating_add(blob.size);
-    }
-    Ok(total)
 }

@@ -7,8 +7,10 @@
 //! States from before level 2 have no sizes. In such a state, collections go through all links and manifests once, some
 //! in each entry. Everything up to the position that they have reached is included in the sizes and kept up to date.
 
+use std::collections::BTreeSet;
+
 use flotilla_storage::planted::Bug;
-use flotilla_storage::{Keyspace, StorageError};
+use flotilla_storage::{Digest, Keyspace, StorageError};
 
 use super::{State, keys, read_only};
 use crate::answer::Refusal;
@@ -132,6 +134,16 @@ pub(super) fn end(
 
 fn size_of(blob: &BlobRecord) -> i64 {
     i64::try_from(blob.size).unwrap_or(i64::MAX)
+}
+
+/// The total size of some blobs and manifests, in bytes.
+pub(super) fn total_bytes(state: &State<'_>, digests: &BTreeSet<Digest>) -> Result<u64, StorageError> {
+    let mut total = 0_u64;
+    for digest in digests {
+        let blob: BlobRecord = state.get(&keys::blob(digest))?.unwrap_or_default();
+        total = total.saturating_add(blob.size);
+    }
+    Ok(total)
 }
 
 /// Records the time at which an image was pushed to a repository.

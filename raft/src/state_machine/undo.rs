@@ -1,5 +1,7 @@
 //! Undoes changes. The plan was made from an earlier state, so each step checks again that it still applies.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use flotilla_storage::{Digest, StorageError};
 
 use super::manifests::Keep;
@@ -39,6 +41,50 @@ pub(super) fn take_if_unchanged(state: &mut State<'_>, condition: &UnchangedRepo
         return Ok(Err(Refusal::RepositoryChanged));
     }
     take(state, steps)
+}
+
+/// Does the same as [`take`], unless the images that would return exceed a quota.
+pub(super) fn take_within_quotas(state: &mut State<'_>, steps: &[UndoStep]) -> Applied {
+    if let Some(refusal) = quota_refusal(state, steps)? {
+        return Ok(Err(refusal));
+    }
+    take(state, steps)
+}
+
+/// The refusal if the manifests that some steps revive, together with their deleted blobs, do not fit into a quota.
+fn quota_refusal(state: &State<'_>, steps: &[UndoStep]) -> Result<Option<Refusal>, StorageError> {
+    let mut returning = BTreeMap::<&RepositoryName, BTreeSet<Digest>>::new();
+    for UndoStep { repository, action } in steps {
+        let UndoAction::Revive(digest) = action else { continue };
+        let Some(former) = state.get::<FormerManifest>(&keys::former(repository, digest))? else { continue };
+        let digests = returning.entry(repository).or_default();
+        digests.insert(*digest);
+        for blob in former.record.named() {
+            if state.exists(&keys::shelved(repository, &blob))? {
+                digests.insert(blob);
+            }
+        }
+    }
+
+    // Several repositories can share a quota.
+    let mut needed_by_quota = BTreeMap::<&str, u64>::new();
+    for (repository, digests) in returning {
+        let bytes = sizes::total_bytes(state, &digests)?;
+        for quota in state.rules().quotas(repository) {
+            let needed_bytes = needed_by_quota.entry(quota.repositories.as_str()).or_default();
+            *needed_bytes = needed_bytes.saturating_add(bytes);
+            let used_bytes = sizes::used(quota, repository, |key| state.get(key), |key| state.get(key))?;
+            if used_bytes.saturating_add(*needed_bytes) > quota.bytes {
+                return Ok(Some(Refusal::QuotaExceeded {
+                    repositories: quota.repositories.clone(),
+                    limit_bytes: quota.bytes,
+                    used_bytes,
+                    needed_bytes: *needed_bytes,
+                }));
+            }
+        }
+    }
+    Ok(None)
 }
 
 /// Brings a deleted manifest back with its blobs, unless there is a [`revival_refusal`].

@@ -18,7 +18,7 @@ mod versions;
 
 use std::time::Duration;
 
-use flotilla_raft::{Command, Consensus, Outcome, UnchangedRepository, UndoStep, WholeState as _, actor};
+use flotilla_raft::{Command, Consensus, Outcome, Refusal, UnchangedRepository, UndoStep, WholeState as _, actor};
 use uuid::Uuid;
 
 use crate::access::fairness;
@@ -70,7 +70,7 @@ pub(crate) async fn undo(
         return Err(HttpError::conflict(refusal));
     }
 
-    apply_steps(consensus, &steps, condition).await?;
+    apply_steps(consensus, &incident, &steps, condition).await?;
     fairness::without_turns(Box::pin(review(consensus, maintenance, &incident, report))).await
 }
 
@@ -179,6 +179,7 @@ fn retention_failure(incident: &Incident, error: CollectError) -> HttpError {
 /// Proposes the steps in batches, and waits for the nodes to apply them.
 async fn apply_steps(
     consensus: &Consensus,
+    incident: &Incident,
     steps: &[UndoStep],
     mut condition: Option<UnchangedRepository>,
 ) -> Result<(), HttpError> {
@@ -188,11 +189,14 @@ async fn apply_steps(
             // Only the first entry has the condition, because that entry itself changes the repository.
             let command = match condition.take() {
                 Some(condition) => Command::UndoIfUnchanged(condition, batch.to_vec()),
+                None if incident.owned.is_some() => Command::UndoAsOwner(batch.to_vec()),
                 None => Command::Undo(batch.to_vec()),
             };
-            let outcome = consensus.propose(Uuid::new_v4(), command).await?.result?;
-            if outcome != Outcome::Unfinished {
-                break;
+            match consensus.propose(Uuid::new_v4(), command).await?.result {
+                Ok(Outcome::Unfinished) => {}
+                Ok(_) => break,
+                Err(Refusal::QuotaExceeded { .. }) => return Err(HttpError::conflict(quotas::FILLED_MEANWHILE)),
+                Err(refusal) => return Err(refusal.into()),
             }
         }
     }

@@ -1,10 +1,16 @@
 //! Keeps the undo of an owner within the quotas. An administrator, who sets them, may exceed them to bring images back.
+//!
+//! This checks the whole plan before its first step. Apply checks each log entry again, because clients keep pushing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::rules::Rules;
 use flotilla_raft::{Registry, RepositoryName, UndoAction, UndoStep};
 use flotilla_storage::{Digest, StorageError};
+
+/// The message if apply refuses steps that the plan has accepted.
+pub(super) const FILLED_MEANWHILE: &str = "the undo has stopped, because the remaining images would now exceed a quota: \
+                                           make room and run it again, or ask an administrator";
 
 /// Why these steps must not be taken; `None` if what they restore fits into all quotas. Does blocking I/O.
 pub(super) fn refusal(registry: &Registry, rules: &Rules, steps: &[UndoStep]) -> Result<Option<String>, StorageError> {

@@ -52,6 +52,7 @@ fn samples() -> Vec<Command> {
     samples.extend(wire_tests::owner_commands());
     samples.extend(wire_tests::pull_commands());
     samples.extend(wire_tests::unchanged_commands());
+    samples.push(wire_tests::undo_as_owner());
     let follow = FollowCommand { name: "follow/main".parse().unwrap(), since: 0, action: FollowAction::Lead };
     samples.push(Command::Follow(Box::new(follow)));
     samples

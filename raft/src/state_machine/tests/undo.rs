@@ -70,6 +70,33 @@ fn deleted_repositories_hold_as_much_again_as_their_quota() {
 }
 
 #[test]
+fn the_undo_of_an_owner_is_refused_if_a_push_has_taken_its_room() {
+    let revive = |repository: &str, name: &str| UndoStep {
+        repository: repository.parse().unwrap(),
+        action: UndoAction::Revive(digest(name)),
+    };
+    let undo = Command::UndoAsOwner(vec![revive("t/a", "m"), revive("t/b", "n")]);
+    // In these tests, a name is as long as its content. Each of the two images has 4 bytes.
+    for (pushed, fits) in [("12", true), ("123", false)] {
+        let mut memory = after(r#"level 9; space {"retained":[],"quotas":[{"repositories":"t/**","bytes":10}]}"#);
+        play(&mut memory, "link t/a abc x; put t/a m v1 abc; shelve t/a; resume t/a");
+        play(&mut memory, "link t/b def x; put t/b n v1 def; shelve t/b; resume t/b");
+        play(&mut memory, &format!("link t/c {pushed} x"));
+        // What has returned does not count again when the entry is repeated.
+        for _ in 0..2 {
+            let result = memory.one(undo.clone()).result;
+            if fits {
+                assert_eq!(result, Ok(Outcome::Done));
+            } else {
+                assert!(matches!(result, Err(Refusal::QuotaExceeded { needed_bytes: 8, .. })), "{result:?}");
+            }
+        }
+        let expected_bytes: u64 = if fits { 10 } else { 3 };
+        assert_eq!(memory.row(&keys::folder("t")), Some(expected_bytes));
+    }
+}
+
+#[test]
 fn a_deletion_is_continued_under_the_name_that_began_it_and_never_begun_again() {
     let tags = Vec::from_iter((100..250).map(|number| format!("t{number}"))).join(",");
     let mut memory = after(&format!("level 7; put app m {tags} -"));
