@@ -615,7 +615,12 @@ async fn stop(node: &Node, ports: Ports, is_graceful: bool) {
         consensus.hand_over().await;
         tokio::join!(finish_requests(&node.readiness, &node.uploads, limit), node.admission.drain());
         if let Some(saving) = saving {
-            let _ = tokio::time::timeout(SAVING_TIMEOUT, saving).await;
+            let saved = async {
+                let _ = saving.await;
+                // The first report lacks the pulls that were still in progress.
+                node.maintenance.save_pulls().await;
+            };
+            let _ = tokio::time::timeout(SAVING_TIMEOUT, saved).await;
         }
         // With five voters, a leader that is stopping too may have chosen this node in the meantime.
         consensus.hand_over().await;

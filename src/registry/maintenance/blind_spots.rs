@@ -53,9 +53,10 @@ impl BlindSpot {
             FollowerDoubt::Silent => ("is silent", "start it, or take the permission follow from its account"),
             FollowerDoubt::Older => ("runs a release that does not report", "complete its upgrade"),
             FollowerDoubt::Unreported => ("has not reported lately", "try again, or read its log"),
-            FollowerDoubt::Unsure => {
-                ("does not know what runs there, or has a release that does not say", "run `flotilla status` there")
-            }
+            FollowerDoubt::Unsure => (
+                "has not finished its report, does not know what runs there, or has a release that does not say",
+                "try again, or run `flotilla status` there",
+            ),
         };
         let spot = Self::everywhere(format!("a second site {what}"), format!("{}: {remedy}", follower.name));
         Some(Self { scope: Some(follower.scope.clone()), ..spot })

@@ -163,8 +163,12 @@ impl Maintenance {
 
     /// Saves what the stopped tasks only had in memory.
     pub(crate) async fn finish(self) {
-        let ((), reported) = futures::join!(self.save_scrub(), self.pulls().report(&self.consensus));
-        if let Err(error) = reported {
+        futures::join!(self.save_scrub(), self.save_pulls());
+    }
+
+    /// Reports the pulls that this node only has in memory, before it stops.
+    pub(crate) async fn save_pulls(&self) {
+        if let Err(error) = self.pulls().report(&self.consensus).await {
             tracing::warn!(%error, "cannot record which images were pulled");
         }
     }

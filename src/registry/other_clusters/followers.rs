@@ -124,7 +124,7 @@ pub(crate) enum FollowerDoubt {
     Older,
     /// It asks for changes, but its reports do not arrive.
     Unreported,
-    /// It has said that its report may be incomplete.
+    /// It has said that its report may be incomplete, or only a part of that report is stored.
     Unsure,
 }
 
@@ -393,8 +393,11 @@ impl Followers {
     pub(crate) async fn receive(&self, follower: FollowerIdentity, report: FollowerReport) -> Result<(), HttpError> {
         let this = self.clone();
         let sender = follower.clone();
-        let ReportPlan { forgotten, mut base, is_due, mut added, mut removed, pulls, totals, set_unsure } =
+        let ReportPlan { forgotten, mut base, is_due, mut added, mut removed, pulls, totals, unsure } =
             blocking_http(move || this.plan(&sender, report)).await?;
+        if unsure.is_set_first {
+            self.set_unsure(&follower, true).await?;
+        }
         for key in forgotten {
             self.consensus.propose(Uuid::new_v4(), command(FollowersAction::Forget(key))).await?;
         }
@@ -413,14 +416,19 @@ impl Followers {
             base = answer.revision;
             is_written = true;
         }
-        if let Some(is_unsure) = set_unsure {
-            let action = FollowersAction::SetUnsure { key: Self::key(&follower), is_unsure };
-            self.consensus.propose(Uuid::new_v4(), command(action)).await?;
+        if unsure.is_cleared_last {
+            self.set_unsure(&follower, false).await?;
         }
         for batch in totals.chunks(ONE_ENTRY) {
             let report = PullReport::Follower { cluster: follower.cluster, totals: batch.to_vec() };
             self.consensus.propose(Uuid::new_v4(), Command::CountPulls(report)).await?;
         }
+        Ok(())
+    }
+
+    async fn set_unsure(&self, follower: &FollowerIdentity, is_unsure: bool) -> Result<(), HttpError> {
+        let action = FollowersAction::SetUnsure { key: Self::key(follower), is_unsure };
+        self.consensus.propose(Uuid::new_v4(), command(action)).await?;
         Ok(())
     }
 
@@ -450,13 +458,6 @@ impl Followers {
                  one an account of its own, or let it follow another follower"
             )));
         }
-        if self.consensus.level() >= level::PULL_COUNTS {
-            let is_unsure = report.is_unsure || !report.has_images;
-            if is_unsure != registry.is_follower_unsure(&key)? {
-                plan.set_unsure = Some(is_unsure);
-            }
-            plan.totals = new_totals(registry, follower, report.counts, now_ms)?;
-        }
         if report.has_images {
             let images = existing(registry, follower, report.images)?;
             (plan.added, plan.removed) = differences(registry.follower_images(&key)?, images);
@@ -469,6 +470,12 @@ impl Followers {
             {
                 plan.pulls.push(Pulled { repository, digest, time_ms });
             }
+        }
+        if self.consensus.level() >= level::PULL_COUNTS {
+            let is_unsure = report.is_unsure || !report.has_images;
+            let has_new_uses = !plan.pulls.is_empty() || !plan.added.is_empty();
+            plan.unsure = UnsureSteps::of(registry.is_follower_unsure(&key)?, is_unsure, has_new_uses);
+            plan.totals = new_totals(registry, follower, report.counts, now_ms)?;
         }
         Ok(plan)
     }
@@ -487,8 +494,23 @@ struct ReportPlan {
     removed: Vec<ReportedImage>,
     pulls: Vec<Pulled>,
     totals: Vec<DailyPulls>,
-    /// Whether the follower may have missed images that run there, if that has changed.
-    set_unsure: Option<bool>,
+    unsure: UnsureSteps,
+}
+
+/// When a report changes the mark that says that a follower may use more images than this site knows. The mark is set
+/// while new pulls and images are stored, so that a report that fails halfway does not look complete.
+#[derive(Default)]
+struct UnsureSteps {
+    is_set_first: bool,
+    is_cleared_last: bool,
+}
+
+impl UnsureSteps {
+    /// `was_unsure` is the stored mark, and `is_unsure` is what the report says.
+    fn of(was_unsure: bool, is_unsure: bool, has_new_uses: bool) -> Self {
+        let is_unsure_meanwhile = was_unsure || is_unsure || has_new_uses;
+        Self { is_set_first: is_unsure_meanwhile && !was_unsure, is_cleared_last: is_unsure_meanwhile && !is_unsure }
+    }
 }
 
 /// The reported images that exist here and are in repositories that the follower follows. Does blocking I/O.
@@ -514,4 +536,24 @@ fn existing(
 
 fn command(action: FollowersAction) -> Command {
     Command::ChangeFollowers(Box::new(action))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::UnsureSteps;
+
+    #[test]
+    fn a_follower_is_unsure_until_its_new_pulls_and_images_are_stored() {
+        for was_unsure in [false, true] {
+            for is_unsure in [false, true] {
+                let steps = UnsureSteps::of(was_unsure, is_unsure, true);
+                assert_eq!(steps.is_set_first, !was_unsure);
+                assert_eq!(steps.is_cleared_last, !is_unsure);
+
+                let steps = UnsureSteps::of(was_unsure, is_unsure, false);
+                assert_eq!(steps.is_set_first, is_unsure && !was_unsure);
+                assert_eq!(steps.is_cleared_last, was_unsure && !is_unsure);
+            }
+        }
+    }
 }
