@@ -152,6 +152,9 @@ pub const PULL_COUNTS: u32 = 9;
 /// The settings can turn off the actions of the web pages. Below this level, the pages have none.
 pub const PAGE_ACTIONS: u32 = 9;
 
+/// An undo or a rollback does not count as a push to its repository. What returns counts with the time that it had.
+pub const RESTORED_PUSH_TIMES: u32 = 9;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

@@ -71,7 +71,7 @@ fn store(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool, allowed: Mi
     for tag in &put.tags {
         tags::put(state, &put.repository, tag, &put.digest)?;
     }
-    sizes::pushed(state, &put.repository)?;
+    sizes::pushed(state, &put.repository, state.time_ms())?;
     Ok(Ok(Outcome::Done))
 }
 

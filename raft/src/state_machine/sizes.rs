@@ -146,17 +146,17 @@ pub(super) fn total_bytes(state: &State<'_>, digests: &BTreeSet<Digest>) -> Resu
     Ok(total)
 }
 
-/// Records the time at which an image was pushed to a repository.
-pub(super) fn pushed(state: &mut State<'_>, repository: &RepositoryName) -> Result<(), StorageError> {
+/// Records the time at which an image was pushed to a repository, unless a later push is recorded.
+pub(super) fn pushed(state: &mut State<'_>, repository: &RepositoryName, time_ms: u64) -> Result<(), StorageError> {
     if state.level()? < level::PUSH_TIMES {
         return Ok(());
     }
     let key = keys::repository(repository);
     let mut record: RepositoryRecord = state.get(&key)?.unwrap_or_default();
-    if state.time_ms() < record.size.pushed_ms.saturating_add(PUSHED_STEP_MS) {
+    if time_ms < record.size.pushed_ms.saturating_add(PUSHED_STEP_MS) {
         return Ok(());
     }
-    record.size.pushed_ms = state.time_ms();
+    record.size.pushed_ms = time_ms;
     state.put(key, &record)
 }
 

@@ -8,6 +8,7 @@ use super::manifests::Keep;
 use super::{Applied, State, blobs, blocks, history, keys, manifests, repositories, sizes, tags};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{UnchangedRepository, UndoAction, UndoStep};
+use crate::level;
 use crate::names::{RepositoryName, Tag};
 use crate::records::{BlobRecord, FormerManifest, Lineage, ManifestRecord, TagPush, TagRecord, TagVersion};
 use crate::rules::{MissingContent, Rules};
@@ -120,7 +121,8 @@ pub(super) fn revive(
     if remains.is_fetched {
         state.put_raw(keys::fetched(repository, digest), Vec::new());
     }
-    sizes::pushed(state, repository)
+    let pushed_ms = if state.level()? >= level::RESTORED_PUSH_TIMES { record.time_ms } else { state.time_ms() };
+    sizes::pushed(state, repository, pushed_ms)
 }
 
 /// The refusal if a deleted manifest cannot be brought back. The manifest needs everything that a push would need
@@ -204,6 +206,13 @@ fn revert(
     };
     if !is_possible || tags::check(state, repository, tag, digest, None)?.is_some() {
         return Ok(());
+    }
+
+    // A manifest only has the time of its first push.
+    if let Some(record) = &record
+        && state.level()? >= level::RESTORED_PUSH_TIMES
+    {
+        sizes::pushed(state, repository, record.time_ms)?;
     }
 
     let lineage = Lineage { push: record.as_ref().map(TagRecord::push), repeats: Some(to), ..Lineage::default() };

@@ -7,7 +7,9 @@ use super::scenario::{command, digest};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{Command, Proposal, UndoAction, UndoStep};
 use crate::names::RepositoryName;
-use crate::records::{BlobRecord, FormerManifest, ManifestRecord, RepositoryDeletion, TagRecord, TagVersion};
+use crate::records::{
+    BlobRecord, FormerManifest, ManifestRecord, RepositoryDeletion, RepositoryRecord, TagRecord, TagVersion,
+};
 use crate::state_machine::{EARLIER_DELETIONS_MAX, Reader as _, keys};
 
 fn play(memory: &mut Memory, lines: &str) {
@@ -57,6 +59,29 @@ fn a_tag_returns_to_the_place_of_its_last_push_unless_it_has_changed_again() {
     assert_eq!((now.digest, now.push(), now.revision), (before.digest, before.push(), 7));
     play(&mut memory, r#"rules - {"immutable_tags":[{"name":"n","repositories":"**","tags":"*"}]}; revert app v1 7 0"#);
     assert_eq!(tag(&memory, "v1"), Some(now));
+}
+
+#[test]
+fn from_level_9_on_a_restored_repository_has_the_time_of_its_last_push() {
+    let pushed_ms = |memory: &Memory| memory.row::<RepositoryRecord>(&keys::repository(&app())).unwrap().size.pushed_ms;
+    for level in [8, 9] {
+        let mut memory = after(&format!("level {level}"));
+        memory.waited_ms += 100_000;
+        play(&mut memory, "put app m v1 -");
+        let first_ms = pushed_ms(&memory);
+        memory.waited_ms += 100_000;
+        play(&mut memory, "put app m v2 -");
+        let last_ms = pushed_ms(&memory);
+
+        memory.waited_ms += 100_000;
+        play(&mut memory, "shelve app; resume app; revive app m");
+        let revived_ms = memory.time_ms;
+        assert_eq!(pushed_ms(&memory), if level == 9 { first_ms } else { revived_ms });
+
+        play(&mut memory, "revert app v2 4 3");
+        assert!(tag(&memory, "v2").is_some());
+        assert_eq!(pushed_ms(&memory), if level == 9 { last_ms } else { revived_ms });
+    }
 }
 
 #[test]
