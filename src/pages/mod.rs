@@ -16,6 +16,7 @@ mod image;
 mod layout;
 mod login;
 mod middleware;
+mod paths;
 mod repositories;
 mod repository;
 mod search;

@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use actix_web::HttpRequest;
-use flotilla_raft::{RepositoryName, RepositorySize, Tag, paging};
+use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 
 use crate::api::repositories::{SizedRepository, Sort, add_pulls, first_by};
 use crate::cache::Fetcher;
 use crate::http::request::query;
 use crate::pages::addresses::{self, ROWS, SKIPPED_MAX, in_query};
+use crate::pages::paths::{is_in_path, repositories_in};
 use crate::pages::repository::RepositoryOrigin;
 use crate::pages::ui::limited;
 use crate::registry::image::ShortDigest;
@@ -21,9 +22,6 @@ use crate::trust::inspection::{About, Examiner, Inspection, ReadingEffort, Synop
 
 /// The most first path segments that the page offers.
 const FOLDERS_MAX: usize = 300;
-
-/// How many repositories are read at a time.
-const PAGE: usize = 1000;
 
 /// How long a search may read descriptions. Those that it has read are remembered.
 const DESCRIPTIONS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -148,6 +146,8 @@ impl ListQuery {
             if digest.is_some() { manifest_in(name).is_some() } else { described.contains(name) }
         };
         let (found, total) = self.page(view, now_ms, is_wanted)?;
+        let mut folders = folders.into_inner();
+        count_namesakes(&mut folders, view)?;
 
         let mut rows = Vec::new();
         for sized in found {
@@ -162,7 +162,7 @@ impl ListQuery {
                 manifest: manifest_in(repository.name()),
             });
         }
-        Ok(RepositoryList { rows, total, folders: folders.into_inner(), is_partial: is_partial.get() })
+        Ok(RepositoryList { rows, total, folders, is_partial: is_partial.get() })
     }
 
     /// Adds the repositories whose descriptions match, unless their names do. Returns whether all could be searched.
@@ -172,16 +172,10 @@ impl ListQuery {
         view: &View,
         found: &mut HashSet<RepositoryName>,
     ) -> Result<bool, StorageError> {
-        let read =
-            |last: Option<&(RepositoryName, RepositorySize)>| view.repository_sizes(last.map(|(name, _)| name), PAGE);
         let mut releases = Vec::new();
-        for row in paging::rows(read) {
-            let (name, size) = row?;
-            if is_in_path(&name, &self.path)
-                && !is_found(&name, &self.search)
-                && let Some(repository) = view.repository(name)
-            {
-                releases.push(SynopsisOf::Release { repository, bytes: size.bytes });
+        for (repository, bytes) in repositories_in(view, &self.path)? {
+            if !is_found(repository.name(), &self.search) {
+                releases.push(SynopsisOf::Release { repository, bytes });
             }
         }
 
@@ -249,9 +243,16 @@ fn count_in_folder(folders: &mut BTreeMap<String, u64>, repository: &RepositoryN
     }
 }
 
-/// Whether a repository is below a path. All are below the empty one.
-fn is_in_path(repository: &RepositoryName, path: &str) -> bool {
-    path.is_empty() || repository.as_str().strip_prefix(path).is_some_and(|rest| rest.starts_with('/'))
+/// Counts the repositories that have the name of a folder, because they are in its path as well.
+fn count_namesakes(folders: &mut BTreeMap<String, u64>, view: &View) -> Result<(), StorageError> {
+    for (folder, count) in folders {
+        if let Some(repository) = folder.parse().ok().and_then(|name| view.repository(name))
+            && repository.exists()?
+        {
+            *count += 1;
+        }
+    }
+    Ok(())
 }
 
 /// Whether a repository is found by a part of its name, or by the whole name of an image, as in `docker pull`.

@@ -99,7 +99,7 @@ fn nothing_found(asked: &ListQuery, total: u64) -> Markup {
     let title = if total > 0 {
         "There are no more repositories".to_owned()
     } else if asked.search.is_empty() {
-        format!("There are no repositories below “{}”", asked.path)
+        format!("There are no repositories in “{}”", asked.path)
     } else {
         format!("No repository has “{}” in its name, description or digests", ui::limited(&asked.search))
     };

@@ -9,6 +9,7 @@ use maud::{Markup, html};
 
 use super::addresses::in_query;
 use super::layout::{Page, Section};
+use super::paths::repositories_in;
 use super::ui::{self, Heading, Icon, Tone, counted, limited};
 use super::vulnerabilities::images::{self, CoveredImage, ScanTally};
 use crate::documents::access::Permission;
@@ -98,7 +99,7 @@ impl RegistrySearch {
     fn in_repositories(&self, examiner: &Examiner) -> Result<RegistryResults, StorageError> {
         let terms = &self.terms;
         let mut found = RegistryResults::default();
-        let repositories = images::repositories(&self.view, "")?;
+        let repositories = repositories_in(&self.view, "")?;
         if let Some(digest) = &terms.digest {
             found.other_groups.extend(groups::digests(digest, &repositories)?);
         }

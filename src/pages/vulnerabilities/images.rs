@@ -3,19 +3,16 @@
 use std::sync::Arc;
 
 use actix_web::HttpRequest;
-use flotilla_raft::RepositoryName;
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
 use crate::admission::workloads::ImagesInUse;
 use crate::http::request::query;
 use crate::pages::addresses::{of_image, of_repository};
+use crate::pages::paths::is_in_path;
 use crate::pages::ui::{self, Icon, Tone, capitalized, counted, limited, number};
 use crate::registry::view::{Repository, View};
 use crate::trust::inspection::{Examiner, ListedFinding, ReadingEffort, ScanCoverage, Synopsis, SynopsisOf};
-
-/// How many repositories are listed at a time.
-const REPOSITORIES_READ: usize = 2000;
 
 /// How many workloads of an image are named.
 const USERS_SHOWN: usize = 3;
@@ -79,32 +76,7 @@ pub(in crate::pages) fn effort(request: &HttpRequest) -> ReadingEffort {
     if query(request, "patient").is_some() { ReadingEffort::Patient } else { ReadingEffort::Usual }
 }
 
-/// The repositories that the client sees in a path, each with its size in bytes. An empty path has all of them.
-pub(in crate::pages) fn repositories(view: &View, path: &str) -> Result<Vec<(Repository, u64)>, StorageError> {
-    let mut all = Vec::new();
-    let mut after = None::<RepositoryName>;
-    loop {
-        let sizes = view.repository_sizes(after.as_ref(), REPOSITORIES_READ)?;
-        let is_last = sizes.len() < REPOSITORIES_READ;
-        after = sizes.last().map(|(name, _)| name.clone());
-        for (name, size) in sizes {
-            if is_in_path(&name, path)
-                && let Some(repository) = view.repository(name)
-            {
-                all.push((repository, size.bytes));
-            }
-        }
-        if is_last {
-            return Ok(all);
-        }
-    }
-}
-
-fn is_in_path(name: &RepositoryName, path: &str) -> bool {
-    path.is_empty() || name.as_str().strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-}
-
-/// The newest release of each of the [`repositories`].
+/// The newest release of each repository. The repositories come with their sizes in bytes.
 pub(in crate::pages) fn releases(
     examiner: &Examiner,
     repositories: Vec<(Repository, u64)>,

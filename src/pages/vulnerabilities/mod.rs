@@ -8,6 +8,7 @@ use maud::{Markup, html};
 
 use super::addresses::{self, in_query};
 use super::layout::{Page, Section};
+use super::paths::repositories_in;
 use super::ui::{self, Heading, Icon, Tab, counted, limited, number};
 use crate::documents::access::Permission;
 use crate::http::error::HttpError;
@@ -137,7 +138,7 @@ async fn of_releases(
 ) -> Result<Markup, HttpError> {
     let seen = view.clone();
     let read = node.inspector.examine(view, effort, move |examiner| {
-        let releases = images::releases(examiner, images::repositories(&seen, &asked.path)?, effort)?;
+        let releases = images::releases(examiner, repositories_in(&seen, &asked.path)?, effort)?;
         Ok(overview(&asked, &releases))
     });
     read.await

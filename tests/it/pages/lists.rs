@@ -39,3 +39,22 @@ fn the_release_follows_every_change_of_the_tags() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_path_has_the_repository_with_its_name() -> Result<()> {
+    on_cluster(async |cluster| {
+        let client = cluster.client();
+        let image = Image::random(&mut rand::rng(), &[100]);
+        for repository in ["namesake", "namesake/app", "namesakes/app"] {
+            client.push(repository, "v1", &image, Way::Put).await?;
+        }
+        let list = page(&client, "/?path=namesake", 200).await?;
+        ensure!(list.contains(">namesake</a>") && list.contains(">namesake (2)<"), "{list}");
+        ensure!(list.contains("2 repositories") && !list.contains("namesakes/app"), "{list}");
+
+        let found = page(&client, &format!("/?path=namesakes&search={}", image.digest), 200).await?;
+        ensure!(found.contains(&format!("/namesakes/app?image={}", image.digest)), "{found}");
+        ensure!(found.contains("1 repository") && !found.contains("Not all"), "{found}");
+        Ok(())
+    })
+}
