@@ -1,9 +1,9 @@
 //! Finds the repositories that the list shows, and reads their releases.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashSet};
-use std::time::Duration;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::time::{Duration, Instant};
 
 use actix_web::HttpRequest;
 use flotilla_raft::{RepositoryName, Tag};
@@ -23,8 +23,11 @@ use crate::trust::inspection::{About, Examiner, Inspection, ReadingEffort, Synop
 /// The most first path segments that the page offers.
 const FOLDERS_MAX: usize = 300;
 
-/// How long a search may read descriptions. Those that it has read are remembered.
-const DESCRIPTIONS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most repositories that are sorted by pulls: as many as the pages of the list can show.
+pub(super) const SORTED_BY_PULLS_MAX: usize = SKIPPED_MAX + ROWS;
+
+/// How long a search may read descriptions or digests. The descriptions that it has read are remembered.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the page may read the releases of its rows. Those that it does not get to are read for the next update.
 const RELEASES_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -108,7 +111,7 @@ impl ListQuery {
 
     /// How long [`Self::read`] may read files.
     pub(super) fn timeout(&self) -> Duration {
-        if self.search.is_empty() { RELEASES_TIMEOUT } else { DESCRIPTIONS_TIMEOUT + RELEASES_TIMEOUT }
+        if self.search.is_empty() { RELEASES_TIMEOUT } else { SEARCH_TIMEOUT + RELEASES_TIMEOUT }
     }
 
     pub(super) fn read(
@@ -121,18 +124,13 @@ impl ListQuery {
         let search = self.search.as_str();
         let digits = search.rsplit('@').next().unwrap_or_default();
         let digest = ShortDigest::parse(digits).or_else(|| ShortDigest::parse(&format!("sha256:{digits}")));
-        let is_partial = Cell::new(false);
-        let manifest_in = |name: &RepositoryName| {
-            let found = view.repository(name.clone())?.manifests_beginning(digest.as_ref()?);
-            if found.is_err() {
-                is_partial.set(true);
-            }
-            found.ok()?.into_iter().next()
-        };
+        let mut manifests = HashMap::new();
         let mut described = HashSet::new();
-        if digest.is_none() && !search.is_empty() {
-            is_partial.set(!self.find_described(examiner, view, &mut described)?);
-        }
+        let is_complete = match &digest {
+            Some(digest) => self.find_manifests(digest, view, &mut manifests)?,
+            None if search.is_empty() => true,
+            None => self.find_described(examiner, view, &mut described)?,
+        };
         let can_be_name = !search.starts_with("sha256:") && !search.starts_with('@');
         let folders = RefCell::new(BTreeMap::new());
         let is_wanted = |name: &RepositoryName| {
@@ -143,7 +141,7 @@ impl ListQuery {
             if can_be_name && is_found(name, search) {
                 return true;
             }
-            if digest.is_some() { manifest_in(name).is_some() } else { described.contains(name) }
+            manifests.contains_key(name) || described.contains(name)
         };
         let (found, total) = self.page(view, now_ms, is_wanted)?;
         let mut folders = folders.into_inner();
@@ -159,10 +157,29 @@ impl ListQuery {
                 origin: RepositoryOrigin::of(fetcher, view.client(), &repository)?,
                 // One damaged repository must not take the start page with it.
                 release: RowRelease::of(examiner, &repository).unwrap_or(RowRelease::Unread),
-                manifest: manifest_in(repository.name()),
+                manifest: manifests.get(repository.name()).copied(),
             });
         }
-        Ok(RepositoryList { rows, total, folders, is_partial: is_partial.get() })
+        Ok(RepositoryList { rows, total, folders, is_partial: !is_complete })
+    }
+
+    /// Adds the first manifest of each repository whose digest begins like this. Returns whether all could be searched.
+    fn find_manifests(
+        &self,
+        digest: &ShortDigest,
+        view: &View,
+        found: &mut HashMap<RepositoryName, Digest>,
+    ) -> Result<bool, StorageError> {
+        let began = Instant::now();
+        for (repository, _) in repositories_in(view, &self.path)? {
+            if began.elapsed() >= SEARCH_TIMEOUT {
+                return Ok(false);
+            }
+            if let Some(manifest) = repository.manifests_beginning(digest)?.first() {
+                found.insert(repository.name().clone(), *manifest);
+            }
+        }
+        Ok(true)
     }
 
     /// Adds the repositories whose descriptions match, unless their names do. Returns whether all could be searched.
@@ -206,9 +223,9 @@ impl ListQuery {
         };
         // Pulls are not stored with the sizes, so they are read for every repository that any page can show.
         let by_pulls = self.order == ListOrder::Pulls;
-        let before = if by_pulls { SKIPPED_MAX } else { self.skipped };
+        let limit = if by_pulls { SORTED_BY_PULLS_MAX } else { self.skipped + ROWS };
         let sizes = |after: Option<&RepositoryName>, count| view.repository_sizes(after, count);
-        let (mut found, total) = first_by(sizes, now_ms, None, before + ROWS, is_wanted, sort)?;
+        let (mut found, total) = first_by(sizes, now_ms, None, limit, is_wanted, sort)?;
         if by_pulls {
             add_pulls(view, &mut found, now_ms)?;
             found.sort_by_key(|one| Reverse(one.pulls));

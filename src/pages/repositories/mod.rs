@@ -20,7 +20,7 @@ use crate::http::request::{client, query};
 use crate::node::Node;
 use crate::registry::view::View;
 use crate::values::escape;
-use listing::ListQuery;
+use listing::{ListOrder, ListQuery, SORTED_BY_PULLS_MAX};
 
 /// The image that a new user is invited to copy.
 const FIRST: &str = "library/alpine";
@@ -88,11 +88,18 @@ async fn current(node: &Node, request: &HttpRequest, asked: &ListQuery) -> Resul
     Ok(html! {
         (table::form(asked, &list))
         @if list.is_partial {
-            (ui::note(Tone::Warning, "Not all descriptions and digests could be searched. Searching again may find more."))
+            (ui::note(Tone::Warning, "Not all descriptions and digests could be searched. Search again, or choose a path."))
         }
+        @if asked.order == ListOrder::Pulls && list.total > SORTED_BY_PULLS_MAX as u64 { (not_all_sorted()) }
         @if list.rows.is_empty() { (nothing_found(asked, list.total)) } @else { (table::rows(asked, &list.rows, now_ms)) }
         @if list.total > 0 { (table::pager(asked, &list)) }
     })
+}
+
+fn not_all_sorted() -> Markup {
+    let count = ui::number(SORTED_BY_PULLS_MAX as u64);
+    let sentence = format!("Only the {count} most recently pushed repositories are sorted by pulls.");
+    ui::note(Tone::Warning, html! { (sentence) " Filter the list to include others." })
 }
 
 fn nothing_found(asked: &ListQuery, total: u64) -> Markup {

@@ -9,7 +9,7 @@ use crate::pages::ui::{self, Icon, Tone, counted, limited, number};
 use crate::pages::vulnerabilities::images::{CoveredImage, ScanTally, fix, rating, unverified};
 use crate::registry::image::ShortDigest;
 use crate::registry::view::Repository;
-use crate::trust::inspection::{ListedFinding, SourceCommit};
+use crate::trust::inspection::{Examiner, ListedFinding, SourceCommit};
 
 /// The most results of a group that are shown.
 const SHOWN_MAX: usize = 25;
@@ -106,14 +106,20 @@ pub(super) fn tags(terms: &SearchTerms, releases: &[CoveredImage]) -> Option<Mar
     Some(group("Tags", total, &head, &rows, &html! {}))
 }
 
-/// The manifests whose digests begin like this.
+/// The manifests whose digests begin like this. Adds to `warnings` if there is no time for all repositories.
 pub(super) fn digests(
+    examiner: &Examiner,
     digest: &ShortDigest,
     repositories: &[(Repository, u64)],
+    warnings: &mut Vec<Markup>,
 ) -> Result<Option<Markup>, StorageError> {
     let mut rows = Vec::new();
     let mut total = 0;
-    for (repository, _) in repositories {
+    for (searched, (repository, _)) in repositories.iter().enumerate() {
+        if !examiner.has_time() {
+            warnings.push(digests_cut_short(digest, searched, repositories.len()));
+            break;
+        }
         for found in repository.manifests_beginning(digest)? {
             total += 1;
             if rows.len() < SHOWN_MAX {
@@ -126,6 +132,15 @@ pub(super) fn digests(
     }
     let head = html! { th { "Repository" } th { "Digest" } th { "Tags" } };
     Ok(Some(group("Digests", total, &head, &html! { @for row in &rows { (row) } }, &html! {})))
+}
+
+fn digests_cut_short(digest: &ShortDigest, searched: usize, all: usize) -> Markup {
+    let sentences = html! {
+        "Only " (number(searched as u64)) " of " (counted(all as u64, "repository", "repositories"))
+        " could be searched for this digest in time. "
+        a href={ "/?search=" (in_query(&digest.to_string())) } { "The list of repositories" } " can search one path at a time."
+    };
+    ui::note(Tone::Warning, sentences)
 }
 
 fn digest_row(repository: &Repository, digest: &Digest) -> Result<Markup, StorageError> {

@@ -101,14 +101,15 @@ impl RegistrySearch {
         let mut found = RegistryResults::default();
         let repositories = repositories_in(&self.view, "")?;
         if let Some(digest) = &terms.digest {
-            found.other_groups.extend(groups::digests(digest, &repositories)?);
+            let group = groups::digests(examiner, digest, &repositories, &mut found.warnings)?;
+            found.other_groups.extend(group);
         }
         if terms.words.is_empty() {
             return Ok(found);
         }
 
         let releases = images::releases(examiner, repositories, self.effort)?;
-        found.warnings = self.warnings(&releases);
+        found.warnings.extend(self.warnings(&releases));
         found.vulnerability = groups::vulnerability(terms, &releases, SearchedImages::Releases, terms.is_advisory);
         if terms.commit.is_some() {
             found.other_groups.extend(groups::commits(terms, &releases, SearchedImages::Releases));
