@@ -106,7 +106,7 @@ pub(super) fn is_plain(request: &HttpRequest) -> bool {
 /// The name of this registry in images: the one that the client used, unless `registry_names` only has others.
 pub(super) async fn host(request: &HttpRequest) -> Result<String, HttpError> {
     let view = View::of(request)?;
-    let names = blocking(move || view.registry_names()).await.unwrap_or_default();
+    let names = blocking(move || view.registry_names()).await??;
     let used = public_url(request).split_once("://").map_or_else(String::new, |(_, host)| host.to_owned());
     match names.first() {
         Some(first) if !names.contains(&used) => Ok(first.clone()),

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
+use actix_web::{HttpRequest, ResponseError as _};
 use flotilla_raft::rules::Rules;
 use flotilla_raft::{DocumentKind, DocumentName, RepositoryName, level};
 use maud::{Markup, html};
@@ -40,7 +40,11 @@ pub(in crate::pages) struct Offers {
 impl Offers {
     /// The offers for the client of a request.
     pub(in crate::pages) async fn of(node: &Node, request: &HttpRequest) -> Result<Self, HttpError> {
-        let is_enabled = check_enabled(node, request).await.is_ok();
+        let is_enabled = match check_enabled(node, request).await {
+            Ok(()) => true,
+            Err(error) if error.status_code().is_client_error() => false,
+            Err(error) => return Err(error),
+        };
         let managed_elsewhere = match request.match_info().get("team") {
             Some(team) if is_enabled => editing::managed_elsewhere(node, team).await?,
             _ => BTreeMap::new(),
@@ -116,7 +120,7 @@ impl Offers {
 /// Checks that the actions are turned on, and that the client has logged in on the login page.
 ///
 /// # Errors
-/// 401 for an anonymous client, otherwise 403.
+/// 401 for an anonymous client, 403 for other refusals, and a server error if the state cannot be read.
 pub(super) async fn check_enabled(node: &Node, request: &HttpRequest) -> Result<(), HttpError> {
     let denied = |message: &str| HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message);
     let client = client(request)?;
@@ -135,8 +139,13 @@ pub(super) async fn check_enabled(node: &Node, request: &HttpRequest) -> Result<
         ));
     }
     let view = View::of(request)?;
-    if !blocking(move || view.allows_page_actions()).await? {
-        return Err(denied("the settings of this registry do not allow changes in the pages: use the command line"));
+    match blocking(move || view.allows_page_actions()).await?? {
+        Some(true) => Ok(()),
+        Some(false) => {
+            Err(denied("the settings of this registry do not allow changes in the pages: use the command line"))
+        }
+        None => {
+            Err(denied("the pages change nothing, because this release cannot read the settings: use the command line"))
+        }
     }
-    Ok(())
 }

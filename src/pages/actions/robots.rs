@@ -231,7 +231,10 @@ impl RobotChange {
 /// The robot in the field `robot`, if it belongs to the team and can be changed here.
 async fn existing(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<(DocumentName, Robot), HttpError> {
     let name = robot_name(step.field("robot"))?;
-    let robot = read(documents, &name).await?.and_then(|text| Robot::parse(&text).ok());
+    let text = read(documents, &name).await?;
+    let robot = text.as_deref().map(Robot::parse).transpose().map_err(|error| {
+        HttpError::conflict(format!("this release cannot read {name} ({error}): change it with the command line"))
+    })?;
     let Some(robot) = robot.filter(|robot| robot.team.as_ref() == Some(&documents.team.name)) else {
         return Err(HttpError::not_found(Code::Unsupported, format!("the team has no robot named {}", name.name())));
     };

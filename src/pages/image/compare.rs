@@ -161,7 +161,7 @@ fn layers(names: [&str; 2], images: &[Image; 2]) -> Markup {
 
 fn settings(names: [&str; 2], images: &[Image; 2]) -> Markup {
     if images.iter().any(Image::lacks_config) {
-        return html! { p { "They cannot be compared, because a configuration is too large or missing." } };
+        return html! { p { "They cannot be compared, because a configuration is missing, too large or unreadable." } };
     }
     let [one, other] = images.each_ref().map(|image| lines(&image.config));
     let different = Vec::from_iter(one.symmetric_difference(&other));

@@ -30,17 +30,19 @@ pub(super) async fn tab(page: &ImagePage<'_>) -> Result<Markup, HttpError> {
     })
 }
 
-/// The sizes of the first entries of an index, in bytes; `None` for those that are not stored here.
-async fn read_sizes(page: &ImagePage<'_>) -> Result<Vec<Option<u64>>, HttpError> {
+/// The sizes of the first entries of an index, as they are shown.
+async fn read_sizes(page: &ImagePage<'_>) -> Result<Vec<String>, HttpError> {
     let digests = Vec::from_iter(page.image.manifest.manifests.iter().take(ENTRIES_MAX).map(|entry| entry.digest));
     let repository = page.named.repository.clone();
     blocking_http(move || {
         let mut sizes = Vec::new();
         for digest in &digests {
-            sizes.push(match repository.images().record(digest)? {
-                Some(_) => Some(ImageSummary::of(&repository, digest)?.bytes.unwrap_or(0)),
-                None => None,
-            });
+            if repository.images().record(digest)?.is_none() {
+                sizes.push("Not stored here".to_owned());
+                continue;
+            }
+            let bytes = ImageSummary::of(&repository, digest)?.bytes;
+            sizes.push(bytes.map_or_else(|| "Unknown".to_owned(), |bytes| ByteSize(bytes).to_string()));
         }
         Ok::<_, StorageError>(sizes)
     })
@@ -89,7 +91,7 @@ fn layers(image: &Image, nodes: Option<&[String]>) -> Markup {
     ui::card("Layers", &html! {}, &content)
 }
 
-fn platforms(page: &ImagePage<'_>, sizes: &[Option<u64>]) -> Markup {
+fn platforms(page: &ImagePage<'_>, sizes: &[String]) -> Markup {
     let entries = &page.image.manifest.manifests;
     let head = html! { th { "Platform" } th { "Digest" } th.number { "Size" } };
     let rows = html! { @for (entry, size) in entries.iter().zip(sizes) { tr {
@@ -97,7 +99,7 @@ fn platforms(page: &ImagePage<'_>, sizes: &[Option<u64>]) -> Markup {
             a href=(addresses::of_image(page.named.repository, entry.digest)) { bdi { (entry_name(entries, entry)) } }
         }
         td { (ui::short(&entry.digest.to_string())) }
-        td.number { @if let Some(bytes) = size { (ByteSize(*bytes)) } @else { "Not stored here" } }
+        td.number { (size) }
     } } };
     let content = html! {
         (ui::flowing_table("Platforms", &head, &rows))

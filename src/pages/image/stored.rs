@@ -19,8 +19,10 @@ pub(super) struct Image {
     /// The manifest as it is written; null if it is too large, or blocked for this client.
     pub(super) document: Value,
     pub(super) manifest: Manifest,
-    /// Null if it is missing or too large.
+    /// Null if it is missing, too large or no JSON, or if there is a `config_failure`.
     pub(super) config: Value,
+    /// Why the configuration cannot be read now, although the repository holds it.
+    pub(super) config_failure: Option<String>,
 }
 
 impl Image {
@@ -35,11 +37,15 @@ impl Image {
         let Some(digest) = found.await? else { return Ok(None) };
         let Some(document) = json_document(node, repository, Item::Manifest(digest)).await? else { return Ok(None) };
         let manifest = Manifest::of(&document);
-        let config = match &manifest.config {
-            Some(config) => json_document(node, repository, Item::Blob(config.digest)).await?.unwrap_or_default(),
-            None => Value::Null,
-        };
-        Ok(Some(Self { digest, document, manifest, config }))
+        let mut image = Self { digest, document, manifest, config: Value::Null, config_failure: None };
+        if let Some(config) = &image.manifest.config {
+            // The rest of the page is still useful while the nodes with this blob are down.
+            match json_document(node, repository, Item::Blob(config.digest)).await {
+                Ok(found) => image.config = found.unwrap_or_default(),
+                Err(error) => image.config_failure = Some(error.message()),
+            }
+        }
+        Ok(Some(image))
     }
 
     /// Reads the image below an index for a single platform. docker builds such an index to add an attestation.
@@ -77,14 +83,15 @@ impl Image {
 }
 
 /// Reads a manifest or a blob as JSON; `None` if the repository does not hold it. Null if it is blocked for this client, too large
-/// or unreadable.
+/// or no JSON.
 async fn json_document(node: &Node, repository: &Repository, item: Item) -> Result<Option<Value>, HttpError> {
-    let grant = match repository.content(item, Purpose::Describe)? {
+    let repository = repository.clone();
+    let grant = match blocking_http(move || repository.content(item, Purpose::Describe)).await? {
         Some(Handout::Granted(grant)) if grant.size() <= DOCUMENT_MAX => grant,
         Some(_) => return Ok(Some(Value::Null)),
         None => return Ok(None),
     };
-    let bytes = content::read(&node.oci, &grant).await.unwrap_or_default();
+    let bytes = content::read(&node.oci, &grant).await?;
     Ok(Some(serde_json::from_slice(&bytes).unwrap_or_default()))
 }
 

@@ -32,6 +32,9 @@ pub(super) fn of(page: &ImagePage<'_>) -> Result<Markup, StorageError> {
         @if page.image.document.is_null() && refusal.is_none() {
             (ui::note(Tone::Warning, "The manifest is too large to be shown here."))
         }
+        @if let Some(reason) = &page.shown().config_failure {
+            (ui::note(Tone::Warning, format!("Some details are missing, because the configuration cannot be read: {reason}.")))
+        }
         (figures(page))
     })
 }

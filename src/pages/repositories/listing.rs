@@ -88,9 +88,16 @@ pub(super) struct RepositoryRow {
 
 /// What is known about the release of a repository.
 pub(super) enum RowRelease {
-    Read { tag: Tag, about: About, image: Box<Inspection> },
+    Read {
+        tag: Tag,
+        about: About,
+        image: Box<Inspection>,
+    },
     NoTags,
+    /// There was no time to read it.
     Unread,
+    /// Reading it has failed.
+    Unreadable,
 }
 
 impl ListQuery {
@@ -155,8 +162,7 @@ impl ListQuery {
             rows.push(RepositoryRow {
                 sized,
                 origin: RepositoryOrigin::of(fetcher, view.client(), &repository)?,
-                // One damaged repository must not take the start page with it.
-                release: RowRelease::of(examiner, &repository).unwrap_or(RowRelease::Unread),
+                release: RowRelease::of(examiner, &repository),
                 manifest: manifests.get(repository.name()).copied(),
             });
         }
@@ -239,7 +245,15 @@ impl ListQuery {
 }
 
 impl RowRelease {
-    fn of(examiner: &Examiner, repository: &Repository) -> Result<Self, StorageError> {
+    fn of(examiner: &Examiner, repository: &Repository) -> Self {
+        // One damaged repository must not take the start page with it.
+        Self::read(examiner, repository).unwrap_or_else(|error| {
+            tracing::warn!(repository = repository.name().as_str(), %error, "cannot read the release of a repository");
+            Self::Unreadable
+        })
+    }
+
+    fn read(examiner: &Examiner, repository: &Repository) -> Result<Self, StorageError> {
         if !examiner.has_time() {
             return Ok(Self::Unread);
         }

@@ -72,7 +72,7 @@ fn name(row: &RepositoryRow) -> Markup {
     let repository = &row.sized.repository;
     let (artifact, description) = match &row.release {
         RowRelease::Read { about, .. } => (about.artifact, limited(&about.description)),
-        RowRelease::NoTags | RowRelease::Unread => (Default::default(), ""),
+        RowRelease::NoTags | RowRelease::Unread | RowRelease::Unreadable => (Default::default(), ""),
     };
     let content = html! {
         div.row {
@@ -101,6 +101,7 @@ fn release_cells(row: &RepositoryRow) -> Markup {
         },
         RowRelease::NoTags => html! { td colspan="3" { small { "No tags" } } },
         RowRelease::Unread => html! { td colspan="3" { small { "Not read yet" } } },
+        RowRelease::Unreadable => html! { td colspan="3" { (ui::badge(Tone::Warning, None, "Cannot be read")) } },
     }
 }
 

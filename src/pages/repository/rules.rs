@@ -26,6 +26,8 @@ pub(super) struct RepositoryRules {
     quotas: Vec<QuotaUse>,
     /// The names of the rules that make tags immutable, with their patterns.
     immutable: Vec<(String, String)>,
+    /// Whether this release can read the documents about retention. The next two fields come from them.
+    knows_retention: bool,
     /// Which tags are deleted; `None` if all stay.
     deleted_tags: Option<String>,
     kept_scans: Option<usize>,
@@ -54,13 +56,14 @@ impl RepositoryRules {
                 granted.push(may);
             }
         }
-        let retention = view.retention();
+        let retention = view.retention()?;
         Ok(Self {
             subjects,
             quotas,
             immutable: rules.immutable_in(repository).map(|(name, tags)| (name.to_owned(), tags.to_owned())).collect(),
-            deleted_tags: retention.kept(repository).map(|kept| kept.reason()),
-            kept_scans: retention.kept_scans(repository),
+            knows_retention: retention.is_some(),
+            deleted_tags: retention.as_ref().and_then(|retention| retention.kept(repository)).map(|kept| kept.reason()),
+            kept_scans: retention.as_ref().and_then(|retention| retention.kept_scans(repository)),
             untagged_ms: rules.untagged_after_ms(repository),
         })
     }
@@ -129,8 +132,10 @@ impl RepositoryRules {
         html! {
             @if let Some(reason) = &self.deleted_tags {
                 p { "Deletes tags that are " (reason) "." }
-            } @else {
+            } @else if self.knows_retention {
                 p { "No rule deletes its tags." }
+            } @else {
+                p { "It is not known whether tags are deleted, because this release cannot read a document about retention." }
             }
             @if let Some(count) = self.kept_scans {
                 p { "Each image keeps " (ui::counted(count as u64, "scan", "scans")) "." }

@@ -21,7 +21,7 @@ use flotilla_storage::{Digest, StorageError};
 
 use crate::access::Client;
 use crate::documents::access::{AccessRules, Permission};
-use crate::documents::in_force::InForce;
+use crate::documents::in_force::{DocumentError, InForce};
 use crate::documents::retention::RetentionRules;
 use crate::http::error::{Code, HttpError};
 use crate::http::guard::Guard;
@@ -277,9 +277,9 @@ impl View {
         Ok(self.documents.access(&self.registry)?.clients(name, teams.as_ref()))
     }
 
-    /// The retention rules in force. Rules that cannot be read delete nothing.
-    pub(crate) fn retention(&self) -> Arc<RetentionRules> {
-        self.documents.retention(&self.registry).unwrap_or_default().content
+    /// The retention rules in force; `None` if this release cannot read one of their documents.
+    pub(crate) fn retention(&self) -> Result<Option<Arc<RetentionRules>>, StorageError> {
+        Ok(if_readable(self.documents.retention(&self.registry))?.map(|rules| rules.content))
     }
 
     /// The repositories of signers that the client sees.
@@ -289,14 +289,24 @@ impl View {
         Ok(repositories)
     }
 
-    /// Whether the settings let the pages change anything. Settings that cannot be read do not.
-    pub(crate) fn allows_page_actions(&self) -> bool {
-        self.documents.settings(&self.registry).is_ok_and(|settings| settings.allows_page_actions())
+    /// Whether the settings let the pages change anything; `None` if this release cannot read them.
+    pub(crate) fn allows_page_actions(&self) -> Result<Option<bool>, StorageError> {
+        Ok(if_readable(self.documents.settings(&self.registry))?.map(|settings| settings.allows_page_actions()))
     }
 
-    /// The names of this registry in the settings.
-    pub(crate) fn registry_names(&self) -> Vec<String> {
-        self.documents.settings(&self.registry).map(|settings| settings.registry_names.clone()).unwrap_or_default()
+    /// The names of this registry in the settings; none if this release cannot read them.
+    pub(crate) fn registry_names(&self) -> Result<Vec<String>, StorageError> {
+        let settings = if_readable(self.documents.settings(&self.registry))?;
+        Ok(settings.map(|settings| settings.registry_names.clone()).unwrap_or_default())
+    }
+}
+
+/// What a document says; `None` if this release cannot read it.
+fn if_readable<T>(read: Result<T, DocumentError>) -> Result<Option<T>, StorageError> {
+    match read {
+        Ok(content) => Ok(Some(content)),
+        Err(DocumentError::Unreadable(_)) => Ok(None),
+        Err(DocumentError::Storage(error)) => Err(error),
     }
 }
 

@@ -130,7 +130,7 @@ impl Examiner {
         // Each with the time of its last reading. Those that were never read sort first.
         let mut due = Vec::new();
         for (index, image) in images.iter().enumerate() {
-            let known = self.known_synopsis(image, &terms).unwrap_or_default();
+            let known = self.known_synopsis(image, &terms)?;
             match &known {
                 None => due.push((None, index)),
                 Some(known) if known.synopsis.is_partly_read || known.synopsis.awaits_config => {
@@ -199,15 +199,20 @@ impl Examiner {
             SynopsisOf::Release { repository, .. } => self.release_synopsis(repository),
             SynopsisOf::Manifest { repository, digest } => self.image_synopsis(repository.as_ref(), *digest),
         };
+        let key = image.key(terms.visibility);
         // One damaged repository must not take the results for all others with it.
-        let synopsis = Arc::new(read.unwrap_or_else(|_| Synopsis::unreadable()));
+        let synopsis = Arc::new(read.unwrap_or_else(|error| {
+            let repository = key.repository.as_ref().map(RepositoryName::as_str);
+            tracing::warn!(repository, %error, "cannot read the records of an image");
+            Synopsis::unreadable()
+        }));
         let known = KnownSynopsis {
             synopsis: synopsis.clone(),
             revision: terms.revision,
             bytes: image.bytes(),
             read_at: Instant::now(),
         };
-        self.shared.synopses.known.put(image.key(terms.visibility), known, synopsis.bytes());
+        self.shared.synopses.known.put(key, known, synopsis.bytes());
         synopsis
     }
 }

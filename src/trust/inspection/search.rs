@@ -247,8 +247,9 @@ impl<'a> Search<'a> {
         Ok(listed)
     }
 
-    fn has_signed_layer(&self, manifest: &Digest) -> bool {
-        let manifest = self.examiner.manifest(self.repository, manifest).ok().flatten().unwrap_or_default();
+    fn has_signed_layer(&mut self, manifest: &Digest) -> bool {
+        let read = self.examiner.manifest(self.repository, manifest);
+        let Some(manifest) = self.result.note(read).flatten() else { return false };
         manifest.layers.iter().any(|layer| Layer::of(layer).is_some())
     }
 
