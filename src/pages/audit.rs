@@ -15,6 +15,7 @@ use crate::http::error::HttpError;
 use crate::http::operations::OperationNotes;
 use crate::http::request::{client, query};
 use crate::node::Node;
+use crate::values::timestamp;
 
 /// How many records a page has.
 const ROWS: usize = 100;
@@ -139,7 +140,7 @@ fn table(records: &[AuditRecord<'_>], now_ms: u64) -> Markup {
                 (what_happened(record))
                 td.nowrap {
                     (ui::ago_at(now_ms, &record.time))
-                    div.minor { small { (record.time.get(..19).unwrap_or_default().replace('T', " ")) } }
+                    @if let Some(time) = timestamp::parse(&record.time) { div.minor { small { (ui::with_seconds(time)) } } }
                 }
                 td.wrap data-label="From" { (record.address) }
                 td.wrap {

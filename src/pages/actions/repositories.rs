@@ -1,6 +1,7 @@
 //! Deletes whole repositories, and restores them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use flotilla_raft::{Place, Tag};
 use flotilla_storage::StorageError;
@@ -9,7 +10,7 @@ use maud::{Markup, html};
 use super::dialogs::ActionPlan;
 use super::kinds::{ActionKind, PageAction};
 use super::results::ActionResult;
-use super::step::{ActionStep, outdated, readable_time};
+use super::step::{ActionStep, outdated};
 use crate::api::repositories::delete_whole;
 use crate::api::undo;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -87,7 +88,10 @@ pub(super) async fn plan_restoration(step: &ActionStep<'_>) -> Result<ActionPlan
             dd { code { (repository.name().as_str()) } }
             @if let Some(deletion) = &deletion {
                 dt { "Deleted" }
-                dd { (readable_time(deletion.time_ms)) @if !deletion.actor.is_empty() { " by " (ui::account(&deletion.actor)) } }
+                dd {
+                    (ui::moment(Duration::from_millis(deletion.time_ms)))
+                    @if !deletion.actor.is_empty() { " by " (ui::account(&deletion.actor)) }
+                }
             }
             dt { "Tags" }
             dd { (tag_list(&tags)) }

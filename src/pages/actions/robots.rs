@@ -9,14 +9,14 @@ use super::dialogs::{ActionPlan, choice, text_field};
 use super::kinds::{ActionKind, PageAction};
 use super::members::{PERMISSIONS, RulesChange, patterns_field};
 use super::results::{ActionResult, NewToken};
-use super::step::{ActionStep, invalid, readable_time};
+use super::step::{ActionStep, invalid};
 use super::team::{TeamDocuments, warnings_of};
 use crate::access::token::new_robot_token;
 use crate::api::documents::DocumentChanges;
 use crate::documents::account::{Robot, RobotToken, is_name};
 use crate::documents::members;
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::pages::addresses;
+use crate::pages::{addresses, ui};
 use crate::values::timestamp::rfc3339;
 
 /// For how many days a token can be valid, with the words.
@@ -218,7 +218,7 @@ impl RobotChange {
             dd { (team) }
             @if let Some(newest) = tokens.last() {
                 dt { "The token expires" }
-                dd { (newest.expires_at().map_or_else(|| "Never".to_owned(), |end| readable_time(end.as_millis() as u64))) }
+                dd { @if let Some(end) = newest.expires_at() { (ui::moment(end)) } @else { "Never" } }
             }
             @if self.earlier_tokens > 0 {
                 dt { "Earlier tokens" }

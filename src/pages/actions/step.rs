@@ -1,6 +1,7 @@
 //! A request to show or to carry out an action: its fields, and the revision that it is based on.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
@@ -13,10 +14,9 @@ use crate::documents::account::is_name;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::guard::checked_repository;
 use crate::node::Node;
-use crate::pages::addresses;
+use crate::pages::{addresses, ui};
 use crate::registry::view::Repository;
 use crate::values::escape;
-use crate::values::timestamp::rfc3339;
 
 /// A request for an action. The plan and the change read it with the same functions, so they cannot disagree about it.
 pub(super) struct ActionStep<'a> {
@@ -110,13 +110,8 @@ impl<'a> ActionStep<'a> {
     /// Until when something can be restored that is deleted from a repository now.
     pub(super) fn kept_until(&self, repository: &RepositoryName) -> String {
         let history_ms = self.node.consensus.rules().history_in_ms(repository);
-        readable_time(self.node.consensus.now_ms().saturating_add(history_ms))
+        ui::to_minute(Duration::from_millis(self.node.consensus.now_ms().saturating_add(history_ms)))
     }
-}
-
-/// A time as in `2027-01-31 12:00 UTC`.
-pub(super) fn readable_time(time_ms: u64) -> String {
-    format!("{:.16} UTC", rfc3339(time_ms).replace('T', " "))
 }
 
 /// 400 for a field.

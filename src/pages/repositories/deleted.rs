@@ -1,5 +1,7 @@
 //! The deleted repositories that can be restored.
 
+use std::time::Duration;
+
 use actix_web::HttpRequest;
 use bytesize::ByteSize;
 use flotilla_raft::RepositoryName;
@@ -11,7 +13,6 @@ use crate::http::request::{client, query};
 use crate::node::Node;
 use crate::pages::actions::{Offers, PageAction};
 use crate::pages::addresses::{self, ROWS};
-use crate::pages::repository::date;
 use crate::pages::ui::{self, Icon};
 use crate::registry::view::View;
 
@@ -52,7 +53,7 @@ pub(super) async fn tab(node: &Node, request: &HttpRequest) -> Result<Markup, Ht
             @if client.may(Permission::Pull, Some(name)) { a href=(addresses::of_repository(name)) { (name) } } @else { (name) }
         }
         td.wrap data-label="Deleted" { (ui::ago(now_ms, deletion.time_ms)) (ui::by(&client, &deletion.actor)) }
-        td data-label="Kept until" { (date(deletion.kept_until_ms(name, &rules))) }
+        td data-label="Kept until" { (ui::moment(Duration::from_millis(deletion.kept_until_ms(name, &rules)))) }
         td.number.minor { (ByteSize(*bytes)) }
         @if has_buttons { td.buttons { (button) } }
     } } };

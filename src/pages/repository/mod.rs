@@ -22,7 +22,6 @@ use crate::http::request::client;
 use crate::node::Node;
 use crate::registry::image::Artifact;
 use crate::registry::view::{Repository, View};
-use crate::values::timestamp::rfc3339;
 use images::{ImageFilter, ImagesTab};
 pub(super) use origin::RepositoryOrigin;
 use reading::{RepositoryContents, RepositoryLookup, RepositoryReader, RepositoryTab, RepositoryTabContent};
@@ -97,12 +96,6 @@ pub(super) fn kind_badge(artifact: Artifact) -> Markup {
         Artifact::Files => ui::badge(Tone::Neutral, None, "Files"),
         other => ui::badge(Tone::Neutral, None, ui::capitalized(other.kind())),
     }
-}
-
-/// A time that may be in the future, to the minute.
-pub(super) fn date(time_ms: u64) -> Markup {
-    let exact = rfc3339(time_ms);
-    html! { time datetime=(exact) { (exact.get(..16).unwrap_or(&exact).replace('T', " at ")) } }
 }
 
 /// What all parts of the page need.
@@ -183,7 +176,7 @@ impl RepositoryPage<'_> {
         };
         let advice = html! {
             p { "It was deleted " (ui::ago(self.now_ms, deletion.time_ms)) (ui::by(self.client, &deletion.actor)) "." }
-            p { "It can be restored with its images and tags until " (date(kept_until_ms)) "." }
+            p { "It can be restored with its images and tags until " (ui::moment(Duration::from_millis(kept_until_ms))) "." }
             (self.offers.button(&PageAction::RestoreRepository { repository: self.name.clone() }))
         };
         html! {

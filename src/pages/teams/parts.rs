@@ -9,7 +9,6 @@ use crate::documents::members::TeamMember;
 use crate::documents::teams::Paths;
 use crate::pages::addresses::{self, ROWS};
 use crate::pages::ui::{self, Tone};
-use crate::values::timestamp::rfc3339;
 
 /// Which rows of a list a page shows.
 pub(super) struct Paging {
@@ -52,7 +51,5 @@ pub(super) fn right(member: &TeamMember, paths: &Paths) -> Markup {
 /// How long it is until a time, with the exact time as a tooltip.
 pub(super) fn time_left(now_ms: u64, time_ms: u64) -> Markup {
     let left = ui::time_span(Duration::from_millis(time_ms.saturating_sub(now_ms)));
-    let exact = rfc3339(time_ms);
-    let readable = format!("{} UTC", exact.get(..19).unwrap_or(&exact).replace('T', " "));
-    html! { time datetime=(exact) title=(readable) { "in " (left) } }
+    ui::with_exact_time(time_ms, format!("in {left}"))
 }

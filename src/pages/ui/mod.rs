@@ -10,7 +10,7 @@ use maud::{Markup, Render, html};
 
 pub(super) use advisory::advisory;
 pub(super) use icons::Icon;
-pub(super) use moment::{moment, with_readable_times};
+pub(super) use moment::{moment, to_minute, with_exact_time, with_readable_times, with_seconds};
 pub(super) use text::{
     account, ago, ago_at, by, capitalized, counted, limited, number, short, source_link, time_span, with_quotes,
 };

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Markup, Render, html};
 
-use crate::values::timestamp::{parse, to_second};
+use crate::values::timestamp::{parse, rfc3339, to_second};
 
 /// A time since the Unix epoch, to the minute.
 pub(in crate::pages) fn moment(time: Duration) -> Markup {
@@ -20,9 +20,20 @@ pub(in crate::pages) fn with_readable_times(message: &str) -> String {
     Vec::from_iter(message.split(' ').map(readable)).join(" ")
 }
 
-fn to_minute(time: Duration) -> String {
-    let exact = to_second(time.as_secs());
-    format!("{} UTC", exact.get(..16).unwrap_or(&exact).replace('T', " "))
+/// A time since the Unix epoch as in `2027-01-31 12:00 UTC`, for a sentence.
+pub(in crate::pages) fn to_minute(time: Duration) -> String {
+    format!("{:.16} UTC", with_seconds(time))
+}
+
+/// A time since the Unix epoch as in `2027-01-31 12:00:00`, in UTC.
+pub(in crate::pages) fn with_seconds(time: Duration) -> String {
+    format!("{:.19}", to_second(time.as_secs()).replace('T', " "))
+}
+
+/// Words such as `3 hours ago`, with the exact time as a tooltip.
+pub(in crate::pages) fn with_exact_time(time_ms: u64, words: impl Render) -> Markup {
+    let exact = with_seconds(Duration::from_millis(time_ms));
+    html! { time datetime=(rfc3339(time_ms)) title={ (exact) " UTC" } { (words) } }
 }
 
 #[cfg(test)]

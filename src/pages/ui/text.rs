@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 
-use super::Icon;
+use super::{Icon, with_exact_time};
 use crate::access::Client;
-use crate::values::timestamp::{self, rfc3339};
+use crate::values::timestamp;
 
 /// How many characters of a label, a command or an annotation are shown.
 const TEXT_MAX: usize = 300;
@@ -14,9 +14,7 @@ const TEXT_MAX: usize = 300;
 /// How long ago something happened, with the exact time as a tooltip.
 pub(in crate::pages) fn ago(now_ms: u64, time_ms: u64) -> Markup {
     let passed = time_span(Duration::from_millis(now_ms.saturating_sub(time_ms)));
-    let exact = rfc3339(time_ms);
-    let readable = format!("{} UTC", exact.get(..19).unwrap_or(&exact).replace('T', " "));
-    html! { time datetime=(exact) title=(readable) { (passed) " ago" } }
+    with_exact_time(time_ms, format!("{passed} ago"))
 }
 
 /// A length of time in its largest unit, such as `4 hours`. Less than a minute is just `seconds`.
