@@ -181,6 +181,9 @@ impl Guard {
             record.audit(self.audit_details(log, request, authorization, &connection, route.as_ref().ok()));
         }
 
+        if route.is_err() && authorization.is_none() && is_page(request.path()) {
+            Box::pin(self.recognize_visitor(request, &connection)).await;
+        }
         let route = route?;
         let resource = route.resource();
         let Some((method, needed)) = resource.method(request.method()) else {

@@ -239,7 +239,7 @@ static LEGACY: &[Resource] = {
 
 /// Whether a path belongs to a web page.
 pub(crate) fn is_page(path: &str) -> bool {
-    matches!(path, "/" | "/login" | "/logout") || path.starts_with("/ui/") || path.starts_with("/login/")
+    matches!(path, "/" | "/ui" | "/login" | "/logout") || path.starts_with("/ui/") || path.starts_with("/login/")
 }
 
 /// Whether a path belongs to the pages that change tags, repositories, robots and members (docs/adr/0035).

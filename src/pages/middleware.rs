@@ -63,7 +63,9 @@ pub(crate) async fn finish(
     // The errors of handlers have already been compressed.
     let message = answer.error().and_then(|error| Some(error.as_error::<HttpError>()?.message()));
     let (answer, body) = answer.into_parts();
+    let is_unknown_address = answer.status() == StatusCode::NOT_FOUND && Route::parse(request.path()).is_err();
     let message = match message {
+        _ if is_unknown_address => "there is no page at this address".to_owned(),
         Some(message) => message,
         None => {
             let error: Value = serde_json::from_slice(&to_bytes(body).await.unwrap_or_default()).unwrap_or_default();

@@ -134,6 +134,21 @@ impl Guard {
         Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
     }
 
+    /// Tells the error page for an unknown address who is looking at it, so that it has the usual navigation. This checks
+    /// no password and refuses nothing: if the client is not known, the page has no navigation.
+    pub(super) async fn recognize_visitor(&self, request: &ServiceRequest, connection: &Connection) {
+        if self.check_caught_up().is_err() {
+            return;
+        }
+        let identified = match self.session(request, connection) {
+            Some(cookie) => self.access.resume_session(cookie, connection.address).await,
+            None => self.access.identify(None, connection.address).await,
+        };
+        if let Ok(client) = identified {
+            request.extensions_mut().insert(client);
+        }
+    }
+
     /// The session cookie of a request; `None` if it has none, or if its path or connection does not accept sessions.
     fn session<'a>(&self, request: &'a ServiceRequest, connection: &Connection) -> Option<&'a str> {
         let is_accepted = request.headers().contains_key(COOKIE)

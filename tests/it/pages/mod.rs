@@ -153,6 +153,11 @@ fn pages_only_show_what_a_user_may_pull() -> Result<()> {
         ensure!(!public.contains("team/app"), "{public}");
         let reply = cluster.client().get("/ui/repositories/team/app").await?.expect(&[401])?;
         has(&reply, "www-authenticate", "Basic realm=\"Flotilla\", charset=\"UTF-8\"")?;
+        for unknown in ["/ui", "/ui/secret/app"] {
+            let text = page(&cluster.client(), unknown, 404).await?;
+            ensure!(text.contains("There is no page at this address") && text.contains("href=\"/login\""), "{text}");
+            ensure!(!text.contains("secret") && !text.contains("/ui/cluster"), "{text}");
+        }
         let reader = cluster.client().logged_in("reader", &add(cluster, &["user", "add", "reader"]).await?);
         let found = page(&reader, "/", 200).await?;
         ensure!(found.contains("team/app") && !found.contains("secret") && !found.contains("/ui/cluster"), "{found}");

@@ -106,6 +106,7 @@ fn images() -> Vec<TourStop> {
         repository("comparison", "shop/cart?image=1.5.0&with=1.4.0"),
         repository("chart", "shop/charts/storefront?image=2.0.1").with_tabs(),
         repository("missing", "shop/none").with_status(404),
+        TourStop::new("unknown-address", Administrator, "/ui/none").with_status(404),
         TourStop::new("vulnerabilities", Administrator, "/ui/vulnerabilities").with_tabs(),
         TourStop::new("search", Administrator, "/ui/search"),
         TourStop::new("search-name", Administrator, "/ui/search?q=api"),
