@@ -63,7 +63,8 @@ async fn a_new_cluster_gets_examples_and_a_second_start_keeps_what_became_of_the
     })
     .await?;
     let links = Vec::from_iter(message.split_whitespace().filter(|word| word.contains("/ui/")));
-    let expected = ["example-release", "storefront", "example-shop.ci", "example-payments/invoices"];
+    let installation = format!("helm install shop oci://127.0.0.1:{port}/");
+    let expected = ["example-release", installation.as_str(), "example-shop.ci", "example-payments/invoices"];
     ensure!(links.len() == expected.len(), "{message}");
     for (link, text) in links.into_iter().zip(expected) {
         until_ok(SOON, &format!("{link} shows {text}"), async || {

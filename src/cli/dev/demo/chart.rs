@@ -15,6 +15,7 @@ pub(super) const VERSION: &str = "1.2.0";
 const CONFIG: &str = "application/vnd.cncf.helm.config.v1+json";
 const CONTENT: &str = "application/vnd.cncf.helm.chart.content.v1.tar+gzip";
 
+/// `{registry}` stands for the host and the port of the node.
 const README: &str = "\
 # Storefront
 
@@ -23,7 +24,7 @@ This chart is an **example** of `flotilla dev`. It only installs a ConfigMap.
 ## Install
 
 ```sh
-helm install shop oci://127.0.0.1:5000/example-shop/charts/storefront --plain-http
+helm install shop oci://{registry}/example-shop/charts/storefront --plain-http
 ```
 
 ## Values
@@ -50,8 +51,8 @@ data:
   currency: {{ .Values.currency | quote }}
 ";
 
-/// Pushes it as `helm push` does.
-pub(super) async fn push(client: &Client) -> anyhow::Result<()> {
+/// Pushes it as `helm push` does. Its README names the node at `url`.
+pub(super) async fn push(client: &Client, url: &str) -> anyhow::Result<()> {
     let metadata = json!({
         "apiVersion": "v2",
         "name": "storefront",
@@ -60,11 +61,12 @@ pub(super) async fn push(client: &Client) -> anyhow::Result<()> {
         "version": VERSION,
         "appVersion": "2.4.0",
     });
+    let readme = README.replace("{registry}", url.trim_start_matches("http://"));
     let files = archive::tar(&[
         ("storefront/Chart.yaml", &serde_saphyr::to_string(&metadata)?),
         ("storefront/values.yaml", VALUES),
         ("storefront/templates/settings.yaml", TEMPLATE),
-        ("storefront/README.md", README),
+        ("storefront/README.md", &readme),
     ])?;
     let content = archive::gzip(&files)?;
     let config = Bytes::from(metadata.to_string());

@@ -17,7 +17,7 @@ const EXAMPLES_TIMEOUT: Duration = Duration::from_secs(30);
 /// Adds the examples through the node at this URL. They would overwrite changes, so the cluster must be new.
 pub(in crate::cli::dev) async fn add_examples(url: &str) -> anyhow::Result<()> {
     let client = Client::new(vec![url.to_owned()]);
-    tokio::time::timeout(EXAMPLES_TIMEOUT, add(&client)).await.context("the cluster is too slow")?
+    tokio::time::timeout(EXAMPLES_TIMEOUT, add(&client, url)).await.context("the cluster is too slow")?
 }
 
 /// The pages that show the examples best, as lines of the start message.
@@ -30,11 +30,11 @@ pub(in crate::cli::dev) fn example_pages(url: &str) -> [String; 4] {
     ]
 }
 
-async fn add(client: &Client) -> anyhow::Result<()> {
+async fn add(client: &Client, url: &str) -> anyhow::Result<()> {
     let key = ExampleKey::generate()?;
     // Changes that arrive together are written to disk together.
     let images = try_join_all(REPOSITORIES.iter().map(|repository| push(client, repository, &key)));
-    tokio::try_join!(images, chart::push(client))?;
+    tokio::try_join!(images, chart::push(client, url))?;
     teams::apply(client, key.signer_document()).await?;
     history::change(client).await?;
     history::pull(client).await
