@@ -1,4 +1,4 @@
-# One node for a workstation or a CI server. docs/compose.md explains how to start it, docs/deploy.md how to run three nodes
+# One node for a workstation or a CI server. docs/compose.md explains how to start it, docs/production.md how to run three nodes
 name: flotilla
 services:
   flotilla:

@@ -1,5 +1,5 @@
 //! Follows `docs/production.md` from top to bottom, with its own files and commands. Each machine is a folder, all
-//! addresses are on loopback, and a single node stands in for Docker Hub.
+//! addresses are on loopback, and a single node stands in for Docker Hub. Nothing answers for the provider of logins.
 //!
 //! These commands need root or other machines, so they do not run as printed:
 //!
@@ -181,6 +181,7 @@ impl Site {
         }
         replacements.extend([
             ("registry.example.com:5000".to_owned(), addresses["n2"][0].clone()),
+            ("sso.example.com".to_owned(), address()?),
             ("localhost:9093".to_owned(), address()?),
             ("localhost:9100".to_owned(), address()?),
             (DOCKER_HUB.to_owned(), format!("{DOCKER_HUB}, url: \"{}\"", hub.node(0).url)),
@@ -258,6 +259,7 @@ impl Site {
         let arguments = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/local/bin/flotilla "));
         let mut command = self.program(node, &self.folder.join("bin/flotilla"));
         command.args(self.localized(node, arguments.context("ExecStart")?)?.split(' '));
+        command.env("FLOTILLA_SECRETS_DIR", self.root(node).join("etc/flotilla/secrets"));
         self.start(node, command)
     }
 
@@ -311,7 +313,7 @@ impl Site {
         let path = format!("{}:{}:{inherited}", self.folder.join("bin").display(), tools.display());
         let mut command = Command::new(program);
         command.current_dir(&root).stdin(Stdio::null()).env_clear().env("PATH", path);
-        command.env("HOME", &root).env("XDG_RUNTIME_DIR", &root);
+        command.env("HOME", &root).env("XDG_RUNTIME_DIR", &root).env("CLIENT_SECRET", "from-the-provider");
         command.env("CONTAINERS_REGISTRIES_CONF", self.folder.join("registries.conf"));
         command
     }

@@ -18,7 +18,7 @@ fn the_unit_starts_the_node_that_the_documentation_configures() -> Result<()> {
     let unit = read("deploy/systemd/flotilla.service")?;
     let start =
         unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/local/bin/flotilla ")).context("ExecStart")?;
-    let documented = read("docs/deploy.md")?;
+    let documented = read("docs/production.md")?;
     let config =
         documented.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).context("a block of TOML")?;
 
