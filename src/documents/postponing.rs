@@ -1,9 +1,10 @@
 //! Takes out of a plan what needs an upgrade to be complete, so that the rest can take effect.
 
-use flotilla_raft::{DocumentKind, DocumentName};
+use flotilla_raft::{DocumentKind, DocumentName, level};
 use flotilla_storage::StorageError;
 
 use super::Document;
+use super::delegation::{has_teams, is_retention};
 use super::references::Defined;
 use super::source::{SyncPlan, SyncWarning};
 
@@ -23,9 +24,28 @@ impl SyncPlan {
             return Ok(postponed);
         }
         let later = defined_with(&self.put)?;
+        // The retention documents are one set of rules, and the owners of teams decide which of them count. One part alone
+        // could delete what another part keeps.
+        let retention_waits = self.put.iter().any(|Document { name, level: needed, .. }| {
+            *needed > level && (is_retention(name) || (has_teams(name) && *needed >= level::TEAMS))
+        });
         for Document { name, .. } in self.put.extract_if(.., |document| document.level > level) {
             let reason = "it is applied when the upgrade is complete, because earlier releases cannot read it";
             postponed.push(SyncWarning { document: name, reason: reason.to_owned() });
+        }
+        if retention_waits {
+            for Document { name, .. } in self.put.extract_if(.., |document| is_retention(&document.name)) {
+                let reason =
+                    "it is applied when the upgrade is complete, together with the teams and the other retention rules";
+                postponed.push(SyncWarning { document: name, reason: reason.to_owned() });
+            }
+            for name in self.deleted.extract_if(.., |name| is_retention(name)) {
+                let reason = format!(
+                    "it stays in force until the upgrade is complete, because other retention rules or the teams wait for that. \
+                     To end it now, run `flotilla delete {name}`"
+                );
+                postponed.push(SyncWarning { document: name, reason });
+            }
         }
         // Under its new name, an account would lack its secret or its rights.
         if postponed.iter().any(|waiting| {
@@ -71,8 +91,6 @@ fn is_kept_for(deleted: &DocumentName, waiting: &DocumentName) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_raft::level;
-
     use super::*;
     use crate::documents::parse_stored;
 
@@ -103,6 +121,19 @@ groups: [{name: builders, claims: {team: a}}]
         let (waiting, deleted) = waiting_and_deleted(&declared, &["robot/ci"]);
         assert_eq!(waiting, ["hook/a"]);
         assert_eq!(deleted, ["robot/ci"]);
+    }
+
+    #[test]
+    fn retention_waits_for_the_owners_that_would_keep_a_teams_rules_in_force() {
+        let access = "{kind: access, delegations: [{name: pay, path: pay, owners: []}]}";
+        let retention = "{kind: retention, rules: [{repositories: '**', keep_newest: 1}]}";
+        let (waiting, deleted) = waiting_and_deleted(&[access, retention], &["retention/web", "robot/ci"]);
+        assert_eq!(waiting, ["access/default", "retention/default", "retention/web"]);
+        assert_eq!(deleted, ["robot/ci"]);
+
+        let (waiting, deleted) = waiting_and_deleted(&[ISSUER, retention], &["retention/web"]);
+        assert_eq!(waiting, ["issuer/corp"]);
+        assert_eq!(deleted, ["retention/web"]);
     }
 
     #[test]
