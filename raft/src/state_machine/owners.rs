@@ -15,7 +15,7 @@ use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentChange, OwnerChange};
 use crate::document_kind::DocumentKind;
 use crate::names::DocumentName;
-use crate::second_site::FollowRecord;
+use crate::second_site::{FollowRecord, is_account_document};
 
 /// Changes the documents of teams.
 pub(super) fn change(state: &mut State<'_>, owners: &OwnerChange) -> Applied {
@@ -58,20 +58,19 @@ fn changed_basis(
             return Ok(Some(name.clone()));
         }
     }
-    match created.iter().find(|name| name.kind() == DocumentKind::Robot) {
-        Some(&robot) if !may_still_create_robot(state, owners.decided_at)? => Ok(Some(robot.clone())),
-        _ => Ok(None),
+    if let Some(&name) = created.iter().find(|name| is_account_document(name))
+        && records(state)?.iter().any(FollowRecord::receives_accounts)
+    {
+        return Ok(Some(name.clone()));
     }
-}
 
-/// Whether a decision to create a robot still holds. The team's share depends on its other robots. The name must not be in
-/// anybody else's rules, and that cannot be known at a site that copies its accounts.
-fn may_still_create_robot(state: &State<'_>, decided_at: u64) -> Result<bool, StorageError> {
+    // A team's share depends on its other robots, and the name of a new one must not be in anybody else's rules.
+    let Some(&robot) = created.iter().find(|name| name.kind() == DocumentKind::Robot) else { return Ok(None) };
     for kind in [DocumentKind::Robot, DocumentKind::Access] {
         let changed: u64 = state.get(&keys::kind_revision(kind))?.unwrap_or(0);
-        if changed > decided_at {
-            return Ok(false);
+        if changed > owners.decided_at {
+            return Ok(Some(robot.clone()));
         }
     }
-    Ok(!records(state)?.iter().any(FollowRecord::receives_accounts))
+    Ok(None)
 }

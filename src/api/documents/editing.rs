@@ -108,12 +108,16 @@ pub(crate) async fn managed_elsewhere(node: &Node, team: &str) -> Result<BTreeMa
             }
         }
         let copies = second_sites.copies()?;
+        let receives_accounts = registry.follows()?.iter().any(|record| record.receives_accounts());
         let mut reasons = BTreeMap::new();
         for name in names {
             let text = registry.document_at(&name, u64::MAX)?.and_then(|(_, version)| version.text);
-            let reason = match text.and_then(|text| source_in(&name, &text)) {
+            let reason = match text.as_deref().and_then(|text| source_in(&name, text)) {
                 _ if copies.contains_key(&name) => format!("{name} is a copy from another site: change it there"),
                 Some(source) => format!("{name} comes from the source {source}: change it there"),
+                None if text.is_none() && receives_accounts => {
+                    format!("this site copies its accounts from another one: create {name} there")
+                }
                 None => continue,
             };
             reasons.insert(name, reason);

@@ -3,6 +3,7 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, ResponseError as _};
 use flotilla_raft::command::OwnerChange;
+use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::secrets::{SecretTerms, affects_secrets};
 use flotilla_raft::{Command, DocumentKind, DocumentName, Refusal, WholeState as _, level};
 use tokio::sync::Mutex;
@@ -155,7 +156,7 @@ async fn attempt(
 
     let copies = CopyChanges::take(node, &mut put, &mut deleted, CopyHandling::EndOrRefuse).await?;
     let (mut changes, differing) = plan(node, put, deleted.clone(), terms, Some(teams)).await?;
-    check_no_robot_at_follower(node, &changes).await?;
+    check_no_account_at_follower(node, &changes).await?;
     if !terms.is_dry_run && (!differing.is_empty() || !deleted.is_empty()) {
         let space = space_change(node, &differing, &deleted).await.map_err(without_other_documents)?;
         let batch = documents::batch(differing, deleted, None, space);
@@ -175,19 +176,18 @@ async fn attempt(
     Ok(Some(changes))
 }
 
-/// Refuses a new robot at a site that copies its accounts. The other site would not know that the name is taken, and the
-/// rules that it writes for that name would count here.
-async fn check_no_robot_at_follower(node: &Node, changes: &[ChangedDocument]) -> Result<(), HttpError> {
-    let creates_robot = changes
-        .iter()
-        .any(|change| change.document.kind() == DocumentKind::Robot && change.result == DocumentResult::Created);
-    if !creates_robot {
+/// Refuses a new robot or access document at a site that copies its accounts. The other site would not know of them: the
+/// rules that it writes for the robot's name would count here, and rules from here would outlast the removal of their owner.
+async fn check_no_account_at_follower(node: &Node, changes: &[ChangedDocument]) -> Result<(), HttpError> {
+    let is_new_account =
+        |change: &ChangedDocument| is_account_document(&change.document) && change.result == DocumentResult::Created;
+    if !changes.iter().any(is_new_account) {
         return Ok(());
     }
     let registry = node.consensus.registry().clone();
     let records = blocking_http(move || Ok(registry.follows()?)).await?;
     if records.iter().any(|record| record.receives_accounts()) {
-        return Err(denied("this site copies its accounts from another one: create the robot there"));
+        return Err(denied("this site copies its accounts from another one: create robots and access rules there"));
     }
     Ok(())
 }

@@ -81,7 +81,7 @@ fn the_robots_of_teams_leave_the_followers_own_robots_and_rules_alone() -> Resul
 }
 
 #[test]
-fn an_owner_creates_robots_only_at_the_site_that_leads() -> Result<()> {
+fn an_owner_creates_robots_and_rules_only_at_the_site_that_leads() -> Result<()> {
     let secrets = tempfile::tempdir()?;
     let arguments = ["--secrets-dir", secrets.path().to_str().context("a path")?];
     let options = Options { nodes: 1, auth: true, ..Options::with_args(arguments) };
@@ -99,9 +99,11 @@ fn an_owner_creates_robots_only_at_the_site_that_leads() -> Result<()> {
         document_when(&admin_here, "robot/pay.ci", 200).await?;
 
         let lead_here = b.client().logged_in("lead", &lead_password);
-        let squatter = robot("web.ci", Some("pay"), "2");
-        let said = want(&lead_here, Method::PUT, "/api/v1/documents", &[], squatter, &[403]).await?.text();
-        ensure!(said.contains("create the robot there"), "{said}");
+        let rule = "{kind: access, name: pay, rules: [{who: ['user:lead'], may: push, repositories: ['pay/**']}]}";
+        for document in [robot("web.ci", Some("pay"), "2"), rule.to_owned()] {
+            let said = want(&lead_here, Method::PUT, "/api/v1/documents", &[], document, &[403]).await?.text();
+            ensure!(said.contains("create robots and access rules there"), "{said}");
+        }
         admin_here.post("/api/v1/follows/a/take-over").await?.expect(&[200])?;
         b.judged(lead_here.apply(&robot("pay.deploy", Some("pay"), "3")).await.map(drop))
     })
