@@ -11,6 +11,7 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use super::access::full_name;
 use super::documents::refused;
 use crate::access::audit::{AuditOperation, AuditVerb};
+use crate::cache::UPSTREAM_ACTOR;
 use crate::documents::access::Permission;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -75,6 +76,10 @@ impl UndoRequest {
             RETENTION_ACTOR => RETENTION_ACTOR.to_owned(),
             EVICTION_ACTOR => {
                 return Err(refused("by: what was evicted is fetched again by the next pull, and needs no undo"));
+            }
+            // A cache may serve everybody, so an owner must not put its tags back, as with a rollback.
+            name if owned.is_some() && name.starts_with(UPSTREAM_ACTOR) => {
+                return Err(refused("by: only administrators can undo what a cache has fetched"));
             }
             name => full_name(name),
         };

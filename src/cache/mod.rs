@@ -66,7 +66,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Prefix of the actor that stores fetched images.
-const UPSTREAM_ACTOR: &str = "upstream:";
+pub(crate) const UPSTREAM_ACTOR: &str = "upstream:";
 
 /// The actor of tags of fetched images that come from a backup. With this prefix, they do not keep their images from being
 /// evicted.

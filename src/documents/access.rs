@@ -287,6 +287,15 @@ impl AccessRules {
         granted
     }
 
+    /// Whom the rules name together with exactly this pattern, each with the permission.
+    pub(crate) fn granted_for(&self, pattern: &str) -> BTreeSet<(&str, Permission)> {
+        let mut granted = BTreeSet::new();
+        for rule in self.0.iter().filter(|rule| rule.repositories.iter().any(|glob| glob.as_str() == pattern)) {
+            granted.extend(rule.who.iter().map(|subject| (subject.as_str(), rule.may)));
+        }
+        granted
+    }
+
     /// The clients in the rules that only differ from this name in capitals.
     pub(crate) fn other_spellings(&self, name: &str) -> BTreeSet<&str> {
         let clients = self.0.iter().flat_map(|rule| &rule.who).map(String::as_str);

@@ -84,7 +84,8 @@ impl Ownership<'_> {
                 continue;
             }
             check_source(name, current.as_deref())?;
-            check_text(document, team)?;
+            check_text(document, current.as_deref())?;
+            check_patterns(document, team, current.as_deref())?;
             match name.kind() {
                 DocumentKind::Access => check_anonymous(name, team, &document.text, current.as_deref())?,
                 DocumentKind::Retention => check_history(name, Some(&document.text), current.as_deref())?,
@@ -249,7 +250,7 @@ fn check_source(name: &DocumentName, current: Option<&str>) -> Result<(), Owners
     }
 }
 
-fn check_text(document: &Document, team: &Team) -> Result<(), OwnershipError> {
+fn check_text(document: &Document, current: Option<&str>) -> Result<(), OwnershipError> {
     let Document { name, text, references, .. } = document;
     if text.contains(MARK) {
         return refused(format!(
@@ -257,14 +258,37 @@ fn check_text(document: &Document, team: &Team) -> Result<(), OwnershipError> {
             MARK.trim()
         ));
     }
-    if text.len() > OWNED_TEXT_MAX || references.repositories.len() > OWNED_PATTERNS_MAX {
+    // An owner must be able to take rights out of a larger document that an administrator has applied.
+    let text_max = OWNED_TEXT_MAX.max(current.map_or(0, str::len));
+    let current = current.and_then(|text| Document::parse(1, text).ok());
+    let patterns_max = OWNED_PATTERNS_MAX.max(current.map_or(0, |current| current.references.repositories.len()));
+    if text.len() > text_max || references.repositories.len() > patterns_max {
         return refused(format!(
             "{name}: an owner's document can have {OWNED_TEXT_MAX} bytes and {OWNED_PATTERNS_MAX} patterns; shorten it, or \
              ask an administrator to apply it"
         ));
     }
-    // Such a pattern has no effect now, but it would once the delegation changes.
-    if let Some((place, pattern)) = references.repositories.iter().find(|(_, pattern)| !team.paths.covers(pattern)) {
+    Ok(())
+}
+
+/// Refuses patterns outside the team's paths. They have no effect now, but they would once the delegation changes. Rights
+/// that are in the document already may stay, so that an owner can still remove members after a path was taken away.
+fn check_patterns(document: &Document, team: &Team, current: Option<&str>) -> Result<(), OwnershipError> {
+    let Document { name, text, references, .. } = document;
+    let access = match current {
+        Some(current) if name.kind() == DocumentKind::Access => {
+            Some((AccessRules::parse(text)?, AccessRules::parse(current).unwrap_or_default()))
+        }
+        _ => None,
+    };
+    let is_allowed = |pattern: &str| {
+        team.paths.covers(pattern)
+            || access.as_ref().is_some_and(|(new, current)| {
+                let kept = current.granted_for(pattern);
+                !kept.is_empty() && new.granted_for(pattern).is_subset(&kept)
+            })
+    };
+    if let Some((place, pattern)) = references.repositories.iter().find(|(_, pattern)| !is_allowed(pattern)) {
         let example = team.paths.iter().next().unwrap_or_default();
         return refused(format!(
             "{name}: {place}: {pattern:?} is not within {}; write a pattern such as \"{example}/**\"",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_raft::rules::Quota;
 use flotilla_raft::{DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 
@@ -9,7 +10,7 @@ use super::Document;
 use super::access::{ANONYMOUS, AccessRules};
 use super::account::{Robot, team_in};
 use super::delegation::{self, has_teams};
-use super::in_force::InForce;
+use super::in_force::{DocumentError, InForce};
 use super::references::WARNINGS_MAX;
 use super::source::{SyncWarning, text_in_force};
 use super::teams::{Team, Teams};
@@ -22,6 +23,8 @@ pub(crate) struct TeamReview<'a> {
     /// The delegations of the default retention document, before and after.
     retention_before: Teams,
     retention_after: Teams,
+    /// The quotas afterwards, if the change concerns them or the teams.
+    quotas: Vec<Quota>,
     /// The team of each robot that the change leaves alone.
     robots: BTreeMap<String, String>,
     /// The documents that the change applies or deletes.
@@ -46,12 +49,22 @@ impl<'a> TeamReview<'a> {
         for name in touched.iter().filter(|name| name.kind() == DocumentKind::Robot) {
             robots.remove(name.name());
         }
+        let mut quotas = Vec::new();
+        if touched.iter().any(|name| has_teams(name) || has_quotas(name)) {
+            match in_force.retention_with(registry, put, deleted) {
+                Ok(rules) => quotas = rules.space.quotas,
+                Err(DocumentError::Storage(error)) => return Err(error),
+                // Access must be revocable in any case.
+                Err(DocumentError::Unreadable(_)) => {}
+            }
+        }
         Ok(Self {
             registry,
             before: in_force.access(registry)?.teams().clone(),
             after: in_force.teams_with(registry, put, deleted)?.unwrap_or_default(),
             retention_before: in_force.retention_delegations(registry, &[], &[])?,
             retention_after: in_force.retention_delegations(registry, put, deleted)?,
+            quotas,
             robots,
             touched,
         })
@@ -77,6 +90,9 @@ impl<'a> TeamReview<'a> {
         if has_teams(name) {
             self.warn_of_former_teams(&mut warnings)?;
             self.warn_of_new_teams(&mut warnings);
+        }
+        if has_quotas(name) || (has_teams(name) && !self.touched.iter().any(has_quotas)) {
+            self.warn_of_quotas(&mut warnings);
         }
         match (name.kind(), text) {
             (DocumentKind::Access, Some(text)) => self.warn_of_robots(name, text, &mut warnings)?,
@@ -176,6 +192,24 @@ impl<'a> TeamReview<'a> {
         }
     }
 
+    /// A team's path includes the repository with that very name, but a quota for `PATH/**` does not.
+    fn warn_of_quotas(&self, warnings: &mut Vec<String>) {
+        for team in self.after.iter().filter(|team| team.owners.is_some()) {
+            for path in team.paths.iter() {
+                let Ok(repository) = path.parse() else { continue };
+                if self.quotas.iter().any(|quota| quota.folder() == Some(path))
+                    && !self.quotas.iter().any(|quota| quota.covers(&repository))
+                {
+                    warnings.push(format!(
+                        "the quota for {path}/** does not limit the repository {path} itself, to which the owners of {} can \
+                         push: add a quota with `repositories: {path}`",
+                        team.name
+                    ));
+                }
+            }
+        }
+    }
+
     /// Whoever writes the name of a robot may not know that owners have taken it.
     fn warn_of_robots(&self, name: &DocumentName, text: &str, warnings: &mut Vec<String>) -> Result<(), StorageError> {
         let Ok(rules) = AccessRules::parse(text) else { return Ok(()) };
@@ -222,6 +256,10 @@ impl<'a> TeamReview<'a> {
             _ => Ok(None),
         }
     }
+}
+
+fn has_quotas(name: &DocumentName) -> bool {
+    name.kind() == DocumentKind::Retention && name.is_default()
 }
 
 /// Takes those robots out of a backup that have another team now, or none. Owners would otherwise get a global robot, or

@@ -1,13 +1,14 @@
 //! What a delegation with owners allows, and when it is refused.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use chaos_tests::client::Method;
 use chaos_tests::cluster::{Options, binary};
 use chaos_tests::fixture::GROWN;
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 
 use super::{Staff, TEAMS, Token, is_refused, on_teams, push_tags, roll_back, team_robot};
-use crate::fixture::on_cluster_with;
+use crate::fixture::{on_cluster_with, want};
 
 #[test]
 fn owners_only_make_a_repository_public_if_the_delegation_allows_it() -> Result<()> {
@@ -33,6 +34,50 @@ fn owners_only_make_a_repository_public_if_the_delegation_allows_it() -> Result<
         lead.apply("{kind: access, name: pay}").await?;
         roll_back(lead, "access/pay", published, 403).await?;
         anonymous.manifest("pay/app", "v1").await?.expect(&[401])?;
+        Ok(())
+    })
+}
+
+#[test]
+fn an_owner_can_remove_members_after_a_path_was_taken_away_but_add_none_for_it() -> Result<()> {
+    on_teams(async |_, Staff { root, lead, .. }| {
+        let members = |who: &str| {
+            format!(
+                "{{kind: access, name: pay, rules: [{{who: [{who}], may: push, repositories: ['pay/**', 'cards/**']}}]}}"
+            )
+        };
+        root.apply(&format!("{TEAMS}  - {{name: pay, path: cards, owners: ['group:leads']}}\n")).await?;
+        lead.apply(&members("'user:ann', 'user:bob'")).await?;
+        root.apply(TEAMS).await?;
+
+        lead.apply(&members("'user:ann'")).await?;
+        is_refused(lead, &members("'user:ann', 'user:bob'"), 403, "is not within").await?;
+        is_refused(lead, &members("'user:ann'").replace("push", "manage"), 403, "is not within").await
+    })
+}
+
+#[test]
+fn an_administrator_is_warned_of_a_quota_that_leaves_out_a_repository_of_a_team() -> Result<()> {
+    on_teams(async |_, Staff { root, .. }| {
+        let below = "{repositories: 'pay/**', limit: 1MiB}";
+        for (quotas, is_warned) in
+            [(below.to_owned(), true), (format!("{below}, {{repositories: pay, limit: 1MiB}}"), false)]
+        {
+            let document = format!("{{kind: retention, quotas: [{quotas}]}}");
+            let said = want(root, Method::PUT, "/api/v1/documents", &[], document, &[200]).await?.text();
+            ensure!(said.contains("does not limit the repository pay itself") == is_warned, "{said}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn an_owner_cannot_undo_what_a_cache_has_fetched() -> Result<()> {
+    on_teams(async |_, Staff { root, lead, .. }| {
+        let undo = r#"{"by": "upstream:hub.example", "since": "1h"}"#;
+        want(root, Method::POST, "/api/v1/undo", &[], undo.to_owned(), &[200]).await?;
+        let said = want(lead, Method::POST, "/api/v1/undo", &[], undo.to_owned(), &[400]).await?.text();
+        ensure!(said.contains("only administrators"), "{said}");
         Ok(())
     })
 }
