@@ -10,6 +10,7 @@ use actix_web::{HttpRequest, HttpResponse, delete, get, web};
 use bytesize::ByteSize;
 use clap::ValueEnum;
 use flotilla_raft::paging;
+use flotilla_raft::pull_counts::DAY_MS;
 use flotilla_raft::rules::{GlobMatcher, Quota, Rules};
 use flotilla_raft::{Registry, RepositoryName, RepositorySize, TotalSize, level};
 use flotilla_storage::StorageError;
@@ -36,8 +37,6 @@ const LIST_MAX: usize = 1000;
 
 /// How many repositories or tags are read at a time.
 const PAGE: usize = 1000;
-
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Repositories with their sizes.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]

@@ -16,7 +16,7 @@ use crate::level;
 use crate::member::SurplusRecords;
 use crate::names::RepositoryName;
 use crate::other_clusters::ReportHead;
-use crate::pull_counts::PullCounts;
+use crate::pull_counts::{DAY_MS, PullCounts};
 use crate::records::{
     BlobRecord, Candidate, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, RepositoryDeletion,
     RepositoryRecord, RulesRecord, SpaceRecord, TagRecord, TagVersion,
@@ -27,8 +27,6 @@ use crate::second_site_records::FollowRecords;
 
 /// How many rows one entry reads.
 const STEP_ROWS: usize = 1000;
-
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// How far the correction has got. The row only exists until it is finished.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,6 +17,7 @@ use crate::answer::Refusal;
 use crate::document_kind::DocumentKind;
 use crate::level;
 use crate::names::RepositoryName;
+use crate::pull_counts::DAY_MS;
 use crate::records::{BlobRecord, Holders, RepositoryRecord, TotalSize};
 use crate::rules::{QUOTA_DEPTH, Quota, Rules};
 
@@ -32,8 +33,6 @@ const SIGNATURES_ROOM: u64 = 16 << 20;
 
 /// The largest blob or manifest that may exceed a quota as a part of a signature, in bytes.
 const SIGNATURE_MAX: u64 = 256 << 10;
-
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// The resolution of a repository's time of the last push. It saves a write for most pushes of a tag that moves often.
 const PUSHED_STEP_MS: u64 = 60 * 1000;

@@ -2,6 +2,7 @@
 
 use actix_web::ResponseError as _;
 use actix_web::http::StatusCode;
+use flotilla_raft::pull_counts::DAY_MS;
 use flotilla_raft::{DocumentKind, DocumentName};
 use maud::{Markup, html};
 
@@ -25,8 +26,6 @@ const LIFETIMES: [(&str, &str); 4] =
 
 /// The longest time for which a token can be valid, unless it never expires.
 const DAYS_MAX: u64 = 3650;
-
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// What can become of the earlier tokens of a robot that gets a new one.
 const EARLIER_TOKENS: [(&str, &str); 2] =

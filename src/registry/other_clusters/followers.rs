@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flotilla_raft::pull_counts::{DailyPulls, PullReport};
+use flotilla_raft::pull_counts::{DAY_MS, DailyPulls, PullReport};
 use flotilla_raft::second_site::{FollowScope, FollowerIdentity, FollowerRecord, FollowersAction};
 use flotilla_raft::{Command, Consensus, Pulled, Registry, ReportedImage, RepositoryName, Tag, WholeState as _, level};
 use flotilla_storage::planted::Bug;
@@ -23,8 +23,6 @@ use crate::http::error::{HttpError, blocking_http};
 use crate::process::blocking::blocking;
 use crate::registry::other_clusters::contacts::{Aged, Contacts, FOLLOWERS_MAX, FollowerContact, SILENT_AFTER};
 use crate::values::timestamp::rfc3339;
-
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// How long a report counts, in milliseconds.
 const COUNTS_FOR_MS: u64 = 30 * DAY_MS;
