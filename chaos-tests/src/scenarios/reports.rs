@@ -60,7 +60,7 @@ async fn measure(cluster: &Cluster, kubernetes: &Kubernetes, images: usize) -> R
         ("/ui/repositories/daily?image=v1", "day-0".to_owned()),
         ("/ui/repositories/daily", format!("{FINDINGS} high")),
         ("/ui/running?search=CVE-2026-1000", format!("{images} of {images} images have")),
-        ("/ui/running?search=CVE-2026-9999", "0 of".to_owned()),
+        ("/ui/running?search=CVE-2026-9999", format!(">0 of {images} images have")),
         ("/ui/running?search=group-0-17@1.0", format!("{affected} of {images} images have")),
     ] {
         let mut times = Vec::new();

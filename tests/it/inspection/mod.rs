@@ -250,7 +250,7 @@ fn only_the_signed_part_of_an_envelope_counts_and_replacing_it_hides_nothing() -
         says(it.cluster, "tag list app --long", &["v1", "not signed", "!.att"]).await?;
         let page = it.client.get("/ui/repositories/app").await?.expect(&[200])?.text();
         let attachments = "Attachment tags<span class=\"count\">1<";
-        contains(&page, &["1 critical", "Not signed", "\"Pulls\">0<", attachments, "!.att"])
+        contains(&page, &["1 critical", "Not signed", "\"Pulls\">0</td>", attachments, "!.att"])
     })
 }
 

@@ -1,6 +1,6 @@
 //! Every page and every tab, apart from those of actions.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use super::accounts::AccountKind::{self, Administrator, Anonymous, Auditor, Owner, Puller};
 use super::accounts::CompanyUsers;
@@ -22,17 +22,17 @@ pub(super) struct TourStop {
     pub(super) account: AccountKind,
     pub(super) address: String,
     pub(super) status: u16,
-    /// Whether its other tabs are stops, too.
-    has_tabs: bool,
+    /// The other tabs that it must have. If there are any, all its tabs are stops, too.
+    tabs: &'static [&'static str],
 }
 
 impl TourStop {
     pub(super) fn new(name: impl Into<String>, account: AccountKind, address: impl Into<String>) -> Self {
-        Self { name: name.into(), account, address: address.into(), status: 200, has_tabs: false }
+        Self { name: name.into(), account, address: address.into(), status: 200, tabs: &[] }
     }
 
-    fn with_tabs(self) -> Self {
-        Self { has_tabs: true, ..self }
+    fn with_tabs(self, tabs: &'static [&'static str]) -> Self {
+        Self { tabs, ..self }
     }
 
     fn with_status(self, status: u16) -> Self {
@@ -70,10 +70,13 @@ async fn with_their_tabs(window: &BrowserWindow<'_>) -> Result<Vec<TourStop>> {
     let mut stops = Vec::new();
     for stop in images().into_iter().chain(operations()).chain(of_other_accounts()) {
         let mut tabs: Vec<(String, String)> = Vec::new();
-        if stop.has_tabs {
+        if !stop.tabs.is_empty() {
             window.log_in(stop.account).await?;
             window.go(&stop.address).await?;
             tabs = window.run(FIND_TABS, Vec::new()).await?;
+        }
+        for wanted in stop.tabs {
+            ensure!(tabs.iter().any(|(name, _)| name == wanted), "{} lacks the tab {wanted}: {tabs:?}", stop.address);
         }
         let other = |(tab, address)| TourStop::new(format!("{}-{tab}", stop.name), stop.account, address);
         let others = Vec::from_iter(tabs.into_iter().map(other));
@@ -86,28 +89,45 @@ async fn with_their_tabs(window: &BrowserWindow<'_>) -> Result<Vec<TourStop>> {
 fn images() -> Vec<TourStop> {
     let repository = |name: &str, rest: &str| TourStop::new(name, Administrator, format!("/ui/repositories/{rest}"));
     vec![
-        TourStop::new("repositories", Administrator, "/").with_tabs(),
+        TourStop::new("repositories", Administrator, "/").with_tabs(&["deleted"]),
         TourStop::new("repositories-in-path", Administrator, "/?path=payments/regulatory-reporting"),
         TourStop::new("repositories-filtered", Administrator, "/?search=a&sort=size"),
         TourStop::new("repositories-none", Administrator, "/?search=nothing-has-this-name"),
-        repository("repository", "payments/api").with_tabs(),
+        repository("repository", "payments/api").with_tabs(&["deleted-tags", "access-and-rules"]),
         repository("repository-long", LONG_NAME),
         repository("repository-cached", "hub/library/alpine"),
         repository("repository-followed", "partner/tax-rates"),
         repository("repository-of-chart", "shop/charts/storefront"),
         repository("repository-was-deleted", "payments/mailer/load-tests"),
-        repository("image", "shop/cart?image=1.5.0").with_tabs(),
-        repository("image-long", &format!("{LONG_NAME}?image={LONG_TAG}")).with_tabs(),
+        repository("image", "shop/cart?image=1.5.0").with_tabs(&[
+            "findings",
+            "packages",
+            "platforms",
+            "attachments",
+            "history",
+            "manifest",
+        ]),
+        repository("image-long", &format!("{LONG_NAME}?image={LONG_TAG}")).with_tabs(&[
+            "findings",
+            "packages",
+            "layers",
+            "configuration",
+            "attachments",
+            "history",
+            "manifest",
+        ]),
         repository("image-unsigned", "shop/cart?image=1.4.1"),
         repository("image-unscanned", "shop/cart?image=1.4.0"),
         repository("image-blocked", "shop/checkout?image=1.4.1"),
         repository("image-moved", "shop/cart?image=latest&tab=history"),
         repository("image-was-deleted", "payments/api?image=1.4.0"),
         repository("comparison", "shop/cart?image=1.5.0&with=1.4.0"),
-        repository("chart", "shop/charts/storefront?image=2.0.1").with_tabs(),
+        repository("chart", "shop/charts/storefront?image=2.0.1")
+            .with_tabs(&["values", "layers", "history", "manifest"]),
         repository("missing", "shop/none").with_status(404),
         TourStop::new("unknown-address", Administrator, "/ui/none").with_status(404),
-        TourStop::new("vulnerabilities", Administrator, "/ui/vulnerabilities").with_tabs(),
+        TourStop::new("vulnerabilities", Administrator, "/ui/vulnerabilities")
+            .with_tabs(&["by-vulnerability", "what-runs"]),
         TourStop::new("search", Administrator, "/ui/search"),
         TourStop::new("search-name", Administrator, "/ui/search?q=api"),
         TourStop::new("search-tag", Administrator, "/ui/search?q=1.5.0"),
@@ -122,7 +142,14 @@ fn operations() -> Vec<TourStop> {
         TourStop::new("teams", Administrator, "/ui/teams"),
         TourStop::new("team-without-members", Administrator, "/ui/teams/mobile"),
         TourStop::new("audit", Administrator, "/ui/audit"),
-        TourStop::new("cluster", Administrator, "/ui/cluster").with_tabs(),
+        TourStop::new("cluster", Administrator, "/ui/cluster").with_tabs(&[
+            "running",
+            "accounts",
+            "hooks",
+            "kubernetes-clusters",
+            "sites",
+            "rules",
+        ]),
         TourStop::new("robots", Administrator, "/ui/accounts?kind=robot"),
         TourStop::new("document", Administrator, "/ui/rules?document=access/default"),
         TourStop::new("admission", Administrator, "/ui/rules?image=registry.example.com/payments/api:1.5.0"),
@@ -133,7 +160,13 @@ fn operations() -> Vec<TourStop> {
 
 fn of_other_accounts() -> Vec<TourStop> {
     vec![
-        TourStop::new("team", Owner, "/ui/teams/payments").with_tabs(),
+        TourStop::new("team", Owner, "/ui/teams/payments").with_tabs(&[
+            "robots",
+            "recent-changes",
+            "retention",
+            "unused-images",
+            "deleted-repositories",
+        ]),
         TourStop::new("owner-repositories", Owner, "/"),
         TourStop::new("owner-audit", Owner, "/ui/audit"),
         TourStop::new("account", Owner, "/ui/account"),
