@@ -110,8 +110,72 @@ fn table(number: usize, rows: &[ReadmePart]) -> Markup {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::trust::helm::Readme;
+
+    /// The syntax of Markdown and of HTML, with what an attacker would put into it. Each line has several pieces.
+    const PIECES: &str = r#"[a]( [a](< ![a]( [a] [a]: ) >) < > </ /> " ' ` ``` ~~ * ** _ # - 1. | \ = & &lt; &#106; &#9; &quot;
+        <script> </script> <br <br> <img <svg <a <!-- --> <![CDATA[ href= src= onerror= onclick="a" style= a @
+        javascript: JaVa script: data:text/html, vbscript: file:/// mailto: // /ui/account https://a.example/ HTTP:a"#;
+
+    /// What makes pieces into blocks, and some whole constructs that chance would rarely put together.
+    const GLUE: [&str; 9] = [
+        " ",
+        "\t",
+        "\n",
+        "\n\n",
+        "\n> ",
+        "\n\n| a |\n|-|\n| ",
+        "[a](javascript:a)",
+        "<vbscript:a>",
+        "[a](https://a.example/\"onclick=\"a)",
+    ];
+
+    /// The elements that a README may become, apart from those with attributes.
+    const PLAIN_ELEMENTS: &str =
+        "p h3 h4 h5 h6 blockquote pre code ul li table thead tbody tr th td em strong del br hr";
+
+    fn hostile_markdown() -> impl Strategy<Value = String> {
+        let pieces = prop::sample::select(Vec::from_iter(PIECES.split_whitespace()));
+        let glue = prop::sample::select(GLUE.to_vec());
+        prop::collection::vec(prop_oneof![3 => pieces, 1 => glue], 0..40).prop_map(|chosen| chosen.concat())
+    }
+
+    /// Whether the text between `<` and `>` is one of the few tags that the renderer writes itself.
+    fn is_harmless(tag: &str) -> bool {
+        match tag.split('"').collect::<Vec<_>>()[..] {
+            ["/a" | "/ol" | "/div"] => true,
+            [name] => PLAIN_ELEMENTS.split(' ').any(|plain| plain == name.trim_start_matches('/')),
+            ["a href=", address, " rel=", "nofollow noreferrer", ""] => {
+                address.starts_with("https://") || address.starts_with("http://")
+            }
+            ["ol start=", _, ""] => true,
+            ["div class=", "table", " role=", "region", " aria-label=", _, " tabindex=", "0", ""] => true,
+            _ => false,
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn no_readme_becomes_a_script_an_event_handler_or_a_link_with_another_scheme(markdown in hostile_markdown()) {
+            let html = shown(&markdown);
+            for rest in html.split('<').skip(1) {
+                prop_assert!(rest.split_once('>').is_some_and(|(tag, _)| is_harmless(tag)), "{}", html);
+            }
+        }
+    }
+
+    #[test]
+    fn the_check_for_harmless_tags_refuses_others() {
+        let link = |address: &str| format!("a href=\"{address}\" rel=\"nofollow noreferrer\"");
+        assert!(is_harmless(&link("https://a.example/")));
+        for tag in ["script", "p onclick=a", "p onclick=\"a\"", &link("javascript:a"), &link("https://a\" onclick=\"a")]
+        {
+            assert!(!is_harmless(tag), "{tag}");
+        }
+    }
 
     fn shown(markdown: &str) -> String {
         parts(&Readme::parse(markdown).parts).into_string()
