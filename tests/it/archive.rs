@@ -277,6 +277,13 @@ fn an_incomplete_export_does_not_take_the_place_of_a_complete_one() -> Result<()
         }
         export(cluster, &["--keep", "1", archive]).await?;
         ensure!(exports()?.len() == 1, "the newest one is complete");
+
+        // An export from a machine with the wrong date does not take the place of later ones.
+        let misdated = folder.path().join("exports/29990101T000000.000Z.json");
+        std::fs::rename(&exports()?[0], &misdated)?;
+        push_small(cluster, "app", "v5").await?;
+        export(cluster, &["--keep", "1", archive]).await?;
+        ensure!(exports()?.len() == 1 && !misdated.exists(), "{:?}", exports()?);
         Ok(())
     })
 }

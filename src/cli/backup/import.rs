@@ -26,7 +26,7 @@ use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
 
 use super::holdings::elsewhere;
 use super::inventory::{ImageKey, Inventory, Parts};
-use super::layout::{BLOB, BLOCKS, DOCUMENTS, Descriptor, Destination, EXPORTS, INDEX, Index};
+use super::layout::{BLOB, BLOCKS, DOCUMENTS, Descriptor, Destination, EXPORTS, INDEX, Index, REVISION};
 use super::missing::Missing;
 use super::other_registry::{OtherRegistry, REFERRERS_MAX};
 use super::store::Archive;
@@ -374,7 +374,7 @@ impl Import {
             let is_archive = !archive.list(EXPORTS).await?.is_empty();
             ensure!(
                 !is_archive,
-                "{archive} has no {INDEX}: copy the newest file in {archive}/{EXPORTS} to {archive}/{INDEX}"
+                "{archive} has no {INDEX}: copy the file in {archive}/{EXPORTS} that has the highest {REVISION} to {archive}/{INDEX}"
             );
             bail!(
                 "{archive} is not an archive: it has no {INDEX}. Name exactly the place that `flotilla export` was given"

@@ -47,7 +47,7 @@ impl ListExports {
             let reason = format!("{archive} has no exports: name exactly the place that `flotilla export` was given");
             return say_empty(&ListedExports { exports }, self.format.is_json(), reason);
         }
-        exports.sort_by(|one, other| other.time.cmp(&one.time));
+        exports.sort_by(|one, other| other.revision.cmp(&one.revision).then_with(|| other.time.cmp(&one.time)));
         self.format.show(&ListedExports { exports }, |ListedExports { exports }| {
             let mut table = table(["time", "revision", "repositories", "tags", "everything", "lost blobs"]);
             table.add_rows(exports.iter().map(ListedExport::row));

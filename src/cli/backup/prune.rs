@@ -1,10 +1,12 @@
 //! `flotilla export prune`: deletes old exports.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::ensure;
 use bytesize::ByteSize;
+use object_store::ObjectMeta;
 
 use super::holdings::Holdings;
 use super::layout::{EXPORTS, INDEX, Index, PART};
@@ -64,11 +66,28 @@ impl Prune {
     }
 }
 
+/// The files of the exports. Their names are times, but a machine may have had the wrong date, so revisions come first.
+async fn newest_first(archive: &Archive) -> anyhow::Result<Vec<ObjectMeta>> {
+    let mut files = archive.list(EXPORTS).await?;
+    files.sort_by(|one, other| other.location.cmp(&one.location));
+    let mut exports = Vec::new();
+    let mut revision = None;
+    for file in files {
+        let index: Index = archive.get(file.location.as_ref()).await?;
+        // What `--after` has left out stays beside the export that was written next.
+        if !index.is_elsewhere() || revision.is_none() {
+            revision = index.revision();
+        }
+        exports.push((revision, file));
+    }
+    exports.sort_by_key(|(revision, _)| Reverse(*revision));
+    Ok(exports.into_iter().map(|(_, export)| export).collect())
+}
+
 /// Deletes all but the newest `keep` exports, and says so. A dry run only says it.
 pub(super) async fn prune(archive: &Archive, keep: u32, dry_run: bool) -> anyhow::Result<Pruned> {
-    let mut exports = archive.list(EXPORTS).await?;
+    let exports = newest_first(archive).await?;
     ensure!(!exports.is_empty(), "{archive} has no exports, so nothing was deleted");
-    exports.sort_by(|one, other| other.location.cmp(&one.location));
     let present = archive.blobs().await?;
     let mut holdings = Holdings::of(archive, present.keys().copied().collect()).await?;
     let mut used = holdings.used_by(&archive.get(INDEX).await?).await?;

@@ -26,7 +26,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncWriteExt as _;
 
-use super::layout::{EXPORTS, INDEX};
+use super::layout::{EXPORTS, INDEX, REVISION};
 use crate::cli::api::Failure;
 use crate::process::outgoing;
 use crate::values::url;
@@ -223,7 +223,9 @@ impl Archive {
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
         let bytes = self.read(&Path::from(path)).await?;
         serde_json::from_slice(&bytes).with_context(|| match path {
-            INDEX => format!("{self}/{path} is damaged: replace it with the newest file in {self}/{EXPORTS}"),
+            INDEX => format!(
+                "{self}/{path} is damaged: replace it with the file in {self}/{EXPORTS} that has the highest {REVISION}"
+            ),
             _ => format!("{self}/{path} is damaged: move it out of the archive"),
         })
     }
