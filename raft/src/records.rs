@@ -25,7 +25,8 @@ pub struct TagRecord {
     pub time_ms: u64,
     /// The actor who moved the tag.
     pub actor: String,
-    /// If an undo has restored the tag: the revision of the push that `time_ms` and `actor` belong to.
+    /// The revision of the push that `time_ms` belongs to, if an undo has restored the tag, or if it was pushed again while
+    /// the clock stood still.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub restored_from: Option<u64>,
 }

@@ -32,8 +32,12 @@ pub(super) fn begin(state: &mut State<'_>, proposal: &Proposal) -> Result<(), St
 /// The time by which the current entry decides what is old enough to be deleted. That is the clock of the state, unless
 /// it is in the future.
 pub(super) fn deletion_time_ms(state: &State<'_>) -> Result<u64, StorageError> {
-    let is_ahead = state.time_ms() > state.proposed_ms().saturating_add(AHEAD_MAX_MS);
-    if is_ahead && state.level()? >= level::CLOCKS { Ok(state.proposed_ms()) } else { Ok(state.time_ms()) }
+    if is_ahead(state)? { Ok(state.proposed_ms()) } else { Ok(state.time_ms()) }
+}
+
+/// Whether the clock of the state is in the future, where it stands still until it is reset.
+pub(super) fn is_ahead(state: &State<'_>) -> Result<bool, StorageError> {
+    Ok(state.time_ms() > state.proposed_ms().saturating_add(AHEAD_MAX_MS) && state.level()? >= level::CLOCKS)
 }
 
 /// Records gaps that have ended.

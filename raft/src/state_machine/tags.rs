@@ -2,7 +2,7 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, history, keys};
+use super::{Applied, State, clock, history, keys};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{Condition, TagChange};
 use crate::level;
@@ -57,7 +57,14 @@ pub(super) fn put(
         && former.digest == *digest
     {
         let is_renewal_due = state.time_ms() >= former.time_ms.saturating_add(RENEWAL_INTERVAL_MS);
-        if state.level()? >= level::PUSH_TIMES && is_renewal_due {
+        if clock::is_ahead(state)? {
+            // All pushes get the same time now, so only revisions can order them.
+            state.put(
+                key,
+                &TagRecord { time_ms: state.time_ms(), restored_from: Some(state.index()), ..former.clone() },
+            )?;
+            history::tag_renewed(state, repository, tag, *digest)?;
+        } else if state.level()? >= level::PUSH_TIMES && is_renewal_due {
             state.put(key, &TagRecord { time_ms: state.time_ms(), ..former.clone() })?;
             history::tag_renewed(state, repository, tag, *digest)?;
         }

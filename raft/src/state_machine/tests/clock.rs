@@ -184,6 +184,19 @@ fn tags_keep_their_order_although_one_was_pushed_again_and_the_clocks_jumped_twi
 }
 
 #[test]
+fn a_tag_that_is_pushed_again_while_the_clock_stands_still_is_the_newest() {
+    let mut memory = started();
+    play(&mut memory, "put app one stable -");
+    memory.waited_ms += 365 * DAY;
+    play(&mut memory, "put app one first -");
+    memory.waited_ms -= 365 * DAY;
+    play(&mut memory, "put app one second -; put app one stable -; put app one third -; put app one second -");
+    reset(&mut memory);
+    let order = ["first", "stable", "third", "second"];
+    assert_eq!(tags_by_age(&memory, &["second", "third", "stable", "first"]), order);
+}
+
+#[test]
 fn a_large_state_is_corrected_in_steps_while_the_clock_stands_still() {
     let mut memory = started();
     memory.waited_ms += JUMP;
