@@ -70,13 +70,13 @@ impl Maintenance {
             }
             untagged => untagged?,
         };
-        let (mut collected, revision) = self.collect_due().await?;
+        let (mut collected, revision) = self.collect_due(RunBy::Person).await?;
         collected.untagged += untagged;
         collected.orphans += here? + elsewhere.into_iter().sum::<u64>();
         Ok(CollectionRun { collected, revision, untagged_error })
     }
 
-    async fn collect_due(&self) -> Result<(Collected, u64), ProposeError> {
+    async fn collect_due(&self, by: RunBy) -> Result<(Collected, u64), CollectError> {
         let mut all = Collected::default();
         loop {
             let (one, revision) = self.propose_collection(Vec::new()).await?;
@@ -84,7 +84,7 @@ impl Maintenance {
             all.links += one.links;
             all.blobs += one.blobs;
             all.bytes += one.bytes;
-            if !one.more {
+            if !one.more || !self.may_continue(by)? {
                 return Ok((all, revision));
             }
         }
@@ -170,7 +170,7 @@ impl Maintenance {
                     self.finish_deletions().await?;
                 }
                 if self.is_something_due().await? {
-                    let (collected, _) = self.collect_due().await?;
+                    let (collected, _) = self.collect_due(RunBy::Leader).await?;
                     tracing::info!(?collected, "collected unused data");
                 }
                 let is_walk_due = next_walk <= Instant::now() && self.consensus.quorum_reachable();
