@@ -149,7 +149,8 @@ pub const TEAMS: u32 = 9;
 /// The pulls of manifests and repositories are counted, and the state knows which followers cannot tell what runs.
 pub const PULL_COUNTS: u32 = 9;
 
-/// The settings can turn off the actions of the web pages. Below this level, the pages have none.
+/// The settings can turn off the actions of the web pages, and the deletion or restoration of a repository can have a
+/// condition. Below this level, the pages have no actions.
 pub const PAGE_ACTIONS: u32 = 9;
 
 /// An undo or a rollback does not count as a push to its repository. What returns counts with the time that it had.
