@@ -22,7 +22,7 @@ use super::error::FollowError;
 use super::link::SiteLink;
 use super::offer::Offer;
 use super::protocol::{SourceDocuments, SourceEnded, TEXTS_MAX};
-use super::team_robots::{OwnAccess, spare_own_tokens};
+use super::team_robots::{OwnAccess, SparedRobots, spare_own_tokens};
 use crate::documents::block::Block;
 use crate::documents::former_tag::FormerTag;
 use crate::documents::parts::in_changes;
@@ -61,6 +61,7 @@ pub(super) struct DocumentCopier {
     last_round: Option<CopiedRevisions>,
     /// The revision of the other site up to which its ended secrets have been copied.
     ended: Option<u64>,
+    spared: SparedRobots,
     uncopied: UncopiedDocuments,
 }
 
@@ -104,10 +105,10 @@ impl DocumentCopier {
 
         // Ended secrets are copied after the list and before the texts, so that no account here is newer than the
         // records of its ended secrets.
-        if listed.known.is_some() && round.here.has_accounts && self.ended != Some(listed.ended) {
-            let is_complete = round.copy_ended_secrets().await?;
-            // What was spared counts as soon as the robot here is deleted, or turns out to be a copy.
-            self.ended = if is_complete { Some(listed.ended) } else { None };
+        let copies_ended = listed.known.is_some() && round.here.has_accounts;
+        if copies_ended && (self.ended != Some(listed.ended) || round.have_changed(self.spared.clone()).await?) {
+            self.spared = round.copy_ended_secrets().await?;
+            self.ended = Some(listed.ended);
         }
         // By the rules of release 0.14, accounts are copied at once, without a comparison.
         if selection == Selection::Everything || listed.known.is_none() {
@@ -151,10 +152,17 @@ enum DocumentUpdate {
 }
 
 impl CopyRound<'_> {
-    /// Adds the other site's records of ended secrets to those here, page by page. Returns `false` if some were left
-    /// out to spare this site's own robots.
-    async fn copy_ended_secrets(&self) -> Result<bool, FollowError> {
-        let mut is_complete = true;
+    /// See [`SparedRobots::have_changed`].
+    async fn have_changed(&self, spared: SparedRobots) -> Result<bool, FollowError> {
+        let here = self.here.clone();
+        let follow = self.record.name.clone();
+        Ok(blocking(move || spared.have_changed(&here, &follow)).await??)
+    }
+
+    /// Adds the other site's records of ended secrets to those here, page by page. Returns the robots of this site for
+    /// which some were left out.
+    async fn copy_ended_secrets(&self) -> Result<SparedRobots, FollowError> {
+        let mut spared = SparedRobots { names: BTreeSet::new(), read_at: self.read_at };
         let mut after = String::new();
         while !Bug::IgnoreEndedSecrets.is_planted() {
             let SourceEnded { accounts, by_owners } =
@@ -169,11 +177,11 @@ impl CopyRound<'_> {
             let follow = self.record.name.clone();
             let read = move || {
                 let mut ended = new_records(&here.registry, accounts)?;
-                let has_spared = spare_own_tokens(&here, &follow, &by_owners, &mut ended)?;
-                Ok::<_, StorageError>((ended, has_spared))
+                let robots = spare_own_tokens(&here, &follow, &by_owners, &mut ended)?;
+                Ok::<_, StorageError>((ended, robots))
             };
-            let (ended, has_spared) = blocking(read).await??;
-            is_complete &= !has_spared;
+            let (ended, robots) = blocking(read).await??;
+            spared.names.extend(robots);
             if ended.is_empty() {
                 continue;
             }
@@ -188,7 +196,7 @@ impl CopyRound<'_> {
             }
             self.propose(change, Vec::new()).await?;
         }
-        Ok(is_complete)
+        Ok(spared)
     }
 
     /// Adds the blocks that are missing here, unless this site has lifted them since they were made.

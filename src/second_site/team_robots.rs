@@ -80,18 +80,44 @@ impl OwnAccess {
     }
 }
 
+/// The robots of this site for whose sake ended secrets of the other site were left out.
+#[derive(Clone, Default)]
+pub(super) struct SparedRobots {
+    pub(super) names: BTreeSet<DocumentName>,
+    /// The revision here before they were looked at.
+    pub(super) read_at: u64,
+}
+
+impl SparedRobots {
+    /// Whether one of them has been changed or deleted since, or has turned out to be a copy that `follow` makes.
+    /// What was left out may count then.
+    pub(super) fn have_changed(&self, here: &Offer, follow: &DocumentName) -> Result<bool, StorageError> {
+        if self.names.is_empty() {
+            return Ok(false);
+        }
+        for name in &self.names {
+            let newest = here.registry.document_version(name, None)?;
+            if newest.is_none_or(|(revision, _)| revision > self.read_at) {
+                return Ok(true);
+            }
+        }
+        let copied = here.registry.follow_copied(follow)?.unwrap_or_default();
+        Ok(copied.iter().any(|(name, _)| self.names.contains(name)))
+    }
+}
+
 /// Removes from the other site's `records` what owners there may have aimed at the robots of this site. `follow` is the
-/// document that copies them. Returns whether anything was removed.
+/// document that copies them. Returns the robots that were spared.
 pub(super) fn spare_own_tokens(
     here: &Offer,
     follow: &DocumentName,
     by_owners: &EndedByOwners,
     records: &mut EndedRecords,
-) -> Result<bool, StorageError> {
+) -> Result<BTreeSet<DocumentName>, StorageError> {
     let copied = here.registry.follow_copied(follow)?;
     let knows_copies = copied.is_some();
     let copies = BTreeSet::from_iter(copied.into_iter().flatten().map(|(name, _)| name));
-    let mut has_spared = false;
+    let mut spared = BTreeSet::new();
     for (account, mut record) in std::mem::take(records) {
         let team = by_owners.teams.get(&account).map(String::as_str);
         // Without the list of copies, any robot here may be one whose token an administrator has ended there.
@@ -104,17 +130,18 @@ pub(super) fn spare_own_tokens(
         if let Ok(robot) = account.parse::<DocumentName>()
             && is_own_robot(here, &copies, &robot, team)?
         {
-            has_spared = true;
+            spared.insert(robot);
             continue;
         }
         for fingerprint in std::mem::take(&mut record.fingerprints) {
             let mut is_own = false;
             for holder in here.registry.holders(fingerprint, HOLDERS_MAX)? {
-                is_own |= is_own_robot(here, &copies, &holder, team)?;
+                if is_own_robot(here, &copies, &holder, team)? {
+                    is_own = true;
+                    spared.insert(holder);
+                }
             }
-            if is_own {
-                has_spared = true;
-            } else {
+            if !is_own {
                 record.fingerprints.push(fingerprint);
             }
         }
@@ -122,7 +149,7 @@ pub(super) fn spare_own_tokens(
             records.insert(account, record);
         }
     }
-    Ok(has_spared)
+    Ok(spared)
 }
 
 /// Whether this site has a robot with this name that is no copy, and does not belong to the team `except`.

@@ -59,6 +59,7 @@ fn the_robots_of_teams_leave_the_followers_own_robots_and_rules_alone() -> Resul
             document_when(&here, name, 404).await?;
         }
 
+        there.apply(&robot("deploy", Some("pay"), "5")).await?;
         for name in ["deploy", "thief", "pay.ci"] {
             there.delete(&format!("/api/v1/documents/robot/{name}")).await?.expect(&[200])?;
         }
@@ -67,8 +68,19 @@ fn the_robots_of_teams_leave_the_followers_own_robots_and_rules_alone() -> Resul
         ensure!(ended.contains("robot/pay.ci") && !ended.contains("disabled"), "{ended}");
         ensure!(document_when(&here, "robot/deploy", 200).await?.trim() == robot("deploy", None, "1"));
 
-        here.delete("/api/v1/documents/access/web").await?.expect(&[200])?;
+        for name in ["robot/deploy", "access/web"] {
+            here.delete(&format!("/api/v1/documents/{name}")).await?.expect(&[200])?;
+        }
         document_when(&here, "robot/later", 200).await?;
+        // Without the robot here, the tokens that have ended there count, too. Each has two fingerprints.
+        until_ok(SOON, "both tokens of robot/deploy have ended", async || {
+            let ended = here.get("/api/v1/revocations").await?.json();
+            let accounts = ended["accounts"].as_array().context("accounts")?;
+            let record = accounts.iter().find(|record| record["account"] == "robot/deploy").context("a record")?;
+            ensure!(record["fingerprints"].as_array().is_some_and(|all| all.len() == 4), "{record}");
+            Ok(())
+        })
+        .await?;
 
         // The copied delegation has put this site's retention document in force.
         for tag in ["v1", "v2"] {
