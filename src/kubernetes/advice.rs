@@ -5,6 +5,34 @@ use std::io;
 
 use anyhow::anyhow;
 use kube::client::AuthError;
+use tower::BoxError;
+
+/// The token for the user of a kubeconfig file cannot be had. Unlike kube's error, this never quotes the output of a
+/// plugin, which may have a token.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error(
+    "cannot log in to Kubernetes: {0}. Provide the file or the plugin that the user in the kubeconfig needs, or give that \
+     user the token of a ServiceAccount"
+)]
+pub(super) struct KubeconfigLoginError(String);
+
+impl KubeconfigLoginError {
+    pub(super) fn of(error: &AuthError) -> Self {
+        Self(match error {
+            AuthError::AuthExecRun { cmd, out } => format!("the plugin {cmd} has failed ({})", out.status),
+            AuthError::AuthExecParse(_) => "the output of the plugin is not an ExecCredential".to_owned(),
+            other => other.to_string(),
+        })
+    }
+}
+
+/// Replaces kube's error for a token that cannot be renewed, and passes all other errors of a request on.
+pub(super) fn without_plugin_output(error: BoxError) -> BoxError {
+    match error.downcast::<AuthError>() {
+        Ok(failure) => Box::new(KubeconfigLoginError::of(&failure)),
+        Err(other) => other,
+    }
+}
 
 /// What to do about an error status, as a text to append to it; empty if it says nothing about the configuration.
 pub(super) fn for_status(code: u16) -> &'static str {
@@ -23,8 +51,8 @@ pub(super) fn for_status(code: u16) -> &'static str {
 /// Adds what to do to the error of a request that got no usable response.
 pub(super) fn unanswered(error: &anyhow::Error) -> anyhow::Error {
     // If a token cannot be renewed, kube reports that as the error of a layer.
-    if let Some(failure) = error.chain().find_map(|cause| cause.downcast_ref::<AuthError>()) {
-        return without_login(failure);
+    if let Some(failure) = error.chain().find_map(|cause| cause.downcast_ref::<KubeconfigLoginError>()) {
+        return failure.clone().into();
     }
     // The other causes of kube's errors only name its layers.
     let cause = match error.downcast_ref::<kube::Error>() {
@@ -46,20 +74,6 @@ pub(super) fn unanswered(error: &anyhow::Error) -> anyhow::Error {
     anyhow!("{cause}. {advice}")
 }
 
-/// The error for a user of a kubeconfig file whose token cannot be had.
-pub(super) fn without_login(error: &AuthError) -> anyhow::Error {
-    // kube quotes the output of a plugin, which may have a token.
-    let cause = match error {
-        AuthError::AuthExecRun { cmd, out } => format!("the plugin {cmd} has failed ({})", out.status),
-        AuthError::AuthExecParse(_) => "the output of the plugin is not an ExecCredential".to_owned(),
-        other => other.to_string(),
-    };
-    anyhow!(
-        "cannot log in to Kubernetes: {cause}. Provide the file or the plugin that the user in the kubeconfig needs, or give \
-         that user the token of a ServiceAccount"
-    )
-}
-
 /// The error of TLS among the causes. An `io::Error` wraps it, and does not list it as its source.
 fn tls_error(error: &anyhow::Error) -> Option<&rustls::Error> {
     let mut cause: &(dyn Error + 'static) = error.root_cause();
@@ -78,15 +92,16 @@ mod tests {
 
     #[test]
     fn the_output_of_a_failing_plugin_is_not_repeated() {
-        let failure = || {
-            let status = ExitStatus::from_raw(3 << 8);
-            let out = Output { status, stdout: b"hunter2".to_vec(), stderr: b"hunter2".to_vec() };
-            AuthError::AuthExecRun { cmd: "get-token".to_owned(), out: Box::new(out) }
-        };
-        for error in [kube::Error::Auth(failure()), kube::Error::Service(Box::new(failure()))] {
-            let said = format!("{:#}", unanswered(&anyhow::Error::new(error)));
-            assert!(said.contains("get-token has failed (exit status: 3)") && !said.contains("hunter2"), "{said}");
-        }
+        let status = ExitStatus::from_raw(3 << 8);
+        let out = Output { status, stdout: b"hunter2".to_vec(), stderr: b"hunter2".to_vec() };
+        let failure = AuthError::AuthExecRun { cmd: "get-token".to_owned(), out: Box::new(out) };
+        let error = kube::Error::Service(without_plugin_output(Box::new(failure)));
+        let said = format!("{:#}", unanswered(&anyhow::Error::new(error)));
+        assert!(
+            said.starts_with("cannot log in to Kubernetes: the plugin get-token has failed (exit status: 3)"),
+            "{said}"
+        );
+        assert!(!said.contains("hunter2"), "{said}");
     }
 
     #[test]

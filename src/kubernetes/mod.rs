@@ -39,6 +39,7 @@ use http::HeaderValue;
 use http::header::USER_AGENT;
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use kube::api::PostParams;
+use kube::client::ClientBuilder;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Api, Client, Config};
 use parking_lot::Mutex;
@@ -46,9 +47,11 @@ use quick_cache::sync::Cache;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use tower::util::MapErrLayer;
 
 use crate::documents::access::Permission;
 use crate::values::{pem, url};
+use advice::KubeconfigLoginError;
 pub(crate) use cluster_report::ClusterListing;
 pub(crate) use controller::Controller;
 pub(crate) use documents::{AppliedNote, Declaration, Declared};
@@ -188,10 +191,12 @@ async fn configuration(file: Option<&Path>) -> anyhow::Result<Option<Config>> {
 }
 
 fn client_for(config: Config) -> anyhow::Result<Client> {
-    Client::try_from(config).map_err(|error| match error {
-        kube::Error::Auth(error) => advice::without_login(&error),
+    let builder = ClientBuilder::try_from(config).map_err(|error| match error {
+        kube::Error::Auth(error) => anyhow::Error::new(KubeconfigLoginError::of(&error)),
         error => pem::without_content(error).context("cannot connect to the API server of Kubernetes"),
-    })
+    })?;
+    // Any request may run the login plugin again, to renew the token.
+    Ok(builder.with_layer(&MapErrLayer::new(advice::without_plugin_output)).build())
 }
 
 /// Reads a kubeconfig file. The connection is direct, as in a pod: `HTTPS_PROXY` is for other registries and issuers.
@@ -339,6 +344,33 @@ impl Kubernetes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn the_output_of_a_plugin_that_cannot_renew_its_token_is_in_no_error() {
+        let folder = tempfile::tempdir().unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let script = folder.path().join("plugin");
+        let file = folder.path().join("kubeconfig");
+        let kubeconfig = format!(
+            "current-context: a
+contexts: [{{name: a, context: {{cluster: a, user: a}}}}]
+clusters: [{{name: a, cluster: {{server: 'http://{address}'}}}}]
+users: [{{name: a, user: {{exec: {{command: sh, args: [{script:?}], interactiveMode: Never}}}}}}]"
+        );
+        std::fs::write(&file, kubeconfig).unwrap();
+        let expired = r#"echo '{"status": {"token": "a", "expirationTimestamp": "2001-01-01T00:00:00Z"}}'"#;
+        std::fs::write(&script, expired).unwrap();
+        let _ = crate::peers::secret::crypto_provider().install_default();
+        let kubernetes = Kubernetes::connect(Some(&file), None).await.unwrap().unwrap();
+
+        for failing in ["echo hunter2; exit 3", "echo '{token: hunter2'"] {
+            std::fs::write(&script, failing).unwrap();
+            let error = kubernetes.token_keys().await.unwrap_err();
+            let said = format!("{error:#} {error:?}");
+            assert!(said.contains("cannot log in to Kubernetes") && !said.contains("hunter2"), "{said}");
+        }
+    }
 
     #[test]
     fn an_account_has_one_name_in_tokens_and_one_in_rules() {
