@@ -11,7 +11,8 @@ const WARNINGS_MAX: usize = 20;
 const UNMET_CLAIMS_MAX: usize = 3;
 
 impl Issuer {
-    /// The conditions of groups that are written in another tool's syntax, and so probably match nobody.
+    /// The conditions of groups that are written in another tool's syntax, and so probably match nobody. Regular
+    /// expressions get the warning that all kinds of documents share.
     pub(in crate::documents) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (number, (_, conditions)) in self.groups.iter().enumerate() {
@@ -96,9 +97,6 @@ pub(super) fn with_right_field(InvalidDocument(reason): InvalidDocument) -> Inva
 }
 
 fn doubt(claim: &str, pattern: &str) -> Option<&'static str> {
-    if pattern.starts_with('^') || pattern.ends_with('$') || pattern.contains("/.*") || pattern.starts_with(".*") {
-        return Some("this is a pattern, not a regular expression: write * or /** for .*, and leave out ^ and $");
-    }
     // The names of LDAP have commas.
     if pattern.contains(", ") && !pattern.contains('=') {
         return Some("this is one value with a comma and a space; for one of several, write '{a,b}'");
@@ -119,8 +117,12 @@ mod tests {
 
     use super::*;
 
+    fn with_fields(fields: &str) -> String {
+        format!("kind: issuer\nname: ci\nurl: https://ci.example\naudience: a\n{fields}")
+    }
+
     fn parse(fields: &str) -> Result<Issuer, InvalidDocument> {
-        Issuer::parse(&format!("kind: issuer\nname: ci\nurl: https://ci.example\naudience: a\n{fields}"))
+        Issuer::parse(&with_fields(fields))
     }
 
     #[test]
@@ -135,8 +137,10 @@ mod tests {
             ("groups: 'cn=dev, ou=groups'", 0),
             ("groups: '{dev,ops}'", 0),
         ] {
-            let issuer = parse(&format!("groups: [{{name: a, claims: {{{claims}}}}}]")).unwrap();
-            assert_eq!(issuer.warnings().len(), warnings, "{claims}");
+            let text = with_fields(&format!("groups: [{{name: a, claims: {{{claims}}}}}]"));
+            let mut found = crate::documents::parse_all(&text).unwrap().remove(0).warnings;
+            found.retain(|warning| warning.starts_with("groups[0].claims."));
+            assert_eq!(found.len(), warnings, "{claims}: {found:?}");
         }
     }
 
