@@ -260,11 +260,12 @@ fn the_directory_of_a_config_map_is_one_source_and_is_read_once() -> Result<()> 
         for name in ["a", "b"] {
             let version = folder.path().join(format!("..2027_{name}"));
             fs::create_dir(&version)?;
-            fs::write(version.join("a.yaml"), policy(name))?;
+            // Without a document that stays, the second run would have to be confirmed.
+            fs::write(version.join("a.yaml"), [policy(name), policy("kept")].join("\n---\n"))?;
             let _ = fs::remove_file(&data);
             symlink(&version, &data)?;
-            succeeds(cluster, &["apply", "-f", path(folder.path())?, "--prune", "--force-prune"]).await?;
-            has(&cluster.client(), &format!("policy/{name}")).await?;
+            succeeds(cluster, &["apply", "-f", path(folder.path())?, "--prune"]).await?;
+            has(&cluster.client(), &format!("policy/{name} policy/kept")).await?;
         }
         Ok(())
     })

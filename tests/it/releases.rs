@@ -244,8 +244,11 @@ async fn meaning(client: &Client) -> Result<BTreeMap<String, String>> {
             explanation.retain(|name, _| name != "repository");
         }
         if let Some(explanation) = body.as_object_mut().filter(|_| path.contains("who=user:gitlab/")) {
-            // Earlier releases do not look at the groups of an issuer.
-            explanation.retain(|name, _| name == "allowed");
+            // Earlier releases do not look at the groups of an issuer, and so give another reason for a refusal.
+            explanation.remove("allowed_for");
+            if explanation.get("allowed") == Some(&Value::Bool(false)) {
+                explanation.remove("reason");
+            }
         }
         if let Some(plan) = body.as_object_mut().filter(|_| path.contains("/retention/plan")) {
             // Fields that releases before 0.14 do not have.

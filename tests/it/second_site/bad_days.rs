@@ -142,17 +142,17 @@ fn a_run_from_git_only_prunes_the_copies_that_it_has_declared() -> Result<()> {
             let file = site.folder().join("git.yaml");
             std::fs::write(&file, documents)?;
             let file = file.to_str().context("a path")?;
-            succeeds(site, &["apply", "-f", file, "--prune", "--source", "git", "--force-prune"]).await
+            succeeds(site, &["apply", "-f", file, "--prune", "--source", "git"]).await
         };
         let robot = "{kind: robot, name: ci, tokens: []}";
-        let other = "{kind: settings}";
+        let other = "{kind: policy, name: kept, mode: warn, default: approve}";
         sync(a, robot).await?;
         pair(a, b, "accounts: true").await?;
         succeeds(b, &["follow", "take-over", "--yes"]).await?;
         let said = sync(b, other).await?;
         ensure!(said.contains("it came from git at another site"), "{said}");
         b.client().get("/api/v1/documents/robot/ci").await?.expect(&[200])?;
-        sync(b, robot).await?;
+        sync(b, &format!("{robot}\n---\n{other}")).await?;
         ensure!(sync(b, other).await?.contains("robot/ci deleted"));
         Ok(())
     })
