@@ -45,7 +45,7 @@ const UNSTEADY_HEADERS: [&str; 6] =
     ["date", "x-request-id", "flotilla-revision", "flotilla-cluster", "docker-upload-uuid", "content-length"];
 
 /// What precedes a revision, a time or an id, and the characters that may end it.
-const UNSTEADY: [(&str, &str); 25] = [
+const UNSTEADY: [(&str, &str); 21] = [
     ("\"deletes_from\":", ",}"),
     ("\"restorable_until\":", ",}"),
     ("\"deleted_at\":", ",}"),
@@ -53,11 +53,7 @@ const UNSTEADY: [(&str, &str); 25] = [
     ("\"revision\":", ",}"),
     ("\"time\":", ",}"),
     ("\"pushed\":", ",}"),
-    ("\"last_pulled\":", ",}"),
-    ("\"pulls\":", ",}"),
-    ("data-label=\"Pulls\">", "<"),
-    ("Pulls: ", "/"),
-    ("<small>Pulls in the last day</small>", "/"),
+    ("\"last_pulled\":\"", "\""),
     ("\"id\":", ",}"),
     ("\"next\":", ",}"),
     ("\"request_id\":", ",}"),
@@ -71,6 +67,15 @@ const UNSTEADY: [(&str, &str); 25] = [
     ("/blobs/uploads/", "\n\""),
     ("127.0.0.1:", "/\" <"),
     ("revision=", "&"),
+];
+
+/// Files in `src/registry/oci` whose parameters only the routes with one of these texts in their path read.
+const HANDLERS: [(&str, &[&str]); 5] = [
+    ("blobs.rs", &["/blobs/"]),
+    ("manifests.rs", &["/manifests/"]),
+    ("referrers.rs", &["/referrers/"]),
+    ("tags.rs", &["/tags/", "/_catalog"]),
+    ("uploads.rs", &["/uploads/"]),
 ];
 
 /// The images of both registries.
@@ -141,6 +146,14 @@ async fn fill(cluster: &Cluster, images: &Images, has_hidden: bool) -> Result<(C
     for (media_type, manifest) in images.borrowing() {
         root.put_manifest(VISIBLE, &sha256(&manifest), media_type, manifest).await?.expect(&[201])?;
     }
+    root.manifest("ci/shared", "v1").await?.expect(&[200])?;
+    if has_hidden {
+        for tag in ["v1", "v1", "covert-tag"] {
+            root.manifest(HIDDEN, tag).await?.expect(&[200])?;
+        }
+    }
+    // This makes the node report its counts of pulls. Otherwise, the two registries would do so at different times.
+    root.get("/api/v1/unused-images").await?.expect(&[200])?;
     let digests = [&images.shared.digest, &images.blocked.digest];
     root.apply(&format!("{{kind: block, name: b, image: '{HIDDEN}:v1', reason: CVE-1, digests: {digests:?}}}")).await?;
     let anonymous = cluster.client();
@@ -187,7 +200,10 @@ fn parameters_of_page(source: &Path, path: &str) -> Result<BTreeSet<String>> {
     let own = [format!("pages/{name}"), format!("pages/{name}.rs")];
     let parts = match name {
         "" => vec!["pages/repositories", "api/repositories.rs"],
-        "repositories" | "attachments" => vec!["pages/repository", "pages/image", "pages/mod.rs"],
+        "repositories" => vec!["pages/repository", "pages/image", "pages/mod.rs"],
+        "attachments" => vec!["pages/image/attachments.rs"],
+        "static" => vec!["pages/assets/mod.rs"],
+        "ca.crt" => vec!["pages/account.rs"],
         "audit" => vec!["pages/audit.rs", "api/audit.rs"],
         _ => match own.iter().find(|part| source.join(part).exists()) {
             Some(part) => vec![part.as_str()],
@@ -198,6 +214,19 @@ fn parameters_of_page(source: &Path, path: &str) -> Result<BTreeSet<String>> {
     for part in parts {
         for before in ["request,", "field("] {
             found.extend(literals(&source.join(part), before)?);
+        }
+    }
+    Ok(found)
+}
+
+/// The parameters that a route of the Distribution API may read: all, except those of the handlers of other routes.
+fn parameters_of_distribution(source: &Path, path: &str) -> Result<BTreeSet<String>> {
+    let mut found = literals(&source.join("cache"), "request,")?;
+    for entry in fs::read_dir(source.join("registry/oci"))? {
+        let file = entry?.path();
+        let handler = HANDLERS.iter().find(|(name, _)| file.ends_with(name));
+        if handler.is_none_or(|(_, parts)| parts.iter().any(|part| path.contains(part))) {
+            found.extend(literals(&file, "request,")?);
         }
     }
     Ok(found)
@@ -235,10 +264,9 @@ fn routes(images: &Images) -> Result<Vec<Route>> {
     let described = api["paths"].as_object().context("paths")?;
     ensure!(described.keys().all(|path| paths.contains(path)), "not all routes were found: {paths:?}");
     ensure!(["/ui/rules", "/v2/{repository}/manifests/{reference}"].iter().all(|path| paths.contains(*path)));
-    let parameters_in = |folder: &str| literals(&source.join(folder), "request,");
     let of_page = |path: &str| parameters_of_page(&source, path);
-    let of_distribution = &parameters_in("registry/oci")? | &parameters_in("cache")?;
-    ensure!(of_distribution.contains("from"), "{of_distribution:?}");
+    let of_uploads = parameters_of_distribution(&source, "/v2/a/blobs/uploads/")?;
+    ensure!(["from", "digest", "ns"].iter().all(|name| of_uploads.contains(*name)), "{of_uploads:?}");
     for (path, parameter) in [("/", "sort"), ("/ui/repositories/a", "with"), ("/ui/actions/promote", "target")] {
         ensure!(of_page(path)?.contains(parameter), "the parameter {parameter} of {path} was not found");
     }
@@ -258,7 +286,7 @@ fn routes(images: &Images) -> Result<Vec<Route>> {
             }
             let queries = if path.starts_with("/v2") {
                 bodies.extend(images.borrowing().map(|(_, manifest)| manifest).into_iter().filter(|_| method == "PUT"));
-                of_distribution.clone()
+                parameters_of_distribution(&source, path)?
             } else if described.contains_key(path) {
                 named("query").collect()
             } else {
@@ -295,6 +323,15 @@ impl Route {
     /// Its paths, in a hidden and in a visible repository.
     fn paths(&self, images: &Images) -> BTreeSet<String> {
         let values: Vec<_> = images.digests().into_iter().chain(["covert-tag".into(), "v1".into()]).collect();
+        [HIDDEN, VISIBLE].iter().flat_map(|name| values.iter().map(|value| self.path_with(name, value))).collect()
+    }
+
+    /// Those of its paths with which all parameters are tried.
+    fn typical_paths(&self, images: &Images) -> BTreeSet<String> {
+        let mut values = vec![images.hidden.digest.as_str()];
+        if !self.path.contains("{digest}") && !self.path.contains("{id}") {
+            values.push("v1");
+        }
         [HIDDEN, VISIBLE].iter().flat_map(|name| values.iter().map(|value| self.path_with(name, value))).collect()
     }
 
@@ -355,14 +392,19 @@ impl Route {
     }
 }
 
-/// A response as text, without revisions, times and ids.
-fn steady(reply: &Reply) -> String {
+/// A response as text, without the headers that always differ.
+fn text_of(reply: &Reply) -> String {
     let headers: BTreeMap<_, _> = reply.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
     let mut text = format!("{}\n", reply.status);
     for (name, value) in headers.into_iter().filter(|(name, _)| !UNSTEADY_HEADERS.contains(name)) {
         text += &format!("{name}: {}\n", String::from_utf8_lossy(value));
     }
     text += &reply.text();
+    text
+}
+
+/// The text of a response without revisions, times and ids.
+fn steady(mut text: String) -> String {
     for (before, ends) in UNSTEADY {
         let mut parts = text.split(before);
         let first = parts.next().unwrap_or_default();
@@ -378,10 +420,14 @@ async fn compare([full, bare]: [&Client; 2], request: &Request, images: &Images)
     let headers: Vec<_> = header.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     let send = async |client: &Client| client.send(method.clone(), path, &headers, body.clone()).await;
     let (reply, other) = tokio::try_join!(send(full), send(bare))?;
-    let text = steady(&reply);
-    let other = steady(&other);
+    let text = text_of(&reply);
+    let other = text_of(&other);
     // Metrics have totals of all repositories, as docs/security.md says.
-    ensure!(text == other || path.starts_with("/metrics?"), "{request:?} got\n{text}\ninstead of\n{other}");
+    if text != other && !path.starts_with("/metrics?") {
+        let text = steady(text.clone());
+        let other = steady(other);
+        ensure!(text == other, "{request:?} got\n{text}\ninstead of\n{other}");
+    }
     // The comparison misses a name that both registries leak, such as one in the document of the block.
     let is_echo = format!("{request:?}").contains(MARK);
     ensure!(is_echo || !text.contains(MARK), "{request:?} got a hidden name:\n{text}");
@@ -415,17 +461,16 @@ async fn search_audit_log(owner: &Client, routes: &[Route], images: &Images) -> 
 
 async fn compare_all(twins: [&Client; 2], routes: &[Route], images: &Images) -> Result<usize> {
     let mut count = 0;
-    for route in routes.iter().filter(|route| !is_audit_log(route)) {
+    for route in routes {
+        let typical_paths = route.typical_paths(images);
         for path in route.paths(images) {
             let status = compare(twins, &route.request(&path, &[]), images).await?;
             if status == 405 {
                 break;
             }
             let mut requests = route.coarse(&path, images);
-            // After a refusal, no handler reads the parameters. And they need not be tried with every value in the path.
-            let is_typical =
-                !path.contains("covert-tag") && !images.digests()[1..].iter().any(|blob| path.contains(blob));
-            if is_typical && ![401, 403].contains(&status) {
+            // After a refusal, no handler reads the parameters.
+            if typical_paths.contains(&path) && ![401, 403].contains(&status) {
                 requests.extend(route.fine(&path, images));
             }
             count += requests.len();
@@ -461,17 +506,20 @@ fn compare_registries(viewer: Viewer) -> Result<()> {
         let (full, bare) = tokio::try_join!(start(), start())?;
         let result = async {
             let images = Images::new();
-            let routes = routes(&images)?;
+            let mut routes = routes(&images)?;
             let ((root, clients), (other_root, others)) =
                 tokio::try_join!(fill(&full, &images, true), fill(&bare, &images, false))?;
             for path in ["/", "/v2/_catalog", "/api/v1/images", "/api/v1/watch?since=0&wait=0"] {
-                let one = root.get(path).await?;
-                let other = other_root.get(path).await?;
-                ensure!(steady(&one) != steady(&other), "an administrator sees no difference at {path}");
+                let one = text_of(&root.get(path).await?);
+                let other = text_of(&other_root.get(path).await?);
+                ensure!(steady(one) != steady(other), "an administrator sees no difference at {path}");
             }
             let twins = [&clients[viewer as usize], &others[viewer as usize]];
+            let tags = root.get("/api/v1/tags/ci/shared").await?.expect(&[200])?.json();
+            ensure!(tags["tags"][0]["pulls"] == 1, "{tags}");
             if viewer == Viewer::Owner {
                 search_audit_log(twins[0], &routes, &images).await?;
+                routes.retain(|route| !is_audit_log(route));
             }
             println!("{} requests got the same responses", compare_all(twins, &routes, &images).await?);
             Ok(())
