@@ -61,6 +61,7 @@ pub(super) fn confirmation(step: &ActionStep<'_>, plan: ActionPlan) -> Result<Ht
     for (name, value) in plan.conditions {
         form = form.with(name, value);
     }
+    let form = step.with_history(form, step.seen)?;
     let content = html! {
         (ui::card("What will happen", &html! {}, &plan.facts))
         (warnings(&plan.warnings))

@@ -88,12 +88,11 @@ async fn submit(
     let seen = fields.get("seen").and_then(|text| text.parse::<u64>().ok());
     let seen = seen.ok_or_else(|| invalid("this form does not say when it was shown: load the page again"))?;
     let step = ActionStep::new(kind, &node, &request, fields, seen)?;
-    // The cluster has been restored since the form was shown, so the plan was for another state.
-    if seen > node.consensus.applied_index() {
+    if !step.has_same_history()? {
         return dialogs::refusal(&step, outdated());
     }
     match run(&step).await {
-        Ok(result) => results::respond(&step, result),
+        Ok(result) => results::respond(&step, result).await,
         Err(error) => dialogs::refusal(&step, error),
     }
 }

@@ -3,6 +3,8 @@
 //! A result travels in the address of that page, so that any node can show it and a reload sends no form. It is signed,
 //! because otherwise a link could claim anything, and put any action behind "Undo".
 
+use std::time::Duration;
+
 use actix_web::{HttpRequest, HttpResponse, web};
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
@@ -24,6 +26,9 @@ use crate::values::escape;
 
 /// The longest result in an address, in bytes. With its defaults, nginx answers 502 if all headers exceed 4 KiB.
 const SEALED_MAX: usize = 2500;
+
+/// How long a result waits for this node to apply its change.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What an action has done.
 #[derive(Serialize, Deserialize)]
@@ -58,8 +63,13 @@ impl ActionResult {
 }
 
 /// The response to the form of an action that was carried out.
-pub(super) fn respond(step: &ActionStep<'_>, mut result: ActionResult) -> Result<HttpResponse, HttpError> {
+pub(super) async fn respond(step: &ActionStep<'_>, mut result: ActionResult) -> Result<HttpResponse, HttpError> {
     result.account = client(step.request)?.name().to_string();
+    if let Some(undo) = result.undo.take() {
+        // The change may have begun a new era. If this node cannot tell in time, "Undo" only leads to another review.
+        step.node.consensus.wait_applied(result.revision, APPLY_TIMEOUT).await;
+        result.undo = Some(step.with_history(undo, result.revision)?);
+    }
     let sealed = step.node.secret.get().seal(KeyPurpose::Forms, step.node.guard.access().cluster()?, &result);
     // A reload of such a page sends the form again, which is refused because of the change that it has made.
     let mut response = if result.token.is_some() || sealed.len() > SEALED_MAX {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
+use flotilla_raft::second_site::{HistoryMark, SourcePosition};
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 
@@ -15,7 +16,7 @@ use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::guard::checked_repository;
 use crate::node::Node;
 use crate::pages::{addresses, ui};
-use crate::registry::view::Repository;
+use crate::registry::view::{Repository, View};
 use crate::values::escape;
 
 /// A request for an action. The plan and the change read it with the same functions, so they cannot disagree about it.
@@ -98,6 +99,23 @@ impl<'a> ActionStep<'a> {
     /// Refuses with 412 if something has changed at a revision after the plan.
     pub(super) fn check_not_after(&self, revision: u64) -> Result<(), HttpError> {
         if revision > self.seen { Err(outdated()) } else { Ok(()) }
+    }
+
+    /// Adds the fields that say which history has led to a revision that this node has applied.
+    pub(super) fn with_history(&self, form: ActionForm, revision: u64) -> Result<ActionForm, HttpError> {
+        let mark = View::of(self.request)?.history_mark(revision)?;
+        Ok(form.with("era", mark.era).with("changed_ms", mark.position.changed_ms))
+    }
+
+    /// Whether the form is from this cluster's history, and not from one that was lost when its disks were restored.
+    pub(super) fn has_same_history(&self) -> Result<bool, HttpError> {
+        let Ok(era) = self.field("era").parse::<u64>() else { return Ok(false) };
+        let Ok(changed_ms) = self.field("changed_ms").parse::<u64>() else { return Ok(false) };
+        if self.seen > self.node.consensus.applied_index() {
+            return Ok(false);
+        }
+        let mark = HistoryMark { position: SourcePosition { revision: self.seen, changed_ms }, era };
+        Ok(View::of(self.request)?.has_history(mark)?)
     }
 
     /// The form of an action that takes this one back; `None` if the client cannot use it.

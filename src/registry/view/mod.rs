@@ -13,7 +13,7 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use flotilla_raft::pull_counts::PullCounts;
 use flotilla_raft::rules::Quota;
-use flotilla_raft::second_site::FollowScope;
+use flotilla_raft::second_site::{FollowScope, HistoryMark, SourcePosition};
 use flotilla_raft::{
     Change, DocumentName, Place, Registry, RepositoryDeletion, RepositoryName, RepositorySize, WholeState as _,
 };
@@ -287,6 +287,26 @@ impl View {
         let mut repositories = self.documents.signature_repositories(&self.registry)?;
         repositories.retain(|repository| self.sees(repository));
         Ok(repositories)
+    }
+
+    /// A mark by which [`Self::has_history`] recognizes a revision that this node has just applied.
+    pub(crate) fn history_mark(&self, revision: u64) -> Result<HistoryMark, StorageError> {
+        let position = SourcePosition { revision, changed_ms: self.registry.last_change_ms()? };
+        Ok(HistoryMark { position, era: self.registry.era_at(revision)? })
+    }
+
+    /// Whether a mark is part of this cluster's history. After its disks have been restored, a cluster reaches the same
+    /// revisions with other changes. The revision of the mark must have been applied.
+    pub(crate) fn has_history(&self, mark: HistoryMark) -> Result<bool, StorageError> {
+        // A restored cluster only begins its new era with its first proposal.
+        if mark.position.changed_ms > self.registry.last_change_ms()? {
+            return Ok(false);
+        }
+        match self.registry.has_history(mark)? {
+            Some(is_part) => Ok(is_part),
+            // Just after an upgrade, there may be no era yet.
+            None => Ok(self.registry.era_at(mark.position.revision)? == mark.era),
+        }
     }
 
     /// Whether the settings let the pages change anything; `None` if this release cannot read them.
