@@ -294,6 +294,9 @@ pub enum Command {
     UndoIfUnchanged(UnchangedRepository, Vec<UndoStep>),
     /// Does the same as `Undo`, unless the images that would return exceed a quota. From level 9 on.
     UndoAsOwner(Vec<UndoStep>),
+    /// Takes back the last deletion of some tags of one repository: all or none. Unlike `RollBackTag`, it returns each
+    /// tag to its earlier place in the order of pushes. From level 9 on.
+    RestoreTags(Vec<TagRollback>),
 }
 
 /// The condition that no tag or manifest of a repository has changed after a revision. It also fails if that cannot be
@@ -306,7 +309,7 @@ pub struct UnchangedRepository {
     pub since: u64,
 }
 
-/// The parameters of a [`Command::RollBackTag`].
+/// The parameters of a [`Command::RollBackTag`], or one tag of a [`Command::RestoreTags`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TagRollback {
     /// The repository.
@@ -502,6 +505,7 @@ impl Command {
             Self::ShelveIfUnchanged(_) => "shelve-if-unchanged",
             Self::UndoIfUnchanged(..) => "undo-if-unchanged",
             Self::UndoAsOwner(_) => "undo-as-owner",
+            Self::RestoreTags(_) => "restore-tags",
         }
     }
 
@@ -543,7 +547,7 @@ impl Command {
             Self::ChangeClock(_) => level::CLOCKS,
             Self::ChangeAsOwner(_) | Self::UndoAsOwner(_) => level::TEAMS,
             Self::CountPulls(_) => level::PULL_COUNTS,
-            Self::ShelveIfUnchanged(_) | Self::UndoIfUnchanged(..) => level::PAGE_ACTIONS,
+            Self::ShelveIfUnchanged(_) | Self::UndoIfUnchanged(..) | Self::RestoreTags(_) => level::PAGE_ACTIONS,
             Self::AdoptAccounts { .. } | Self::ChangeAccounts(_) => level::ENDED_SECRETS,
             Self::RollBackTag(_) | Self::DeleteUnneededManifest { .. } => level::PRECONDITIONS,
         }
@@ -574,6 +578,7 @@ impl Command {
             },
             Self::MoveTags(changes) => changes.len() * TAG_CHANGE_BYTES,
             Self::RollBackTag(rollback) => rollback.bulk_bytes(),
+            Self::RestoreTags(tags) => tags.iter().map(|rollback| TAG_CHANGE_BYTES + rollback.bulk_bytes()).sum(),
             Self::ChangeDocuments { changes, .. }
             | Self::ChangeRetention { changes, .. }
             | Self::ChangeBlocks { changes, .. } => documents_bytes(changes, &[]),
@@ -658,6 +663,7 @@ impl Command {
             | Self::ShelveIfUnchanged(_)
             | Self::ResumeDeletion { .. }
             | Self::RollBackTag(_)
+            | Self::RestoreTags(_)
             | Self::DeleteUnneededManifest { .. }
             | Self::Undo(_)
             | Self::UndoIfUnchanged(..)

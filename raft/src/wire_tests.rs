@@ -533,6 +533,22 @@ fn conditions_on_repositories_keep_their_form() {
     golden("commands-unchanged", Kind::Entry, &unchanged_commands());
 }
 
+pub(crate) fn restore_tags() -> Command {
+    Command::RestoreTags(vec![crate::TagRollback {
+        repository: "library/redis".parse().expect("a name"),
+        tag: "latest".parse().expect("a tag"),
+        digest: digest("m"),
+        condition: Some(Condition::Absent),
+        deleted: vec![digest("m")],
+        referrers: Vec::new(),
+    }])
+}
+
+#[test]
+fn a_restoration_of_tags_keeps_its_form() {
+    golden("command-restore-tags", Kind::Entry, &restore_tags());
+}
+
 pub(crate) fn clock_commands() -> Vec<Command> {
     let gaps = vec![ClockGap { from_ms: 5, until_ms: 100_000_000 }];
     [ClockAction::RecordGaps(gaps), ClockAction::Reset, ClockAction::Resume].map(Command::ChangeClock).into()

@@ -7,6 +7,7 @@ use flotilla_raft::{Condition, Tag};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::propose;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::http::body::read_body;
 use crate::http::checked;
@@ -18,7 +19,7 @@ use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::registry::oci::condition;
-use crate::registry::oci::rollback::{self, MovedTag};
+use crate::registry::oci::rollback::{self, MovedTag, RestorableTag};
 use crate::registry::view::Repository;
 use crate::values::timestamp::rfc3339;
 
@@ -173,6 +174,34 @@ pub(crate) async fn roll_back(
     let moved = rollback::roll_back(&node.oci, repository, tag, revision, condition).await?;
     OperationNotes::of(request).set([operation.with_manifest(moved.digest)]);
     Ok(moved)
+}
+
+/// Restores deleted tags with their images, all or none, and returns the revision. Each tag keeps its place in the order
+/// of pushes. The route must need the permission `manage` for the repository.
+pub(crate) async fn restore_tags(
+    node: &Node,
+    request: &HttpRequest,
+    repository: &Repository,
+    tags: Vec<RestorableTag>,
+) -> Result<u64, HttpError> {
+    let mut also = Vec::new();
+    let mut operations = Vec::new();
+    for RestorableTag { tag, digest, revision } in &tags {
+        let name = format!("{repository}:{tag}");
+        // The command line restores one tag with a rollback, and several with a transaction.
+        let operation = if tags.len() == 1 {
+            AuditOperation { to_revision: Some(*revision), ..AuditOperation::new(AuditVerb::RollBackTag, &name) }
+        } else {
+            AuditOperation::new(AuditVerb::SetTag, &name)
+        };
+        operations.push(operation.with_manifest(digest));
+        also.push(name);
+    }
+    request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
+    OperationNotes::of(request).set(operations);
+    node.fetcher.check_push(repository.name())?;
+    let command = rollback::restoration(&node.oci, repository, tags).await?;
+    propose(node, command).await
 }
 
 fn parsed(request: &HttpRequest, path: web::Path<(String, String)>) -> Result<(Repository, Tag), HttpError> {

@@ -104,6 +104,7 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
             manifests::delete_unneeded(state, repository, digest, *retention_revision)
         }
         Command::RollBackTag(rollback) => rollback::roll_back(state, rollback),
+        Command::RestoreTags(rollbacks) => rollback::restore_all(state, rollbacks),
         Command::DeleteTag { repository, tag, condition } => tags::delete(state, repository, tag, *condition),
         Command::ChangeDocuments { changes, condition, rules } => {
             documents::change(state, changes, *condition, rules.as_deref(), None, &[])

@@ -79,6 +79,7 @@ pub(super) fn refusal(state: &State<'_>, command: &Command) -> Result<Option<Ref
         | Command::ShelveRepository { repository } => vec![repository],
         Command::ShelveIfUnchanged(condition) => vec![&condition.repository],
         Command::RollBackTag(rollback) => vec![&rollback.repository],
+        Command::RestoreTags(rollbacks) => rollbacks.iter().map(|rollback| &rollback.repository).collect(),
         Command::MoveTags(changes) => changes.iter().map(|change| &change.repository).collect(),
         Command::Undo(steps) | Command::UndoIfUnchanged(_, steps) | Command::UndoAsOwner(steps) => steps
             .iter()

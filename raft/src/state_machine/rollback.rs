@@ -8,24 +8,73 @@ use flotilla_storage::{Digest, StorageError};
 use super::{Applied, State, keys, sizes, tags, undo};
 use crate::answer::{Outcome, Refusal};
 use crate::command::TagRollback;
-use crate::records::{FormerManifest, RepositoryDeletion};
+use crate::records::{FormerManifest, RepositoryDeletion, TagVersion};
+
+/// What the rollbacks of one command would bring back.
+#[derive(Default)]
+struct Revival {
+    /// The keys of the manifests.
+    revived: BTreeSet<Vec<u8>>,
+    /// The manifests and blobs that would count towards quotas again.
+    returning: BTreeSet<Digest>,
+}
 
 /// Brings the deleted manifests back and moves the tag: both or neither.
 pub(super) fn roll_back(state: &mut State<'_>, rollback: &TagRollback) -> Applied {
-    if let Some(refusal) = refusal(state, rollback)? {
+    if let Some(refusal) = refusal(state, rollback, &mut Revival::default())? {
         return Ok(Err(refusal));
     }
+    revive_image(state, rollback)?;
+    tags::put(state, &rollback.repository, &rollback.tag, &rollback.digest)?;
+    Ok(Ok(Outcome::Done))
+}
+
+/// Brings deleted tags back with their images, each at its earlier place in the order of pushes: all or none.
+pub(super) fn restore_all(state: &mut State<'_>, rollbacks: &[TagRollback]) -> Applied {
+    let mut revival = Revival::default();
+    let mut checked = Vec::new();
+    for rollback in rollbacks {
+        if let Some(refusal) = refusal(state, rollback, &mut revival)? {
+            return Ok(Err(refusal));
+        }
+        let Some((deleted_at, began)) = last_deletion(state, rollback)? else {
+            let repository = rollback.repository.clone();
+            return Ok(Err(Refusal::ConditionFailed { repository, tag: rollback.tag.clone(), current: None }));
+        };
+        checked.push((rollback, deleted_at, began));
+    }
+    for (rollback, deleted_at, began) in checked {
+        revive_image(state, rollback)?;
+        undo::revert(state, &rollback.repository, &rollback.tag, deleted_at, began)?;
+    }
+    Ok(Ok(Outcome::Done))
+}
+
+/// The revision at which a tag was deleted, and the one at which the version before that began. `None` unless the
+/// deletion is the tag's newest change, and took it from the manifest of the rollback.
+fn last_deletion(state: &State<'_>, rollback: &TagRollback) -> Result<Option<(u64, u64)>, StorageError> {
+    let rows = state.scan_some(&keys::history(&rollback.repository, &rollback.tag), None, 2)?;
+    let [(newest, _), (previous, _)] = rows.as_slice() else { return Ok(None) };
+    let is_deleted = !state.exists(&keys::tag(&rollback.repository, &rollback.tag))?;
+    let version: Option<TagVersion> = state.get(previous)?;
+    if !is_deleted || version.and_then(|version| version.digest) != Some(rollback.digest) {
+        return Ok(None);
+    }
+    Ok(Some((keys::revision_of_version(newest)?, keys::revision_of_version(previous)?)))
+}
+
+/// Brings back the deleted manifests of a rollback that has been checked.
+fn revive_image(state: &mut State<'_>, rollback: &TagRollback) -> Result<(), StorageError> {
     for digest in &rollback.deleted {
         if let Some(former) = former(state, rollback, digest)? {
             undo::revive(state, &rollback.repository, digest, former)?;
         }
     }
-    tags::put(state, &rollback.repository, &rollback.tag, &rollback.digest)?;
-    Ok(Ok(Outcome::Done))
+    Ok(())
 }
 
-/// The refusal if any part of a rollback is not possible.
-fn refusal(state: &State<'_>, rollback: &TagRollback) -> Result<Option<Refusal>, StorageError> {
+/// The refusal if any part of a rollback is not possible after those in `revival`, to which it is added.
+fn refusal(state: &State<'_>, rollback: &TagRollback, revival: &mut Revival) -> Result<Option<Refusal>, StorageError> {
     let TagRollback { repository, tag, digest, condition, deleted, .. } = rollback;
     if let Some(refusal) = state.being_deleted(repository)? {
         return Ok(Some(refusal));
@@ -37,10 +86,7 @@ fn refusal(state: &State<'_>, rollback: &TagRollback) -> Result<Option<Refusal>,
         return Ok(Some(Refusal::ManifestUnknown));
     }
 
-    // The keys of the manifests that the rollback would revive.
-    let mut revived = BTreeSet::new();
-    // The manifests and blobs that would count towards quotas again.
-    let mut returning = BTreeSet::new();
+    let Revival { revived, returning } = revival;
     for part in deleted {
         if state.exists(&keys::manifest(repository, part))? {
             continue;
@@ -68,7 +114,7 @@ fn refusal(state: &State<'_>, rollback: &TagRollback) -> Result<Option<Refusal>,
     if returning.is_empty() {
         return Ok(None);
     }
-    let returning_bytes = sizes::total_bytes(state, &returning)?;
+    let returning_bytes = sizes::total_bytes(state, returning)?;
     let may_be_signature = tag.companion_of().is_some();
     sizes::over_quota_after_revival(state, repository, returning_bytes, may_be_signature)
 }

@@ -174,7 +174,7 @@ pub(crate) fn revival_refusal(
 
 /// Returns a tag to its version of revision `to`, if its newest version is still that of revision `from`. A `to` of 0
 /// removes the tag.
-fn revert(
+pub(super) fn revert(
     state: &mut State<'_>,
     repository: &RepositoryName,
     tag: &Tag,

@@ -1,9 +1,8 @@
 //! Deletes tags, restores them, and rolls them back.
 
 use std::collections::BTreeSet;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use flotilla_raft::{Condition, Tag, TagChange};
+use flotilla_raft::{Condition, Tag, TagChange, TagVersion, actor};
 use flotilla_storage::Digest;
 use maud::{Markup, html};
 
@@ -11,11 +10,13 @@ use super::dialogs::ActionPlan;
 use super::kinds::{ActionKind, PageAction};
 use super::offers::TAGS_MAX;
 use super::results::ActionResult;
-use super::step::{ActionStep, invalid, outdated};
-use crate::api::tags::roll_back;
+use super::step::{ActionStep, invalid};
+use crate::api::tags::{restore_tags, roll_back};
 use crate::api::transaction::change_tags;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::pages::{addresses, ui};
+use crate::registry::maintenance::RETENTION_ACTOR;
+use crate::registry::oci::rollback::RestorableTag;
 use crate::registry::view::Repository;
 
 /// The most tags that a sentence names.
@@ -46,14 +47,13 @@ pub(super) async fn plan_deletion(step: &ActionStep<'_>) -> Result<ActionPlan, H
         true => "This repository is a cache, so the next pull fetches a tag again.".to_owned(),
         false => format!("You can undo this until {}.", step.kept_until(repository.name())),
     };
-    Ok(ActionPlan { conditions: vec![("shown", fingerprint(&transitions))], ..ActionPlan::new(facts, undo) })
+    Ok(ActionPlan::new(facts, undo))
 }
 
 /// Deletes all of the tags, or none.
 pub(super) async fn delete(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
     let repository = Repository::of(step.request)?;
     let transitions = deletions(step, &repository).await?;
-    check_shown(step, &transitions)?;
     let revision = change_tags(step.node, step.request, changes(&repository, &transitions), false).await?.revision;
     let tags = tags_of(&transitions);
     let title = if tags.len() == 1 { "Tag deleted" } else { "Tags deleted" };
@@ -69,27 +69,32 @@ pub(super) async fn delete(step: &ActionStep<'_>) -> Result<ActionResult, HttpEr
 pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
     let repository = Repository::of(step.request)?;
     let transitions = returns(step, &repository).await?;
-    let revives_image = match transitions.as_slice() {
-        [TagTransition { after: Some(digest), .. }] => repository.manifest(digest)?.is_none(),
-        _ => false,
-    };
+    let mut revives_image = false;
+    for digest in transitions.iter().filter_map(|transition| transition.after) {
+        revives_image |= repository.manifest(&digest)?.is_none();
+    }
     if revives_image {
-        // A rollback has no dry run, and that of a transaction would miss the image.
+        // Only a transaction has a dry run, and that would miss the image.
         step.node.fetcher.check_push(repository.name())?;
         step.node.second_sites.check_change(repository.name())?;
     } else {
         change_tags(step.node, step.request, changes(&repository, &transitions), true).await?;
     }
+    let is_restoration = step.kind == ActionKind::RestoreTags;
     let facts = html! {
         p {
             "This changes " (ui::counted(transitions.len() as u64, "tag", "tags")) " of " code { (repository.name().as_str()) } ". "
             "From then on, whoever pulls by the tag gets the earlier image."
-            @if revives_image { " That image was deleted, and is restored as well." }
+            @if revives_image { " Images that were deleted are restored as well." }
+            @if is_restoration {
+                " For retention rules, a restored tag is as old as it was before."
+            } @else {
+                " For retention rules, this counts as a new push."
+            }
         }
         (table(&transitions))
     };
     let mut plan = ActionPlan::new(facts, format!("You can undo this until {}.", step.kept_until(repository.name())));
-    plan.conditions.push(("shown", fingerprint(&transitions)));
     let rules = step.node.consensus.rules();
     for TagTransition { tag, before, after, .. } in &transitions {
         if before.is_none() && rules.immutable(repository.name(), tag).is_some() {
@@ -100,6 +105,12 @@ pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, Htt
         {
             plan.warnings.push(format!("the earlier image of {tag} is blocked, so it cannot be pulled"));
         }
+        if is_restoration
+            && let Some((_, deletion)) = newest_version(&repository, tag).await?
+            && actor::original(&deletion.actor) == RETENTION_ACTOR
+        {
+            plan.warnings.push(format!("retention has deleted {tag}, and will do so again unless you change the rule"));
+        }
     }
     Ok(plan)
 }
@@ -108,14 +119,15 @@ pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, Htt
 pub(super) async fn bring_back(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
     let repository = Repository::of(step.request)?;
     let transitions = returns(step, &repository).await?;
-    check_shown(step, &transitions)?;
     let revision = match transitions.as_slice() {
-        [only] => {
+        [only] if step.kind == ActionKind::RollBackTag => {
             let condition = Some(only.condition());
             roll_back(step.node, step.request, &repository, only.tag.clone(), only.revision, condition).await?.revision
         }
-        // Only a transaction restores all of them or none.
-        several => change_tags(step.node, step.request, changes(&repository, several), false).await?.revision,
+        deleted => {
+            let tags = deleted.iter().filter_map(TagTransition::restorable).collect();
+            restore_tags(step.node, step.request, &repository, tags).await?
+        }
     };
 
     let tags = tags_of(&transitions);
@@ -158,13 +170,18 @@ async fn returns(step: &ActionStep<'_>, repository: &Repository) -> Result<Vec<T
         if step.unchanged_tag(repository, &tag).await?.is_some() {
             return Err(HttpError::conflict(format!("{repository}:{tag} exists, so there is nothing to restore")));
         }
-        let reader = repository.clone();
-        let wanted = tag.clone();
-        let versions = blocking_http(move || reader.tag_history(&wanted, None, 1)).await?;
-        let deleted_at = versions.first().map_or(0, |(revision, _)| *revision);
+        let deleted_at = newest_version(repository, &tag).await?.map_or(0, |(revision, _)| revision);
         transitions.push(return_to(step, repository, tag, None, deleted_at.saturating_sub(1)).await?);
     }
     Ok(transitions)
+}
+
+/// The last change of a tag, with its revision; `None` if it is no longer kept.
+async fn newest_version(repository: &Repository, tag: &Tag) -> Result<Option<(u64, TagVersion)>, HttpError> {
+    let repository = repository.clone();
+    let tag = tag.clone();
+    let mut versions = blocking_http(move || repository.tag_history(&tag, None, 1)).await?;
+    Ok(versions.pop())
 }
 
 /// The change that points a tag at the same manifest as at a revision.
@@ -184,7 +201,11 @@ async fn return_to(
         Some((began, version)) if began <= wanted => version.digest,
         _ => None,
     };
-    if after.is_none() {
+    let is_kept = match &after {
+        Some(digest) => repository.manifest(digest)?.is_some() || repository.former_manifest(digest)?.is_some(),
+        None => false,
+    };
+    if !is_kept {
         let advice = if repository.deletion()?.is_some() { ": restore the repository first" } else { "" };
         return Err(missing(format!("{repository}:{tag} has no such earlier image, or it is no longer kept{advice}")));
     }
@@ -198,23 +219,10 @@ impl TagTransition {
     fn condition(&self) -> Condition {
         self.before.map_or(Condition::Absent, Condition::At)
     }
-}
 
-/// Stands for the digests in a plan. If a node of another release computes it differently, the plan is only shown again.
-fn fingerprint(transitions: &[TagTransition]) -> String {
-    let mut hasher = DefaultHasher::new();
-    for transition in transitions {
-        transition.before.hash(&mut hasher);
-        transition.after.hash(&mut hasher);
+    fn restorable(&self) -> Option<RestorableTag> {
+        Some(RestorableTag { tag: self.tag.clone(), digest: self.after?, revision: self.revision })
     }
-    hasher.finish().to_string()
-}
-
-/// Refuses with 412 if the plan showed other digests. Revisions cannot tell that once the cluster has been restored.
-fn check_shown(step: &ActionStep<'_>, transitions: &[TagTransition]) -> Result<(), HttpError> {
-    // "Undo" has no plan.
-    let shown = step.field("shown");
-    if shown.is_empty() || shown == fingerprint(transitions) { Ok(()) } else { Err(outdated()) }
 }
 
 fn wanted_tags(step: &ActionStep<'_>) -> Result<BTreeSet<Tag>, HttpError> {

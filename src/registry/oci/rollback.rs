@@ -1,5 +1,7 @@
 //! Points a tag at an earlier image, and brings that image back if it was deleted.
 
+use std::collections::BTreeSet;
+
 use flotilla_raft::{
     Command, Condition, FormerManifest, Referrer, Refusal, Tag, TagChange, TagRollback, UndoAction, UndoStep, level,
 };
@@ -26,6 +28,15 @@ pub(crate) struct MovedTag {
     pub(crate) revision: u64,
     /// The manifest that the tag points at now.
     pub(crate) digest: Digest,
+}
+
+/// A deleted tag that is to be restored.
+pub(crate) struct RestorableTag {
+    pub(crate) tag: Tag,
+    /// The manifest that it pointed at last.
+    pub(crate) digest: Digest,
+    /// A revision at which it did.
+    pub(crate) revision: u64,
 }
 
 /// Points a tag at the same manifest as at an earlier revision, if the tag meets the condition.
@@ -81,6 +92,40 @@ pub(crate) async fn roll_back(
     let answer = oci.consensus.propose(Uuid::new_v4(), command).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
     Ok(MovedTag { revision: answer.revision, digest })
+}
+
+/// The command that restores deleted tags with their images. Unlike a rollback, it does not count as a push.
+///
+/// # Errors
+/// 409 if the images have too many deleted manifests.
+pub(crate) async fn restoration(
+    oci: &Oci,
+    repository: &Repository,
+    tags: Vec<RestorableTag>,
+) -> Result<Command, HttpError> {
+    let mut listed = BTreeSet::new();
+    let mut rollbacks = Vec::new();
+    for RestorableTag { tag, digest, .. } in tags {
+        let reader = repository.clone();
+        let mut deleted = blocking_http(move || deleted_parts(&reader, digest)).await?;
+        // Several tags may need the same manifest.
+        deleted.retain(|(part, _)| listed.insert(*part));
+        if listed.len() > MANIFESTS_MAX {
+            return Err(HttpError::conflict(format!(
+                "more than {MANIFESTS_MAX} deleted manifests would return: restore fewer tags, or use `flotilla undo`"
+            )));
+        }
+        let referrers = lost_referrers(oci, &deleted).await?;
+        rollbacks.push(TagRollback {
+            repository: repository.name().clone(),
+            tag,
+            digest,
+            condition: Some(Condition::Absent),
+            deleted: deleted.into_iter().map(|(part, _)| part).collect(),
+            referrers,
+        });
+    }
+    Ok(Command::RestoreTags(rollbacks))
 }
 
 /// The deleted manifests of an image, each before the indexes that list it. Does blocking I/O.

@@ -53,6 +53,7 @@ fn samples() -> Vec<Command> {
     samples.extend(wire_tests::pull_commands());
     samples.extend(wire_tests::unchanged_commands());
     samples.push(wire_tests::undo_as_owner());
+    samples.push(wire_tests::restore_tags());
     let follow = FollowCommand { name: "follow/main".parse().unwrap(), since: 0, action: FollowAction::Lead };
     samples.push(Command::Follow(Box::new(follow)));
     samples
@@ -154,6 +155,42 @@ fn a_rollback_needs_room_for_what_returns() {
         assert_eq!(result.is_ok(), fits, "{result:?}");
         assert_eq!(holds(&memory, "old"), fits);
     }
+}
+
+/// The tags `a` and `b` pointed at the images `one` and `two`, and were deleted with them.
+const TWO_DELETED: &str = "level 9; put app one a -; put app two b -; delete-manifest app one; delete-manifest app two";
+
+fn restore_both() -> Command {
+    let rollback = |line: &str| {
+        let Command::RollBackTag(rollback) = command(line) else { unreachable!() };
+        *rollback
+    };
+    Command::RestoreTags(vec![rollback("roll-back app a one one absent"), rollback("roll-back app b two two absent")])
+}
+
+#[test]
+fn restored_tags_have_their_images_and_their_places_in_the_order_of_pushes() {
+    let mut memory = after(TWO_DELETED);
+    assert_eq!(memory.one(restore_both()).result, Ok(Outcome::Done));
+    for (tag, image, pushed_at) in [("a", "one", 2), ("b", "two", 3)] {
+        let record: TagRecord = memory.row(&keys::tag(&"app".parse().unwrap(), &tag.parse().unwrap())).unwrap();
+        assert_eq!((record.digest, record.pushed_revision()), (digest(image), pushed_at));
+        assert!(holds(&memory, image));
+    }
+}
+
+#[test]
+fn no_tag_is_restored_if_one_has_changed_or_their_images_exceed_a_quota_together() {
+    let refusal = |obstacle: &str| {
+        let mut memory = after(&format!("{TWO_DELETED}; {obstacle}"));
+        let refusal = memory.one(restore_both()).result.expect_err(obstacle);
+        assert!(!holds(&memory, "one"), "{obstacle}");
+        refusal
+    };
+    assert!(matches!(refusal("put app new b -"), Refusal::ConditionFailed { .. }));
+    assert!(matches!(refusal("put app new b -; delete-tag app b"), Refusal::ConditionFailed { .. }));
+    let quota = r#"space {"retained":[],"quotas":[{"repositories":"app","bytes":5}]}"#;
+    assert!(matches!(refusal(quota), Refusal::QuotaExceeded { .. }));
 }
 
 #[test]
