@@ -228,6 +228,9 @@ fn after_30_days_without_a_gap_the_unused_images_are_listed() -> Result<()> {
         ensure!(list["bytes"].as_u64() > Some(40_000) && list["images"][0]["last_pulled"].is_string(), "{answer}");
         let said = succeeds(cluster, &["repository", "list", "--unused", "team/**"]).await?;
         ensure!(said.contains("idle") && said.contains("1 unused image,"), "{said}");
+        client.apply("{kind: access, delegations: [{name: team, path: team}]}").await?;
+        let tab = client.get("/ui/teams/team?tab=unused").await?.expect(&[200])?.text();
+        ensure!(tab.contains("frees no space") && tab.contains("flotilla tag delete REPOSITORY@DIGEST"), "{tab}");
 
         set_hours_ahead(cluster, 23 * 32 + 48).await?;
         let answer = unused(&client).await?;

@@ -18,6 +18,7 @@ use crate::documents::account::{Robot, RobotToken, is_name};
 use crate::documents::members;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::pages::{addresses, ui};
+use crate::registry::view::View;
 use crate::values::timestamp::rfc3339;
 
 /// For how many days a token can be valid, with the words.
@@ -38,8 +39,10 @@ struct RobotChange {
     robot: Option<Robot>,
     /// Its new token. That of a plan is thrown away.
     token: Option<String>,
-    /// How many tokens it has before.
+    /// How many of its tokens work before.
     earlier_tokens: usize,
+    /// How many of those still work afterwards.
+    kept_tokens: usize,
     rules: Option<RulesChange>,
     /// Whether rules of the team that this change leaves alone name the robot. Not looked up for a new token.
     has_other_rules: bool,
@@ -166,18 +169,35 @@ impl RobotChange {
         let (token, stored) = new_token(step)?;
         let robot = Robot::of_team(name.name().to_owned(), documents.team.name.clone(), vec![stored]);
         let has_other_rules = is_member(documents, &name).await?;
-        Ok(Self { name, robot: Some(robot), token: Some(token), earlier_tokens: 0, rules, has_other_rules })
+        Ok(Self {
+            name,
+            robot: Some(robot),
+            token: Some(token),
+            earlier_tokens: 0,
+            kept_tokens: 0,
+            rules,
+            has_other_rules,
+        })
     }
 
     async fn renewal(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
         let (name, mut robot) = existing(step, documents).await?;
-        let earlier_tokens = robot.tokens.len();
+        let earlier_tokens = working_tokens(step, &robot)?;
         if step.field("earlier") == "end" {
             robot.tokens.clear();
         }
         let (token, stored) = new_token(step)?;
         robot.add_token(stored);
-        Ok(Self { name, robot: Some(robot), token: Some(token), earlier_tokens, rules: None, has_other_rules: false })
+        let kept_tokens = working_tokens(step, &robot)?.saturating_sub(1);
+        Ok(Self {
+            name,
+            robot: Some(robot),
+            token: Some(token),
+            earlier_tokens,
+            kept_tokens,
+            rules: None,
+            has_other_rules: false,
+        })
     }
 
     /// The robot leaves the team's rules as well, or a later robot with its name would have its rights.
@@ -189,7 +209,8 @@ impl RobotChange {
             rules = (change.before != change.after).then_some(change);
         }
         let has_other_rules = rules.is_none() && is_member(documents, &name).await?;
-        Ok(Self { name, robot: None, token: None, earlier_tokens: robot.tokens.len(), rules, has_other_rules })
+        let earlier_tokens = working_tokens(step, &robot)?;
+        Ok(Self { name, robot: None, token: None, earlier_tokens, kept_tokens: 0, rules, has_other_rules })
     }
 
     async fn apply(&self, documents: &TeamDocuments<'_>, is_dry_run: bool) -> Result<DocumentChanges, HttpError> {
@@ -205,7 +226,7 @@ impl RobotChange {
 
     fn details(&self, team: &str) -> Markup {
         let tokens = self.robot.as_ref().map(|robot| robot.tokens.as_slice()).unwrap_or_default();
-        let earlier = match tokens.len().saturating_sub(1) {
+        let earlier = match self.kept_tokens {
             0 => "All of them end at once",
             kept if kept < self.earlier_tokens => "The current one keeps working, and the one before it ends",
             _ => "The current one keeps working",
@@ -259,6 +280,10 @@ async fn is_member(documents: &TeamDocuments<'_>, robot: &DocumentName) -> Resul
         Ok::<_, HttpError>(all.iter().any(|member| member.who == who))
     })
     .await
+}
+
+fn working_tokens(step: &ActionStep<'_>, robot: &Robot) -> Result<usize, HttpError> {
+    Ok(View::of(step.request)?.working_tokens(robot, step.node.consensus.now_ms())?)
 }
 
 fn robot_name(text: &str) -> Result<DocumentName, HttpError> {

@@ -1,5 +1,6 @@
 //! The tab about what has recently changed in a team.
 
+use flotilla_raft::level;
 use maud::{Markup, html};
 
 use super::overview::TeamOverview;
@@ -23,9 +24,15 @@ pub(super) async fn tab(node: &Node, overview: &TeamOverview) -> Result<Markup, 
     let asked = AuditQuery { since, only_changes: true, limit: Some(ROWS), ..AuditQuery::default() };
     let found = search_within(node, Some(&Teams::from(overview.team.clone())), &asked).await?;
 
+    // Earlier releases cannot confine a search to a team.
+    let reason = if node.consensus.level() < level::TEAMS {
+        "has not been upgraded yet or cannot be reached"
+    } else {
+        "did not answer"
+    };
     let content = html! {
         @for name in &found.unreachable {
-            (ui::note(Tone::Warning, format!("The node {name} did not answer, so its records are missing.")))
+            (ui::note(Tone::Warning, format!("The node {name} {reason}, so its records are missing.")))
         }
         @if found.records.is_empty() {
             (ui::empty(Icon::Log, "No changes were found", &html! { p { "Pushes, deletions and new members appear here." } }))

@@ -68,8 +68,13 @@ fn table(list: &UnusedList, rows: &Markup, paging: &Paging) -> Markup {
     html! {
         p {
             strong { (count) ", " (ByteSize(list.bytes).to_string()) " in all." }
-            " " (MEANING) " Deleting it does not free the layers that other images share."
+            " " (MEANING)
             @if listed < list.total { " Only the largest " (ui::number(listed)) " are listed." }
+        }
+        p {
+            "Deleting the tags of an image frees no space, unless a retention rule or " code { "collect_untagged" }
+            " then deletes the image. To delete the image itself, run " code { "flotilla tag delete REPOSITORY@DIGEST" }
+            ". Layers that other images share are kept."
         }
         (ui::flowing_table("List of unused images", &head, rows))
         (paging.pager(list.images.len(), "The largest come first."))

@@ -7,7 +7,7 @@ use flotilla_storage::StorageError;
 
 use super::View;
 use crate::documents::access::Permission;
-use crate::documents::account::account_secret;
+use crate::documents::account::{Robot, account_secret};
 use crate::documents::in_force::{DocumentError, InForce};
 use crate::documents::retention::RetentionRules;
 use crate::documents::teams::{Team, Teams};
@@ -56,6 +56,20 @@ impl View {
         let Some(team) = self.teams()?.get(name).cloned() else { return Ok(None) };
         let may_read_robots = self.client.confined_to(Permission::Admin).is_none_or(|owned| owned.get(name).is_some());
         Ok(Some(TeamView { registry: self.registry.clone(), documents: self.documents.clone(), team, may_read_robots }))
+    }
+
+    /// How many tokens of a robot have neither expired nor been revoked.
+    pub(crate) fn working_tokens(&self, robot: &Robot, now_ms: u64) -> Result<usize, StorageError> {
+        let disabled = self.registry.disabled_secrets()?;
+        let mut count = 0;
+        for token in &robot.tokens {
+            let Some(hash) = token.hash() else { continue };
+            let has_expired = token.expires_at().is_some_and(|end| end.as_millis() <= u128::from(now_ms));
+            if !has_expired && !disabled.contains(&account_secret(&robot.name, &hash).named) {
+                count += 1;
+            }
+        }
+        Ok(count)
     }
 }
 

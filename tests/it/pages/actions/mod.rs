@@ -2,6 +2,7 @@
 
 mod browser;
 mod forgery;
+mod situations;
 
 use std::collections::BTreeSet;
 
@@ -163,7 +164,7 @@ async fn tags(root: &Client, owner: &FormBrowser) -> Result<()> {
     let form = owner.plan(delete).await?;
     // Such forms were shown before the cluster was restored.
     owner.is_outdated(&form.with("seen", &u64::MAX.to_string())).await?;
-    owner.is_outdated(&form.with("shown", "0")).await?;
+    owner.is_outdated(&form.with("era", "1")).await?;
     let result = owner.confirm(&form).await?;
     points_at(root, "pay/app", "v2", None).await?;
     owner.undo(&result).await?;
