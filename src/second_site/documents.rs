@@ -72,6 +72,8 @@ pub(super) struct UncopiedDocuments {
     pub(super) unreadable: Vec<DocumentName>,
     /// The robots of teams that would reach what this site has of its own, each with the reason.
     pub(super) refused_robots: Vec<(DocumentName, String)>,
+    /// Those that were deleted there before their texts could be fetched.
+    vanished: Vec<DocumentName>,
 }
 
 impl DocumentCopier {
@@ -80,6 +82,7 @@ impl DocumentCopier {
         UncopiedDocuments {
             unreadable: self.uncopied.unreadable.iter().take(TEXTS_MAX).cloned().collect(),
             refused_robots: self.uncopied.refused_robots.iter().take(TEXTS_MAX).cloned().collect(),
+            vanished: self.uncopied.vanished.iter().take(TEXTS_MAX).cloned().collect(),
         }
     }
 
@@ -254,9 +257,10 @@ impl CopyRound<'_> {
         let uncopied = self.put_all(&wanted, &listed, &copies, Selection::Everything).await?;
         self.delete(deleted_blocks, &listed).await?;
 
-        // The next round would replace whatever is recorded as a copy, and nobody here could change it.
+        // The next round would replace or delete whatever is recorded as a copy, and nobody here could change it.
         let mut copied = listed.digests;
-        for (name, _) in uncopied.refused_robots.iter().filter(|(name, _)| !copies.contains(name)) {
+        let refused = uncopied.refused_robots.iter().map(|(name, _)| name);
+        for name in refused.chain(&uncopied.vanished).filter(|name| !copies.contains(*name)) {
             copied.remove(name);
         }
         let copied = Vec::from_iter(copied);
@@ -300,6 +304,7 @@ impl CopyRound<'_> {
         selection: Selection,
     ) -> Result<UncopiedDocuments, FollowError> {
         let mut unreadable = Vec::new();
+        let mut vanished = Vec::new();
         let mut team_robots = Vec::new();
         // A block must not wait until the accounts have been fetched.
         let kinds = names.chunk_by(|one, other| one.kind() == other.kind());
@@ -307,7 +312,13 @@ impl CopyRound<'_> {
         for part in parts {
             let mut put = Vec::new();
             let mut dropped = Vec::new();
-            for version in self.fetch(part, listed).await? {
+            let versions = self.fetch(part, listed).await?;
+            for name in part {
+                if !versions.iter().any(|version| version.name == *name) {
+                    vanished.push(name.clone());
+                }
+            }
+            for version in versions {
                 let name = version.name.clone();
                 let here = self.here.clone();
                 let replaces = copies.contains(&name);
@@ -330,7 +341,7 @@ impl CopyRound<'_> {
         }
         // These come last, because owners can take a name as soon as the rules at their own site no longer have it.
         let refused_robots = self.put_team_robots(team_robots, listed, copies).await?;
-        Ok(UncopiedDocuments { unreadable, refused_robots })
+        Ok(UncopiedDocuments { unreadable, refused_robots, vanished })
     }
 
     /// Fetches the other site's versions of some documents, as far as they still exist.

@@ -93,6 +93,32 @@ fn the_robots_of_teams_leave_the_followers_own_robots_and_rules_alone() -> Resul
 }
 
 #[test]
+fn a_robot_that_is_deleted_while_it_is_copied_leaves_the_followers_own_robot_alone() -> Result<()> {
+    on_sites(async |a, b| {
+        let there = a.client();
+        let here = b.client();
+        let names = Vec::from_iter((0..30).map(|number| format!("deploy{number}")));
+        let own = Vec::from_iter(names.iter().map(|name| format!("{{kind: robot, name: {name}, tokens: []}}")));
+        here.apply(&own.join("\n---\n")).await?;
+        there.apply(TEAMS).await?;
+        follow(b, a, "repositories: [team/**]\naccounts: true").await?;
+        catch_up(b, &there).await?;
+
+        // Some of these deletions fall between the follower's requests for the list and for the text.
+        for name in &names {
+            there.apply(&format!("{{kind: robot, name: {name}, team: pay, tokens: []}}")).await?;
+            there.delete(&format!("/api/v1/documents/robot/{name}")).await?.expect(&[200])?;
+        }
+        there.apply(&robot("last", Some("pay"), "1")).await?;
+        document_when(&here, "robot/last", 200).await?;
+        for name in &names {
+            here.get(&format!("/api/v1/documents/robot/{name}")).await?.expect(&[200])?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn an_owner_creates_robots_and_rules_only_at_the_site_that_leads() -> Result<()> {
     let secrets = tempfile::tempdir()?;
     let arguments = ["--secrets-dir", secrets.path().to_str().context("a path")?];
