@@ -184,6 +184,11 @@ impl FollowRecord {
         self.role.copies() && self.standing.copies_accounts
     }
 
+    /// Whether another site has taken over, and this one will get its accounts from there once it follows.
+    pub fn awaits_accounts(&self) -> bool {
+        matches!(self.role, FollowRole::Superseded { .. }) && self.standing.copies_accounts
+    }
+
     /// The record of a document that has not taken effect yet.
     pub fn new(name: DocumentName, scope: FollowScope, role: FollowRole) -> Self {
         Self {

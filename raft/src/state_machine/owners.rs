@@ -58,8 +58,12 @@ fn changed_basis(
             return Ok(Some(name.clone()));
         }
     }
+    let follows = records(state)?;
+    if let Some(record) = follows.iter().find(|record| record.awaits_accounts()) {
+        return Ok(Some(record.name.clone()));
+    }
     if let Some(&name) = created.iter().find(|name| is_account_document(name))
-        && records(state)?.iter().any(FollowRecord::receives_accounts)
+        && follows.iter().any(FollowRecord::receives_accounts)
     {
         return Ok(Some(name.clone()));
     }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use actix_web::HttpRequest;
+use flotilla_raft::second_site::FollowRecord;
 use flotilla_raft::{DocumentKind, DocumentName, WholeState as _};
 
 use super::applying::{Terms, put_on_terms};
@@ -108,7 +109,7 @@ pub(crate) async fn managed_elsewhere(node: &Node, team: &str) -> Result<BTreeMa
             }
         }
         let copies = second_sites.copies()?;
-        let receives_accounts = registry.follows()?.iter().any(|record| record.receives_accounts());
+        let receives_accounts = registry.follows()?.iter().any(FollowRecord::receives_accounts);
         let mut reasons = BTreeMap::new();
         for name in names {
             let text = registry.document_at(&name, u64::MAX)?.and_then(|(_, version)| version.text);

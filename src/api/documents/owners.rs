@@ -3,7 +3,7 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, ResponseError as _};
 use flotilla_raft::command::OwnerChange;
-use flotilla_raft::second_site::is_account_document;
+use flotilla_raft::second_site::{FollowRecord, is_account_document};
 use flotilla_raft::secrets::{SecretTerms, affects_secrets};
 use flotilla_raft::{Command, DocumentKind, DocumentName, Refusal, WholeState as _, level};
 use tokio::sync::Mutex;
@@ -142,6 +142,10 @@ async fn attempt(
         let put = put.clone();
         let deleted = deleted.clone();
         move |ownership: &Ownership<'_>| {
+            // The site that leads may have removed this owner, and a token that ends here would end there, too.
+            if ownership.registry.follows()?.iter().any(FollowRecord::awaits_accounts) {
+                return Err(denied("another site has taken over: make this change there"));
+            }
             let forgotten = ownership.check(&put, &deleted)?;
             for name in put.iter().map(|document| &document.name).chain(&deleted) {
                 let current = ownership.registry.document_at(name, u64::MAX)?.map_or(0, |(revision, _)| revision);
@@ -185,8 +189,8 @@ async fn check_no_account_at_follower(node: &Node, changes: &[ChangedDocument]) 
         return Ok(());
     }
     let registry = node.consensus.registry().clone();
-    let records = blocking_http(move || Ok(registry.follows()?)).await?;
-    if records.iter().any(|record| record.receives_accounts()) {
+    let records = blocking_http(move || Ok::<_, HttpError>(registry.follows()?)).await?;
+    if records.iter().any(FollowRecord::receives_accounts) {
         return Err(denied("this site copies its accounts from another one: create robots and access rules there"));
     }
     Ok(())
