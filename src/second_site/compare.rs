@@ -3,9 +3,9 @@
 //! The source keeps changing while it is listed, so the list alone matches no revision. It becomes exact once the
 //! changes made during the listing are applied on top of it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
-use flotilla_raft::second_site::FollowScope;
+use flotilla_raft::second_site::{FollowScope, is_account_document};
 use flotilla_raft::{DocumentKind, DocumentName, RepositoryName};
 use flotilla_storage::StorageError;
 
@@ -173,9 +173,11 @@ pub(super) struct DocumentDifferences {
     pub(super) replaced: Vec<DocumentName>,
     /// Accounts that differ, and whose version here the source has had and replaced.
     pub(super) outdated: Vec<DocumentName>,
-    /// Documents that the source has had as they are here, and has deleted.
+    /// Documents that the source has had as they are or were here, and has deleted.
     pub(super) deleted: Vec<DocumentName>,
-    /// Documents that the source lacks, and has never had as they are here. Following keeps them.
+    /// Those of the deleted ones that have a version here which the source has not had. Following would lose it.
+    pub(super) changed_and_deleted: Vec<DocumentName>,
+    /// Documents that the source lacks, and has never had as they are or were here. Following keeps them.
     pub(super) kept: Vec<DocumentName>,
 }
 
@@ -221,7 +223,38 @@ impl DocumentDifferences {
                 found.replaced.push(name);
             }
         }
+        if has_current_rules {
+            found.find_changed_and_deleted(link, here).await?;
+        }
         Ok(found)
+    }
+
+    /// Moves those accounts from `kept` to `deleted` of which the source has had an earlier version. A change that never
+    /// reached the other site must not take back a deletion there.
+    async fn find_changed_and_deleted(&mut self, link: &SiteLink, here: &Offer) -> Result<(), FollowError> {
+        let offer = here.clone();
+        let kept = self.kept.clone();
+        let earlier = blocking(move || {
+            let mut versions = Vec::new();
+            for name in kept.into_iter().filter(is_account_document) {
+                versions.extend(offer.earlier_digests(&name)?.into_iter().map(|digest| (name.clone(), digest)));
+            }
+            Ok::<_, StorageError>(versions)
+        });
+
+        let mut shared = BTreeSet::new();
+        for part in earlier.await??.chunks(ASKED_DOCUMENTS_MAX) {
+            let answers = link.has_had(&FormerItems { images: Vec::new(), documents: part.to_vec() }).await?;
+            for ((name, _), has_had) in part.iter().zip(answers.documents) {
+                if has_had {
+                    shared.insert(name.clone());
+                }
+            }
+        }
+        self.kept.retain(|name| !shared.contains(name));
+        self.deleted.extend(shared.iter().cloned());
+        self.changed_and_deleted = Vec::from_iter(shared);
+        Ok(())
     }
 }
 
@@ -248,8 +281,9 @@ pub(super) async fn account_loss(
         return Ok(None);
     }
     let theirs = link.documents(&[]).await?;
-    let replaced = DocumentDifferences::of(link, here, &theirs).await?.replaced;
-    Ok(replaced.first().map(|name| format!("this site has accounts or access rules that differ, such as {name}")))
+    let differences = DocumentDifferences::of(link, here, &theirs).await?;
+    let lost = differences.replaced.first().or(differences.changed_and_deleted.first());
+    Ok(lost.map(|name| format!("this site has accounts or access rules that differ, such as {name}")))
 }
 
 /// The question for a person if this site would lose anything by following. Changes nothing.

@@ -25,6 +25,9 @@ const KINDS: [DocumentKind; 6] = [
     DocumentKind::Access,
 ];
 
+/// The most changes of a document that the other site may have missed for the two to count as the same document.
+const EARLIER_VERSIONS_MAX: usize = 20;
+
 impl Offer {
     /// Whether a document is of a kind that is copied.
     pub(super) fn offers_document(&self, name: &DocumentName) -> bool {
@@ -169,6 +172,20 @@ impl Offer {
             before = Some(revision);
         }
         Ok(false)
+    }
+
+    /// The digests of the last few versions of a document before the current one, back to its creation.
+    pub(super) fn earlier_digests(&self, name: &DocumentName) -> Result<Vec<Digest>, StorageError> {
+        let mut digests = Vec::new();
+        let mut before = self.registry.document_version(name, None)?.map(|(revision, _)| revision);
+        while digests.len() < EARLIER_VERSIONS_MAX
+            && let Some((revision, version)) = self.registry.document_version(name, before)?
+            && let Some(text) = version.text
+        {
+            digests.push(content_digest(name, &text));
+            before = Some(revision);
+        }
+        Ok(digests)
     }
 
     /// Whether this site has blocked everything that the other site's `block` does, at the time `made_ms` or later. If

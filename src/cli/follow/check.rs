@@ -110,7 +110,9 @@ impl SiteCheck {
     fn text(&self, leads: bool) -> String {
         if self.is_ready {
             let verdict = if leads { "This site leads." } else { "This site could take over now." };
-            return format!("{verdict} Both sites have the same documents and secret files.");
+            return format!(
+                "{verdict} Both sites have the same secret files, and the same documents of the kinds that are not copied."
+            );
         }
         let mut lines = vec!["A switch would not go smoothly:".to_owned()];
         lines.extend(self.obstacles.iter().map(|obstacle| format!("- {obstacle}")));

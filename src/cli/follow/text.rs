@@ -197,7 +197,10 @@ pub(super) fn losses(found: &OnlyHere) -> String {
     for (names, text) in [
         (&found.replaced_documents, "These documents differ, and are replaced by those of the other site"),
         (&found.deleted_documents, "The other site has deleted these documents, and so will this one"),
-        (&found.documents, "Only this site has these documents, which stay"),
+        (
+            &found.documents,
+            "Only this site has these documents, which stay, and reach the other site after a switch unless you delete them",
+        ),
     ] {
         if !names.is_empty() {
             lines.push(format!("{text}: {}.", names.join(", ")));

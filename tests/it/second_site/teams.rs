@@ -148,6 +148,85 @@ fn an_owner_creates_robots_and_rules_only_at_the_site_that_leads() -> Result<()>
 }
 
 #[test]
+fn an_owner_changes_nothing_at_a_site_that_another_has_taken_over_from() -> Result<()> {
+    let secrets = tempfile::tempdir()?;
+    let arguments = ["--secrets-dir", secrets.path().to_str().context("a path")?];
+    let options = Options { nodes: 1, auth: true, ..Options::with_args(arguments) };
+    on_cluster_with(options.clone(), async |a| {
+        let b = &Cluster::start(options).await?;
+        let root_password = add(a, &["user", "add", "root", "--admin"]).await?;
+        let lead = a.client().logged_in("lead", &add(a, &["user", "add", "lead"]).await?);
+        let own_of_b = b.client().logged_in("own", &add(b, &["user", "add", "own", "--admin"]).await?);
+        let root = a.client().logged_in("root", &root_password);
+        root.apply(TEAMS).await?;
+        lead.apply(&robot("pay.ci", Some("pay"), "1")).await?;
+        std::fs::create_dir(secrets.path().join("follow"))?;
+        std::fs::write(secrets.path().join("follow/root"), format!("root:{root_password}"))?;
+        let following = |source: &Cluster| {
+            format!("{{kind: follow, name: other, urls: {:?}, credentials_file: root, accounts: true}}", source.urls())
+        };
+        own_of_b.apply(&following(a)).await?;
+        let root_at_b = b.client().logged_in("root", &root_password);
+        document_when(&root_at_b, "robot/pay.ci", 200).await?;
+        root.apply(&following(b)).await?;
+        let status_has = async |words: &str| {
+            until_ok(SOON, words, async || {
+                let said = root.get("/api/v1/follows").await?.text();
+                ensure!(said.contains(words), "{said}");
+                Ok(())
+            })
+            .await
+        };
+        status_has(r#""state":"leading""#).await?;
+
+        root_at_b.post("/api/v1/follows/other/take-over").await?.expect(&[200])?;
+        status_has(r#""takes_pushes":false"#).await?;
+        let said = lead.delete("/api/v1/documents/robot/pay.ci").await?.expect(&[403])?.text();
+        ensure!(said.contains("has taken over"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_change_that_the_lost_site_has_not_sent_takes_back_no_deletion() -> Result<()> {
+    on_sites(async |a, b| {
+        let rules = |name: &str, who: &str| {
+            format!("{{kind: access, name: {name}, rules: [{{who: [{who}], may: push, repositories: ['{name}/**']}}]}}")
+        };
+        a.client().apply(&format!("{TEAMS}\n---\n{}", rules("web", "'user:eve'"))).await?;
+        pair(a, b, "accounts: true").await?;
+        document_when(&b.client(), "access/web", 200).await?;
+        succeeds(b, &["follow", "take-over", "--yes"]).await?;
+        status_when(a, |status| status["takes_pushes"] == false).await?;
+
+        b.client().delete("/api/v1/documents/access/web").await?.expect(&[200])?;
+        a.client().apply(&rules("web", "'user:eve', 'user:ann'")).await?;
+        a.client().apply(&rules("pay", "'user:ann'")).await?;
+        let (_, said) = command(a, &["follow", "resume", "--dry-run"]).await?;
+        ensure!(said.contains("and so will this one: access/web.") && said.contains("them: access/pay."), "{said}");
+        succeeds(a, &["follow", "resume", "--yes"]).await?;
+        document_when(&a.client(), "access/web", 404).await?;
+        document_when(&a.client(), "access/pay", 200).await.map(drop)
+    })
+}
+
+#[test]
+fn retention_waits_for_an_hour_after_a_switch() -> Result<()> {
+    on_sites(async |a, b| {
+        b.client().apply("{kind: retention, rules: [{repositories: '**', keep_newest: 1}]}").await?;
+        let deletes_from = async || -> Result<String> {
+            let plan = b.client().get("/api/v1/retention/plan").await?.expect(&[200])?.json();
+            Ok(plan["deletes_from"].as_str().with_context(|| format!("no time in {plan}"))?.to_owned())
+        };
+        let after_the_rule = deletes_from().await?;
+        pair(a, b, "").await?;
+        succeeds(b, &["follow", "take-over", "--yes"]).await?;
+        ensure!(deletes_from().await? > after_the_rule);
+        Ok(())
+    })
+}
+
+#[test]
 #[ignore = "needs an earlier release"]
 fn an_older_follower_gets_the_rules_at_once_and_the_owners_with_its_upgrade() -> Result<()> {
     let former = Options { binary: Some(tools::release("0.15.0")?), ..single() };
