@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_raft::{RepositoryName, WholeState as _};
+use flotilla_storage::StorageError;
 
 use super::{CollectError, Maintenance};
 use crate::documents::in_force::Versioned;
@@ -66,9 +67,17 @@ impl Maintenance {
 
     pub(super) async fn rule_changes(&self, rules: &Versioned<RetentionRules>) -> Result<RuleChanges, CollectError> {
         let maintenance = self.clone();
-        let named = blocking(move || maintenance.documents().retention_changes(maintenance.consensus.registry()));
-        let named = named.await??;
-        let everywhere_ms = rules.since_ms.max(self.consensus.registry().space_rules_since_ms()?);
+        let read = blocking(move || {
+            let registry = maintenance.consensus.registry();
+            let mut since_ms = registry.space_rules_since_ms()?;
+            // Retention documents are not copied, so a switch of sites changes the rules for the repositories.
+            for record in registry.follows()?.iter().filter(|record| record.has_taken_over()) {
+                since_ms = since_ms.max(record.since_ms);
+            }
+            Ok::<_, StorageError>((maintenance.documents().retention_changes(registry)?, since_ms))
+        });
+        let (named, since_ms) = read.await??;
+        let everywhere_ms = rules.since_ms.max(since_ms);
         Ok(RuleChanges { everywhere_ms, named })
     }
 }
