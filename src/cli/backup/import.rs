@@ -195,6 +195,9 @@ impl Import {
         };
         // Before another registry is read, which may take long: without a login, this fails at once.
         let (registry, indexes) = self.present(&provider).await?;
+        if self.everything && registry.tags.is_empty() {
+            self.warn_of_hooks().await;
+        }
         let mut tags = match &provider {
             Provider::Registry(other) => other.all_tags(&self.repository, indexes).await?,
             Provider::Archive(..) => Vec::new(),

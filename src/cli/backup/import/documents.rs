@@ -13,7 +13,7 @@ use reqwest::{Method, RequestBuilder};
 
 use super::options::Import;
 use crate::api::blocks::BlockedTags;
-use crate::api::documents::DocumentChanges;
+use crate::api::documents::{DocumentChanges, DocumentVersions};
 use crate::api::status::ClusterStatus;
 use crate::cli::api::{self, Failure};
 use crate::cli::backup::layout::{BLOCKED_TAGS, Descriptor, Destination};
@@ -53,6 +53,18 @@ impl RestoreStep {
 }
 
 impl Import {
+    /// A backup's own hooks are applied after its images, but a new cluster may have got the same ones from Git.
+    pub(super) async fn warn_of_hooks(&self) {
+        // Whoever cannot read the list will be told so when the documents are applied.
+        let Ok((DocumentVersions { versions, .. }, _)) = self.node.get("/api/v1/documents").await else { return };
+        if versions.iter().any(|version| version.document.kind() == DocumentKind::Hook) {
+            complain(
+                "this registry has hooks already, so they announce every restored tag. To avoid that, stop the import, and \
+                 remove them until it is done",
+            );
+        }
+    }
+
     /// Applies the blocks of some images before these arrive, so that they can never be pulled.
     pub(super) async fn apply_blocks(
         &self,
