@@ -141,7 +141,7 @@ impl Maintenance {
     }
 
     /// When this site stopped being a copy of another one; `None` if it has led from the start. Does blocking I/O.
-    fn taken_over_ms(&self, record: &FollowRecord) -> Result<Option<u64>, StorageError> {
+    pub(super) fn taken_over_ms(&self, record: &FollowRecord) -> Result<Option<u64>, StorageError> {
         if record.role == FollowRole::Released {
             // The record does not say when its document was deleted.
             let deletion = self.consensus.registry().document_version(&record.name, None)?;

@@ -65,15 +65,21 @@ impl Maintenance {
         Ok(Some(Versioned { content, ..rules }))
     }
 
+    /// When this site last stopped being a copy of another one; 0 if it never has. Neither settings nor retention
+    /// documents are copied, so that has changed the rules for its repositories. Does blocking I/O.
+    pub(super) fn last_switch_ms(&self) -> Result<u64, StorageError> {
+        let mut last_ms = 0;
+        for record in self.consensus.registry().follows()? {
+            last_ms = last_ms.max(self.taken_over_ms(&record)?.unwrap_or(0));
+        }
+        Ok(last_ms)
+    }
+
     pub(super) async fn rule_changes(&self, rules: &Versioned<RetentionRules>) -> Result<RuleChanges, CollectError> {
         let maintenance = self.clone();
         let read = blocking(move || {
             let registry = maintenance.consensus.registry();
-            let mut since_ms = registry.space_rules_since_ms()?;
-            // Retention documents are not copied, so a switch of sites changes the rules for the repositories.
-            for record in registry.follows()?.iter().filter(|record| record.has_taken_over()) {
-                since_ms = since_ms.max(record.since_ms);
-            }
+            let since_ms = registry.space_rules_since_ms()?.max(maintenance.last_switch_ms()?);
             Ok::<_, StorageError>((maintenance.documents().retention_changes(registry)?, since_ms))
         });
         let (named, since_ms) = read.await??;

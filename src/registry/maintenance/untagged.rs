@@ -23,7 +23,7 @@ struct DueImages {
 
 impl Maintenance {
     /// Deletes the untagged images that are due, and returns how many manifests were deleted. The leader leaves out
-    /// repositories whose retention rules are new.
+    /// repositories whose retention rules are new, and all of them after a switch of sites.
     pub(super) async fn collect_untagged(&self, by: RunBy) -> Result<u64, CollectError> {
         let notice = by.notice();
         let mut count = 0;
@@ -64,6 +64,9 @@ impl Maintenance {
             let mut due = DueImages::default();
             let rules = maintenance.consensus.rules();
             let now_ms = maintenance.consensus.agreed_now_ms();
+            if Duration::from_millis(now_ms.saturating_sub(maintenance.last_switch_ms()?)) < notice {
+                return Ok(due);
+            }
             maintenance.each_repository(&in_force.content, |repository, kept| {
                 if kept.is_none() {
                     maintenance.each_expired(repository, None, &in_use, &BTreeMap::new(), |tag| {
