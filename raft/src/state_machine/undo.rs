@@ -55,13 +55,17 @@ pub(super) fn take_within_quotas(state: &mut State<'_>, steps: &[UndoStep]) -> A
 /// The refusal if the manifests that some steps revive, together with their deleted blobs, do not fit into a quota.
 fn quota_refusal(state: &State<'_>, steps: &[UndoStep]) -> Result<Option<Refusal>, StorageError> {
     let mut returning = BTreeMap::<&RepositoryName, BTreeSet<Digest>>::new();
+    let mut looked_up = BTreeSet::new();
     for UndoStep { repository, action } in steps {
         let UndoAction::Revive(digest) = action else { continue };
+        if state.rules().quotas(repository).next().is_none() {
+            continue;
+        }
         let Some(former) = state.get::<FormerManifest>(&keys::former(repository, digest))? else { continue };
         let digests = returning.entry(repository).or_default();
         digests.insert(*digest);
         for blob in former.record.named() {
-            if state.exists(&keys::shelved(repository, &blob))? {
+            if looked_up.insert((repository, blob)) && state.exists(&keys::shelved(repository, &blob))? {
                 digests.insert(blob);
             }
         }
