@@ -9,7 +9,7 @@ use bytesize::ByteSize;
 use object_store::ObjectMeta;
 
 use super::holdings::Holdings;
-use super::layout::{EXPORTS, INDEX, Index, PART};
+use super::layout::{CLUSTER, EXPORTS, INDEX, Index, PART};
 use super::store::Archive;
 use crate::cli::confirm::NoQuestion;
 use crate::cli::output::{Format, counted, say};
@@ -69,25 +69,27 @@ impl Prune {
 /// The files of the exports. Their names are times, but a machine may have had the wrong date, so revisions come first.
 async fn newest_first(archive: &Archive) -> anyhow::Result<Vec<ObjectMeta>> {
     let mut files = archive.list(EXPORTS).await?;
+    ensure!(!files.is_empty(), "{archive} has no exports, so nothing was deleted");
+    let newest: Index = archive.get(INDEX).await?;
     files.sort_by(|one, other| other.location.cmp(&one.location));
     let mut exports = Vec::new();
-    let mut revision = None;
+    let mut rank = None;
     for file in files {
         let index: Index = archive.get(file.location.as_ref()).await?;
         // What `--after` has left out stays beside the export that was written next.
-        if !index.is_elsewhere() || revision.is_none() {
-            revision = index.revision();
+        if !index.is_elsewhere() || rank.is_none() {
+            // If the index was ever lost, the archive may have exports of an earlier cluster, with higher revisions.
+            rank = Some((index.annotations.get(CLUSTER) == newest.annotations.get(CLUSTER), index.revision()));
         }
-        exports.push((revision, file));
+        exports.push((rank, file));
     }
-    exports.sort_by_key(|(revision, _)| Reverse(*revision));
+    exports.sort_by_key(|(rank, _)| Reverse(*rank));
     Ok(exports.into_iter().map(|(_, export)| export).collect())
 }
 
 /// Deletes all but the newest `keep` exports, and says so. A dry run only says it.
 pub(super) async fn prune(archive: &Archive, keep: u32, dry_run: bool) -> anyhow::Result<Pruned> {
     let exports = newest_first(archive).await?;
-    ensure!(!exports.is_empty(), "{archive} has no exports, so nothing was deleted");
     let present = archive.blobs().await?;
     let mut holdings = Holdings::of(archive, present.keys().copied().collect()).await?;
     let mut used = holdings.used_by(&archive.get(INDEX).await?).await?;
