@@ -87,7 +87,7 @@ pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, Htt
             "From then on, whoever pulls by the tag gets the earlier image."
             @if revives_image { " Images that were deleted are restored as well." }
             @if is_restoration {
-                " For retention rules, a restored tag is as old as it was before."
+                " For retention rules, a restored tag is as old as it was before, so they may delete it."
             } @else {
                 " For retention rules, this counts as a new push."
             }
