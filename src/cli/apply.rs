@@ -23,6 +23,7 @@ use crate::api::documents::{
     ChangedDocument, DocumentChanges, DocumentResult, DocumentVersions, FLOTILLA_PRUNE_CHECK, ListedVersion,
 };
 use crate::api::secret_files::SecretFiles;
+use crate::api::status::ClusterStatus;
 use crate::documents::account::is_account;
 use crate::documents::source::{
     CHART_SOURCE, DocumentSource, has_source, is_empty_list, listed, source_in, without_source,
@@ -229,17 +230,32 @@ impl Apply {
     async fn apply_config_map(&self) -> anyhow::Result<()> {
         let fill =
             |request: RequestBuilder| request.query(&[("if_changed", self.if_changed)]).timeout(api::RETRY_TIMEOUT);
+        // Asked first, because the node that refuses may be replaced right afterwards.
+        let is_mixed = self.has_nodes_of_another_release().await;
         let response = self.node.open(Method::POST, "/api/v1/documents/config-map", fill).await?;
         // During a rolling upgrade, a later attempt gets a newer node.
         ensure!(
             response.status() != StatusCode::NOT_FOUND,
             NoAnswer("this node runs a release before 0.15, which reads no ConfigMap".to_owned())
         );
-        show_changes(api::accepted(response).await?, self.format).await?;
+        let may_be_too_new = is_mixed && response.status() == StatusCode::BAD_REQUEST;
+        let response = match api::accepted(response).await {
+            Err(error) if may_be_too_new => {
+                bail!(NoAnswer(format!("{error:#}. Some nodes run another release, which may not know all fields")))
+            }
+            response => response?,
+        };
+        show_changes(response, self.format).await?;
         if self.if_changed {
             complain("documents that the nodes have already applied are listed as unchanged: see `flotilla history`");
         }
         Ok(())
+    }
+
+    /// Whether a node is known to run another release than this program.
+    async fn has_nodes_of_another_release(&self) -> bool {
+        let Ok((ClusterStatus { nodes, .. }, _)) = self.node.get("/api/v1/cluster").await else { return false };
+        nodes.iter().any(|node| node.version.as_deref().is_some_and(|version| version != env!("CARGO_PKG_VERSION")))
     }
 
     async fn apply(&self, documents: &[Document], source: Option<&PruneSource>) -> anyhow::Result<()> {
