@@ -31,7 +31,14 @@ fn a_passing_copy_counts_for_nothing_grants_nothing_and_ends_with_its_blob_or_it
 
 async fn no_count_includes_it(cluster: &Cluster, blob: &Blob) -> Result<()> {
     let nodes: Vec<&Node> = cluster.nodes().iter().collect();
-    let before = cluster.settled(&nodes, PATIENCE).await?;
+    // The counts of other nodes arrive with their pings.
+    let before = with_retries(PATIENCE, "both layers and the manifest are counted", async || {
+        let status = cluster.settled(&nodes, PATIENCE).await?;
+        let held: u64 = status.nodes.iter().filter_map(|node| node.blobs.as_ref()).map(|blobs| blobs.held).sum();
+        ensure!(held == 3, "{held} are counted");
+        Ok(status)
+    })
+    .await?;
     for reader in Reader::all::<2>(cluster, &blob.digest)? {
         reader.pull(blob).await?;
         reader.keeps(&blob.digest, blob.size()).await?;
