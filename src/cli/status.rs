@@ -139,9 +139,8 @@ fn render(status: &ClusterStatus) -> String {
     };
     let empty = "The registry is empty: it has no images and no accounts yet.\n";
     format!(
-        "cluster {}  leader {leader}  term {}  commit index {}{level}\n{}\n{}{follows}{}{}{}",
+        "cluster {}  leader {leader}  revision {}{level}\n{}\n{}{follows}{}{}{}",
         status.cluster_id,
-        status.term,
         status.commit_index,
         table.trim_fmt(),
         tasks(&status.tasks),

@@ -134,7 +134,7 @@ impl Undo {
         report.reversal = done
             .reversal
             .map(|it| if is_repeated { Reversal { since: report.unchanged_since.clone(), ..it } } else { it });
-        say(format_args!("Done: {}.", text::summary(report)));
+        say(text::done(report));
         Ok(())
     }
 

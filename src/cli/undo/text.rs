@@ -10,6 +10,20 @@ use crate::registry::undo::{PushedKind, PushedManifest, UndoReport};
 const CHANGES_MAX: usize = 30;
 const FINDINGS_MAX: usize = 100;
 
+/// How a summary says what becomes of tags, manifests and repositories.
+struct SummaryVerbs {
+    put_back: &'static str,
+    delete: &'static str,
+    restore: &'static str,
+    leave_alone: &'static str,
+}
+
+const PLANNED: SummaryVerbs =
+    SummaryVerbs { put_back: "to put back", delete: "to delete", restore: "to restore", leave_alone: "to leave alone" };
+
+const DONE: SummaryVerbs =
+    SummaryVerbs { put_back: "put back", delete: "deleted", restore: "restored", leave_alone: "left alone" };
+
 /// All parts of a plan, and a summary.
 pub(super) fn plan(report: &UndoReport) -> String {
     let digest = |digest: Option<Digest>| digest.as_ref().map_or("deleted".to_owned(), ShortDigest::text_of);
@@ -35,7 +49,7 @@ pub(super) fn plan(report: &UndoReport) -> String {
         } else if report.is_empty() {
             "There is nothing to undo.".to_owned()
         } else {
-            format!("Plan: {}.", summary(report))
+            format!("Plan: {}.", summary(report, &PLANNED))
         },
     ]
     .concat()
@@ -50,15 +64,20 @@ pub(super) fn conflicts(report: &UndoReport) -> String {
     )
 }
 
+/// The line that reports a finished undo.
+pub(super) fn done(report: &UndoReport) -> String {
+    format!("Done: {}.", summary(report, &DONE))
+}
+
 /// How much changes, as in `3 tags put back, 1 tag deleted`.
-pub(super) fn summary(report: &UndoReport) -> String {
+fn summary(report: &UndoReport, verbs: &SummaryVerbs) -> String {
     let deleted = report.tags.iter().filter(|tag| tag.to.is_none()).count();
     let counts = [
-        (report.tags.len() - deleted, "tag", "put back"),
-        (deleted, "tag", "deleted"),
-        (report.restored.len(), "manifest", "restored"),
-        (report.removed.len(), "attachment", "deleted"),
-        (report.conflicts.len(), "change", "left alone"),
+        (report.tags.len() - deleted, "tag", verbs.put_back),
+        (deleted, "tag", verbs.delete),
+        (report.restored.len(), "manifest", verbs.restore),
+        (report.removed.len(), "attachment", verbs.delete),
+        (report.conflicts.len(), "change", verbs.leave_alone),
     ];
     let mut parts = Vec::from_iter(
         counts
@@ -68,8 +87,8 @@ pub(super) fn summary(report: &UndoReport) -> String {
     );
     match report.repositories.as_slice() {
         [] => {}
-        [one] => parts.push(format!("the repository {one} restored")),
-        several => parts.push(format!("{} repositories restored", several.len())),
+        [one] => parts.push(format!("the repository {one} {}", verbs.restore)),
+        several => parts.push(format!("{} repositories {}", several.len(), verbs.restore)),
     }
     if parts.is_empty() { "no image changes".to_owned() } else { parts.join(", ") }
 }
@@ -81,9 +100,10 @@ fn pushed(all: &[PushedManifest]) -> String {
     let row = |one: &PushedManifest| {
         let name = format!("{}@{}", one.repository, ShortDigest::text_of(&one.digest));
         let note = if one.is_copy { "a copy, so it is not blocked" } else { "" };
-        [name, one.tags.join(", "), one.used_by.join(", "), note.to_owned()]
+        let tags = if one.tags.is_empty() { "none".to_owned() } else { one.tags.join(", ") };
+        [name, tags, one.used_by.join(", "), note.to_owned()]
     };
-    section(["pushed image", "keeps the tags", "used by", ""], images.into_iter().map(row).collect(), limit)
+    section(["pushed image", "tags after the undo", "used by", ""], images.into_iter().map(row).collect(), limit)
 }
 
 fn shortened(name: &str) -> String {

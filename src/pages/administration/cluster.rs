@@ -17,7 +17,7 @@ use crate::http::freshness::Freshness;
 use crate::http::last_hour::MINUTES;
 use crate::http::request::client;
 use crate::node::Node;
-use crate::node::health::members::{NodeStatus, Role};
+use crate::node::health::members::{NodeStatus, Role, voters_to_spare};
 use crate::pages::ui::{self, Icon, Tone};
 use crate::peers::node_id::node_id_text;
 use crate::process::problems::{Problem, ProblemKind};
@@ -35,6 +35,8 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let reports: ReportsById = reports.into_iter().map(|(id, report)| (node_id_text(id), report)).collect();
     let hooks = node.hooks.clone();
     let hooks = blocking_http(move || hooks.statuses()).await?;
+    let consensus = node.consensus.clone();
+    let stored = blocking_http(move || consensus.registry().total_size()).await?;
     let now_ms = node.consensus.now_ms();
     let tone = match status.verdict {
         Verdict::Healthy => Tone::Good,
@@ -43,33 +45,45 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     };
     let content = html! {
         (ui::note(tone, html! { strong { (with_code(&status.sentence())) } }))
-        (figures(&status, &reports))
+        (figures(&status, &reports, stored.bytes))
         @if !status.problems.is_empty() {
             h2 { "Problems" }
             @for found in &status.problems { (problem(found, &headline(found, &status, &hooks), now_ms)) }
         }
         h2 { "Nodes" }
         (nodes(&status.nodes, &reports))
+        small { "Blobs of up to 12 KiB are not counted as files: every node stores them with the metadata." }
         (charts(&status.nodes, &reports, now_ms))
     };
     Ok(Topic::Cluster.show(&client, Freshness::Current, &content))
 }
 
-fn figures(status: &ClusterStatus, reports: &ReportsById) -> Markup {
+fn figures(status: &ClusterStatus, reports: &ReportsById, stored_bytes: u64) -> Markup {
     let all = status.nodes.len();
     let reachable = status.nodes.iter().filter(|node| node.reachable).count();
     let leader = status.leader.as_ref().map_or("There is no leader".to_owned(), |it| format!("{} leads", it.name));
-    let stored: u64 = status.nodes.iter().filter_map(|node| node.blobs).map(|blobs| blobs.held_bytes).sum();
-    let copies = if reachable == all { "All copies together" } else { "The copies on reachable nodes" };
     let free = reports.values().map(|report| report.free_bytes).min().unwrap_or_default();
     let fullest = if reports.len() == all { "On the fullest node" } else { "On the fullest node that answers" };
-    let to_spare = ui::counted(status.failures_tolerated as u64, "node", "nodes");
     html! { div.stats {
         (ui::stat("Reachable nodes", format!("{reachable} of {all}"), leader))
-        (ui::stat("Can lose", to_spare, "And keep working, with all images"))
-        (ui::stat("Stored", ByteSize(stored).to_string(), copies))
+        (tolerance(status))
+        (ui::stat("Stored", ByteSize(stored_bytes).to_string(), "All repositories, without copies"))
         (ui::stat("Free space", ByteSize(free).to_string(), fullest))
     } }
+}
+
+/// How many nodes may fail or, if none may, what the next failure would do.
+fn tolerance(status: &ClusterStatus) -> Markup {
+    if status.failures_tolerated > 0 {
+        let to_spare = ui::counted(status.failures_tolerated as u64, "node", "nodes");
+        return ui::stat("Can lose", to_spare, "And keep working, with all images");
+    }
+    match voters_to_spare(&status.nodes) {
+        None => ui::stat("Pushes", "Stopped", "Until there is a quorum again"),
+        Some(_) if status.nodes.len() == 1 => ui::stat("A failure", "Stops the registry", "There is only one node"),
+        Some(0) => ui::stat("The next failure", "Can stop pushes", "The cluster would lose its quorum"),
+        Some(_) => ui::stat("The next failure", "Can stop pulls", "Some blobs may have only one copy"),
+    }
 }
 
 /// What is wrong, as a sentence.
@@ -104,7 +118,7 @@ fn nodes(nodes: &[NodeStatus], reports: &ReportsById) -> Markup {
     let head = html! {
         th { "Node" }
         th { "State" }
-        th.number { "Blobs" }
+        th.number { "Blob files" }
         th.number { "Size" }
         th.number { "Missing copies" }
         th.number { "Changes behind" }
@@ -130,7 +144,7 @@ fn row(node: &NodeStatus, is_unique: bool, report: Option<&NodeReport>) -> Marku
     html! { tr {
         td.name { (ui::named(Icon::Server, &name)) }
         td { (state(node)) }
-        td.number data-label="Blobs" {
+        td.number data-label="Blob files" {
             (or_dash(node.blobs.map(|blobs| ui::number(blobs.held))))
             @if surplus > 0 { br; small { "and " (ui::number(surplus)) " for other nodes" } }
         }

@@ -16,7 +16,7 @@ const MASKS: &[(&str, &str)] = &[
     (r"(`flotilla [^`]* --(?:to|revision)) \d+", "$1 [n]"),
     (r"cluster [0-9a-f-]{36}", "cluster [id]"),
     (r#""request_id":"[0-9a-f-]+"#, r#""request_id":"[id]"#),
-    (r"(revision|term|commit index) \d+", "$1 [n]"),
+    (r"revision \d+", "revision [n]"),
     // These are cells of tables, so the spaces after them vary, too.
     (r"(?m)^ n1    [0-9a-f]{12}", " n1    [id]        "),
     (r"(?m)^ \d+ +sha256:", " [n]       sha256:"),
