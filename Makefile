@@ -127,7 +127,7 @@ chaos-kubernetes: tools former image ## Run the image in a real Kubernetes clust
 	for scenario in $(SCENARIOS); do $(CHAOS) kubernetes $$scenario --image $(IMAGE) || exit 1; done
 
 bench: ## Show where the benchmarks are documented
-	@echo 'docs/performance.md has the figures and the command for each.'
+	@echo 'docs/performance.md has the figures, and benches/README.md their commands.'
 
 docs: ## Build the manual as a web site, and check its links: target/site/
 	.ci/linters --conda-only
