@@ -94,6 +94,12 @@ async fn confirm_move(node: web::Data<Node>) -> Result<web::Json<ConfirmedMove>,
     Ok(web::Json(ConfirmedMove { nodes: moved.into_iter().map(|record| (record.name, record.peer_address)).collect() }))
 }
 
+/// The size of all repositories, without their copies.
+pub(crate) async fn stored_bytes(node: &Node) -> Result<u64, HttpError> {
+    let registry = node.consensus.registry().clone();
+    Ok(blocking_http(move || registry.total_size()).await?.bytes)
+}
+
 /// The state of the cluster, as this node sees it.
 ///
 /// # Errors

@@ -8,7 +8,7 @@ use bytesize::ByteSize;
 use maud::{Markup, html};
 
 use super::{Topic, chart, sentence, with_code, with_full_stop};
-use crate::api::cluster::status;
+use crate::api::cluster::{status, stored_bytes};
 use crate::api::last_hour::{self, NodeReport};
 use crate::api::status::{ClusterStatus, Verdict};
 use crate::events::hooks::HookStatus;
@@ -35,8 +35,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let reports: ReportsById = reports.into_iter().map(|(id, report)| (node_id_text(id), report)).collect();
     let hooks = node.hooks.clone();
     let hooks = blocking_http(move || hooks.statuses()).await?;
-    let consensus = node.consensus.clone();
-    let stored = blocking_http(move || consensus.registry().total_size()).await?;
+    let stored_bytes = stored_bytes(&node).await?;
     let now_ms = node.consensus.now_ms();
     let tone = match status.verdict {
         Verdict::Healthy => Tone::Good,
@@ -45,7 +44,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     };
     let content = html! {
         (ui::note(tone, html! { strong { (with_code(&status.sentence())) } }))
-        (figures(&status, &reports, stored.bytes))
+        (figures(&status, &reports, stored_bytes))
         @if !status.problems.is_empty() {
             h2 { "Problems" }
             @for found in &status.problems { (problem(found, &headline(found, &status, &hooks), now_ms)) }
