@@ -358,7 +358,8 @@ fn one_module_builds_the_clients_for_other_servers() -> Result<()> {
             |name: String| code.match_indices(&name).any(|(start, _)| !code[..start].ends_with(char::is_alphanumeric));
         ["builder", "new", "default"].iter().any(|function| is_called(format!("{client}::{function}")))
             || ["reqwest::get", "registry_client::http"].iter().any(|way| code.contains(way))
-            || (code.contains("ClientBuilder::") && !code.contains("kube::client::ClientBuilder"))
+            // Only kube's builder has `try_from`.
+            || code.replace("ClientBuilder::try_from", "").contains("ClientBuilder::")
     };
     let modules = modules("src")?;
     let found: Vec<_> = modules.iter().filter(|(_, code)| builds(code)).map(|(module, _)| module.join("/")).collect();
