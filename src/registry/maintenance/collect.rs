@@ -193,7 +193,8 @@ impl Maintenance {
     /// Periodically deletes the tags and untagged images that the rules do not keep.
     pub(super) async fn retain_by_itself(self, task: Task) {
         loop {
-            if !self.consensus.quorum_reachable() {
+            // A node that has just started may know neither the leader nor the rules, and the next round is far away.
+            if !self.consensus.quorum_reachable() || self.consensus.read_barrier().await.is_err() {
                 tokio::time::sleep(LOOK_EVERY).await;
                 continue;
             }
