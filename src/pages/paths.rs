@@ -1,8 +1,9 @@
 //! The repositories in a path, for the lists that can be narrowed to one.
 
 use flotilla_raft::{RepositoryName, RepositorySize, paging};
-use flotilla_storage::StorageError;
+use flotilla_storage::{Digest, StorageError};
 
+use crate::registry::image::ShortDigest;
 use crate::registry::view::{Repository, View};
 
 /// How many repositories are read at a time.
@@ -12,6 +13,18 @@ const PAGE: usize = 1000;
 pub(super) fn is_in_path(repository: &RepositoryName, path: &str) -> bool {
     let rest = repository.as_str().strip_prefix(path);
     path.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// The manifests of a repository whose digests begin like this; `None` if they cannot be read, because one damaged repository
+/// must not end a search in all of them. Does blocking I/O.
+pub(super) fn manifests_beginning(repository: &Repository, digest: &ShortDigest) -> Option<Vec<Digest>> {
+    match repository.manifests_beginning(digest) {
+        Ok(manifests) => Some(manifests),
+        Err(error) => {
+            tracing::warn!(%repository, %error, "cannot search the manifests of a repository");
+            None
+        }
+    }
 }
 
 /// The repositories that the client sees in a path, each with its size in bytes. Does blocking I/O.

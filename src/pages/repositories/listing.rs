@@ -13,7 +13,7 @@ use crate::api::repositories::{SizedRepository, Sort, add_pulls, first_by};
 use crate::cache::Fetcher;
 use crate::http::request::query;
 use crate::pages::addresses::{self, ROWS, SKIPPED_MAX, in_query};
-use crate::pages::paths::{is_in_path, repositories_in};
+use crate::pages::paths::{is_in_path, manifests_beginning, repositories_in};
 use crate::pages::repository::RepositoryOrigin;
 use crate::pages::ui::limited;
 use crate::registry::image::ShortDigest;
@@ -177,15 +177,20 @@ impl ListQuery {
         found: &mut HashMap<RepositoryName, Digest>,
     ) -> Result<bool, StorageError> {
         let began = Instant::now();
+        let mut is_complete = true;
         for (repository, _) in repositories_in(view, &self.path)? {
             if began.elapsed() >= SEARCH_TIMEOUT {
                 return Ok(false);
             }
-            if let Some(manifest) = repository.manifests_beginning(digest)?.first() {
+            let Some(manifests) = manifests_beginning(&repository, digest) else {
+                is_complete = false;
+                continue;
+            };
+            if let Some(manifest) = manifests.first() {
                 found.insert(repository.name().clone(), *manifest);
             }
         }
-        Ok(true)
+        Ok(is_complete)
     }
 
     /// Adds the repositories whose descriptions match, unless their names do. Returns whether all could be searched.

@@ -5,6 +5,7 @@ use maud::{Markup, html};
 
 use super::terms::SearchTerms;
 use crate::pages::addresses::{in_query, of_image, of_repository};
+use crate::pages::paths::manifests_beginning;
 use crate::pages::ui::{self, Icon, Tone, counted, limited, number};
 use crate::pages::vulnerabilities::images::{CoveredImage, ScanTally, fix, rating, unverified};
 use crate::registry::image::ShortDigest;
@@ -115,17 +116,22 @@ pub(super) fn digests(
 ) -> Result<Option<Markup>, StorageError> {
     let mut rows = Vec::new();
     let mut total = 0;
-    for (searched, (repository, _)) in repositories.iter().enumerate() {
+    let mut searched = 0;
+    for (repository, _) in repositories {
         if !examiner.has_time() {
-            warnings.push(digests_cut_short(digest, searched, repositories.len()));
             break;
         }
-        for found in repository.manifests_beginning(digest)? {
+        let Some(manifests) = manifests_beginning(repository, digest) else { continue };
+        searched += 1;
+        for found in manifests {
             total += 1;
             if rows.len() < SHOWN_MAX {
                 rows.push(digest_row(repository, &found)?);
             }
         }
+    }
+    if searched < repositories.len() {
+        warnings.push(digests_cut_short(digest, searched, repositories.len()));
     }
     if total == 0 {
         return Ok(None);
@@ -137,7 +143,7 @@ pub(super) fn digests(
 fn digests_cut_short(digest: &ShortDigest, searched: usize, all: usize) -> Markup {
     let sentences = html! {
         "Only " (number(searched as u64)) " of " (counted(all as u64, "repository", "repositories"))
-        " could be searched for this digest in time. "
+        " could be searched for this digest. "
         a href={ "/?search=" (in_query(&digest.to_string())) } { "The list of repositories" } " can search one path at a time."
     };
     ui::note(Tone::Warning, sentences)

@@ -130,7 +130,8 @@ impl Examiner {
         // Each with the time of its last reading. Those that were never read sort first.
         let mut due = Vec::new();
         for (index, image) in images.iter().enumerate() {
-            let known = self.known_synopsis(image, &terms)?;
+            // If the repository cannot be read, reading the image fails too, which reports the error for it alone.
+            let known = self.known_synopsis(image, &terms).unwrap_or(None);
             match &known {
                 None => due.push((None, index)),
                 Some(known) if known.synopsis.is_partly_read || known.synopsis.awaits_config => {
