@@ -4,6 +4,7 @@
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError as _};
+use flotilla_raft::second_site::HistoryMark;
 use maud::{Markup, html};
 
 use super::kinds::ActionForm;
@@ -55,13 +56,17 @@ pub(super) fn questions(
 }
 
 /// The page with the plan of an action. It has no input fields, so what it shows is what its button does.
-pub(super) fn confirmation(step: &ActionStep<'_>, plan: ActionPlan) -> Result<HttpResponse, HttpError> {
+pub(super) fn confirmation(
+    step: &ActionStep<'_>,
+    plan: ActionPlan,
+    history: HistoryMark,
+) -> Result<HttpResponse, HttpError> {
     let mut form = step.form();
     let edit = form.address();
     for (name, value) in plan.conditions {
         form = form.with(name, value);
     }
-    let form = step.with_history(form, step.seen)?;
+    let form = form.with_history(history);
     let content = html! {
         (ui::card("What will happen", &html! {}, &plan.facts))
         (warnings(&plan.warnings))

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use flotilla_raft::second_site::HistoryMark;
 use flotilla_raft::{RepositoryName, Tag};
 use serde::{Deserialize, Serialize};
 
@@ -209,6 +210,11 @@ impl ActionForm {
     pub(super) fn with(mut self, name: &str, value: impl Display) -> Self {
         self.fields.push((name.to_owned(), value.to_string()));
         self
+    }
+
+    /// Adds the fields that say which history the form belongs to.
+    pub(super) fn with_history(self, mark: HistoryMark) -> Self {
+        self.with("era", mark.era).with("changed_ms", mark.position.changed_ms)
     }
 
     /// Adds the field `tags`.

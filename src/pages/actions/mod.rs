@@ -61,8 +61,10 @@ async fn show(kind: ActionKind, node: web::Data<Node>, request: HttpRequest) -> 
 async fn ask_or_confirm(step: &ActionStep<'_>) -> Result<HttpResponse, HttpError> {
     let mut mistake = None;
     if !step.kind.has_inputs() || !step.field("review").is_empty() {
+        // Before the plan, which takes time: after an election, the mark would no longer belong to the revision.
+        let history = step.history_mark(step.seen)?;
         match plan(step).await {
-            Ok(plan) => return dialogs::confirmation(step, plan),
+            Ok(plan) => return dialogs::confirmation(step, plan, history),
             Err(error) if step.kind.has_inputs() && dialogs::can_explain(&error) => mistake = Some(error),
             Err(error) => return dialogs::refusal(step, error),
         }

@@ -144,8 +144,8 @@ pub(super) async fn check_enabled(node: &Node, request: &HttpRequest) -> Result<
         Some(false) => {
             Err(denied("the settings of this registry do not allow changes in the pages: use the command line"))
         }
-        None => {
-            Err(denied("the pages change nothing, because this release cannot read the settings: use the command line"))
-        }
+        None => Err(denied(
+            "the pages cannot change anything, because this release cannot read the settings: use the command line",
+        )),
     }
 }

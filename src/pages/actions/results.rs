@@ -68,7 +68,7 @@ pub(super) async fn respond(step: &ActionStep<'_>, mut result: ActionResult) -> 
     if let Some(undo) = result.undo.take() {
         // The change may have begun a new era. If this node cannot tell in time, "Undo" only leads to another review.
         step.node.consensus.wait_applied(result.revision, APPLY_TIMEOUT).await;
-        result.undo = Some(step.with_history(undo, result.revision)?);
+        result.undo = Some(undo.with_history(step.history_mark(result.revision)?));
     }
     let sealed = step.node.secret.get().seal(KeyPurpose::Forms, step.node.guard.access().cluster()?, &result);
     // A reload of such a page sends the form again, which is refused because of the change that it has made.

@@ -182,13 +182,13 @@ impl RobotChange {
 
     async fn renewal(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
         let (name, mut robot) = existing(step, documents).await?;
-        let earlier_tokens = working_tokens(step, &robot)?;
+        let earlier_tokens = working_tokens(step, &robot).await?;
         if step.field("earlier") == "end" {
             robot.tokens.clear();
         }
         let (token, stored) = new_token(step)?;
         robot.add_token(stored);
-        let kept_tokens = working_tokens(step, &robot)?.saturating_sub(1);
+        let kept_tokens = working_tokens(step, &robot).await?.saturating_sub(1);
         Ok(Self {
             name,
             robot: Some(robot),
@@ -209,7 +209,7 @@ impl RobotChange {
             rules = (change.before != change.after).then_some(change);
         }
         let has_other_rules = rules.is_none() && is_member(documents, &name).await?;
-        let earlier_tokens = working_tokens(step, &robot)?;
+        let earlier_tokens = working_tokens(step, &robot).await?;
         Ok(Self { name, robot: None, token: None, earlier_tokens, kept_tokens: 0, rules, has_other_rules })
     }
 
@@ -282,8 +282,11 @@ async fn is_member(documents: &TeamDocuments<'_>, robot: &DocumentName) -> Resul
     .await
 }
 
-fn working_tokens(step: &ActionStep<'_>, robot: &Robot) -> Result<usize, HttpError> {
-    Ok(View::of(step.request)?.working_tokens(robot, step.node.consensus.now_ms())?)
+async fn working_tokens(step: &ActionStep<'_>, robot: &Robot) -> Result<usize, HttpError> {
+    let view = View::of(step.request)?;
+    let robot = robot.clone();
+    let now_ms = step.node.consensus.now_ms();
+    blocking_http(move || view.working_tokens(&robot, now_ms)).await
 }
 
 fn robot_name(text: &str) -> Result<DocumentName, HttpError> {

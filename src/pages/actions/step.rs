@@ -101,10 +101,9 @@ impl<'a> ActionStep<'a> {
         if revision > self.seen { Err(outdated()) } else { Ok(()) }
     }
 
-    /// Adds the fields that say which history has led to a revision that this node has applied.
-    pub(super) fn with_history(&self, form: ActionForm, revision: u64) -> Result<ActionForm, HttpError> {
-        let mark = View::of(self.request)?.history_mark(revision)?;
-        Ok(form.with("era", mark.era).with("changed_ms", mark.position.changed_ms))
+    /// Which history has led to a revision that this node has applied.
+    pub(super) fn history_mark(&self, revision: u64) -> Result<HistoryMark, HttpError> {
+        Ok(View::of(self.request)?.history_mark(revision)?)
     }
 
     /// Whether the form is from this cluster's history, and not from one that was lost when its disks were restored.

@@ -69,10 +69,7 @@ pub(super) async fn delete(step: &ActionStep<'_>) -> Result<ActionResult, HttpEr
 pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
     let repository = Repository::of(step.request)?;
     let transitions = returns(step, &repository).await?;
-    let mut revives_image = false;
-    for digest in transitions.iter().filter_map(|transition| transition.after) {
-        revives_image |= repository.manifest(&digest)?.is_none();
-    }
+    let revives_image = lacks_any_image(&repository, &transitions).await?;
     if revives_image {
         // Only a transaction has a dry run, and that would miss the image.
         step.node.fetcher.check_push(repository.name())?;
@@ -87,7 +84,7 @@ pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, Htt
             "From then on, whoever pulls by the tag gets the earlier image."
             @if revives_image { " Images that were deleted are restored as well." }
             @if is_restoration {
-                " For retention rules, a restored tag is as old as it was before, so they may delete it."
+                " For retention rules, a restored tag is as old as it was before, so they may delete it again."
             } @else {
                 " For retention rules, this counts as a new push."
             }
@@ -184,6 +181,30 @@ async fn newest_version(repository: &Repository, tag: &Tag) -> Result<Option<(u6
     Ok(versions.pop())
 }
 
+/// Whether any of the images that the tags would point at has been deleted.
+async fn lacks_any_image(repository: &Repository, transitions: &[TagTransition]) -> Result<bool, HttpError> {
+    let repository = repository.clone();
+    let digests = Vec::from_iter(transitions.iter().filter_map(|transition| transition.after));
+    blocking_http(move || {
+        for digest in &digests {
+            if repository.manifest(digest)?.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok::<_, HttpError>(false)
+    })
+    .await
+}
+
+/// Whether an image exists, or can be restored.
+async fn is_image_kept(repository: &Repository, digest: Digest) -> Result<bool, HttpError> {
+    let repository = repository.clone();
+    blocking_http(move || {
+        Ok::<_, HttpError>(repository.manifest(&digest)?.is_some() || repository.former_manifest(&digest)?.is_some())
+    })
+    .await
+}
+
 /// The change that points a tag at the same manifest as at a revision.
 async fn return_to(
     step: &ActionStep<'_>,
@@ -201,8 +222,8 @@ async fn return_to(
         Some((began, version)) if began <= wanted => version.digest,
         _ => None,
     };
-    let is_kept = match &after {
-        Some(digest) => repository.manifest(digest)?.is_some() || repository.former_manifest(digest)?.is_some(),
+    let is_kept = match after {
+        Some(digest) => is_image_kept(repository, digest).await?,
         None => false,
     };
     if !is_kept {
