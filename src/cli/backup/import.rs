@@ -377,7 +377,7 @@ impl Import {
             let is_archive = !archive.list(EXPORTS).await?.is_empty();
             ensure!(
                 !is_archive,
-                "{archive} has no {INDEX}: copy the file in {archive}/{EXPORTS} that has the highest {REVISION} to {archive}/{INDEX}"
+                "{archive} has no {INDEX}: copy the file in {archive}/{EXPORTS} with the highest number in its annotation {REVISION} to {archive}/{INDEX}"
             );
             bail!(
                 "{archive} is not an archive: it has no {INDEX}. Name exactly the place that `flotilla export` was given"

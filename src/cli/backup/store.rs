@@ -224,7 +224,7 @@ impl Archive {
         let bytes = self.read(&Path::from(path)).await?;
         serde_json::from_slice(&bytes).with_context(|| match path {
             INDEX => format!(
-                "{self}/{path} is damaged: replace it with the file in {self}/{EXPORTS} that has the highest {REVISION}"
+                "{self}/{path} is damaged: replace it with the file in {self}/{EXPORTS} with the highest number in its annotation {REVISION}"
             ),
             _ => format!("{self}/{path} is damaged: move it out of the archive"),
         })

@@ -111,7 +111,7 @@ impl SiteCheck {
         if self.is_ready {
             let verdict = if leads { "This site leads." } else { "This site could take over now." };
             return format!(
-                "{verdict} Both sites have the same secret files, and the same documents of the kinds that are not copied."
+                "{verdict} Both sites have the same secret files, and the documents that are not copied are the same as well."
             );
         }
         let mut lines = vec!["A switch would not go smoothly:".to_owned()];

@@ -199,7 +199,7 @@ pub(super) fn losses(found: &OnlyHere) -> String {
         (&found.deleted_documents, "The other site has deleted these documents, and so will this one"),
         (
             &found.documents,
-            "Only this site has these documents, which stay, and reach the other site after a switch unless you delete them",
+            "Only this site has these documents. They stay here, and a switch copies them to the other site unless you delete them",
         ),
     ] {
         if !names.is_empty() {

@@ -59,8 +59,8 @@ impl Import {
         let Ok((DocumentVersions { versions, .. }, _)) = self.node.get("/api/v1/documents").await else { return };
         if versions.iter().any(|version| version.document.kind() == DocumentKind::Hook) {
             complain(
-                "this registry has hooks already, so they announce every restored tag. To avoid that, stop the import, and \
-                 remove them until it is done",
+                "this registry already has hooks, and they will announce every restored tag. To avoid that, stop the import, \
+                 remove the hooks, and add them again once the import is done",
             );
         }
     }
