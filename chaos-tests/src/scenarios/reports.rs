@@ -19,6 +19,9 @@ use crate::tools;
 const REPEATED_WITHIN: Duration = Duration::from_secs(2);
 const MEMORY_MAX: u64 = 400 << 20;
 
+/// A search ends after 45 seconds, and the next one continues. A slow machine needs that to read all reports once.
+const SEARCHES_MAX: usize = 2;
+
 /// The size of the reports of each image.
 const FINDINGS: usize = 200;
 const PACKAGES: usize = 300;
@@ -63,20 +66,32 @@ async fn measure(cluster: &Cluster, kubernetes: &Kubernetes, images: usize) -> R
         ("/ui/running?search=CVE-2026-9999", format!(">0 of {images} images have")),
         ("/ui/running?search=group-0-17@1.0", format!("{affected} of {images} images have")),
     ] {
-        let mut times = Vec::new();
-        for _ in 0..3 {
-            let began = Instant::now();
-            let page = asked.get(path).await?.expect(&[200])?.text();
-            times.push(began.elapsed());
-            ensure!(page.contains(&wanted), "{path} lacks {wanted:?}: {page:.3000}");
-        }
-        println!("{path}: first {:.2?}, then {:.2?} and {:.2?}", times[0], times[1], times[2]);
-        ensure!(times[2] < REPEATED_WITHIN, "{path} is slow");
+        let first = time_until_shown(&asked, path, &wanted, SEARCHES_MAX).await?;
+        let second = time_until_shown(&asked, path, &wanted, 1).await?;
+        let third = time_until_shown(&asked, path, &wanted, 1).await?;
+        println!("{path}: first {first:.2?}, then {second:.2?} and {third:.2?}");
+        ensure!(third < REPEATED_WITHIN, "{path} is slow");
     }
     let peak_bytes = node.peak_rss_bytes()?;
     println!("the node has used at most {} MiB", peak_bytes >> 20);
     ensure!(peak_bytes < MEMORY_MAX, "that is too much");
     Ok(())
+}
+
+/// How long it takes until a page shows the wanted text. It is only asked for again if it admits that images are unknown.
+async fn time_until_shown(client: &Client, path: &str, wanted: &str, requests_max: usize) -> Result<Duration> {
+    let began = Instant::now();
+    let mut requests = 0;
+    loop {
+        let page = client.get(path).await?.expect(&[200])?.text();
+        requests += 1;
+        if page.contains(wanted) {
+            return Ok(began.elapsed());
+        }
+        let is_cut_short = page.contains("and may be affected");
+        ensure!(is_cut_short && requests < requests_max, "{path} lacks {wanted:?}: {page:.3000}");
+        println!("{path}: cut short after {:.2?}", began.elapsed());
+    }
 }
 
 async fn push(client: &Client, repository: &str) -> Result<String> {
