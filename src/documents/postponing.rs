@@ -41,8 +41,8 @@ impl SyncPlan {
             }
             for name in self.deleted.extract_if(.., |name| is_retention(name)) {
                 let reason = format!(
-                    "it stays in force until the upgrade is complete, because the changes to other retention rules or to the teams are postponed until then. \
-                     To end it now, run `flotilla delete {name}`"
+                    "it stays in force until the upgrade is complete, because the changes to other retention rules or to the teams \
+                     are postponed until then. To end it now, run `flotilla delete {name}`"
                 );
                 postponed.push(SyncWarning { document: name, reason });
             }

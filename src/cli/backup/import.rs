@@ -377,7 +377,8 @@ impl Import {
             let is_archive = !archive.list(EXPORTS).await?.is_empty();
             ensure!(
                 !is_archive,
-                "{archive} has no {INDEX}: copy the file in {archive}/{EXPORTS} with the highest number in its annotation {REVISION} to {archive}/{INDEX}"
+                "{archive} has no {INDEX}: find the file in {archive}/{EXPORTS} whose annotation {REVISION} is the highest, \
+                 and copy it to {archive}/{INDEX}"
             );
             bail!(
                 "{archive} is not an archive: it has no {INDEX}. Name exactly the place that `flotilla export` was given"

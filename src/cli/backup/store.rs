@@ -224,7 +224,7 @@ impl Archive {
         let bytes = self.read(&Path::from(path)).await?;
         serde_json::from_slice(&bytes).with_context(|| match path {
             INDEX => format!(
-                "{self}/{path} is damaged: replace it with the file in {self}/{EXPORTS} with the highest number in its annotation {REVISION}"
+                "{self}/{path} is damaged: replace it with the file in {self}/{EXPORTS} whose annotation {REVISION} is the highest"
             ),
             _ => format!("{self}/{path} is damaged: move it out of the archive"),
         })
