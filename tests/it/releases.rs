@@ -253,6 +253,8 @@ async fn meaning(client: &Client) -> Result<BTreeMap<String, String>> {
         if let Some(plan) = body.as_object_mut().filter(|_| path.contains("/retention/plan")) {
             // Fields that releases before 0.14 do not have.
             plan.retain(|name, _| !name.contains("scans"));
+            // And one that is new in 0.16.
+            plan.retain(|name, _| name != "coverage");
         }
         found.insert(path, format!("{} {body}", reply.status));
     }
