@@ -85,7 +85,8 @@ pub(super) async fn commit(
     };
     let bears_on_retention = |name: &DocumentName| is_retention(name) || has_teams(name);
     let has_retention = put.iter().map(|document| &document.name).chain(&deleted).any(bears_on_retention);
-    if !has_retention || !node.consensus.reaches_level(level::DELEGATIONS).await {
+    // The callers have passed a read barrier. Waiting for the level would delay every change during an upgrade.
+    if !has_retention || node.consensus.level() < level::DELEGATIONS {
         return propose_batch(documents::batch(put, deleted, condition, None)).await;
     }
     let _turn = CHANGING_RETENTION.lock().await;
