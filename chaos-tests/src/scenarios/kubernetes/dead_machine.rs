@@ -1,5 +1,6 @@
 //! What a dead machine costs the clients of the Service, and the webhooks.
 
+use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -33,6 +34,13 @@ const BETWEEN_BURSTS: Duration = Duration::from_secs(2);
 
 /// If a third of all connections failed, this many would not succeed in a row.
 const IN_A_ROW: usize = 25;
+
+/// The source ports of new connections until [`FAILURE_GOAL`] has passed, and after that.
+///
+/// The kernel remembers for two minutes to which pod it sent an unanswered connection. A later one that happens to get
+/// the same port would go to the dead pod too, although that has left the Service.
+const EARLY_PORTS: &str = "32768 46999";
+const LATE_PORTS: &str = "47000 60999";
 
 #[derive(Clone, Copy, Debug)]
 enum Loss {
@@ -167,6 +175,7 @@ async fn clients_during(
     machine: &Machine,
     loss: Loss,
 ) -> anyhow::Result<(Wrong, Wrong)> {
+    use_source_ports(EARLY_PORTS)?;
     let image = Image::random(&mut rand::rng(), &[1_000]);
     client.push("probe", "moving", &image, Way::Put).await?;
     let api = on.cluster.kubernetes.client();
@@ -190,10 +199,17 @@ async fn clients_during(
             Loss::Power => machine.power_off().await?,
             Loss::Network => machine.cut_network()?,
         }
+        sleep(FAILURE_GOAL.saturating_sub(died.elapsed())).await;
+        use_source_ports(LATE_PORTS)?;
         anyhow::Ok(died)
     };
     let (pushes, pods, died) = tokio::join!(pushes, pods, death);
     let pods = pods.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
     let died = died?;
     Ok((Wrong::among(&pushes, died), Wrong::among(&pods, died)))
+}
+
+/// This only affects the scenario's own network, which the clients share with the API server.
+fn use_source_ports(range: &str) -> anyhow::Result<()> {
+    fs::write("/proc/sys/net/ipv4/ip_local_port_range", range).context("cannot choose the source ports")
 }
