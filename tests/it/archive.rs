@@ -255,6 +255,27 @@ fn a_damaged_archive_is_refused() -> Result<()> {
 }
 
 #[test]
+fn a_lost_index_lets_no_other_cluster_prune_the_archive() -> Result<()> {
+    on_two_clusters(async |source, target, archive| {
+        push_small(source, "app", "v1").await?;
+        export(source, &[archive]).await?;
+        let index = Path::new(archive).join("index.json");
+        std::fs::remove_file(&index)?;
+        let (done, said) = flotilla(&["export", archive, "--keep", "1", "--url", &target.node(0).url]).await?;
+        ensure!(!done && said.contains("has exports of another cluster"), "{said}");
+        export(source, &[archive, "--keep", "1"]).await?;
+
+        // Earlier releases wrote such an export into the archive.
+        let other = format!("{archive}-other");
+        export(target, &[&other]).await?;
+        std::fs::copy(Path::new(&other).join("index.json"), &index)?;
+        let said = export(target, &[archive, "--keep", "1"]).await?;
+        ensure!(said.contains("Deleted 0 exports") && said.contains("Kept 1 export of another cluster"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
 fn an_incomplete_export_does_not_take_the_place_of_a_complete_one() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let folder = tempfile::tempdir()?;

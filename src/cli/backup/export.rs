@@ -157,10 +157,7 @@ impl Export {
 
     /// Reads the newest export of the archive, and checks that this one may follow it.
     async fn previous(&self, archive: &Archive, cluster: &str) -> anyhow::Result<Previous> {
-        if !archive.has(INDEX).await? {
-            return Ok(Previous::default());
-        }
-        let index: Index = archive.get(INDEX).await?;
+        let Some(index) = newest_export(archive).await? else { return Ok(Previous::default()) };
         let revision = index
             .revision()
             .with_context(|| format!("{archive} has images that are not from an export: choose another directory"))?;
@@ -393,6 +390,22 @@ async fn put_index(archive: &Archive, listing: Listing, part: &str, cluster: &st
     }
     archive.put(&file, &index).await?;
     archive.put(INDEX, &index).await
+}
+
+/// The index of the archive or, if that is missing, of the export with the highest revision; `None` for a new archive.
+async fn newest_export(archive: &Archive) -> anyhow::Result<Option<Index>> {
+    if archive.has(INDEX).await? {
+        return Ok(Some(archive.get(INDEX).await?));
+    }
+    let mut newest: Option<Index> = None;
+    for export in archive.list(EXPORTS).await? {
+        let index: Index = archive.get(export.location.as_ref()).await?;
+        let is_newer = newest.as_ref().is_none_or(|newest| index.revision() > newest.revision());
+        if is_newer && !index.is_elsewhere() {
+            newest = Some(index);
+        }
+    }
+    Ok(newest)
 }
 
 /// Whether the archive was begun with --after, so that it only lists some images.

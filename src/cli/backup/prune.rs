@@ -87,18 +87,32 @@ async fn newest_first(archive: &Archive) -> anyhow::Result<Vec<ObjectMeta>> {
     Ok(exports.into_iter().map(|(_, export)| export).collect())
 }
 
+/// Releases before 0.16 let another cluster write to an archive that had lost its index. Those before 0.8 did not
+/// record the cluster.
+fn is_of_another_cluster(export: &Index, newest: &Index) -> bool {
+    let cluster = export.annotations.get(CLUSTER);
+    cluster.is_some() && cluster != newest.annotations.get(CLUSTER)
+}
+
 /// Deletes all but the newest `keep` exports, and says so. A dry run only says it.
 pub(super) async fn prune(archive: &Archive, keep: u32, dry_run: bool) -> anyhow::Result<Pruned> {
     let exports = newest_first(archive).await?;
     let present = archive.blobs().await?;
     let mut holdings = Holdings::of(archive, present.keys().copied().collect()).await?;
-    let mut used = holdings.used_by(&archive.get(INDEX).await?).await?;
+    let newest: Index = archive.get(INDEX).await?;
+    let mut used = holdings.used_by(&newest).await?;
     let mut parts = HashMap::<_, Newer>::new();
     let mut old = Vec::new();
     let mut spared = 0;
+    let mut foreign = 0_usize;
     let mut is_next_kept = false;
     for export in exports {
         let index: Index = archive.get(export.location.as_ref()).await?;
+        if is_of_another_cluster(&index, &newest) {
+            foreign += 1;
+            used.extend(holdings.used_by(&index).await?);
+            continue;
+        }
         // An export of some repositories does not take the place of one of all.
         let newer = parts.entry(index.annotations.get(PART).cloned()).or_default();
         let is_recent = newer.all < keep;
@@ -146,8 +160,12 @@ pub(super) async fn prune(archive: &Archive, keep: u32, dry_run: bool) -> anyhow
     } else {
         say(format_args!("Deleted {exports} and {blobs}; freed {}.", ByteSize(bytes)));
     }
+    let kept = if dry_run { "It would keep" } else { "Kept" };
+    if foreign > 0 {
+        let exports = counted(foreign, "export");
+        say(format_args!("{kept} {exports} of another cluster. Write new backups to another directory."));
+    }
     if spared > 0 {
-        let kept = if dry_run { "It would keep" } else { "Kept" };
         say(format_args!("{kept} {}, because newer ones are incomplete.", counted(spared, "older export")));
     }
     Ok(pruned)
