@@ -145,6 +145,12 @@ impl Import {
         let done = self.import_all(&missing).await;
         missing.print();
         let (manifests, Changed { count, conflicts }) = done?;
+        if self.everything && !self.dry_run && !missing.is_empty() {
+            complain(
+                "quotas and `follow` documents, including those from the backup, can refuse the missing images. Before you \
+                 import again, see \"If images are missing\" in docs/backup.md",
+            );
+        }
         conflicts.iter().for_each(complain);
         if !conflicts.is_empty() {
             let were_not = match conflicts.len() {
