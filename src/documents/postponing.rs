@@ -24,24 +24,25 @@ impl SyncPlan {
             return Ok(postponed);
         }
         let later = defined_with(&self.put)?;
-        // The retention documents are one set of rules, and the owners of teams decide which of them count. One part alone
-        // could delete what another part keeps.
-        let retention_waits = self.put.iter().any(|Document { name, level: needed, .. }| {
-            *needed > level && (is_retention(name) || (has_teams(name) && *needed >= level::TEAMS))
+        // The retention documents and the settings are one set of rules, and the owners of teams decide which of them
+        // count. One part alone could delete what another part keeps.
+        let has_waiting_part = self.put.iter().any(|Document { name, level: needed, .. }| {
+            *needed > level && (decides_deletions(name) || (has_teams(name) && *needed >= level::TEAMS))
         });
+        let changes_retention = self.put.iter().map(|document| &document.name).chain(&self.deleted).any(is_retention);
         for Document { name, .. } in self.put.extract_if(.., |document| document.level > level) {
             let reason = "it is applied when the upgrade is complete, because earlier releases cannot read it";
             postponed.push(SyncWarning { document: name, reason: reason.to_owned() });
         }
-        if retention_waits {
-            for Document { name, .. } in self.put.extract_if(.., |document| is_retention(&document.name)) {
-                let reason =
-                    "it is applied when the upgrade is complete, together with the teams and the other retention rules";
+        if has_waiting_part && changes_retention {
+            for Document { name, .. } in self.put.extract_if(.., |document| decides_deletions(&document.name)) {
+                let reason = "it is applied when the upgrade is complete, together with the other changes to retention rules, \
+                     settings and teams";
                 postponed.push(SyncWarning { document: name, reason: reason.to_owned() });
             }
-            for name in self.deleted.extract_if(.., |name| is_retention(name)) {
+            for name in self.deleted.extract_if(.., |name| decides_deletions(name)) {
                 let reason = format!(
-                    "it stays in force until the upgrade is complete, because the changes to other retention rules or to the teams \
+                    "it stays in force until the upgrade is complete, because other changes to retention rules, settings or teams \
                      are postponed until then. To end it now, run `flotilla delete {name}`"
                 );
                 postponed.push(SyncWarning { document: name, reason });
@@ -78,6 +79,11 @@ impl SyncPlan {
         }
         Ok(postponed)
     }
+}
+
+/// Whether a document says what is deleted. The settings do so with `immutable_tags`, `history` and `collect_untagged`.
+fn decides_deletions(name: &DocumentName) -> bool {
+    is_retention(name) || name.kind() == DocumentKind::Settings
 }
 
 /// Whether a document may be needed until another one is applied: that may replace it, or its former version may name it.
@@ -134,6 +140,20 @@ groups: [{name: builders, claims: {team: a}}]
         let (waiting, deleted) = waiting_and_deleted(&[ISSUER, retention], &["retention/web"]);
         assert_eq!(waiting, ["issuer/corp"]);
         assert_eq!(deleted, ["retention/web"]);
+    }
+
+    #[test]
+    fn settings_and_retention_rules_take_effect_together() {
+        let retention = "{kind: retention, rules: [{repositories: '**', keep_newest: 1}]}";
+        let (waiting, _) = waiting_and_deleted(&["{kind: settings, page_actions: false}", retention], &[]);
+        assert_eq!(waiting, ["settings/default", "retention/default"]);
+
+        let access = "{kind: access, delegations: [{name: pay, path: pay, owners: []}]}";
+        let (waiting, _) = waiting_and_deleted(&[access, "{kind: settings}", retention], &[]);
+        assert_eq!(waiting, ["access/default", "settings/default", "retention/default"]);
+
+        let (waiting, _) = waiting_and_deleted(&[access, "{kind: settings}"], &[]);
+        assert_eq!(waiting, ["access/default"]);
     }
 
     #[test]
