@@ -408,8 +408,11 @@ impl Maintenance {
             return Ok(true);
         }
         // The last pull may also be unknown if this site has recently taken over from another site.
-        if registry.follows()?.iter().any(|it| it.scope.covers(repository.as_str()) && is_recent(it.since_ms, within)) {
-            return Ok(true);
+        for record in registry.follows()?.iter().filter(|record| record.scope.covers(repository.as_str())) {
+            let since_ms = self.taken_over_ms(record)?.unwrap_or(record.since_ms);
+            if is_recent(since_ms, within) {
+                return Ok(true);
+            }
         }
         for digest in ImageGraph::new(registry, repository).digests(*digest)? {
             if registry.pulled_ms(repository, &digest)?.is_some_and(|pulled| is_recent(pulled, within + PULLS_LATE)) {

@@ -353,3 +353,28 @@ fn a_pull_at_the_follower_counts_for_retention_at_the_source() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+#[ignore = "needs test tools"]
+fn images_count_as_just_pulled_when_the_follow_document_is_deleted() -> Result<()> {
+    on_sites_with(Options { clocks: true, ..single() }, async |follower, source| {
+        let here = follower.client();
+        here.apply("{kind: retention, rules: [{repositories: '**', keep_pulled: 5h}]}").await?;
+        push_small(source, APP, "v1").await?;
+        follow(follower, source, "").await?;
+        catch_up(follower, &source.client()).await?;
+        follower.node(0).set_clock(10 * 3600)?;
+        here.delete("/api/v1/documents/follow/other").await?.expect(&[200])?;
+        succeeds(follower, &["retention", "run"]).await?;
+        ensure!(tags_of(&here, APP).await? == ["v1"]);
+
+        follower.node(0).set_clock(20 * 3600)?;
+        until_ok(SOON, "the unused tag is deleted", async || {
+            succeeds(follower, &["retention", "run"]).await?;
+            let listed = here.get("/v2/team/app/tags/list").await?.expect(&[200, 404])?.text();
+            ensure!(!listed.contains("v1"), "{listed}");
+            Ok(())
+        })
+        .await
+    })
+}
