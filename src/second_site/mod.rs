@@ -105,7 +105,10 @@ impl Declared {
     fn in_effect(&self) -> Option<&FollowRecord> {
         let record = self.record.as_ref()?;
         let is_up_to_date = record.document == self.follow.revision && record.standing.caches == self.caches;
-        if is_up_to_date { Some(record) } else { None }
+        // A role from a backup clears this flag, even if the document is already there. Level 7 does not store it.
+        let has_lost_accounts =
+            record.knows_caches() && self.follow.content.copies_accounts && !record.standing.copies_accounts;
+        if is_up_to_date && !has_lost_accounts { Some(record) } else { None }
     }
 }
 

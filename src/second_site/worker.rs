@@ -27,6 +27,8 @@ pub(super) struct RoleVersion {
     document: u64,
     /// The revision at which the role last changed; `None` if the document has no record yet.
     role: Option<u64>,
+    /// Whether the record says that accounts are copied. A restore can change this without changing the role.
+    copies_accounts: bool,
     /// The paths of this site's upstreams within the document's scope.
     caches: Option<FollowScope>,
     /// The level of this site's state, which decides in which form the source offers its documents.
@@ -45,7 +47,8 @@ impl Worker for SiteWorker {
     fn version(&self) -> RoleVersion {
         let Declared { follow, record, caches, level, .. } = &self.declared;
         let role = record.as_ref().map(|record| record.since);
-        RoleVersion { document: follow.revision, role, caches: caches.clone(), level: *level }
+        let copies_accounts = record.as_ref().is_some_and(|record| record.standing.copies_accounts);
+        RoleVersion { document: follow.revision, role, copies_accounts, caches: caches.clone(), level: *level }
     }
 
     async fn work(&mut self, transfers: &Transfers) -> anyhow::Result<()> {
