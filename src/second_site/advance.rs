@@ -407,7 +407,10 @@ impl<'a> Advance<'a> {
 
     /// Whether this site has never followed, and has no pushed images. Its accounts then only exist to set it up.
     async fn is_new_site(&self) -> Result<bool, FollowError> {
-        if self.follower.record.position.is_some() {
+        let record = &self.follower.record;
+        // A site that has led for a while may have changed accounts, even if nobody has pushed to it.
+        let has_had_another_role = record.advanced > 0 && record.advanced < record.since;
+        if record.position.is_some() || has_had_another_role {
             return Ok(false);
         }
         let here = self.follower.here.clone();

@@ -169,7 +169,8 @@ fn differences(
 /// The blocks and accounts of this site that the source lacks, or has in another version.
 #[derive(Debug, Default)]
 pub(super) struct DocumentDifferences {
-    /// Accounts that differ, and whose version here may be the newer one. Following would lose that version.
+    /// Accounts that differ, and whose version here may be the newer one. Following would lose that version. For access
+    /// rules and issuers, a deletion counts as a version.
     pub(super) replaced: Vec<DocumentName>,
     /// Accounts that differ, and whose version here the source has had and replaced.
     pub(super) outdated: Vec<DocumentName>,
@@ -225,8 +226,28 @@ impl DocumentDifferences {
         }
         if has_current_rules {
             found.find_changed_and_deleted(link, here).await?;
+            found.find_deleted_here(here, theirs).await?;
         }
         Ok(found)
+    }
+
+    /// Adds the access rules and issuers to `replaced` that were deleted here, and that following would bring back.
+    /// Deleting a user or robot ends its secrets at both sites, so those need no question.
+    async fn find_deleted_here(&mut self, here: &Offer, theirs: &SourceDocuments) -> Result<(), FollowError> {
+        let offer = here.clone();
+        let mut listed = theirs.digests.clone();
+        listed.retain(|name, _| matches!(name.kind(), DocumentKind::Access | DocumentKind::Issuer));
+        let deleted = blocking(move || {
+            let mut deleted = Vec::new();
+            for (name, digest) in listed {
+                if offer.was_deleted_here(&name)? && offer.has_had_document(&name, digest)? {
+                    deleted.push(name);
+                }
+            }
+            Ok::<_, StorageError>(deleted)
+        });
+        self.replaced.extend(deleted.await??);
+        Ok(())
     }
 
     /// Moves those accounts from `kept` to `deleted` of which the source has had an earlier version. A change that never

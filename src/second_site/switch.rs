@@ -250,6 +250,12 @@ impl SecondSites {
             match self.consensus.registry().follow(name)? {
                 Some(record) if record.role == FollowRole::Following => return Ok(self.status(&record)?),
                 Some(record) if record.role == FollowRole::HandingOver => sleep(POLL_EVERY).await,
+                Some(FollowRecord { role: FollowRole::Stopped(reason), .. }) => {
+                    return Err(HttpError::conflict(format!(
+                        "the other site takes pushes now, but this one does not follow it: {reason}. Run \
+                         `flotilla follow resume --dry-run` here"
+                    )));
+                }
                 _ => {
                     let message = "somebody has taken over at one of the sites: run `flotilla follow status` at both";
                     return Err(HttpError::conflict(message));

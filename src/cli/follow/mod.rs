@@ -119,13 +119,7 @@ impl SiteCommand {
                 Self::Wait(wait) => wait.run().await,
                 Self::HandOver { site, .. } => {
                     let path = format!("{PATH}/{}/hand-over", site.current().await?.name);
-                    let text = |status: &FollowStatus| {
-                        format!(
-                            "{} takes pushes now, and this site follows it. Nothing was lost. Point clients and reporters at it.",
-                            status.name
-                        )
-                    };
-                    site.query.print(Method::POST, &path, text).await.map(drop)
+                    site.query.print(Method::POST, &path, text::handed_over).await.map(drop)
                 }
                 Self::TakeOver(take_over) => take_over.run().await,
                 Self::Resume(resume) => resume.run().await,

@@ -16,6 +16,18 @@ pub(super) const NO_DOCUMENT: &str =
 /// The most repositories in the pattern of one suggested export. The pattern becomes part of a URL.
 const EXPORTED_MAX: usize = 10;
 
+/// What `follow hand-over` prints once the other site leads.
+pub(super) fn handed_over(status: &FollowStatus) -> String {
+    let name = &status.name;
+    if status.complete_revision.is_none() {
+        return format!(
+            "{name} takes pushes now. Point clients and reporters at it. Accounts or access rules were changed here during \
+             the hand-over, so the sites are being compared: check the result with `flotilla follow status`."
+        );
+    }
+    format!("{name} takes pushes now, and this site follows it. Nothing was lost. Point clients and reporters at it.")
+}
+
 /// The sites that this one follows, and those that follow it.
 pub(super) fn sites(list: &FollowList) -> String {
     match (&list.follows[..], &list.followers[..]) {

@@ -9,6 +9,9 @@ use chaos_tests::wait::until_ok;
 use super::bad_days::pair;
 use super::{catch_up, follow, on_sites, single, status_when};
 use crate::fixture::{SOON, add, command, on_cluster_with, push_small, succeeds, tags_of, want};
+use crate::stand_in::{Proxy, status};
+
+const ROLES: &str = "/api/v1/follow-roles";
 
 const TEAMS: &str =
     "{kind: access, delegations: [{name: pay, path: pay, owners: ['user:lead']}, {name: web, path: web}]}";
@@ -142,6 +145,17 @@ fn an_owner_creates_robots_and_rules_only_at_the_site_that_leads() -> Result<()>
             let said = want(&lead_here, Method::PUT, "/api/v1/documents", &[], document, &[403]).await?.text();
             ensure!(said.contains("create robots and access rules there"), "{said}");
         }
+
+        // This is what an import does at a site that has already got its `follow` document from Git.
+        let mut backup = admin_here.get(ROLES).await?.expect(&[200])?.json();
+        backup["roles"][0]["lead"]["number"] = 1.into();
+        want(&admin_here, Method::PUT, ROLES, &[], backup.to_string(), &[204]).await?;
+        until_ok(SOON, "the restored site refuses the owner", async || {
+            admin_here.delete("/api/v1/documents/access/pay").await?;
+            want(&lead_here, Method::PUT, "/api/v1/documents", &[], rule, &[403]).await
+        })
+        .await?;
+
         admin_here.post("/api/v1/follows/a/take-over").await?.expect(&[200])?;
         b.judged(lead_here.apply(&robot("pay.deploy", Some("pay"), "3")).await.map(drop))
     })
@@ -211,6 +225,45 @@ fn a_change_that_the_lost_site_has_not_sent_takes_back_no_deletion() -> Result<(
 }
 
 #[test]
+fn rules_that_are_deleted_during_a_hand_over_do_not_come_back_unasked() -> Result<()> {
+    on_sites(async |a, b| {
+        let rules = "{kind: access, name: web, rules: [{who: ['user:eve'], may: push, repositories: ['web/**']}]}";
+        a.client().apply(&format!("{TEAMS}\n---\n{rules}")).await?;
+        let to_a = Proxy::start(&a.node(0).url)?;
+        let to_b = Proxy::start(&b.node(0).url)?;
+        let following = |link: &Proxy| format!("{{kind: follow, name: other, urls: ['{}'], accounts: true}}", link.url);
+        push_small(a, "web/app", "v1").await?;
+        b.client().apply(&following(&to_a)).await?;
+        catch_up(b, &a.client()).await?;
+        a.client().apply(&following(&to_b)).await?;
+        status_when(a, |status| status["state"] == "leading").await?;
+        // From here on, the site that leads has no pushes of its own.
+        succeeds(a, &["follow", "hand-over"]).await?;
+        catch_up(a, &b.client()).await?;
+
+        // The links fail so that A accepts the lead, and B does not learn of it.
+        to_b.now(|_| status(503));
+        status_when(a, |status| !status["error"].is_null()).await?;
+        let delete_in_between = async {
+            status_when(b, |status| status["state"] == "handing-over").await?;
+            to_a.now(|_| status(503));
+            to_b.now(|_| None);
+            status_when(a, |status| status["state"] == "leading").await?;
+            b.client().delete("/api/v1/documents/access/web").await?.expect(&[200])?;
+            to_a.now(|_| None);
+            anyhow::Ok(())
+        };
+        let ((_, said), ()) = tokio::try_join!(command(b, &["follow", "hand-over"]), delete_in_between)?;
+        ensure!(!said.contains("Nothing was lost"), "{said}");
+        status_when(b, |status| status["state"] == "stopped").await?;
+        b.client().get("/api/v1/documents/access/web").await?.expect(&[404])?;
+        let said = succeeds(b, &["follow", "resume", "--dry-run"]).await?;
+        ensure!(said.contains("those of the other site: access/web."), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
 fn retention_waits_for_an_hour_after_a_switch() -> Result<()> {
     on_sites(async |a, b| {
         b.client().apply("{kind: retention, rules: [{repositories: '**', keep_newest: 1}]}").await?;
@@ -220,8 +273,11 @@ fn retention_waits_for_an_hour_after_a_switch() -> Result<()> {
         };
         let after_the_rule = deletes_from().await?;
         pair(a, b, "").await?;
+        follow(b, a, "repositories: [team/**]").await?;
+        let after_narrowing = deletes_from().await?;
+        ensure!(after_narrowing > after_the_rule);
         succeeds(b, &["follow", "take-over", "--yes"]).await?;
-        ensure!(deletes_from().await? > after_the_rule);
+        ensure!(deletes_from().await? > after_narrowing);
         Ok(())
     })
 }
