@@ -72,20 +72,20 @@ impl Maintenance {
         let mut last_ms = 0;
         for record in self.consensus.registry().follows()? {
             last_ms = last_ms.max(self.taken_over_ms(&record)?.unwrap_or(0));
-            last_ms = last_ms.max(self.edited_ms(&record)?.unwrap_or(0));
+            last_ms = last_ms.max(self.narrowed_ms(&record)?.unwrap_or(0));
         }
         Ok(last_ms)
     }
 
-    /// When the document of a following site was last edited, which may have taken repositories out of its scope.
-    fn edited_ms(&self, record: &FollowRecord) -> Result<Option<u64>, StorageError> {
+    /// The latest time at which an edit may have taken repositories out of the scope that this site follows.
+    fn narrowed_ms(&self, record: &FollowRecord) -> Result<Option<u64>, StorageError> {
         if record.role.takes_pushes() {
             return Ok(None);
         }
         let registry = self.consensus.registry();
-        let Some((revision, newest)) = registry.document_version(&record.name, None)? else { return Ok(None) };
+        let Some((revision, _)) = registry.document_version(&record.name, None)? else { return Ok(None) };
         let is_edited = registry.document_version(&record.name, Some(revision))?.is_some();
-        Ok(if is_edited { Some(newest.time_ms) } else { None })
+        Ok(if is_edited { Some(record.since_ms) } else { None })
     }
 
     pub(super) async fn rule_changes(&self, rules: &Versioned<RetentionRules>) -> Result<RuleChanges, CollectError> {
