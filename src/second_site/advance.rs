@@ -409,7 +409,8 @@ impl<'a> Advance<'a> {
     async fn is_new_site(&self) -> Result<bool, FollowError> {
         let record = &self.follower.record;
         // A site that has led for a while may have changed accounts, even if nobody has pushed to it.
-        let has_had_another_role = record.advanced > 0 && record.advanced < record.since;
+        // Beginning to follow from another role sets this time, and a new document does not.
+        let has_had_another_role = record.reached_ms > 0;
         if record.position.is_some() || has_had_another_role {
             return Ok(false);
         }

@@ -169,8 +169,7 @@ fn differences(
 /// The blocks and accounts of this site that the source lacks, or has in another version.
 #[derive(Debug, Default)]
 pub(super) struct DocumentDifferences {
-    /// Accounts that differ, and whose version here may be the newer one. Following would lose that version. For access
-    /// rules and issuers, a deletion counts as a version.
+    /// Accounts that differ, and whose version here may be the newer one. Following would lose that version.
     pub(super) replaced: Vec<DocumentName>,
     /// Accounts that differ, and whose version here the source has had and replaced.
     pub(super) outdated: Vec<DocumentName>,
@@ -178,6 +177,8 @@ pub(super) struct DocumentDifferences {
     pub(super) deleted: Vec<DocumentName>,
     /// Those of the deleted ones that have a version here which the source has not had. Following would lose it.
     pub(super) changed_and_deleted: Vec<DocumentName>,
+    /// Access rules and issuers that were deleted here, and that following would bring back.
+    pub(super) deleted_here: Vec<DocumentName>,
     /// Documents that the source lacks, and has never had as they are or were here. Following keeps them.
     pub(super) kept: Vec<DocumentName>,
 }
@@ -231,8 +232,7 @@ impl DocumentDifferences {
         Ok(found)
     }
 
-    /// Adds the access rules and issuers to `replaced` that were deleted here, and that following would bring back.
-    /// Deleting a user or robot ends its secrets at both sites, so those need no question.
+    /// Fills `deleted_here`. Deleting a user or robot ends its secrets at both sites, so those need no question.
     async fn find_deleted_here(&mut self, here: &Offer, theirs: &SourceDocuments) -> Result<(), FollowError> {
         let offer = here.clone();
         let mut listed = theirs.digests.clone();
@@ -246,7 +246,7 @@ impl DocumentDifferences {
             }
             Ok::<_, StorageError>(deleted)
         });
-        self.replaced.extend(deleted.await??);
+        self.deleted_here = deleted.await??;
         Ok(())
     }
 
@@ -303,7 +303,11 @@ pub(super) async fn account_loss(
     }
     let theirs = link.documents(&[]).await?;
     let differences = DocumentDifferences::of(link, here, &theirs).await?;
-    let lost = differences.replaced.first().or(differences.changed_and_deleted.first());
+    let mut lost = differences.replaced.first().or(differences.changed_and_deleted.first());
+    // If the sites have never switched, this one has only deleted its own documents to make way for the copies.
+    if source.lead().number > 0 {
+        lost = lost.or(differences.deleted_here.first());
+    }
     Ok(lost.map(|name| format!("this site has accounts or access rules that differ, such as {name}")))
 }
 

@@ -377,7 +377,8 @@ impl SecondSites {
         let documents = DocumentDifferences::of(link, &here, &theirs).await?;
         let names = |names: &[DocumentName]| Vec::from_iter(names.iter().map(ToString::to_string));
         found.documents = names(&documents.kept);
-        found.replaced_documents = [names(&documents.replaced), names(&documents.outdated)].concat();
+        found.replaced_documents =
+            [names(&documents.replaced), names(&documents.outdated), names(&documents.deleted_here)].concat();
         found.deleted_documents = names(&documents.deleted);
         let level = source.common_level();
         found.too_new_documents = names(&blocking_http(move || here.too_new_for(level)).await?);

@@ -5,6 +5,8 @@ use chaos_tests::client::{Client, Method};
 use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::bad_days::pair;
 use super::{catch_up, follow, on_sites, single, status_when};
@@ -246,7 +248,13 @@ fn rules_that_are_deleted_during_a_hand_over_do_not_come_back_unasked() -> Resul
         status_when(a, |status| !status["error"].is_null()).await?;
         let delete_in_between = async {
             status_when(b, |status| status["state"] == "handing-over").await?;
-            to_a.now(|_| status(503));
+            let (counter, mut refusals) = watch::channel(0);
+            to_a.now(move |_| {
+                counter.send_modify(|count| *count += 1);
+                status(503)
+            });
+            // Once B repeats its question, no earlier one is still on its way.
+            timeout(SOON, refusals.wait_for(|count| *count >= 3)).await??;
             to_b.now(|_| None);
             status_when(a, |status| status["state"] == "leading").await?;
             b.client().delete("/api/v1/documents/access/web").await?.expect(&[200])?;
@@ -260,6 +268,18 @@ fn rules_that_are_deleted_during_a_hand_over_do_not_come_back_unasked() -> Resul
         let said = succeeds(b, &["follow", "resume", "--dry-run"]).await?;
         ensure!(said.contains("those of the other site: access/web."), "{said}");
         Ok(())
+    })
+}
+
+#[test]
+fn a_second_site_may_delete_its_own_rules_before_it_copies_accounts() -> Result<()> {
+    on_sites(async |a, b| {
+        a.client().apply(TEAMS).await?;
+        b.client().apply(TEAMS).await?;
+        pair(a, b, "").await?;
+        b.client().delete("/api/v1/documents/access/default").await?.expect(&[200])?;
+        follow(b, a, "accounts: true").await?;
+        document_when(&b.client(), "access/default", 200).await.map(drop)
     })
 }
 
