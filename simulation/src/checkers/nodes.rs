@@ -26,8 +26,33 @@ fn check_twins(events: &Events) -> Result<(), Violation> {
     Ok(())
 }
 
+/// A twin gets no calls. The exception is a clone whose original has just been down: it has the same name, so it cannot
+/// be told from a node with a new IP address (ADR 0017). This happens when the end of the faults upgrades all nodes.
+fn check_calls_to_twins(events: &Events) -> Result<(), Violation> {
+    let mut is_clone = false;
+    let mut down_at_ms = BTreeMap::new();
+    for (at_ms, event) in events {
+        match event {
+            Event::Fault(fault) if matches!(fault.kind, Kind::Twin | Kind::Clone) => {
+                is_clone = fault.kind == Kind::Clone;
+                down_at_ms.clear();
+            }
+            Event::Down(node) if is_clone => drop(down_at_ms.insert(*node, *at_ms)),
+            Event::TwinCalled { node, .. } => {
+                let was_just_down = down_at_ms.get(node).is_some_and(|down_ms| *at_ms <= down_ms + HEARD_WITHIN_MS);
+                if !was_just_down {
+                    return broken(*at_ms, "I12: a copy gets none of its original's calls", event.to_string());
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn check(events: &Events) -> Result<(), Violation> {
     check_twins(events)?;
+    check_calls_to_twins(events)?;
     let mut checksums = BTreeMap::new();
     let mut leaders = BTreeMap::new();
     let mut starts = BTreeMap::<Id, u32>::new();
@@ -39,9 +64,6 @@ pub(super) fn check(events: &Events) -> Result<(), Violation> {
             Event::Panicked(text) => return broken(*at_ms, "no node panics", text.clone()),
             Event::Unsynced { .. } => {
                 return broken(*at_ms, "I9: votes and entries are synced first", event.to_string());
-            }
-            Event::TwinCalled { .. } => {
-                return broken(*at_ms, "I12: a copy gets none of its original's calls", event.to_string());
             }
             Event::Started { node, highest } => drop(starts.insert(*node, *highest)),
             Event::DiskLost(node) => drop(gone.insert(*node)),

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::history::{EPOCH_MS, Id, Members, Number, Request, TagChange, Value};
+use crate::plan::{Fault, Kind, Target};
 
 fn n(machine: usize) -> Id {
     Id::new(0, machine, 1)
@@ -49,6 +50,19 @@ fn breaks(rule: &str, events: Vec<Event>) {
 #[test]
 fn a_twin_must_not_be_called() {
     breaks("I12: a copy", vec![Event::TwinCalled { node: n(1), call: flotilla_raft::network::Call::Append }]);
+}
+
+#[test]
+fn only_a_clone_whose_original_has_just_been_down_may_be_called() {
+    let may_be_called = |kind, down, called_ms| {
+        let fault = Fault { at_ms: 0, kind, target: Target::Node(1), for_ms: 0, amount: 0 };
+        let called = Event::TwinCalled { node: n(1), call: flotilla_raft::network::Call::Append };
+        nodes::check(&[(0, Event::Fault(fault)), (1000, Event::Down(n(down))), (called_ms, called)]).is_ok()
+    };
+    assert!(may_be_called(Kind::Clone, 1, 2500));
+    assert!(!may_be_called(Kind::Clone, 1, 7000), "the original has long been back");
+    assert!(!may_be_called(Kind::Clone, 2, 2500), "another node was down");
+    assert!(!may_be_called(Kind::Twin, 1, 2500), "a twin has another name");
 }
 
 #[test]
