@@ -52,6 +52,7 @@ pub mod wire;
 #[cfg(test)]
 mod wire_tests;
 
+pub use actor::Actor;
 pub use answer::{Answer, Collected, Outcome, Refusal};
 pub use command::{
     Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange, TagRollback,

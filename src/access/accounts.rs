@@ -5,13 +5,14 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_raft::actor::OPERATOR;
 use flotilla_raft::secrets::Fingerprint;
-use flotilla_raft::{DocumentKind, Registry, RepositoryName};
+use flotilla_raft::{Actor, DocumentKind, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
 
 use super::token::Claims;
-use super::{ADMINS, LoginError, OPERATOR};
+use super::{ADMINS, LoginError};
 use crate::documents::access::{AccessRules, Permission, subjects};
 use crate::documents::account::{Robot, User, account_secret};
 use crate::documents::in_force::InForce;
@@ -40,6 +41,11 @@ pub(crate) struct Identity {
 impl Identity {
     pub(super) fn new(name: &str, groups: Vec<String>) -> Self {
         Self { name: name.into(), subjects: subjects(name, &groups), groups, is_of_team: false }
+    }
+
+    /// Who it is.
+    pub(super) fn actor(&self) -> Actor<'_> {
+        Actor::parse(&self.name)
     }
 
     /// The highest permission that a rule can give it.
@@ -128,7 +134,7 @@ impl Accounts {
 
     /// A `disabled` secret has ended although its account has it, because the document is a copy or another site has ended it.
     fn add_user(&mut self, user: &User, revision: u64, disabled: &BTreeSet<Fingerprint>) {
-        self.add(Identity::new(&format!("user:{}", user.name), user.groups.clone()), revision);
+        self.add(Identity::new(&Actor::User(&user.name).to_string(), user.groups.clone()), revision);
         if !disabled.contains(&user.secret().named) {
             self.passwords.insert(user.name.clone(), user.password.clone());
         }
@@ -139,7 +145,7 @@ impl Accounts {
             self.former_teams.extend(robot.tokens.iter().filter_map(|token| Some((token.hash()?, team.clone()))));
             return;
         }
-        let identity = Identity::new(&format!("robot:{}", robot.name), robot.groups.clone());
+        let identity = Identity::new(&Actor::Robot(&robot.name).to_string(), robot.groups.clone());
         let identity = self.add(Identity { is_of_team: robot.team.is_some(), ..identity }, revision);
         for token in &robot.tokens {
             if let Some(hash) = token.hash()
@@ -159,7 +165,7 @@ impl Accounts {
     /// What a client can log in with: the hash of its password or of each token, or what its issuer's document says about
     /// it. With the time when it expires, since the Unix epoch.
     pub(super) fn credentials(&self, client: &str, groups: &[String]) -> Vec<(Vec<u8>, Option<Duration>)> {
-        let name = client.strip_prefix("user:").unwrap_or_default();
+        let name = Actor::parse(client).user().unwrap_or_default();
         if let Some(hash) = self.passwords.get(name) {
             return vec![(hash.clone().into_bytes(), None)];
         }
@@ -269,7 +275,7 @@ impl Accounts {
     /// The revision of the issuer that gave a client its name, which is `user:ISSUER/NAME`; 0 for ServiceAccounts, which
     /// have no document. `None` if the issuer does not exist.
     pub(super) fn issuer_revision(&self, client: &str) -> Option<u64> {
-        if client.starts_with("serviceaccount:") {
+        if let Actor::ServiceAccount(_) = Actor::parse(client) {
             return Some(0);
         }
         self.issuer(client).map(|(revision, _)| *revision)
@@ -277,7 +283,7 @@ impl Accounts {
 
     /// The issuer that gave a client its name, with the revision of its document.
     fn issuer(&self, client: &str) -> Option<&(u64, Arc<Issuer>)> {
-        let (issuer, _) = client.strip_prefix("user:")?.split_once('/')?;
+        let issuer = Actor::parse(client).issuer()?;
         self.issuers.iter().find(|(_, known)| known.name == issuer)
     }
 
@@ -288,7 +294,7 @@ impl Accounts {
         needed: Permission,
         repository: Option<&RepositoryName>,
     ) -> Option<Reason> {
-        if &*identity.name == OPERATOR {
+        if identity.actor() == Actor::Operator {
             return Some(Reason::Operator);
         }
         if identity.groups.iter().any(|group| group == ADMINS) {

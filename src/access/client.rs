@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use flotilla_raft::RepositoryName;
 use flotilla_raft::second_site::FollowScope;
+use flotilla_raft::{Actor, RepositoryName};
 
 use super::Access;
 use super::accounts::{Accounts, Identity, Reason};
@@ -97,6 +97,11 @@ impl Client {
     /// Its full name, such as `user:alice`; empty if it did not log in.
     pub(crate) fn name(&self) -> &Arc<str> {
         &self.identity.name
+    }
+
+    /// Who it is.
+    pub(crate) fn actor(&self) -> Actor<'_> {
+        self.identity.actor()
     }
 
     /// Why it may do this now; `None` if it may not. Without a repository, why it may do it in any. A client with an
@@ -224,7 +229,7 @@ impl Client {
 
     /// Whether it is a person, of this registry or of an issuer.
     pub(crate) fn is_user(&self) -> bool {
-        self.name().starts_with("user:")
+        self.actor().user().is_some()
     }
 
     /// Whether it is a person who can log in with a browser, unlike the CI job of an issuer.

@@ -37,7 +37,8 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use flotilla_raft::{Consensus, RepositoryName, WholeState as _};
+use flotilla_raft::actor::OPERATOR;
+use flotilla_raft::{Actor, Consensus, RepositoryName, WholeState as _};
 use flotilla_storage::StorageError;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
@@ -65,9 +66,6 @@ pub(crate) use sign_on::{Callback, SIGN_ON_TIMEOUT};
 use token::{Claims, LIFETIME_MS, SKEW_MS, Scopes};
 use token_refusal::TokenRefusal;
 use work_lock::WorkLock;
-
-/// The name of clients that prove that they have the cluster secret. They may do everything.
-pub(crate) const OPERATOR: &str = "operator";
 
 /// The most `Authorization` headers with access tokens that are remembered, and the longest of them in bytes.
 const BEARERS_MAX: usize = 1000;
@@ -385,7 +383,7 @@ impl Access {
         let name = &crate::documents::account::user_name(name);
         let hash = accounts.passwords.get(name).cloned();
         passwords.verify(address, name, password, hash.clone()).await?;
-        let client = Client::named(&format!("user:{name}"), Login::Password, accounts);
+        let client = Client::named(&Actor::User(name).to_string(), Login::Password, accounts);
         Ok(Arc::new(Client { credential: hash.map(String::into_bytes), ..client }))
     }
 
@@ -482,12 +480,12 @@ impl Access {
             });
         }
         let accounts = self.accounts().await?;
-        let client = match name.strip_prefix("group:") {
-            Some(group) => {
+        let client = match Actor::parse(name) {
+            Actor::Group(group) => {
                 Client::new(Arc::new(Identity::new("", vec![group.to_owned()])), Login::None, accounts.clone())
             }
-            None if name == &**asking.name() => Client::new(asking.identity.clone(), Login::None, accounts.clone()),
-            None => Client::named(name, Login::None, accounts.clone()),
+            _ if name == &**asking.name() => Client::new(asking.identity.clone(), Login::None, accounts.clone()),
+            _ => Client::named(name, Login::None, accounts.clone()),
         };
         let exists = client.name().is_empty()
             || name == OPERATOR

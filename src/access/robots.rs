@@ -26,7 +26,7 @@ impl Access {
         let (robot, expires) = accounts.tokens.get(&hash).ok_or(LoginError::WrongPassword)?;
         match *expires {
             Some(at) if at <= now => {
-                let name = robot.name.trim_start_matches("robot:").to_owned();
+                let name = robot.actor().robot().unwrap_or_default().to_owned();
                 let remedy = format!("Give the client a new one: `flotilla robot token {name}`");
                 self.0.refusals.note(&robot.name, format!("the token of {} {}", robot.name, expiry(at)), remedy);
                 return Err(LoginError::Expired { robot: name, at });

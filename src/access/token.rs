@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use flotilla_raft::RepositoryName;
+use flotilla_raft::actor::OPERATOR;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
-use super::OPERATOR;
 use crate::documents::access::Permission;
 use crate::peers::secret::{KeyPurpose, Secret, decode, encode};
 

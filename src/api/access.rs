@@ -2,12 +2,12 @@
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, get, web};
-use flotilla_raft::{DocumentKind, DocumentName, RepositoryName};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, RepositoryName};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::documents::owners;
-use crate::access::{ADMINS, Client, Explained, OPERATOR, Reason};
+use crate::access::{ADMINS, Client, Explained, Reason};
 use crate::documents::access::Permission;
 use crate::http::error::{Code, HttpError};
 use crate::http::guard::Guard;
@@ -70,7 +70,7 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
     if let Some(expired) = if_expired(guard, &who) {
         return Ok(expired);
     }
-    let allowed_for = Vec::from_iter(issuer_groups.iter().flatten().map(|group| format!("group:{group}")));
+    let allowed_for = Vec::from_iter(issuer_groups.iter().flatten().map(|group| Actor::Group(group).to_string()));
     Ok(ExplainedAccess {
         allowed: reason.is_some(),
         reason: match reason {
@@ -111,7 +111,7 @@ async fn explain_to_owner(node: &Node, request: &HttpRequest, asking: &Client) -
 
     let Explained { reason, rule, team, .. } =
         node.guard.access().explain(asking, &who, needed, repository.as_ref()).await?;
-    if let Some(name) = who.strip_prefix("robot:")
+    if let Actor::Robot(name) = Actor::parse(&who)
         && let Ok(robot) = DocumentName::new(DocumentKind::Robot, name)
         && owners::ask(node, &teams, move |ownership| Ok(ownership.has(&robot)?)).await?
         && let Some(expired) = if_expired(&node.guard, &who)
@@ -124,7 +124,7 @@ async fn explain_to_owner(node: &Node, request: &HttpRequest, asking: &Client) -
         reason: match reason {
             Some(_) if is_own_rule => rule.unwrap_or_default(),
             Some(_) => "that is granted outside the access document of your team".to_owned(),
-            None if who.starts_with("user:") && who.contains('/') => {
+            None if Actor::parse(&who).issuer().is_some() => {
                 "no rule allows it by name, and only the issuer knows its groups: ask about group:NAME".to_owned()
             }
             None => "no access rule allows it".to_owned(),
@@ -158,14 +158,15 @@ fn repository(request: &HttpRequest) -> Result<Option<RepositoryName>, HttpError
 
 /// The name of a client as access rules write it; empty for an anonymous one.
 pub(super) fn full_name(who: &str) -> String {
-    match who {
-        "anonymous" => String::new(),
-        OPERATOR => OPERATOR.to_owned(),
-        name if name.contains(':') => name.to_owned(),
-        // The form of documents, as in `flotilla get user/alice`.
-        name if ["user/", "robot/", "group/", "serviceaccount/"].iter().any(|kind| name.starts_with(kind)) => {
-            name.replacen('/', ":", 1)
+    // The form of documents, as in `flotilla get user/alice`.
+    if !who.contains(':') {
+        let name = who.replacen('/', ":", 1);
+        if let Actor::User(_) | Actor::Robot(_) | Actor::Group(_) | Actor::ServiceAccount(_) = Actor::parse(&name) {
+            return name;
         }
-        name => format!("user:{name}"),
+    }
+    match Actor::parse_client(who) {
+        Actor::Anonymous => String::new(),
+        client => client.to_string(),
     }
 }

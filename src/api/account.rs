@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, get, post, put, web};
+use flotilla_raft::actor::ANONYMOUS;
 use flotilla_raft::json::Object;
-use flotilla_raft::{DocumentKind, DocumentName, level};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, level};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,7 @@ use super::documents::{change, put_all, refused, text_at, unavailable};
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::access::passwords::hashed;
 use crate::access::{Client, Login, LoginError};
-use crate::documents::access::{ANONYMOUS, Permission};
+use crate::documents::access::Permission;
 use crate::documents::account::User;
 use crate::documents::account_changes::{self, RevokedBy};
 use crate::documents::parse_stored;
@@ -181,7 +182,7 @@ async fn change_password(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;
-    let name = client.name().strip_prefix("user:").filter(|name| !name.contains('/'));
+    let name = client.actor().local_user();
     let name = name.ok_or_else(|| refused("only users of this registry have a password here"))?;
     let PasswordChange { current, new } = body(&node, &request, payload, r#"{"current": "…", "new": "…"}"#).await?;
     let new = password::parse(&new).and_then(password::long_enough).map_err(refused)?;
@@ -252,7 +253,7 @@ pub(crate) async fn end_own_tokens(node: &Node, client: &Client) -> Result<OwnRe
 
 /// The name of a person, as `NAME` or `ISSUER/NAME`.
 fn own_user(client: &Client) -> Result<&str, HttpError> {
-    if let Some(robot) = client.name().strip_prefix("robot:") {
+    if let Actor::Robot(robot) = client.actor() {
         return Err(refused(format_args!(
             "{robot} is a robot: an administrator or an owner of its team ends its tokens with `flotilla robot token \
              {robot} --revoke`"
@@ -260,8 +261,8 @@ fn own_user(client: &Client) -> Result<&str, HttpError> {
     }
     // Each name gets a row for good, and CI jobs can have any number of names.
     let is_allowed = client.can_have_personal_tokens() || client.may(Permission::Admin, None);
-    match client.name().strip_prefix("user:") {
-        Some(user) if is_allowed && is_user(&user.to_lowercase()) => Ok(user),
+    match client.actor() {
+        Actor::User(user) if is_allowed && is_user(&user.to_lowercase()) => Ok(user),
         _ => Err(refused(
             "this login has no personal tokens or sessions: log in as a person, or name one with `flotilla user revoke NAME`",
         )),
@@ -306,11 +307,11 @@ async fn revoke_user(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let Revocation { user } = body(&node, &request, payload, r#"{"user": "NAME"}"#).await?;
-    let user = user.strip_prefix("user:").unwrap_or(&user);
+    let user = Actor::parse(&user).user().unwrap_or(&user);
     if !is_user(user) || !is_user(&user.to_lowercase()) {
         return Err(refused("expected the name of a user, as NAME or ISSUER/NAME"));
     }
-    OperationNotes::of(&request).set([AuditOperation::new(AuditVerb::Revoke, format!("user:{user}"))]);
+    OperationNotes::of(&request).set([AuditOperation::new(AuditVerb::Revoke, Actor::User(user).to_string())]);
     node.consensus.read_barrier().await?;
     let owner = user.split_once('/').map_or_else(|| format!("user/{user}"), |(issuer, _)| format!("issuer/{issuer}"));
     if text_at(&node, &owner.parse()?, node.consensus.applied_index()).await?.is_none() {

@@ -2,7 +2,7 @@
 
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{RepositoryName, UnchangedRepository, level};
+use flotilla_raft::{Actor, RepositoryName, UnchangedRepository, level};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -11,7 +11,6 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use super::access::full_name;
 use super::documents::refused;
 use crate::access::audit::{AuditOperation, AuditVerb};
-use crate::cache::UPSTREAM_ACTOR;
 use crate::documents::access::Permission;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -22,7 +21,6 @@ use crate::http::record::HandlerNotes;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
-use crate::registry::maintenance::{EVICTION_ACTOR, RETENTION_ACTOR};
 use crate::registry::undo::{self, Incident, OwnedScope, UndoReport};
 use crate::registry::view::{Repository, View};
 use crate::values::text::bare;
@@ -71,17 +69,18 @@ impl UndoRequest {
         if times_ms.is_empty() {
             return Err(refused("until is before since: swap them"));
         }
-        let actor = match bare(&self.by) {
-            "" => return Err(refused("by: name an account, such as robot:ci")),
-            RETENTION_ACTOR => RETENTION_ACTOR.to_owned(),
-            EVICTION_ACTOR => {
+        let by = bare(&self.by);
+        let actor = match Actor::parse(by) {
+            Actor::Other("") => return Err(refused("by: name an account, such as robot:ci")),
+            Actor::Retention => by.to_owned(),
+            Actor::Eviction => {
                 return Err(refused("by: what was evicted is fetched again by the next pull, and needs no undo"));
             }
             // A cache may serve everybody, so an owner must not put its tags back, as with a rollback.
-            name if owned.is_some() && name.starts_with(UPSTREAM_ACTOR) => {
+            Actor::Upstream(_) if owned.is_some() => {
                 return Err(refused("by: only administrators can undo what a cache has fetched"));
             }
-            name => full_name(name),
+            _ => full_name(by),
         };
         let repositories = self.repositories.iter().map(|text| patterns::filter(text)).collect::<Result<_, _>>();
         let repositories = repositories.map_err(|reason| refused(format_args!("repositories: {reason}")))?;

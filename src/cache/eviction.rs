@@ -6,14 +6,14 @@ use std::collections::{BinaryHeap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{Answer, Command, DocumentKind, Outcome, RepositoryName, WholeState as _, actor, level};
+use flotilla_raft::{Actor, Answer, Command, DocumentKind, Outcome, RepositoryName, WholeState as _, actor, level};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
-use super::{Cached, Fetcher, UPSTREAM_ACTOR};
+use super::{Cached, Fetcher};
 use crate::process::blocking::blocking;
 use crate::registry::image::ImageGraph;
-use crate::registry::maintenance::{EVICTION_ACTOR, InUse};
+use crate::registry::maintenance::InUse;
 
 /// The most images that are found at a time. If their space is not enough, the repositories are read again.
 const FOUND_MAX: usize = 1000;
@@ -206,7 +206,8 @@ impl Fetcher {
         let rules = self.0.consensus.rules();
         for row in registry.walk_tags(repository) {
             let (tag, record) = &row?;
-            let is_set = !record.actor.starts_with(UPSTREAM_ACTOR) || rules.immutable(repository, tag).is_some();
+            let is_fetched = matches!(Actor::parse(&record.actor), Actor::Upstream(_));
+            let is_set = !is_fetched || rules.immutable(repository, tag).is_some();
             if !is_set && !self.has_subject(repository, tag.companion_of())? {
                 continue;
             }
@@ -272,7 +273,7 @@ impl Fetcher {
         loop {
             let command = Command::EvictManifest { repository: repository.clone(), digest };
             let evicted = consensus.propose(Uuid::new_v4(), command);
-            match actor::on_behalf_of(EVICTION_ACTOR.into(), evicted).await {
+            match actor::on_behalf_of(Actor::Eviction.into(), evicted).await {
                 Ok(Answer { result: Ok(Outcome::Unfinished), .. }) => {}
                 Ok(Answer { result: Ok(_), revision }) => {
                     tracing::info!(%repository, %digest, "deleted an image of another registry to make room");

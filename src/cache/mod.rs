@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
-use flotilla_raft::{Consensus, Member, RepositoryName, WholeState as _};
+use flotilla_raft::{Actor, Consensus, Member, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
 
@@ -65,16 +65,14 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// How often to check that a node for which this one waits still answers.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Prefix of the actor that stores fetched images.
-pub(crate) const UPSTREAM_ACTOR: &str = "upstream:";
-
-/// The actor of tags of fetched images that come from a backup. With this prefix, they do not keep their images from being
-/// evicted.
-pub(crate) const RESTORING_ACTOR: &str = "upstream:backup";
+/// The actor of tags of fetched images that come from a backup. It is an upstream, so that they do not keep their images from
+/// being evicted.
+pub(crate) const RESTORING_ACTOR: Actor<'static> = Actor::Upstream("backup");
 
 /// Whether this actor moved a tag because its upstream did.
 pub(crate) fn follows_upstream(actor: &str) -> bool {
-    actor.starts_with(UPSTREAM_ACTOR) && actor != RESTORING_ACTOR
+    let actor = Actor::parse(actor);
+    matches!(actor, Actor::Upstream(_)) && actor != RESTORING_ACTOR
 }
 
 /// Fetches what clients pull from the repositories of upstreams. Cheap to clone.
@@ -127,7 +125,7 @@ impl Cached {
 
     /// The actor of the changes that keep an image.
     fn actor(&self) -> Arc<str> {
-        format!("{UPSTREAM_ACTOR}{}", self.upstream.registry()).into()
+        Actor::Upstream(self.upstream.registry()).into()
     }
 }
 

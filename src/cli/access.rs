@@ -2,14 +2,14 @@
 
 use std::process::ExitCode;
 
+use flotilla_raft::Actor;
 use reqwest::Method;
 
 use super::api::{self, Node, Query};
 use super::image_names;
 use super::output::complain;
-use crate::access::OPERATOR;
 use crate::api::access::ExplainedAccess;
-use crate::documents::access::{ANONYMOUS, Permission};
+use crate::documents::access::Permission;
 use crate::documents::issuer::Issuer;
 
 /// Explain who may do what
@@ -41,8 +41,7 @@ pub(super) struct Can {
 
 /// The name of a client as access rules and records write it. A name alone is that of a user.
 pub(super) fn full_name(who: &str) -> String {
-    let is_full = who.contains(':') || [ANONYMOUS, OPERATOR].contains(&who);
-    if is_full { who.to_owned() } else { format!("user:{who}") }
+    Actor::parse_client(who).to_string()
 }
 
 /// Prints the redirect URI of each issuer with a login among these documents.

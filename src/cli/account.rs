@@ -11,6 +11,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use flotilla_raft::Actor;
 use reqwest::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::Serialize;
@@ -165,7 +166,7 @@ impl Password {
         let node = &query.node;
         // Nodes before 0.14 do not know this.
         let profile = node.get::<Profile>("/api/v1/account").await.map(|(profile, _)| profile);
-        let own_name = profile.as_ref().ok().and_then(|profile| profile.name.strip_prefix("user:")).map(str::to_owned);
+        let own_name = profile.as_ref().ok().and_then(|profile| Actor::parse(&profile.name).user()).map(str::to_owned);
         // People expect to choose their own password.
         let is_typed = name.is_none() && std::io::stdin().is_terminal();
         let new = NewPassword { password_stdin: new.password_stdin || is_typed };

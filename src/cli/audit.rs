@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use clap::ValueEnum as _;
-use flotilla_raft::RepositoryName;
+use flotilla_raft::{Actor, RepositoryName};
 
 use super::access::full_name;
 use super::api::{self, Query};
@@ -154,7 +154,7 @@ fn hint_at_robot(who: &str) -> Option<String> {
     }
     Some(format!(
         "a name alone is that of a user; for a robot, write --by {}",
-        escape::argument(&format!("robot:{who}"))
+        escape::argument(&Actor::Robot(who).to_string())
     ))
 }
 

@@ -2,13 +2,13 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use flotilla_raft::{DocumentKind, DocumentName};
+use flotilla_raft::actor::OPERATOR;
+use flotilla_raft::{Actor, DocumentKind, DocumentName};
 use reqwest::Method;
 use sha2::{Digest as _, Sha256};
 
 use super::api::Node;
 use super::output::complain;
-use crate::access::OPERATOR;
 use crate::api::account::Profile;
 use crate::api::documents::ListedVersion;
 use crate::documents::access::{ADMINS, AccessRules, Permission, subjects};
@@ -129,13 +129,7 @@ fn robot_with(text: &str, hash: &[u8; 32]) -> Option<Robot> {
 impl AccountInUse {
     /// The document that lets it log in: its own, or that of its issuer.
     fn document(&self) -> Option<DocumentName> {
-        let (kind, name) = self.name.split_once(':')?;
-        match (kind, name.split_once('/')) {
-            ("robot", None) => DocumentName::new(DocumentKind::Robot, name).ok(),
-            ("user", None) => DocumentName::new(DocumentKind::User, name).ok(),
-            ("user", Some((issuer, _))) => DocumentName::new(DocumentKind::Issuer, issuer).ok(),
-            _ => None,
-        }
+        Actor::parse(&self.name).login_document()
     }
 
     /// `rules` and `own_text` are the default access rules and its [document](Self::document), as they are in force.
@@ -167,7 +161,7 @@ impl AccountInUse {
         if let Some(hash) = &self.token
             && let Some(robot) = texts.find_map(|text| robot_with(text, hash))
         {
-            let name = format!("robot:{}", robot.name);
+            let name = Actor::Robot(&robot.name).to_string();
             return Ok(Self { name, groups: robot.groups, token: self.token, is_of_team: robot.team.is_some() });
         }
         let mut after = self.clone();
@@ -197,7 +191,7 @@ impl AccountInUse {
         let (_, user) = self.name.split_once('/')?;
         // Whether its claims meet changed conditions is not known here.
         let groups = new.groups_among(|group| self.groups.iter().any(|own| own == group));
-        Some(Self { name: format!("user:{}/{user}", new.name), groups, token: None, is_of_team: false })
+        Some(Self { name: new.full_name(user), groups, token: None, is_of_team: false })
     }
 
     fn is_admin(&self, rules: &str) -> bool {
@@ -217,7 +211,7 @@ mod tests {
     const RULES: &str = "kind: access\nrules: [{who: ['group:ops', 'robot:other'], may: admin}]";
 
     fn lockout(account: &str, own_text: &str, name: &str, text: Option<&str>) -> Option<Lockout> {
-        let token = if account.starts_with("robot:") { Some([0xaa; 32]) } else { None };
+        let token = if Actor::parse(account).robot().is_some() { Some([0xaa; 32]) } else { None };
         let account =
             AccountInUse { name: account.to_owned(), groups: vec!["ops".to_owned()], token, is_of_team: false };
         account.lockout(

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use flotilla_raft::actor::ANONYMOUS;
 use flotilla_raft::rules::{GlobMatcher, glob};
-use flotilla_raft::{RepositoryName, level};
+use flotilla_raft::{Actor, RepositoryName, level};
 use serde::Deserialize;
 
 use super::account::is_name;
@@ -24,18 +25,17 @@ const RULES_MAX: usize = 1000;
 /// The maximum number of names and patterns in one rule.
 const LIST_MAX: usize = 100;
 
-/// Clients that did not log in.
-pub(crate) const ANONYMOUS: &str = "anonymous";
-
 /// The group whose members may do everything.
 pub(crate) const ADMINS: &str = "admins";
 
 /// Everything that access rules can call a client with this full name and these groups.
 pub(crate) fn subjects(name: &str, groups: &[String]) -> Vec<String> {
     let mut subjects = vec![ANONYMOUS.to_owned(), name.to_owned()];
-    subjects.extend(groups.iter().map(|group| format!("group:{group}")));
-    if let Some((namespace, _)) = name.strip_prefix("serviceaccount:").and_then(|name| name.split_once('/')) {
-        subjects.push(format!("serviceaccount:{namespace}/*"));
+    subjects.extend(groups.iter().map(|group| Actor::Group(group).to_string()));
+    if let Actor::ServiceAccount(account) = Actor::parse(name)
+        && let Some((namespace, _)) = account.split_once('/')
+    {
+        subjects.push(Actor::ServiceAccount(&format!("{namespace}/*")).to_string());
     }
     subjects
 }
@@ -365,7 +365,7 @@ impl WrittenRule {
             return Err("who: name at least one client, such as user:alice or anonymous".to_owned());
         }
         if let Some((number, subject)) = who.iter().enumerate().find(|(_, subject)| !is_subject(subject)) {
-            if let Some(name) = subject.strip_prefix("user:")
+            if let Actor::User(name) = Actor::parse(subject)
                 && name.contains('@')
                 && !name.contains(['/', ':'])
                 && is_username(name)
@@ -406,12 +406,23 @@ fn first_few(names: &[&str]) -> String {
 }
 
 fn is_subject(text: &str) -> bool {
-    let Some((kind, name)) = text.split_once(':') else { return text == ANONYMOUS };
-    match (kind, name.split_once('/')) {
-        ("user" | "robot" | "group", None) => is_name(name),
-        ("user", Some((issuer, name))) => is_name(issuer) && is_username(name),
-        ("serviceaccount", Some((namespace, name))) => is_name(namespace) && (name == "*" || is_name(name)),
-        _ => false,
+    match Actor::parse(text) {
+        Actor::Anonymous => true,
+        Actor::Robot(name) | Actor::Group(name) => is_name(name),
+        Actor::User(user) => match user.split_once('/') {
+            Some((issuer, name)) => is_name(issuer) && is_username(name),
+            None => is_name(user),
+        },
+        Actor::ServiceAccount(account) => match account.split_once('/') {
+            Some((namespace, name)) => is_name(namespace) && (name == "*" || is_name(name)),
+            None => false,
+        },
+        Actor::Operator
+        | Actor::Follower(_)
+        | Actor::Upstream(_)
+        | Actor::Retention
+        | Actor::Eviction
+        | Actor::Other(_) => false,
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_raft::rules::GlobMatcher;
-use flotilla_raft::{DocumentKind, Member};
+use flotilla_raft::{Actor, DocumentKind, Member};
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -189,11 +189,16 @@ impl Issuer {
             }
             "" => Err(format!("it lacks the claim {claim:?}, which names the user")),
             // Stored documents may have names with invisible letters, so `is_username` must allow them.
-            name if is_username(name) && !name.contains(INVISIBLE_LETTERS) => Ok(format!("user:{}/{name}", self.name)),
+            name if is_username(name) && !name.contains(INVISIBLE_LETTERS) => Ok(self.full_name(name)),
             _ => Err(format!(
                 "its claim {claim:?} does not name a user: it is too long, or has spaces or invisible characters"
             )),
         }
+    }
+
+    /// The name that one of its users has here: `user:ISSUER/NAME`.
+    pub(crate) fn full_name(&self, user: &str) -> String {
+        Actor::User(&format!("{}/{user}", self.name)).to_string()
     }
 
     /// Whether this is the issuer that a token names. People add or omit a slash at the end.

@@ -4,10 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_raft::{DocumentKind, DocumentName, Registry};
+use flotilla_raft::actor::ANONYMOUS;
+use flotilla_raft::{Actor, DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 
-use super::access::{ANONYMOUS, AccessRules, Permission};
+use super::access::{AccessRules, Permission};
 use super::account::team_in;
 use super::in_force::InForce;
 use super::retention::RetentionRules;
@@ -116,7 +117,7 @@ impl Ownership<'_> {
     pub(crate) fn warnings(&self, document: &Document) -> Result<Vec<String>, StorageError> {
         let mut warnings = Vec::new();
         for (place, client) in &document.references.clients {
-            let Some(name) = client.strip_prefix("robot:") else { continue };
+            let Actor::Robot(name) = Actor::parse(client) else { continue };
             let Ok(robot) = DocumentName::new(DocumentKind::Robot, name) else { continue };
             if text_in_force(self.registry, &robot)?.is_some() && !self.has(&robot)? {
                 warnings.push(format!("{place}: {client} does not belong to your team, so others have its token"));
@@ -180,7 +181,7 @@ impl Ownership<'_> {
 
     /// Refuses a robot that would get rights outside its team's paths, because somebody has named it already.
     fn check_name_is_free(&self, name: &DocumentName, team: &Team) -> Result<(), OwnershipError> {
-        let subject = format!("robot:{}", name.name());
+        let subject = Actor::Robot(name.name()).to_string();
         for rules in self.in_force.access_documents(self.registry)? {
             let is_own = rules.1.name.as_ref() == Some(&team.name);
             if !is_own && rules.names_outside(&subject, &team.paths) {

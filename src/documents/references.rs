@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_raft::{DocumentKind, DocumentName, Registry, RepositoryName};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 
 use super::named_files::NamedFile;
@@ -74,10 +74,9 @@ impl References {
 
     /// A warning for each rule that names users of an issuer that is being deleted.
     pub(super) fn losing_issuer(&self, issuer: &str) -> Vec<String> {
-        let prefix = format!("user:{issuer}/");
         let mut warnings = Vec::new();
         for (place, client) in &self.clients {
-            if client.starts_with(&prefix) {
+            if Actor::parse(client).issuer() == Some(issuer) {
                 warnings.push(format!("{place}: {}", about_deleted_issuer(issuer)));
             }
         }
@@ -197,9 +196,13 @@ impl Defined {
     }
 
     fn missing(&self, client: &str) -> Option<String> {
-        let (kind, name) = match client.split_once(':')? {
-            ("serviceaccount", _) => return None,
-            (kind, name) => name.split_once('/').map_or((kind, name), |(issuer, _)| ("issuer", issuer)),
+        let actor = Actor::parse(client);
+        if let Actor::ServiceAccount(_) = actor {
+            return None;
+        }
+        let (kind, name) = match actor.issuer() {
+            Some(issuer) => ("issuer", issuer),
+            None => client.split_once(':')?,
         };
         let wanted = format!("{kind}:{name}");
         if self.0.contains(&wanted) {
@@ -213,8 +216,8 @@ impl Defined {
         let is_close = |known: &&str| known.len().abs_diff(name.len()) <= 1 && strsim::osa_distance(known, name) == 1;
         let mut similar = self.after(format!("{kind}:")).find(is_close).map(|known| format!("{kind}:{known}"));
         if similar.is_none() && kind != "signer" && kind != "issuer" {
-            let mut others = ["group", "robot", "user"].into_iter().map(|other| format!("{other}:{name}"));
-            similar = others.find(|other| self.0.contains(other));
+            let others = [Actor::Group(name), Actor::Robot(name), Actor::User(name)];
+            similar = others.iter().map(Actor::to_string).find(|other| self.0.contains(other));
         }
         let advice = similar
             .map_or_else(String::new, |similar| format!("{SUGGESTION}{}?", similar.trim_start_matches("signer:")));

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _, UNKNOWN_ACCOUNT};
-use flotilla_raft::{DocumentKind, DocumentName, Registry};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +90,7 @@ impl Revocations {
 
     /// When a client such as `user:corp/alice` was last revoked, alone or with all users of its issuer; 0 if never.
     pub(crate) fn last_ms(&self, client: &str) -> u64 {
-        let Some(name) = client.strip_prefix("user:") else { return 0 };
+        let Actor::User(name) = Actor::parse(client) else { return 0 };
         let of_issuer = name.split_once('/').and_then(|(issuer, _)| self.issuers.get(issuer));
         let of_user = if self.users.is_empty() { None } else { self.users.get(&name.to_lowercase()) };
         of_user.max(of_issuer).copied().unwrap_or_default()

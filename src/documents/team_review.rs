@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_raft::actor::ANONYMOUS;
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{DocumentKind, DocumentName, Registry};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 
 use super::Document;
-use super::access::{ANONYMOUS, AccessRules};
+use super::access::AccessRules;
 use super::account::{Robot, team_in};
 use super::delegation::{self, has_teams};
 use super::in_force::{DocumentError, InForce};
@@ -215,7 +216,7 @@ impl<'a> TeamReview<'a> {
         let Ok(rules) = AccessRules::parse(text) else { return Ok(()) };
         let former = text_in_force(self.registry, name)?.and_then(|text| AccessRules::parse(&text).ok());
         for subject in rules.subjects() {
-            let robot = subject.strip_prefix("robot:").and_then(|robot| self.robots.get(robot));
+            let robot = Actor::parse(subject).robot().and_then(|robot| self.robots.get(robot));
             let Some(team) = robot.and_then(|team| self.after.get(team)) else { continue };
             let is_outside = |rules: &AccessRules| rules.names_outside(subject, &team.paths);
             if is_outside(&rules) && !former.as_ref().is_some_and(is_outside) {

@@ -19,6 +19,7 @@ use actix_web::http::header::{HeaderMap, HeaderValue};
 use actix_web::{HttpMessage as _, HttpRequest};
 use bytes::Bytes;
 use flotilla_raft::RepositoryName;
+use flotilla_raft::actor::ANONYMOUS;
 use flotilla_storage::Digest;
 use futures::Stream;
 use parking_lot::Mutex;
@@ -40,7 +41,7 @@ use super::unsent::UnsentShare;
 use crate::access::audit::{AuditLog, AuditOperation, AuditRecord, AuditVerb, abbreviated};
 use crate::access::fairness::connections::InUse;
 use crate::access::{Client, Reason};
-use crate::documents::access::{ANONYMOUS, Permission};
+use crate::documents::access::Permission;
 use crate::process::request_id;
 use crate::values::timestamp::{now, rfc3339};
 

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use flotilla_raft::RepositoryName;
+use flotilla_raft::{Actor, RepositoryName};
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use http::HeaderValue;
 use http::header::USER_AGENT;
@@ -145,7 +145,8 @@ impl ServiceAccount {
 
     /// Parses `serviceaccount:NAMESPACE/NAME`, as access rules write it.
     pub(crate) fn of_name(name: &str) -> Option<Self> {
-        Self::parse(name.strip_prefix("serviceaccount:")?, '/')
+        let Actor::ServiceAccount(account) = Actor::parse(name) else { return None };
+        Self::parse(account, '/')
     }
 
     fn parse(text: &str, separator: char) -> Option<Self> {
@@ -161,7 +162,7 @@ impl ServiceAccount {
 
 impl fmt::Display for ServiceAccount {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "serviceaccount:{}/{}", self.namespace, self.name)
+        Actor::ServiceAccount(&format!("{}/{}", self.namespace, self.name)).fmt(out)
     }
 }
 

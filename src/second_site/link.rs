@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use flotilla_raft::network::ConnectionFailure;
 use flotilla_raft::second_site::{FollowRecord, HistoryMark, SourcePosition};
-use flotilla_raft::{DocumentName, RepositoryName};
+use flotilla_raft::{Actor, DocumentName, RepositoryName};
 use flotilla_storage::Digest;
 use parking_lot::Mutex;
 use reqwest::header::{ACCEPT, RANGE};
@@ -336,8 +336,8 @@ fn read_login(file: &Path) -> anyhow::Result<SiteLogin> {
     let text = secret_file::read(file)?;
     let line = text::bare(text.trim());
     // Without a second colon, `robot` is the name itself.
-    let line = match line.strip_prefix("robot:") {
-        Some(rest) if rest.contains(':') => rest,
+    let line = match Actor::parse(line) {
+        Actor::Robot(rest) if rest.contains(':') => rest,
         _ => line,
     };
     let parts = if line.contains('\n') { None } else { line.split_once(':') };

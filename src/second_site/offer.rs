@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 
 use flotilla_raft::second_site::{FollowRecord, FollowRole, FollowScope, HistoryMark, SourcePosition};
-use flotilla_raft::{Change, Changed, DocumentKind, DocumentName, ManifestRecord, Place, Registry, RepositoryName};
+use flotilla_raft::{
+    Actor, Change, Changed, DocumentKind, DocumentName, ManifestRecord, Place, Registry, RepositoryName,
+};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
@@ -16,7 +18,6 @@ use super::protocol::{
 use crate::documents::in_force::Upstreams;
 use crate::documents::settings::Settings;
 use crate::documents::upstreams::Upstream;
-use crate::registry::maintenance::EVICTION_ACTOR;
 
 /// How many rows are read at a time, and roughly how many entries a response has.
 const PAGE: usize = 500;
@@ -308,7 +309,7 @@ impl Offer {
         let is_blob = what == Changed::LateBlob;
 
         // A deletion is offered even in a cache: the repository may have become one since, or be one by mistake.
-        let is_own_deletion = is_deleted && self.has_current_rules() && actor != EVICTION_ACTOR;
+        let is_own_deletion = is_deleted && self.has_current_rules() && Actor::parse(&actor) != Actor::Eviction;
         let is_offered =
             if is_own_deletion { self.scope.covers(repository.as_str()) } else { self.includes(&repository)? };
         if !is_offered || (is_blob && !self.has_current_rules()) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _};
-use flotilla_raft::{DocumentKind, DocumentName, Place, actor, level};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, Place, actor, level};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
 use super::offer::Offer;
@@ -177,7 +177,7 @@ impl Offer {
     /// Whether the last change of a document is a deletion that was not copied from another site.
     pub(super) fn was_deleted_here(&self, name: &DocumentName) -> Result<bool, StorageError> {
         let Some((_, version)) = self.registry.document_version(name, None)? else { return Ok(false) };
-        let is_copied = actor::local(&version.actor).starts_with("follow:");
+        let is_copied = matches!(Actor::parse(actor::local(&version.actor)), Actor::Follower(_));
         Ok(version.text.is_none() && !is_copied)
     }
 

@@ -5,7 +5,7 @@ use actix_web::http::header::WARNING;
 use actix_web::http::{Method, StatusCode};
 use flotilla_raft::command::FollowAction;
 use flotilla_raft::second_site::{FollowRecord, FollowRole, is_account_document};
-use flotilla_raft::{DocumentKind, DocumentName, Outcome, RepositoryName, Tag, WholeState as _};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, Outcome, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
 
@@ -66,7 +66,7 @@ impl SecondSites {
         let copies = blocking_http(move || this.copies()).await?;
         // After a restore or a switch, it is not known which accounts are copies until the source has listed them.
         let are_unknown = record.standing.copies_accounts && !copies.keys().any(is_account_document);
-        if let Some(document) = document_of(account)
+        if let Some(document) = Actor::parse(account).login_document()
             && (are_unknown || copies.contains_key(&document))
         {
             let verb = if are_unknown { "may be" } else { "is" };
@@ -131,14 +131,5 @@ impl SecondSites {
             WARNING,
             checked(format_args!("299 - \"this site is {} s behind the one that it follows\"", status.lag_seconds)),
         )
-    }
-}
-
-/// The document that lets an account log in, if it has one.
-fn document_of(account: &str) -> Option<DocumentName> {
-    let (kind, name) = account.split_once(':')?;
-    match name.split_once('/') {
-        Some((issuer, _)) if kind == "user" => DocumentName::new(DocumentKind::Issuer, issuer).ok(),
-        _ => format!("{kind}/{name}").parse().ok(),
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::secrets::{EndedRecords, SecretIndex as _};
-use flotilla_raft::{DocumentKind, DocumentName};
+use flotilla_raft::{Actor, DocumentKind, DocumentName};
 use flotilla_storage::StorageError;
 
 use super::offer::Offer;
@@ -68,7 +68,7 @@ impl OwnAccess {
         if self.here.stored_text(&document.name)?.is_some() {
             return Ok(None);
         }
-        let subject = format!("robot:{}", robot.name);
+        let subject = Actor::Robot(&robot.name).to_string();
         let no_paths = Paths::default();
         let paths = self.teams.get(team).map_or(&no_paths, |team| &team.paths);
         for (name, rules) in &self.rules {

@@ -3,7 +3,7 @@
 
 use flotilla_raft::command::{FirstRole, FollowAction};
 use flotilla_raft::second_site::{FollowRole, FollowScope};
-use flotilla_raft::{DocumentKind, DocumentName, WholeState as _, actor};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, WholeState as _, actor};
 use tokio::time::timeout;
 
 use super::error::FollowError;
@@ -52,7 +52,7 @@ impl Worker for SiteWorker {
     }
 
     async fn work(&mut self, transfers: &Transfers) -> anyhow::Result<()> {
-        let actor = format!("follow:{}", self.declared.name.name()).into();
+        let actor = Actor::Follower(self.declared.name.name()).into();
         Ok(actor::on_behalf_of(actor, self.run_once(transfers)).await?)
     }
 }

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use super::{ClusterLayout, Reader, keys, long_rows};
-use crate::actor;
+use crate::actor::{self, Actor};
 use crate::answer::Refusal;
 use crate::command::Proposal;
 use crate::level;
@@ -216,7 +216,7 @@ impl<'a> State<'a> {
 
     /// Records the next changes as copies that the document `follow` has made.
     pub(super) fn copy_from(&mut self, origin: &CopyOrigin, follow: &DocumentName) {
-        let follower = format!("follow:{}", follow.name());
+        let follower = Actor::Follower(follow.name()).to_string();
         self.actor = match &origin.actor {
             Some(original) => actor::copied(original, &follower),
             None => follower,

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use flotilla_raft::Actor;
 use flotilla_raft::rules::GlobMatcher;
 
 use super::lines::each_block_from_the_end;
@@ -182,9 +183,9 @@ impl AuditFilter {
         };
         // Also somebody who tried to log in under this name.
         let is_who = |who: &String| {
-            let user = who.strip_prefix("user:").unwrap_or(who);
+            let user = Actor::parse(who).user().unwrap_or(who);
             *who == record.who
-                || record.who.strip_prefix("user:") == Some(user)
+                || Actor::parse(&record.who) == Actor::User(user)
                 || record.login.as_deref() == Some(user)
         };
         self.includes_time(&record.time)

@@ -1,8 +1,9 @@
 //! Says in one sentence what a record means. Sentences are never stored, so their words can change.
 
+use flotilla_raft::actor::ANONYMOUS;
+
 use super::operation::{AuditOperation, AuditVerb};
 use super::record::AuditRecord;
-use crate::documents::access::ANONYMOUS;
 use crate::values::escape;
 
 /// The most names that a sentence lists after one verb.

@@ -1,6 +1,7 @@
 //! `flotilla user revoke`: ends the personal tokens and sessions of a user.
 
 use anyhow::{Context as _, ensure};
+use flotilla_raft::Actor;
 use reqwest::{Method, StatusCode};
 
 use super::{current, tell_unconfirmed};
@@ -41,7 +42,7 @@ impl Revoke {
         // Nodes before 0.14 have no profile.
         let profile = query.node.get::<Profile>("/api/v1/account").await.map(|(profile, _)| profile);
         let Some(name) = name else { return end_own(&query, &profile?).await };
-        let account = format!("user:{}", name.trim_start_matches("user:"));
+        let account = as_user(name).to_string();
         match profile {
             Ok(profile) if profile.name.eq_ignore_ascii_case(&account) => end_own(&query, &profile).await,
             Ok(profile) => end_those_of(&query, &name, &profile.name).await,
@@ -50,13 +51,19 @@ impl Revoke {
     }
 }
 
+/// The user with this name, which may have the prefix already.
+fn as_user(name: &str) -> Actor<'_> {
+    Actor::User(Actor::parse(name).user().unwrap_or(name))
+}
+
 async fn end_own(query: &Query, profile: &Profile) -> anyhow::Result<()> {
     let node = &query.node;
-    let name = profile.name.trim_start_matches("user:");
+    let user = Actor::parse(&profile.name).user();
+    let name = user.unwrap_or(&profile.name);
     let response =
         node.open(Method::POST, "/api/v1/account/revoke", |request| request.timeout(api::RETRY_TIMEOUT)).await?;
     if response.status() == StatusCode::NOT_FOUND {
-        ensure!(profile.name.starts_with("user:"), "{name} has no personal tokens or sessions: name a user");
+        ensure!(user.is_some(), "{name} has no personal tokens or sessions: name a user");
         let done = end_those_of(query, name, &profile.name).await;
         done.context("this node runs an earlier release, in which only administrators can end tokens")?;
     } else {
@@ -117,7 +124,7 @@ async fn follower_warnings(node: &Node) -> anyhow::Result<Vec<String>> {
 
 /// Names the right command if a revocation was refused for an account that is a robot.
 async fn if_robot(node: &Node, account: &str, client: &str, error: anyhow::Error) -> anyhow::Error {
-    let name = account.trim_start_matches("robot:");
+    let name = Actor::parse(account).robot().unwrap_or(account);
     let reason = error.to_string();
     let may_be_robot = name != account || reason.starts_with("there is no user/") || reason.ends_with("(DENIED)");
     if !may_be_robot || !is_name(name) {
@@ -126,7 +133,7 @@ async fn if_robot(node: &Node, account: &str, client: &str, error: anyhow::Error
     let command = format!("`flotilla robot token {name} --revoke`");
     if current(node, "robot", name).await.is_ok() {
         anyhow::anyhow!("{name} is a robot: {command} ends its tokens, and prints a new one")
-    } else if client.strip_prefix("robot:") == Some(name) {
+    } else if Actor::parse(client) == Actor::Robot(name) {
         anyhow::anyhow!("{name} is a robot: an administrator or an owner of its team ends its tokens with {command}")
     } else {
         error
@@ -135,7 +142,7 @@ async fn if_robot(node: &Node, account: &str, client: &str, error: anyhow::Error
 
 /// Whether a user has made a request recently.
 async fn is_in_audit_log(node: &Node, user: &str) -> anyhow::Result<bool> {
-    let who = format!("user:{}", user.trim_start_matches("user:"));
+    let who = as_user(user).to_string();
     let who: String = form_urlencoded::byte_serialize(who.as_bytes()).collect();
     let (found, _) = node.get::<AuditRecords>(&format!("/api/v1/audit?who={who}&since={SEARCHED_DAYS}d")).await?;
     Ok(!found.records.is_empty())

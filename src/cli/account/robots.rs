@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use flotilla_raft::DocumentKind;
+use flotilla_raft::{Actor, DocumentKind};
 use reqwest::{Method, StatusCode};
 use serde_json::json;
 
@@ -194,7 +194,7 @@ fn explain_refusal(error: anyhow::Error, name: &str) -> anyhow::Error {
 
 /// Says how the new robot of a team gets rights, unless a rule names it.
 async fn suggest_rule(node: &Node, robot: &str, team: &str) {
-    let subject = format!("robot:{robot}");
+    let subject = Actor::Robot(robot).to_string();
     for document in [team, "default"] {
         let rules = AccessRules::parse(&teams::access_text(node, document).await.unwrap_or_default());
         if rules.is_ok_and(|rules| !rules.granted(std::slice::from_ref(&subject)).is_empty()) {

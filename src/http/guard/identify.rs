@@ -6,9 +6,10 @@ use actix_web::dev::ServiceRequest;
 use actix_web::http::header::{COOKIE, HeaderValue, WWW_AUTHENTICATE};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpMessage as _, ResponseError as _};
+use flotilla_raft::Actor;
 
 use super::{Guard, PAGE_CHALLENGE};
-use crate::access::{Client, LoginError, OPERATOR, Reason, credentials, token};
+use crate::access::{Client, LoginError, Reason, credentials, token};
 use crate::documents::access::Permission;
 use crate::http::connection::Connection;
 use crate::http::cookies::Cookie;
@@ -82,7 +83,7 @@ impl Guard {
         }
         // Inserted before the checks, because the page that shows a refusal needs the client too.
         request.extensions_mut().insert(client.clone());
-        if &**client.name() == OPERATOR {
+        if client.actor() == Actor::Operator {
             self.check_password_is_private(connection)?;
         }
 

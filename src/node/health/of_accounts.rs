@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_raft::WholeState as _;
 use flotilla_raft::secrets::SecretIndex as _;
+use flotilla_raft::{Actor, WholeState as _};
 use flotilla_storage::StorageError;
 
 use crate::node::Node;
@@ -20,27 +20,24 @@ pub(super) fn reused_secrets(node: &Node) -> Result<Vec<Problem>, StorageError> 
     let disabled = registry.disabled_secrets()?;
     for robot in node.documents.robots(registry)?.into_iter().map(|robot| robot.content) {
         for secret in robot.secrets() {
+            let subject = Actor::Robot(&robot.name).to_string();
             let first = owners.entry(secret.plain).or_insert_with(|| robot.name.clone());
             let (message, whose) = if *first != robot.name {
-                (format!("robot:{first} and robot:{} have the same token", robot.name), "each of them")
+                (format!("{} and {subject} have the same token", Actor::Robot(first)), "each of them")
             } else if disabled.contains(&secret.named) {
-                (
-                    format!("robot:{} has a token that has ended at one of two sites, and no longer works", robot.name),
-                    "it",
-                )
+                (format!("{subject} has a token that has ended at one of two sites, and no longer works"), "it")
             } else if registry.has_ended(secret.plain)? || registry.has_ended(secret.named)? {
-                (format!("robot:{} has a token that has ended for another robot, or in a backup", robot.name), "it")
+                (format!("{subject} has a token that has ended for another robot, or in a backup"), "it")
             } else {
                 continue;
             };
             let remedy = format!("Give {whose} a new one: run `flotilla robot token NAME --revoke`");
-            let subject = format!("robot:{}", robot.name);
             found.insert(subject.clone(), Problem::new(ProblemKind::SecretReused, subject, message, remedy));
         }
     }
     for user in node.documents.users(registry)?.into_iter().map(|user| user.content) {
         if registry.has_ended(user.secret().named)? {
-            let subject = format!("user:{}", user.name);
+            let subject = Actor::User(&user.name).to_string();
             let how = match disabled.contains(&user.secret().named) {
                 true => "at one of two sites, and no longer works",
                 false => "according to a backup",

@@ -1,7 +1,7 @@
 //! Problems in the replicated state, which all nodes see alike.
 
 use bytesize::ByteSize;
-use flotilla_raft::{BLOCKS_MAX, DOCUMENTS_MAX, DocumentName, DocumentRoom, OWNED_MAX, WholeState as _, level};
+use flotilla_raft::{Actor, BLOCKS_MAX, DOCUMENTS_MAX, DocumentName, DocumentRoom, OWNED_MAX, WholeState as _, level};
 use flotilla_storage::StorageError;
 
 use super::EXPIRES_SOON;
@@ -30,7 +30,7 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     for (robot, ends) in
         node.guard.access().robot_expiries().into_iter().filter(|(_, ends)| *ends < now() + EXPIRES_SOON)
     {
-        let name = robot.trim_start_matches("robot:");
+        let name = Actor::parse(&robot).robot().unwrap_or_default();
         let message = format!("the last token of {robot} {}", expiry(ends));
         let remedy = format!("Get a new one with `flotilla robot token {name}`, or run `flotilla delete robot/{name}`");
         found.push(Problem::new(ProblemKind::RobotExpiring, &robot, message, remedy));

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_raft::Actor;
+use flotilla_raft::actor::ANONYMOUS;
 use maud::{Markup, html};
 
 use super::dialogs::{ActionPlan, choice, text_field};
@@ -10,7 +12,7 @@ use super::results::ActionResult;
 use super::step::{ActionStep, invalid};
 use super::team::{TeamDocuments, warnings_of};
 use crate::api::documents::{DocumentChanges, Terms, editing};
-use crate::documents::access::{ANONYMOUS, Permission};
+use crate::documents::access::Permission;
 use crate::documents::members::{self, TeamMember};
 use crate::documents::teams::Team;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -247,9 +249,12 @@ fn new_subject(step: &ActionStep<'_>) -> String {
 
 /// A client in a sentence, as in `the group support`.
 fn spoken(subject: &str) -> String {
-    match subject.split_once(':') {
-        Some(("serviceaccount", name)) => format!("the ServiceAccount {name}"),
-        Some((kind, name)) => format!("the {kind} {name}"),
-        None => "anonymous clients".to_owned(),
+    match Actor::parse(subject) {
+        Actor::Anonymous => "anonymous clients".to_owned(),
+        Actor::User(name) => format!("the user {name}"),
+        Actor::Robot(name) => format!("the robot {name}"),
+        Actor::Group(name) => format!("the group {name}"),
+        Actor::ServiceAccount(name) => format!("the ServiceAccount {name}"),
+        other => other.to_string(),
     }
 }

@@ -3,7 +3,7 @@
 use actix_web::ResponseError as _;
 use actix_web::http::StatusCode;
 use flotilla_raft::pull_counts::DAY_MS;
-use flotilla_raft::{DocumentKind, DocumentName};
+use flotilla_raft::{Actor, DocumentKind, DocumentName};
 use maud::{Markup, html};
 
 use super::dialogs::{ActionPlan, choice, text_field};
@@ -164,7 +164,7 @@ impl RobotChange {
         }
         let rules = match step.field("may") {
             "" | "none" => None,
-            _ => Some(RulesChange::adding(step, documents, format!("robot:{}", name.name())).await?),
+            _ => Some(RulesChange::adding(step, documents, Actor::Robot(name.name()).to_string()).await?),
         };
         let (token, stored) = new_token(step)?;
         let robot = Robot::of_team(name.name().to_owned(), documents.team.name.clone(), vec![stored]);
@@ -205,7 +205,7 @@ impl RobotChange {
         let (name, robot) = existing(step, documents).await?;
         let mut rules = None;
         if documents.check_changeable(&documents.access).is_ok() {
-            let change = RulesChange::removing(documents, format!("robot:{}", name.name())).await?;
+            let change = RulesChange::removing(documents, Actor::Robot(name.name()).to_string()).await?;
             rules = (change.before != change.after).then_some(change);
         }
         let has_other_rules = rules.is_none() && is_member(documents, &name).await?;
@@ -274,7 +274,7 @@ async fn read(documents: &TeamDocuments<'_>, name: &DocumentName) -> Result<Opti
 /// Whether the team's rules name a robot, which need not exist.
 async fn is_member(documents: &TeamDocuments<'_>, robot: &DocumentName) -> Result<bool, HttpError> {
     let Some((_, text)) = documents.read(&documents.access).await? else { return Ok(false) };
-    let who = format!("robot:{}", robot.name());
+    let who = Actor::Robot(robot.name()).to_string();
     blocking_http(move || {
         let all = members::of(&text).map_err(invalid)?;
         Ok::<_, HttpError>(all.iter().any(|member| member.who == who))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_raft::{Condition, Tag, TagChange, TagVersion, actor};
+use flotilla_raft::{Actor, Condition, Tag, TagChange, TagVersion, actor};
 use flotilla_storage::Digest;
 use maud::{Markup, html};
 
@@ -15,7 +15,6 @@ use crate::api::tags::{restore_tags, roll_back};
 use crate::api::transaction::change_tags;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::pages::{addresses, ui};
-use crate::registry::maintenance::RETENTION_ACTOR;
 use crate::registry::oci::rollback::RestorableTag;
 use crate::registry::view::Repository;
 
@@ -104,7 +103,7 @@ pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, Htt
         }
         if is_restoration
             && let Some((_, deletion)) = newest_version(&repository, tag).await?
-            && actor::original(&deletion.actor) == RETENTION_ACTOR
+            && Actor::parse(actor::original(&deletion.actor)) == Actor::Retention
         {
             plan.warnings.push(format!("retention has deleted {tag}, and will do so again unless you change the rule"));
         }

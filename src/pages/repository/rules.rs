@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_raft::RepositoryName;
+use flotilla_raft::actor::ANONYMOUS;
 use flotilla_raft::rules::Rules;
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
@@ -103,7 +104,7 @@ impl RepositoryRules {
     fn subjects_table(&self) -> Markup {
         let head = html! { th { "Who" } th { "May" } };
         let rows = html! { @for (who, granted) in self.subjects.iter().take(SUBJECTS_MAX) { tr {
-            td.name { @if who == "anonymous" { "Everyone" } @else { (ui::account(who)) } }
+            td.name { @if who == ANONYMOUS { "Everyone" } @else { (ui::account(who)) } }
             td.wrap { @for may in granted { div { (ui::capitalized(&in_words(*may))) } } }
         } } };
         ui::table("Who has access", &head, &rows)

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use flotilla_raft::actor::ANONYMOUS;
 use maud::{Markup, Render, html};
 
-use crate::documents::access::ANONYMOUS;
 use crate::documents::members::TeamMember;
 use crate::documents::teams::Paths;
 use crate::pages::addresses::{self, ROWS};

@@ -1,5 +1,6 @@
 //! The tab about the robots of a team.
 
+use flotilla_raft::Actor;
 use maud::{Markup, html};
 
 use super::overview::{ManagedElsewhere, TeamOverview};
@@ -46,7 +47,7 @@ pub(super) fn tab(overview: &TeamOverview, offers: &Offers, paging: &Paging) -> 
 
 fn row(overview: &TeamOverview, offers: &Offers, robot: &TeamRobot, from: Option<&ManagedElsewhere>) -> Markup {
     let team = &overview.team;
-    let subject = format!("robot:{}", robot.name);
+    let subject = Actor::Robot(&robot.name).to_string();
     let rules = overview.members.as_ref().and_then(|members| members.get(&subject));
     let renew = PageAction::RenewToken { team: team.name.clone(), robot: robot.name.clone() };
     let delete = PageAction::DeleteRobot { team: team.name.clone(), robot: robot.name.clone() };

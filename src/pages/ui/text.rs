@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use flotilla_raft::Actor;
 use maud::{Markup, html};
 
 use super::{Icon, with_exact_time};
@@ -47,11 +48,11 @@ pub(in crate::pages) fn counted(count: u64, one: &str, several: &str) -> String 
 
 /// An account or a group as access rules write it, shown as an icon and its own name.
 pub(in crate::pages) fn account(subject: &str) -> Markup {
-    let (icon, kind, name) = match subject.split_once(':') {
-        Some(("user", name)) => (Icon::User, "user", name),
-        Some(("group", name)) => (Icon::Team, "group", name),
-        Some(("robot", name)) => (Icon::Robot, "robot", name),
-        Some(("serviceaccount", name)) => (Icon::Server, "ServiceAccount", name),
+    let (icon, kind, name) = match Actor::parse(subject) {
+        Actor::User(name) => (Icon::User, "user", name),
+        Actor::Group(name) => (Icon::Team, "group", name),
+        Actor::Robot(name) => (Icon::Robot, "robot", name),
+        Actor::ServiceAccount(name) => (Icon::Server, "ServiceAccount", name),
         _ => return html! { bdi { (subject) } },
     };
     html! { span title=(subject) { (icon) span.unseen { (kind) } "\u{a0}" bdi { (name) } } }

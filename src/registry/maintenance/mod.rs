@@ -46,13 +46,10 @@ pub(crate) use error::CollectError;
 pub(crate) use overview::UntaggedSearch;
 pub(crate) use pull_tally::Requester;
 pub(crate) use pulls::Pulls;
-pub(crate) use retention::{Expired, PlannedTags, RETENTION_ACTOR};
+pub(crate) use retention::{Expired, PlannedTags};
 pub(crate) use scrub::{NodeScrub, Verification, take_back};
 pub(crate) use storage_limit::{SharedDisk, StorageSize};
 pub(crate) use unused::{UnusedImage, UnusedImages, UnusedList};
-
-/// The actor under which the history of tags records evictions from a cache.
-pub(crate) const EVICTION_ACTOR: &str = "eviction";
 
 /// The maintenance of this node's blobs. Cheap to clone.
 #[derive(Clone)]

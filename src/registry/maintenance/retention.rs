@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use flotilla_raft::clock::AHEAD_MAX_MS;
 use flotilla_raft::rules::Rules;
 use flotilla_raft::{
-    Command, Condition, DocumentKind, ProposeError, Refusal, RepositoryName, Tag, TagChange, TagRecord, Untagged,
-    WholeState as _, actor,
+    Actor, Command, Condition, DocumentKind, ProposeError, Refusal, RepositoryName, Tag, TagChange, TagRecord,
+    Untagged, WholeState as _, actor,
 };
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
@@ -28,9 +28,6 @@ use crate::registry::image::ImageGraph;
 
 /// How much older than the actual last pull of a manifest its recorded pull may be.
 const PULLS_LATE: Duration = Duration::from_secs(2 * 60 * 60);
-
-/// The actor under which the history of tags records deletions by the retention rules.
-pub(crate) const RETENTION_ACTOR: &str = "retention";
 
 /// Why a tag such as `sha256-….sig` is deleted.
 const ORPHANED: &str = "its image no longer exists";
@@ -272,7 +269,7 @@ impl Maintenance {
         let mut changes = changes.await??;
         while !changes.is_empty() {
             let proposed = self.consensus.propose(Uuid::new_v4(), Command::MoveTags(changes.clone()));
-            match actor::on_behalf_of(RETENTION_ACTOR.into(), proposed).await?.result {
+            match actor::on_behalf_of(Actor::Retention.into(), proposed).await?.result {
                 Ok(_) => break,
                 // This tag was moved or deleted in the meantime.
                 Err(Refusal::InChange { number, .. }) if (number as usize) < changes.len() => {

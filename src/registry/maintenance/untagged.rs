@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
-use flotilla_raft::{Command, RepositoryName, actor};
+use flotilla_raft::{Actor, Command, RepositoryName, actor};
 use flotilla_storage::{Digest, StorageError};
 
-use super::retention::{self, ExpiredTag, FOUND_MAX, RETENTION_ACTOR, RunBy};
+use super::retention::{self, ExpiredTag, FOUND_MAX, RunBy};
 use super::{CollectError, Maintenance};
 use crate::process::blocking::blocking;
 
@@ -42,7 +42,7 @@ impl Maintenance {
                 self.delete_tags(tags.to_vec()).await?;
             }
             let deleted =
-                actor::on_behalf_of(RETENTION_ACTOR.into(), self.delete_untagged(Vec::from_iter(manifests))).await?;
+                actor::on_behalf_of(Actor::Retention.into(), self.delete_untagged(Vec::from_iter(manifests))).await?;
             count += deleted;
             if is_all || deleted == 0 {
                 break;

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use flotilla_raft::pull_counts::{DAY_MS, DailyPulls, PullReport};
 use flotilla_raft::second_site::{FollowScope, FollowerIdentity, FollowerRecord, FollowersAction};
-use flotilla_raft::{Command, Consensus, Pulled, Registry, ReportedImage, RepositoryName, Tag, WholeState as _, level};
+use flotilla_raft::{
+    Actor, Command, Consensus, Pulled, Registry, ReportedImage, RepositoryName, Tag, WholeState as _, level,
+};
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Algorithm, Digest, StorageError};
 use serde::{Deserialize, Serialize};
@@ -238,13 +240,13 @@ impl Followers {
     ) -> Result<impl Fn(Option<&RepositoryName>) -> bool + use<>, StorageError> {
         let registry = self.consensus.registry();
         // Other clients have no document, so their groups are those of their last login.
-        let groups = match follower.account.split_once(':') {
-            Some(("robot", name)) => {
+        let groups = match Actor::parse(&follower.account) {
+            Actor::Robot(name) => {
                 let robot = self.documents.robots(registry)?.into_iter().find(|robot| robot.content.name == name);
                 // No rule lets the robot of a team follow.
                 robot.filter(|robot| robot.content.team.is_none()).map(|robot| robot.content.groups.clone())
             }
-            Some(("user", name)) if !name.contains('/') => {
+            user @ Actor::User(name) if user.issuer().is_none() => {
                 let user = self.documents.users(registry)?.into_iter().find(|user| user.content.name == name);
                 user.map(|user| user.content.groups.clone())
             }

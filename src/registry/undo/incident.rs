@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use flotilla_raft::actor::ANONYMOUS;
 use flotilla_raft::rules::GlobMatcher;
 use flotilla_raft::{Change, Changed, Place, Provenance, Registry, RepositoryName, Tag, TagVersion, actor};
 use flotilla_storage::{Digest, StorageError};
 
-use crate::documents::access::ANONYMOUS;
 use crate::documents::teams::{Paths, Teams};
 use crate::http::error::{Code, HttpError};
 

@@ -18,12 +18,14 @@ mod versions;
 
 use std::time::Duration;
 
-use flotilla_raft::{Command, Consensus, Outcome, Refusal, UnchangedRepository, UndoStep, WholeState as _, actor};
+use flotilla_raft::{
+    Actor, Command, Consensus, Outcome, Refusal, UnchangedRepository, UndoStep, WholeState as _, actor,
+};
 use uuid::Uuid;
 
 use crate::access::fairness;
 use crate::http::error::{HttpError, blocking_http};
-use crate::registry::maintenance::{CollectError, Maintenance, RETENTION_ACTOR};
+use crate::registry::maintenance::{CollectError, Maintenance};
 use crate::values::timestamp::rfc3339;
 pub(crate) use incident::{Incident, OwnedScope};
 use incident::{Touched, account};
@@ -143,7 +145,7 @@ async fn make_plan(
 
 /// Adds a refusal or a warning to the plan if the retention rules in force would delete some of the restored tags.
 async fn check_retention(maintenance: &Maintenance, incident: &Incident, plan: &mut UndoPlan) -> Result<(), HttpError> {
-    let is_retention = incident.actor.as_deref() == Some(RETENTION_ACTOR);
+    let is_retention = incident.actor.as_deref().map(Actor::parse) == Some(Actor::Retention);
     let _turn = fairness::turn().await?;
     let expired = maintenance.expired_after(std::mem::take(&mut plan.tags));
     let expired = if is_retention {

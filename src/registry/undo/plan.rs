@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::rules::Rules;
 use flotilla_raft::{
-    DocumentName, Registry, RepositoryDeletion, RepositoryName, Tag, TagPush, TagRecord, UndoAction, UndoStep,
+    Actor, DocumentName, Registry, RepositoryDeletion, RepositoryName, Tag, TagPush, TagRecord, UndoAction, UndoStep,
 };
 use flotilla_storage::{Digest, StorageError};
 
@@ -14,7 +14,7 @@ use super::summary::{PushedManifest, RevertedTag, UndoConflict, UndoReport};
 use super::versions::Untouched;
 use crate::http::error::HttpError;
 use crate::registry::image::ImageGraph;
-use crate::registry::maintenance::{PlannedTags, RETENTION_ACTOR};
+use crate::registry::maintenance::PlannedTags;
 use crate::values::timestamp::{rfc3339, to_second};
 
 /// The most tags that the report names for a pushed image, in one repository.
@@ -280,7 +280,7 @@ impl UndoPlanner<'_> {
         }
         match history.deleted_again_by.as_deref() {
             None => self.revive(repository, digest),
-            Some(RETENTION_ACTOR) => Ok(PlanOutcome::NothingToDo),
+            Some(actor) if Actor::parse(actor) == Actor::Retention => Ok(PlanOutcome::NothingToDo),
             Some(other) => Ok(PlanOutcome::Conflict(format!("{} has deleted it again since", account(other)))),
         }
     }
@@ -466,10 +466,9 @@ impl UndoPlanner<'_> {
             return Ok(());
         }
         let actor = self.incident.actor.as_deref().unwrap_or_default();
-        let Some((kind @ ("user" | "robot"), name)) = actor.split_once(':') else { return Ok(()) };
-        // A user of single sign-on has no document, and a name that no document can have.
-        let Ok(document) = format!("{kind}/{name}").parse::<DocumentName>() else { return Ok(()) };
+        let Some(document) = Actor::parse(actor).account_document() else { return Ok(()) };
         if self.registry.document_version(&document, None)?.is_none() {
+            let kind = document.kind();
             let warning = format!("there is no account {actor}: `flotilla {kind} list` prints the names");
             self.plan.report.warnings.push(warning);
         }

@@ -1,10 +1,9 @@
 //! What a tag would be if an incident had not happened.
 
-use flotilla_raft::{TagVersion, actor};
+use flotilla_raft::{Actor, TagVersion, actor};
 use flotilla_storage::{Digest, StorageError};
 
 use super::incident::Incident;
-use crate::registry::maintenance::RETENTION_ACTOR;
 
 /// The value that a tag would have without an incident.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,7 +33,7 @@ impl Untouched {
             let (revision, version) = current;
             // If retention has deleted what the incident pushed, the deletion is not a person's decision, and is undone
             // as well.
-            let expired_version = if actor::original(&version.actor) == RETENTION_ACTOR {
+            let expired_version = if Actor::parse(actor::original(&version.actor)) == Actor::Retention {
                 version_at(revision.saturating_sub(1))?
             } else {
                 None

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_raft::{
-    Command, DocumentKind, LONG_ROUND, RepositoryName, Tasks, UndoAction, UndoStep, WholeState as _, actor, level,
+    Actor, Command, DocumentKind, LONG_ROUND, RepositoryName, Tasks, UndoAction, UndoStep, WholeState as _, actor,
+    level,
 };
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
@@ -20,7 +21,6 @@ use crate::documents::in_force::Versioned;
 use crate::documents::retention::RetentionRules;
 use crate::http::error::HttpError;
 use crate::registry::image::ImageGraph;
-use crate::registry::maintenance::RETENTION_ACTOR;
 
 /// How often the leader looks for old scans.
 const LOOK_EVERY: Duration = Duration::from_secs(10 * 60);
@@ -99,7 +99,7 @@ impl Inspector {
                 break;
             };
             let proposal = consensus.propose(Uuid::new_v4(), command);
-            let answer = actor::on_behalf_of(RETENTION_ACTOR.into(), proposal).await?;
+            let answer = actor::on_behalf_of(Actor::Retention.into(), proposal).await?;
             consensus.wait_applied(answer.revision, APPLIED_WITHIN).await;
             if answer.result.is_ok() && consensus.registry().manifest(&repository, &digest)?.is_none() {
                 deleted += 1;
