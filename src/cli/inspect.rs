@@ -70,16 +70,16 @@ fn overview(found: &Inspection) -> String {
         ("Pushed", format!("{}{by}", ago(&found.pushed))),
     ];
     rows.retain(|(_, text)| !text.is_empty());
-    let mut previous = "";
+    let mut previous = None;
     for Fact { topic, text, time, is_undated, assurance, .. } in found.facts() {
         let mark = Some(assurance.word()).filter(|word| !word.is_empty()).map(|word| format!("[{word}] "));
         let time = time.map(|time| age(&time, is_undated));
         let text = Vec::from_iter(Some(text).filter(|text| !text.is_empty()).into_iter().chain(time));
         rows.push((
-            if topic == previous { "" } else { topic },
+            if previous == Some(topic) { "" } else { topic.heading() },
             format!("{}{}", mark.unwrap_or_default(), text.join(", ")),
         ));
-        previous = topic;
+        previous = Some(topic);
     }
     Vec::from_iter(rows.iter().map(|(topic, text)| format!("{topic:<13}{text}"))).join("\n")
 }

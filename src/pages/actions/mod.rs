@@ -30,6 +30,7 @@ pub(super) use kinds::PageAction;
 pub(super) use offers::Offers;
 use offers::check_enabled;
 use results::ActionResult;
+use robots::RobotAction;
 use step::{ActionStep, invalid, outdated};
 
 /// Registers the routes below `/ui`.
@@ -117,7 +118,9 @@ async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
         ActionKind::Promote => Box::pin(promotion::plan(step)).await,
         ActionKind::DeleteRepository => Box::pin(repositories::plan_deletion(step)).await,
         ActionKind::RestoreRepository => Box::pin(repositories::plan_restoration(step)).await,
-        ActionKind::AddRobot | ActionKind::RenewToken | ActionKind::DeleteRobot => Box::pin(robots::plan(step)).await,
+        ActionKind::AddRobot => Box::pin(robots::plan(step, RobotAction::Add)).await,
+        ActionKind::RenewToken => Box::pin(robots::plan(step, RobotAction::RenewToken)).await,
+        ActionKind::DeleteRobot => Box::pin(robots::plan(step, RobotAction::Delete)).await,
         ActionKind::AddMember | ActionKind::RemoveMember | ActionKind::RevertMembers => {
             Box::pin(members::plan(step)).await
         }
@@ -131,7 +134,9 @@ async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
         ActionKind::Promote => Box::pin(promotion::run(step)).await,
         ActionKind::DeleteRepository => Box::pin(repositories::delete(step)).await,
         ActionKind::RestoreRepository => Box::pin(repositories::restore(step)).await,
-        ActionKind::AddRobot | ActionKind::RenewToken | ActionKind::DeleteRobot => Box::pin(robots::run(step)).await,
+        ActionKind::AddRobot => Box::pin(robots::run(step, RobotAction::Add)).await,
+        ActionKind::RenewToken => Box::pin(robots::run(step, RobotAction::RenewToken)).await,
+        ActionKind::DeleteRobot => Box::pin(robots::run(step, RobotAction::Delete)).await,
         ActionKind::AddMember | ActionKind::RemoveMember | ActionKind::RevertMembers => {
             Box::pin(members::run(step)).await
         }

@@ -7,7 +7,7 @@ use flotilla_raft::{Actor, DocumentKind, DocumentName};
 use maud::{Markup, html};
 
 use super::dialogs::{ActionPlan, choice, text_field};
-use super::kinds::{ActionKind, PageAction};
+use super::kinds::PageAction;
 use super::members::{PERMISSIONS, RulesChange, patterns_field};
 use super::results::{ActionResult, NewToken};
 use super::step::{ActionStep, invalid};
@@ -31,6 +31,14 @@ const DAYS_MAX: u64 = 3650;
 /// What can become of the earlier tokens of a robot that gets a new one.
 const EARLIER_TOKENS: [(&str, &str); 2] =
     [("keep", "Keep the current token working"), ("end", "End all of them at once")];
+
+/// What a person does with a robot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RobotAction {
+    Add,
+    RenewToken,
+    Delete,
+}
 
 /// A change of a robot, and of the rules that name it.
 struct RobotChange {
@@ -81,36 +89,36 @@ pub(super) async fn inputs_to_renew(step: &ActionStep<'_>) -> Result<Markup, Htt
 }
 
 /// What the change of the robot would do.
-pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
+pub(super) async fn plan(step: &ActionStep<'_>, action: RobotAction) -> Result<ActionPlan, HttpError> {
     let documents = TeamDocuments::of(step).await?;
-    let change = RobotChange::of(step, &documents).await?;
+    let change = RobotChange::of(step, action, &documents).await?;
     let changes = change.apply(&documents, true).await?;
     let table = match &change.rules {
         Some(rules) => rules.table().await?,
         None => html! {},
     };
-    let (summary, undo) = match step.kind {
-        ActionKind::AddRobot if change.has_other_rules => (
+    let (summary, undo) = match action {
+        RobotAction::Add if change.has_other_rules => (
             "This creates a robot, and shows its token once. The team's rules already name it, so it gets their permissions.",
             "You can delete the robot later. That also takes it out of those rules, unless they come from Git or from another site.",
         ),
-        ActionKind::AddRobot if change.rules.is_none() => (
+        RobotAction::Add if change.rules.is_none() => (
             "This creates a robot, and shows its token once. No rule is added, so it only gets what existing rules give it.",
             "You can undo this by deleting the robot.",
         ),
-        ActionKind::AddRobot => {
+        RobotAction::Add => {
             ("This creates a robot, and shows its token once.", "You can undo this by deleting the robot.")
         }
-        ActionKind::RenewToken => (
+        RobotAction::RenewToken => (
             "This creates a token, and shows it once.",
             "This cannot be undone: a token that has ended never works again.",
         ),
-        _ if change.has_other_rules => (
+        RobotAction::Delete if change.has_other_rules => (
             "This deletes a robot. Programs that use its tokens can no longer log in. The rules that name it stay, because \
              they come from Git or from another site. Remove them there, or a later robot with this name gets its permissions.",
             "This cannot be undone: a token that has ended never works again.",
         ),
-        _ => (
+        RobotAction::Delete => (
             "This deletes a robot. Programs that use its tokens can no longer log in.",
             "This cannot be undone: a token that has ended never works again.",
         ),
@@ -124,21 +132,21 @@ pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError>
 }
 
 /// Changes the robot and its rules together.
-pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
+pub(super) async fn run(step: &ActionStep<'_>, action: RobotAction) -> Result<ActionResult, HttpError> {
     let documents = TeamDocuments::of(step).await?;
-    let change = RobotChange::of(step, &documents).await?;
+    let change = RobotChange::of(step, action, &documents).await?;
     let changes = change.apply(&documents, false).await?;
     let team = documents.team.name.clone();
     let robot = change.name.name().to_owned();
-    let (title, sentence) = match step.kind {
-        ActionKind::AddRobot => ("Robot added", format!("You added the robot {robot} to the team {team}.")),
-        ActionKind::RenewToken => ("Token created", format!("You created a new token for the robot {robot}.")),
-        _ => ("Robot deleted", format!("You deleted the robot {robot}, and its tokens have ended.")),
+    let (title, sentence) = match action {
+        RobotAction::Add => ("Robot added", format!("You added the robot {robot} to the team {team}.")),
+        RobotAction::RenewToken => ("Token created", format!("You created a new token for the robot {robot}.")),
+        RobotAction::Delete => ("Robot deleted", format!("You deleted the robot {robot}, and its tokens have ended.")),
     };
     let mut result = ActionResult::new(title, sentence, changes.revision(), addresses::of_team(&team));
     result.warnings = warnings_of(&changes);
     // A deletion would also remove the rules that were there before.
-    if step.kind == ActionKind::AddRobot && !change.has_other_rules {
+    if action == RobotAction::Add && !change.has_other_rules {
         result.undo = Some(PageAction::DeleteRobot { team, robot: robot.clone() }.form());
     }
     result.token = change.token.map(|token| NewToken { robot, token });
@@ -146,11 +154,11 @@ pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError
 }
 
 impl RobotChange {
-    async fn of(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
-        match step.kind {
-            ActionKind::AddRobot => Self::addition(step, documents).await,
-            ActionKind::RenewToken => Self::renewal(step, documents).await,
-            _ => Self::deletion(step, documents).await,
+    async fn of(step: &ActionStep<'_>, action: RobotAction, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
+        match action {
+            RobotAction::Add => Self::addition(step, documents).await,
+            RobotAction::RenewToken => Self::renewal(step, documents).await,
+            RobotAction::Delete => Self::deletion(step, documents).await,
         }
     }
 

@@ -13,10 +13,10 @@ use crate::documents::access::Permission;
 use crate::http::error::HttpError;
 use crate::pages::addresses::in_query;
 use crate::pages::ui::{self, ago, ago_at, capitalized, limited};
-use crate::trust::inspection::{Assurance, Fact};
+use crate::trust::inspection::{Assurance, Fact, Topic};
 
 /// The topics of the facts about where an image comes from.
-const ORIGIN_TOPICS: [&str; 4] = ["Signed", "Built", "Scanned", "SBOM"];
+const ORIGIN_TOPICS: [Topic; 4] = [Topic::Signed, Topic::Built, Topic::Scanned, Topic::Sbom];
 
 /// For how many namespaces the page says whether the image may run.
 const NAMESPACES_MAX: usize = 3;
@@ -49,7 +49,7 @@ fn origin(facts: &[Fact], now_ms: u64) -> Markup {
     let groups = facts.chunk_by(|one, other| one.topic == other.topic);
     let groups = Vec::from_iter(groups.filter(|group| ORIGIN_TOPICS.contains(&group[0].topic)));
     let content = html! { dl { @for group in groups {
-        dt { (group[0].topic) }
+        dt { (group[0].topic.heading()) }
         dd { @for one in group { (fact(one, now_ms)) } }
     } } };
     ui::card("Supply chain", &html! {}, &content)
@@ -75,7 +75,7 @@ fn details(page: &ImagePage<'_>, facts: &[Fact], admission: Option<Markup>) -> M
     let inspection = &page.inspection;
     let now_ms = page.named.now_ms;
     let build = inspection.labelled_build.clone().unwrap_or_default();
-    let runs = if page.is_container() { facts.iter().find(|fact| fact.topic == "Runs") } else { None };
+    let runs = if page.is_container() { facts.iter().find(|fact| fact.topic == Topic::Runs) } else { None };
     let content = html! { dl {
         dt { "Digest" }
         dd { code { (page.image.digest) } }

@@ -12,7 +12,7 @@ use crate::pages::actions::{Offers, PageAction};
 use crate::pages::addresses::{self, ROWS, in_query};
 use crate::pages::ui::{self, Icon, Tone, limited};
 use crate::registry::view::Repository;
-use crate::trust::inspection::{Assurance, Examiner, Fact, ImageWithTags, Inspection, Wanted, WantedRows};
+use crate::trust::inspection::{Assurance, Examiner, Fact, ImageWithTags, Inspection, Topic, Wanted, WantedRows};
 
 /// How many tags a row shows.
 const ROW_TAGS_MAX: usize = 10;
@@ -189,7 +189,7 @@ impl ImagesTab<'_> {
             td.name {
                 (self.tags(row))
                 small { (ui::short(&image.digest.to_string())) (platforms(&image.platforms)) }
-                @for fact in facts.iter().filter(|fact| fact.topic == "Runs" && !fact.brief.is_empty()) {
+                @for fact in facts.iter().filter(|fact| fact.topic == Topic::Runs && !fact.brief.is_empty()) {
                     small { bdi { (limited(&fact.brief).replacen("runs:", "Runs:", 1)) } }
                 }
             }
@@ -232,7 +232,7 @@ fn platforms(names: &[String]) -> Markup {
 
 /// How old the findings are.
 fn scan_age(facts: &[Fact], now_ms: u64) -> Markup {
-    let scans = facts.iter().filter(|fact| fact.topic == "Scanned");
+    let scans = facts.iter().filter(|fact| fact.topic == Topic::Scanned);
     let newest = scans.max_by(|one, other| one.time.cmp(&other.time));
     html! {
         @if let Some(Fact { time: Some(time), is_undated, assurance, .. }) = newest {

@@ -34,11 +34,40 @@ impl Assurance {
     }
 }
 
+/// The question that a fact answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Topic {
+    Signed,
+    Built,
+    Scanned,
+    Sbom,
+    Blocked,
+    Runs,
+    LastPulled,
+    Pulls,
+}
+
+impl Topic {
+    /// What precedes the facts with this topic.
+    pub(crate) fn heading(self) -> &'static str {
+        match self {
+            Self::Signed => "Signed",
+            Self::Built => "Built",
+            Self::Scanned => "Scanned",
+            Self::Sbom => "SBOM",
+            Self::Blocked => "Blocked",
+            Self::Runs => "Runs",
+            Self::LastPulled => "Last pulled",
+            Self::Pulls => "Pulls",
+        }
+    }
+}
+
 /// One answer about an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fact {
-    /// The heading, such as `Signed`. Several facts can have the same topic.
-    pub(crate) topic: &'static str,
+    /// Several facts can have the same topic.
+    pub(crate) topic: Topic,
     pub(crate) text: String,
     /// A few words that make sense without the topic, for lists; empty if lists leave the fact out.
     pub(crate) brief: String,
@@ -52,7 +81,7 @@ pub(crate) struct Fact {
 }
 
 impl Fact {
-    fn new(topic: &'static str, text: impl Into<String>, brief: impl Into<String>, assurance: Assurance) -> Self {
+    fn new(topic: Topic, text: impl Into<String>, brief: impl Into<String>, assurance: Assurance) -> Self {
         Self {
             topic,
             text: text.into(),
@@ -117,14 +146,14 @@ impl Inspection {
         facts.retain(|fact| {
             self.kind == "image"
                 || fact.assurance != Assurance::Missing
-                || fact.topic == "Signed"
-                || (fact.topic == "Scanned" && self.findings_gap.is_some())
+                || fact.topic == Topic::Signed
+                || (fact.topic == Topic::Scanned && self.findings_gap.is_some())
         });
         facts.push(match &self.blocked {
             Some(reason) => {
-                Fact { is_alarming: true, ..Fact::new("Blocked", format!("yes: {reason}"), "", Assurance::Known) }
+                Fact { is_alarming: true, ..Fact::new(Topic::Blocked, format!("yes: {reason}"), "", Assurance::Known) }
             }
-            None => Fact::new("Blocked", "no", "", Assurance::Known),
+            None => Fact::new(Topic::Blocked, "no", "", Assurance::Known),
         });
         facts.extend(self.runs());
         facts.extend(self.pulled());
@@ -135,15 +164,15 @@ impl Inspection {
     fn pulled(&self) -> Vec<Fact> {
         let Some(time) = &self.last_pulled else {
             let fact = match self.pulls {
-                Some(_) => Fact::new("Last pulled", "no pull is recorded", "not pulled", Assurance::Missing),
-                None => Fact::new("Last pulled", "unknown until the upgrade is complete", "", Assurance::Missing),
+                Some(_) => Fact::new(Topic::LastPulled, "no pull is recorded", "not pulled", Assurance::Missing),
+                None => Fact::new(Topic::LastPulled, "unknown until the upgrade is complete", "", Assurance::Missing),
             };
             return vec![fact];
         };
-        let mut facts = vec![Fact::new("Last pulled", "", "pulled", Assurance::Known).at(time)];
+        let mut facts = vec![Fact::new(Topic::LastPulled, "", "pulled", Assurance::Known).at(time)];
         if let (Some(pulls), Some(days)) = (self.pulls, self.counted_days) {
             let brief = if pulls == 1 { "1 pull".to_owned() } else { format!("{pulls} pulls") };
-            facts.push(Fact::new("Pulls", format!("{pulls} in {}", last_days(days)), brief, Assurance::Known));
+            facts.push(Fact::new(Topic::Pulls, format!("{pulls} in {}", last_days(days)), brief, Assurance::Known));
         }
         facts
     }
@@ -152,13 +181,18 @@ impl Inspection {
     fn runs(&self) -> Option<Fact> {
         let Some(workloads) = &self.used_by else {
             let reason = self.use_unknown.as_ref()?;
-            return Some(Fact::new("Runs", format!("unknown: {reason}"), "", Assurance::Missing));
+            return Some(Fact::new(Topic::Runs, format!("unknown: {reason}"), "", Assurance::Missing));
         };
         let Some((first, others)) = workloads.split_first() else {
-            return Some(Fact::new("Runs", "in no Kubernetes cluster that this registry knows", "", Assurance::Known));
+            return Some(Fact::new(
+                Topic::Runs,
+                "in no Kubernetes cluster that this registry knows",
+                "",
+                Assurance::Known,
+            ));
         };
         let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        Some(Fact::new("Runs", workloads.join(", "), format!("runs: {first}{more}"), Assurance::Known))
+        Some(Fact::new(Topic::Runs, workloads.join(", "), format!("runs: {first}{more}"), Assurance::Known))
     }
 
     /// The attachments with this role that count.
@@ -168,7 +202,7 @@ impl Inspection {
 
     /// The fact that nothing was found for a topic. If some attachments could not be read, the fact says instead that
     /// the answer is unknown, and has the brief form `brief_if_unknown`.
-    fn nothing_found(&self, topic: &'static str, text: &str, brief: &str, brief_if_unknown: &str) -> Fact {
+    fn nothing_found(&self, topic: Topic, text: &str, brief: &str, brief_if_unknown: &str) -> Fact {
         match &self.unread {
             Some(reason) => Fact::new(topic, format!("unknown: {reason}"), brief_if_unknown, Assurance::Missing),
             None => Fact::new(topic, text, brief, Assurance::Missing),
@@ -191,7 +225,7 @@ impl Inspection {
             let text = if part.is_empty() { author.clone() } else { format!("{part}, {author}") };
             if facts.iter().all(|fact| fact.text != text) {
                 let brief = if facts.is_empty() { brief_signature(signature) } else { String::new() };
-                facts.push(Fact::new("Signed", text, brief, signature.assurance()));
+                facts.push(Fact::new(Topic::Signed, text, brief, signature.assurance()));
             }
             if part.is_empty() {
                 authors_of_whole_image.push(author);
@@ -204,7 +238,7 @@ impl Inspection {
                 Some(objection) => format!("no: a signature does not count, because {objection}"),
                 None => "no".to_owned(),
             };
-            facts.push(self.nothing_found("Signed", &text, "not signed", "signature unknown"));
+            facts.push(self.nothing_found(Topic::Signed, &text, "not signed", "signature unknown"));
         }
         facts
     }
@@ -226,11 +260,11 @@ impl Inspection {
             }
             let is_first_commit = !commit.is_empty() && known.iter().all(|other| other.commit.is_empty());
             let brief = if is_first_commit { brief_build(build) } else { String::new() };
-            facts.push(Fact::new("Built", format!("{} ({origin})", describe_build(build)), brief, assurance));
+            facts.push(Fact::new(Topic::Built, format!("{} ({origin})", describe_build(build)), brief, assurance));
             known.push(build);
         }
         if facts.is_empty() {
-            facts.push(self.nothing_found("Built", "no provenance or label names a commit", "", ""));
+            facts.push(self.nothing_found(Topic::Built, "no provenance or label names a commit", "", ""));
         }
         facts
     }
@@ -267,20 +301,23 @@ impl Inspection {
         if let Some(reason) = self.findings_gap.as_ref().or(self.unread.as_ref()) {
             if has_findings {
                 let text = format!("there may be more: {reason}");
-                facts.push(Fact::new("Scanned", text, "scans incomplete", Assurance::Missing));
+                facts.push(Fact::new(Topic::Scanned, text, "scans incomplete", Assurance::Missing));
             } else {
                 // This fact comes first, so that nobody stops reading at "no findings".
-                facts.insert(0, Fact::new("Scanned", format!("unknown: {reason}"), "scan unknown", Assurance::Missing));
+                facts.insert(
+                    0,
+                    Fact::new(Topic::Scanned, format!("unknown: {reason}"), "scan unknown", Assurance::Missing),
+                );
             }
             return facts;
         }
 
         facts.extend(self.unusable_scan());
         if facts.is_empty() {
-            facts.push(Fact::new("Scanned", "unknown: no scan is attached", "not scanned", Assurance::Missing));
+            facts.push(Fact::new(Topic::Scanned, "unknown: no scan is attached", "not scanned", Assurance::Missing));
         } else if has_scans && !self.unscanned.is_empty() {
             let text = format!("unknown for {}", self.unscanned.join(", "));
-            facts.push(Fact::new("Scanned", text.clone(), text, Assurance::Missing));
+            facts.push(Fact::new(Topic::Scanned, text.clone(), text, Assurance::Missing));
         }
         facts
     }
@@ -292,7 +329,7 @@ impl Inspection {
         let scan = self.newer_unusable_scan(&usable)?;
         let reason = scan.objection.as_deref().unwrap_or("it has no result that can be read");
         let text = format!("unknown: the last scan does not count, because {reason}");
-        Some(Fact::new("Scanned", text, "last scan unusable", Assurance::Missing))
+        Some(Fact::new(Topic::Scanned, text, "last scan unusable", Assurance::Missing))
     }
 
     /// Finds a scan that does not count, and that is newer than the scans in `usable`. A verified scan is only compared
@@ -322,13 +359,13 @@ impl Inspection {
             let at_least = if report.is_partial { "at least " } else { "" };
             let noun = if count == 1 { "package" } else { "packages" };
             let text = format!("{at_least}{count} {noun}{} ({})", report.suffix(), report.origin());
-            facts.push(Fact::new("SBOM", text, "", report.assurance()));
+            facts.push(Fact::new(Topic::Sbom, text, "", report.assurance()));
         }
         if let Some(reason) = &self.packages_gap {
             let text = if facts.is_empty() { "unknown" } else { "there may be more" };
-            facts.push(Fact::new("SBOM", format!("{text}: {reason}"), "", Assurance::Missing));
+            facts.push(Fact::new(Topic::Sbom, format!("{text}: {reason}"), "", Assurance::Missing));
         } else if facts.is_empty() {
-            facts.push(self.nothing_found("SBOM", "none", "", ""));
+            facts.push(self.nothing_found(Topic::Sbom, "none", "", ""));
         }
         facts
     }
@@ -378,6 +415,6 @@ fn scan_fact(scan: &Attachment, counts: SeverityCounts) -> Fact {
 
     let suffix = scan.suffix();
     let text = format!("{result}{suffix} ({})", scan.origin());
-    let fact = Fact::new("Scanned", text, format!("{brief}{suffix}"), scan.assurance()).at(&scan.time);
+    let fact = Fact::new(Topic::Scanned, text, format!("{brief}{suffix}"), scan.assurance()).at(&scan.time);
     Fact { is_alarming: counts.critical + counts.high > 0, is_undated: scan.is_undated, ..fact }
 }

@@ -53,7 +53,7 @@ use crate::trust::signatures::formats::Format;
 pub(crate) use about::About;
 pub(crate) use answers::{ListedFinding, ReportMatch, WantedRows};
 pub(crate) use description::{Attachment, AttachmentRole, Inspection};
-pub(crate) use facts::{Assurance, Fact};
+pub(crate) use facts::{Assurance, Fact, Topic};
 use memo::Memo;
 pub(crate) use old_scans::OldScans;
 use outline::Outline;
