@@ -16,11 +16,13 @@ use crate::cache::{Cached, Fetcher};
 
 /// The ranges that a node asks upstreams for at a time. Further clients wait for the download, so that a crowd of them
 /// does not multiply the traffic.
-static PASSED_ON: Semaphore = Semaphore::const_new(32);
+static RANGE_REQUEST_PERMITS: Semaphore = Semaphore::const_new(32);
 
-/// A range is only passed on if it has waited for this long, and the download is still this many bytes away.
-const WAITS: Duration = Duration::from_millis(500);
-const FAR: u64 = 256 << 10;
+/// How long a range waits for the download before the upstream is asked for it.
+const RANGE_REQUEST_DELAY: Duration = Duration::from_millis(500);
+
+/// The upstream is only asked for a range that begins more than this many bytes ahead of the download.
+const LEAD_MIN_BYTES: u64 = 256 << 10;
 
 /// How often the upstream is asked for one range.
 const REQUESTS_MAX: usize = 3;
@@ -37,7 +39,7 @@ pub(super) struct RangeAhead {
     transfer: Transfer,
     requests: usize,
     /// The upstream's response, which continues at the beginning of `rest`.
-    passed_on: Option<(BoxStream<'static, io::Result<Bytes>>, SemaphorePermit<'static>)>,
+    response: Option<(BoxStream<'static, io::Result<Bytes>>, SemaphorePermit<'static>)>,
 }
 
 impl RangeAhead {
@@ -45,7 +47,7 @@ impl RangeAhead {
         let fetcher = fetcher.clone();
         let cached = cached.clone();
         let transfer = Transfer::begin();
-        Self { fetcher, cached, digest, arrival, size, rest: 0..size, transfer, requests: 0, passed_on: None }
+        Self { fetcher, cached, digest, arrival, size, rest: 0..size, transfer, requests: 0, response: None }
     }
 
     /// Streams the range.
@@ -70,26 +72,26 @@ impl RangeAhead {
             () = arrival.reaches(start) => {}
             piece = self.piece_of_upstream() => return Ok(piece),
         }
-        self.passed_on = None;
+        self.response = None;
         arrival.piece(&self.rest, &self.transfer).await
     }
 
     /// Never returns if the upstream does not provide the range.
     async fn piece_of_upstream(&mut self) -> Bytes {
         loop {
-            if let Some((pieces, _)) = &mut self.passed_on
+            if let Some((pieces, _)) = &mut self.response
                 && let Some(Ok(piece)) = pieces.next().await
             {
                 return piece;
             }
-            self.passed_on = None;
-            tokio::time::sleep(WAITS).await;
+            self.response = None;
+            tokio::time::sleep(RANGE_REQUEST_DELAY).await;
             if self.requests < REQUESTS_MAX
-                && self.rest.start > self.arrival.readable().saturating_add(FAR)
-                && let Ok(turn) = PASSED_ON.try_acquire()
+                && self.rest.start > self.arrival.readable().saturating_add(LEAD_MIN_BYTES)
+                && let Ok(turn) = RANGE_REQUEST_PERMITS.try_acquire()
             {
                 self.requests += 1;
-                self.passed_on = Box::pin(self.ask()).await.map(|pieces| (pieces, turn));
+                self.response = Box::pin(self.ask()).await.map(|pieces| (pieces, turn));
             }
         }
     }

@@ -32,7 +32,10 @@ pub(super) fn read(document: Json<'_>, report: &mut Report) {
         let [name, version, id, origin] = &fields.map(Json::text);
         let mut url = None;
         references.each(|reference| {
-            url = Some(reference.get("referenceLocator").text()).filter(|it| it.starts_with("pkg:")).or(url.take());
+            let locator = reference.get("referenceLocator").text();
+            if locator.starts_with("pkg:") {
+                url = Some(locator);
+            }
         });
         add(&SpdxPackage { name, version, id, url: &url.unwrap_or_default(), origin }, report);
     });
@@ -83,7 +86,9 @@ pub(super) fn read_tags(text: &str, report: &mut Report) {
             _ => {}
         }
     }
-    package.into_iter().for_each(|last| add(&last, report));
+    if let Some(last) = package {
+        add(&last, report);
+    }
 }
 
 fn note_creator(creator: &str, report: &mut Report) {
