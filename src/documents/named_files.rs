@@ -117,7 +117,10 @@ pub(super) fn of_upstreams(upstreams: &[Upstream]) -> Vec<NamedFile> {
         files.push(NamedFile {
             field: format!("upstreams[{number}].credentials"),
             name: source.display().to_string(),
-            content: FileContent::Credentials { registry: upstream.registry().to_owned(), host: upstream.host() },
+            content: FileContent::Credentials {
+                registry: upstream.registry().to_owned(),
+                host: upstream.host().to_owned(),
+            },
         });
     }
     files

@@ -81,7 +81,7 @@ pub(crate) struct Settings {
     pub(crate) aliases: Vec<Alias>,
     /// Other registries, whose images are fetched and kept when a client pulls them.
     #[serde(deserialize_with = "or_empty")]
-    #[cfg_attr(test, schema(value_type = Vec<Upstream>, default = json!([])))]
+    #[cfg_attr(test, schema(value_type = Vec<super::upstreams::WrittenUpstream>, default = json!([])))]
     pub(crate) upstreams: Arc<[Upstream]>,
     /// Custom Kubernetes resources that contain a pod template: `GROUP/RESOURCE`, with the JSON pointer to the
     /// template.

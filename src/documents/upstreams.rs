@@ -13,22 +13,65 @@ use super::alias::{Alias, check_alias};
 use super::stand_ins;
 use super::{authorities, check_time, yaml};
 use crate::values::registry_host::DOCKER_HUB;
+use crate::values::url::HostAndPort;
 use crate::values::{credentials, duration, url};
 
 /// Where Docker Hub serves the images of `docker.io`.
 pub(crate) const DOCKER_HUB_URL: &str = "https://registry-1.docker.io";
 
-/// Another registry, or a part of it.
+/// Another registry, or a part of it. [`WrittenUpstream`] describes the fields.
+///
+/// Stored settings must stay readable, so an invalid address is kept as its error until [`Self::check`] reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(from = "WrittenUpstream")]
+pub(crate) struct Upstream {
+    pub(super) images: String,
+    pub(crate) repositories: String,
+    location: Result<UpstreamLocation, String>,
+    login_url: Option<Result<Url, String>>,
+    storage_hosts: Vec<Result<HostAndPort, String>>,
+    pub(crate) credentials: Option<PathBuf>,
+    pub(crate) fresh_for: Duration,
+    pub(crate) ca: Option<String>,
+    pub(crate) min_age: Duration,
+}
+
+/// Where the requests to an upstream go.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct UpstreamLocation {
+    /// The URL up to `/v2/`, without a slash at the end.
+    root: String,
+    /// `root` as a URL; `None` if it was derived from `images` that name no valid host.
+    server: Option<Url>,
+    /// What precedes the name of each repository. It is empty, or ends with a slash.
+    folder: String,
+    /// Whether the URL was written with a path.
+    has_path: bool,
+}
+
+impl UpstreamLocation {
+    fn parse(text: &str) -> Result<Self, String> {
+        let (root, folder) = url::registry(text)?;
+        Ok(Self { server: url::parse(&root).ok(), root, folder, has_path: url::server(text).is_err() })
+    }
+
+    fn default_of(registry: &str) -> Self {
+        let root = if registry == DOCKER_HUB { DOCKER_HUB_URL.to_owned() } else { format!("https://{registry}") };
+        Self { server: url::parse(&root).ok(), root, folder: String::new(), has_path: false }
+    }
+}
+
+/// Another registry, or a part of it.
+#[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Upstream {
+pub(super) struct WrittenUpstream {
     /// The images to cache: a registry, an optional path, and `/**`, such as `docker.io/**`.
     #[cfg_attr(test, schema(value_type = stand_ins::Prefix))]
-    pub(super) images: String,
+    images: String,
     /// The repositories that keep them here: `PATH/**`. Nobody can push to these.
     #[cfg_attr(test, schema(value_type = stand_ins::Prefix))]
-    pub(crate) repositories: String,
+    repositories: String,
     /// The URL of the registry, if it is not `https://REGISTRY`. That of Docker Hub is built in. With a path, the images
     /// are below it, as in `https://harbor.example.com/hub`.
     url: Option<String>,
@@ -40,19 +83,46 @@ pub(crate) struct Upstream {
     /// A file on each node in the format of docker's `config.json`, or `env:NAME` for an environment variable with the
     /// same content. Without this, pulls are anonymous.
     #[cfg_attr(test, schema(value_type = Option<String>))]
-    pub(crate) credentials: Option<PathBuf>,
+    credentials: Option<PathBuf>,
     /// How long a tag is served before the upstream is asked whether it has moved.
     #[serde(default = "default_fresh_for", deserialize_with = "duration::deserialize")]
     #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
     #[cfg_attr(test, schema(default = json!(crate::values::timestamp::duration(default_fresh_for()))))]
-    pub(crate) fresh_for: Duration,
+    fresh_for: Duration,
     /// The CA certificate of the registry in PEM format, if that is not publicly trusted.
-    pub(crate) ca: Option<String>,
+    ca: Option<String>,
     /// Images are only fetched once the registry has had them for this time.
     #[serde(default, deserialize_with = "duration::deserialize")]
     #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
     #[cfg_attr(test, schema(default = json!(crate::values::timestamp::duration(Duration::default()))))]
-    pub(crate) min_age: Duration,
+    min_age: Duration,
+}
+
+impl From<WrittenUpstream> for Upstream {
+    fn from(written: WrittenUpstream) -> Self {
+        let location = match &written.url {
+            Some(url) => UpstreamLocation::parse(url),
+            None => Ok(UpstreamLocation::default_of(registry_in(&written.images))),
+        };
+        Self {
+            images: written.images,
+            repositories: written.repositories,
+            location,
+            login_url: written.login_url.as_deref().map(parse_login_url),
+            storage_hosts: written.storage_hosts.iter().map(|host| url::host(host)).collect(),
+            credentials: written.credentials,
+            fresh_for: written.fresh_for,
+            ca: written.ca,
+            min_age: written.min_age,
+        }
+    }
+}
+
+fn parse_login_url(text: &str) -> Result<Url, String> {
+    match url::parse(text) {
+        Ok(url) if !url.authority().contains('@') => Ok(url),
+        _ => Err("expected a URL without a password, such as https://gitlab.example.com".to_owned()),
+    }
 }
 
 fn default_fresh_for() -> Duration {
@@ -80,15 +150,14 @@ impl Upstream {
             credentials::check_source(source).map_err(|reason| format!("credentials: {reason}"))?;
         }
         authorities::check(self.ca.as_deref(), is_new).map_err(|reason| format!("ca: {reason}"))?;
-        if self.login_url.is_some() && self.login_url().is_none() {
-            return Err("login_url: expected a URL without a password, such as https://gitlab.example.com".into());
+        if let Some(Err(reason)) = &self.login_url {
+            return Err(format!("login_url: {reason}"));
         }
         for host in &self.storage_hosts {
-            url::host(host).map_err(|reason| format!("storage_hosts: {reason}"))?;
+            host.as_ref().map_err(|reason| format!("storage_hosts: {reason}"))?;
         }
-        let Some(url) = &self.url else { return Ok(()) };
-        let (_, folder) = url::registry(url).map_err(|reason| format!("url: {reason}"))?;
-        if format!("{folder}a").parse::<RepositoryName>().is_err() {
+        let location = self.location.as_ref().map_err(|reason| format!("url: {reason}"))?;
+        if format!("{}a", location.folder).parse::<RepositoryName>().is_err() {
             return Err("url: its path must be the beginning of a repository's name".to_owned());
         }
         Ok(())
@@ -100,7 +169,7 @@ impl Upstream {
         Self {
             images: format!("{authority}/**"),
             repositories: "**".to_owned(),
-            url: Some(format!("{}/v2", url.as_str().trim_end_matches('/'))),
+            location: UpstreamLocation::parse(&format!("{}/v2", url.as_str().trim_end_matches('/'))),
             login_url: None,
             storage_hosts: Vec::new(),
             credentials,
@@ -112,7 +181,8 @@ impl Upstream {
 
     /// The lowest level of the state at which all nodes understand this entry.
     pub(super) fn level(&self) -> u32 {
-        if !self.storage_hosts.is_empty() || self.url.as_ref().is_some_and(|url| url::server(url).is_err()) {
+        let is_plain = self.location.as_ref().is_ok_and(|location| !location.has_path);
+        if !self.storage_hosts.is_empty() || !is_plain {
             return level::NESTED_UPSTREAMS;
         }
         if self.login_url.is_some() {
@@ -137,33 +207,34 @@ impl Upstream {
     }
 
     /// Its URL up to `/v2/`, without a slash at the end.
-    pub(crate) fn url(&self) -> String {
-        match &self.url {
-            Some(url) => url::registry(url).map(|(root, _)| root).unwrap_or_default(),
-            None if self.registry() == DOCKER_HUB => DOCKER_HUB_URL.to_owned(),
-            None => format!("https://{}", self.registry()),
-        }
+    pub(crate) fn url(&self) -> &str {
+        self.location.as_ref().map_or("", |location| &location.root)
+    }
+
+    /// The scheme, host and port that requests go to; `None` if the entry is invalid.
+    pub(crate) fn server(&self) -> Option<&Url> {
+        self.location.as_ref().ok()?.server.as_ref()
     }
 
     /// What precedes the name of each repository there. It is empty, or ends with a slash.
-    pub(crate) fn folder(&self) -> String {
-        self.url.as_ref().and_then(|url| url::registry(url).ok()).map(|(_, folder)| folder).unwrap_or_default()
+    pub(crate) fn folder(&self) -> &str {
+        self.location.as_ref().map_or("", |location| &location.folder)
     }
 
     /// The hosts of its storage, each with its port if the settings name one.
-    pub(crate) fn storage(&self) -> impl Iterator<Item = (String, Option<u16>)> {
-        self.storage_hosts.iter().filter_map(|host| url::host(host).ok())
+    pub(crate) fn storage(&self) -> impl Iterator<Item = &HostAndPort> {
+        self.storage_hosts.iter().flatten()
     }
 
     /// The host and port that requests go to. Only credentials for this one are used: whoever may change `url` must not get
     /// those of another registry.
-    pub(crate) fn host(&self) -> String {
-        url::parse(&self.url()).map(|url| url.authority().to_owned()).unwrap_or_default()
+    pub(crate) fn host(&self) -> &str {
+        self.server().map_or("", Url::authority)
     }
 
     /// The URL of its login server, if the settings name one. Its path does not matter.
-    pub(crate) fn login_url(&self) -> Option<Url> {
-        url::parse(self.login_url.as_ref()?).ok().filter(|url| !url.authority().contains('@'))
+    pub(crate) fn login_url(&self) -> Option<&Url> {
+        self.login_url.as_ref()?.as_ref().ok()
     }
 
     /// The repository at the upstream that a repository here belongs to; `None` if it does not belong to this upstream.
@@ -231,7 +302,7 @@ mod tests {
         let all = upstream(r#"{"images": "docker.io/**", "repositories": "f/docker.io/**"}"#);
         assert_eq!(all.remote(&name("f/docker.io/nginx")), Some(name("library/nginx")));
         assert_eq!(all.remote(&name("f/docker.io/bitnami/nginx")), Some(name("bitnami/nginx")));
-        assert_eq!((hub.registry(), &*hub.url()), ("docker.io", "https://registry-1.docker.io"));
+        assert_eq!((hub.registry(), hub.url()), ("docker.io", "https://registry-1.docker.io"));
     }
 
     #[test]

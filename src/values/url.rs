@@ -34,15 +34,22 @@ pub(crate) fn registry(text: &str) -> Result<(String, String), String> {
     Ok((format!("{}{root}", url.origin().ascii_serialization()), folder.to_owned()))
 }
 
+/// A host, and its port if one was written.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct HostAndPort {
+    pub(crate) host: String,
+    pub(crate) port: Option<u16>,
+}
+
 /// Reads a host to which a node sends requests for a document, and its port if it has one. A scheme is ignored.
-pub(crate) fn host(text: &str) -> Result<(String, Option<u16>), String> {
+pub(crate) fn host(text: &str) -> Result<HostAndPort, String> {
     let address = bare(text).trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
     let written = format!("http://{address}");
     let host = server(&written).ok().and_then(|url| url.host_str().map(str::to_owned));
     let host = host.filter(|host| !host.contains(['*', ',']));
     let host = host.ok_or("expected a host without a wildcard or a path, such as s3.example.com or 10.0.0.7:9000")?;
     receiver(&written)?;
-    Ok((host, address.rsplit_once(':').and_then(|(_, port)| port.parse().ok())))
+    Ok(HostAndPort { host, port: address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()) })
 }
 
 /// Reads a URL to which a node sends requests for a document.
@@ -117,8 +124,8 @@ mod tests {
 
     #[test]
     fn a_host_may_have_a_port() {
-        assert_eq!(host("https://S3.corp/"), Ok(("s3.corp".to_owned(), None)));
-        assert_eq!(host("[fd00::1]:80"), Ok(("[fd00::1]".to_owned(), Some(80))));
+        assert_eq!(host("https://S3.corp/"), Ok(HostAndPort { host: "s3.corp".to_owned(), port: None }));
+        assert_eq!(host("[fd00::1]:80"), Ok(HostAndPort { host: "[fd00::1]".to_owned(), port: Some(80) }));
         assert!(["", "a/b", "a, b", "me@a", "169.254.1.2"].iter().all(|text| host(text).is_err()));
     }
 

@@ -8,7 +8,7 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
 use super::proxies;
 use crate::documents::upstreams::Upstream;
-use crate::values::url::check_not_link_local;
+use crate::values::url::{HostAndPort, check_not_link_local};
 
 /// The hosts that may have private addresses.
 pub(super) struct Addresses {
@@ -35,10 +35,10 @@ impl PrivateName {
 
 impl Addresses {
     pub(super) fn of(upstreams: &[Upstream]) -> Self {
-        let urls = upstreams.iter().filter_map(|upstream| Url::parse(&upstream.url()).ok());
+        let urls = upstreams.iter().filter_map(Upstream::server);
         let named = urls.filter_map(|url| Some((url.host_str()?.to_owned(), url.port_or_known_default()?)));
         let logins = upstreams.iter().filter_map(|upstream| Some(upstream.login_url()?.host_str()?.to_owned()));
-        let storage = upstreams.iter().flat_map(Upstream::storage).map(|(host, _)| host).collect();
+        let storage = upstreams.iter().flat_map(Upstream::storage).map(|storage| storage.host.clone()).collect();
         Self { upstreams: named.collect(), helpers: proxies::hosts().chain(logins).collect(), storage }
     }
 
@@ -54,7 +54,7 @@ impl Addresses {
         let host = url.host_str().unwrap_or_default();
         let port = url.port_or_known_default().unwrap_or_default();
         let is_storage =
-            |(named, at): (String, Option<u16>)| named == host && at.map_or(url.port().is_none(), |at| at == port);
+            |storage: &HostAndPort| storage.host == host && storage.port.map_or(url.port().is_none(), |at| at == port);
         is_same_host(from, url)
             || self.upstreams.contains(&(host.to_owned(), port))
             || upstream.storage().any(is_storage)

@@ -76,7 +76,7 @@ impl Keychain {
         Ok(Some(match stored.await?? {
             Ok(Stored::Login(secret)) => Ok(secret),
             Ok(Stored::Helper { name, server, fallback }) => {
-                self.ask(upstream.host(), name, server, since).await.or_else(|reason| fallback.ok_or(reason))
+                self.ask(upstream.host().to_owned(), name, server, since).await.or_else(|reason| fallback.ok_or(reason))
             }
             Err(reason) => Err(reason),
         }))

@@ -142,7 +142,7 @@ impl RemoteRepository<'_> {
     /// all sorts of statuses.
     async fn head(&self, kind: &'static str, name: &(impl Display + Sync)) -> Result<Option<Response>, RemoteError> {
         let answer = self.send(self.request(Method::HEAD), &format!("{kind}/{name}")).await;
-        let url = self.upstream.url();
+        let url = self.upstream.url().to_owned();
         let mut works = self.client.answers_head.lock();
         match answer {
             Ok(answer) => {

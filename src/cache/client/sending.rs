@@ -148,7 +148,8 @@ impl RemoteClient {
     ) -> Result<Response, RemoteError> {
         let RemoteRequest { upstream, image, .. } = request;
         let url = format!("{}/v2/{path}", upstream.url());
-        let is_elsewhere = |answer: &Response| Url::parse(&url).is_ok_and(|url| url.origin() != answer.url().origin());
+        let is_elsewhere =
+            |answer: &Response| upstream.server().is_some_and(|url| url.origin() != answer.url().origin());
         let mut answer = self.attempt(request, &url, self.logins.get(key)).await?;
         let mut secret = None;
         let mut is_basic = false;
@@ -296,7 +297,7 @@ impl RemoteClient {
     }
 
     fn check_realm(&self, upstream: &Upstream, realm: &Url) -> Result<(), RemoteError> {
-        if realm.scheme() != "https" && !upstream.url().starts_with("http://") {
+        if realm.scheme() != "https" && upstream.server().is_none_or(|url| url.scheme() != "http") {
             let message = format!("cannot log in at {}: it wants the credentials without HTTPS", upstream.registry());
             return Err(RemoteError::misconfigured(message));
         }
