@@ -435,7 +435,7 @@ impl Apply {
         }
         let removals = match old {
             // Applying revocations only adds to them.
-            Some(old) if name.kind() != DocumentKind::Revocations => removals::between(old, new),
+            Some(old) if name.kind() != DocumentKind::Revocations => removals::between(name.kind(), old, new),
             _ => Vec::new(),
         };
         for removal in &removals {

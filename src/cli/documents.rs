@@ -498,7 +498,7 @@ async fn show_removed_rules(node: &Node, name: &DocumentName, new: &str) -> anyh
     if response.status().is_client_error() {
         return Ok(false);
     }
-    let mut removed = removals::between(&api::accepted(response).await?.text().await?, new);
+    let mut removed = removals::between(name.kind(), &api::accepted(response).await?.text().await?, new);
     removed.retain(|removal| removal.is_protective);
     removed.iter().for_each(|removal| complain(format_args!("{name}: this removes {}", removal.what)));
     Ok(!removed.is_empty())

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::former_tag::FormerTag;
 use super::image_reference::{ImageReference, lone_digest, misread_digest};
+use super::protection::{Protection, by_field};
 #[cfg(test)]
 use super::stand_ins;
 use super::{InvalidDocument, yaml};
@@ -61,6 +62,11 @@ pub(crate) struct Block {
 }
 
 impl Block {
+    /// The fields that protect something.
+    pub(super) fn protection() -> Protection {
+        by_field! { name: false, image: false, reason: false, digests: true, unresolved: false, former_tags: false }
+    }
+
     /// The block of an image. If it `is_unresolved`, it stops its tag whatever that names.
     pub(crate) fn new(image: &str, reason: &str, digests: &BTreeSet<Digest>, is_unresolved: bool) -> Self {
         Self {

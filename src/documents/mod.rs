@@ -42,6 +42,7 @@ mod pattern_warnings;
 pub(crate) mod pipelines;
 pub(crate) mod policy;
 mod postponing;
+mod protection;
 pub(crate) mod readable;
 pub(crate) mod references;
 pub(crate) mod removals;

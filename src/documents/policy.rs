@@ -7,11 +7,13 @@ use flotilla_raft::level;
 use flotilla_raft::rules::{GlobMatcher, glob};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use utoipa::ToSchema;
 
 use super::demand::{Attested, Demand};
 use super::exception::{Exception, WrittenException};
 use super::image_pattern::{Pattern, namespace};
+use super::protection::{Protection, by_field};
 #[cfg(test)]
 use super::stand_ins;
 use super::{InvalidDocument, yaml};
@@ -66,6 +68,38 @@ pub(super) struct ImagePolicy {
     /// The rules. Their order does not matter: a denial always wins, and all requirements must be met.
     #[serde(default, deserialize_with = "or_empty")]
     rules: Vec<Rule>,
+}
+
+impl ImagePolicy {
+    /// The fields that would no longer protect as much if the version `new` changed them.
+    pub(super) fn protection(&self, new: &Self) -> Protection {
+        if self.mode != Mode::Enforce {
+            return Protection::Nothing;
+        }
+        by_field! {
+            name: false,
+            mode: true,
+            namespaces: true,
+            default: self.default == Otherwise::Deny,
+            pin: new.pin < self.pin,
+            unpinned: true,
+            templates: match self.templates {
+                Templates::Enforce => true,
+                Templates::Warn => new.templates == Templates::Off,
+                Templates::Off => false,
+            },
+            rules: true,
+        }
+    }
+
+    /// What the fields mean that a policy leaves out. It can also lose something when one of these is added.
+    pub(super) fn defaults() -> [(&'static str, Value); 3] {
+        [
+            ("namespaces", json!(everywhere())),
+            ("templates", json!(Templates::default())),
+            ("pin", json!(Pin::default())),
+        ]
+    }
 }
 
 fn everywhere() -> Vec<String> {

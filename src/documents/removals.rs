@@ -3,7 +3,11 @@
 use flotilla_raft::DocumentKind;
 use serde_json::{Map, Value};
 
-use super::parse_stored;
+use super::block::Block;
+use super::policy::ImagePolicy;
+use super::protection::Protection;
+use super::settings::Settings;
+use super::{parse_stored, yaml};
 use crate::values::tree;
 
 /// How much of an entry is shown, in characters.
@@ -20,36 +24,20 @@ pub(crate) struct Removal {
     pub(crate) is_protective: bool,
 }
 
-pub(crate) fn between(old: &str, new: &str) -> Vec<Removal> {
+/// What the text `old` of a document has, and the text `new` lacks.
+pub(crate) fn between(kind: DocumentKind, old: &str, new: &str) -> Vec<Removal> {
     let secrets = possible_secrets(old);
-    let (Ok(old), Ok(new)) = (tree::fields(old), tree::fields(new)) else {
+    let protection = protection(kind, old, new);
+    let (Ok(old), Ok(new)) = (fields(kind, old), fields(kind, new)) else {
         if old == new {
             return Vec::new();
         }
         let what = "the whole text, which cannot be compared".to_owned();
         return vec![Removal { what, is_protective: true }];
     };
-    let old = with_defaults(old);
-    let new = with_defaults(new);
-    let kind = DocumentKind::from_text(old.get("kind").and_then(Value::as_str).unwrap_or_default());
-    let is_enforced = old.get("mode").is_some_and(|mode| mode == "enforce");
     let mut removals = Vec::new();
     for (field, was) in &old {
-        let is_protective = match (kind, field.as_str()) {
-            (DocumentKind::Settings, "immutable_tags")
-            | (DocumentKind::Retention | DocumentKind::Access, _)
-            | (DocumentKind::Block, "digests") => true,
-            (DocumentKind::Policy, "pin") => {
-                is_enforced
-                    && new.get(field).is_none_or(|pin| pin != "templates")
-                    && (was == "pods" || was == "templates")
-            }
-            (DocumentKind::Policy, "templates") if was == "warn" => {
-                is_enforced && new.get(field).is_some_and(|now| now == false || now == "off")
-            }
-            (DocumentKind::Policy, _) => is_enforced && (was.is_array() || was == "enforce" || was == "deny"),
-            _ => false,
-        };
+        let is_protective = protection.covers(field);
         let now = new.get(field).unwrap_or(&Value::Null);
         let lost: Vec<_> = match was {
             Value::Array(_) if field == "namespaces" && has_entry(now, &"**".into()) => Vec::new(),
@@ -85,14 +73,35 @@ fn possible_secrets(text: &str) -> Vec<String> {
     files.filter_map(|file| file.hidden_part().map(str::to_owned)).collect()
 }
 
-/// A policy can also lose something by a field that is added.
-fn with_defaults(mut fields: Map<String, Value>) -> Map<String, Value> {
-    if fields.get("kind").is_some_and(|kind| kind == DocumentKind::Policy.as_str()) {
-        fields.entry("namespaces").or_insert_with(|| vec!["**"].into());
-        fields.entry("templates").or_insert_with(|| "warn".into());
-        fields.entry("pin").or_insert_with(|| "pods".into());
+fn protection(kind: DocumentKind, old: &str, new: &str) -> Protection {
+    match kind {
+        DocumentKind::Settings => Settings::protection(),
+        DocumentKind::Block => Block::protection(),
+        DocumentKind::Policy => match (yaml::<ImagePolicy>(old), yaml::<ImagePolicy>(new)) {
+            (Ok(old), Ok(new)) => old.protection(&new),
+            _ => Protection::All,
+        },
+        DocumentKind::Retention | DocumentKind::Access | DocumentKind::Unknown => Protection::All,
+        DocumentKind::User
+        | DocumentKind::Robot
+        | DocumentKind::Issuer
+        | DocumentKind::Signer
+        | DocumentKind::Revocations
+        | DocumentKind::Hook
+        | DocumentKind::Cluster
+        | DocumentKind::Follow => Protection::Nothing,
     }
-    fields
+}
+
+/// The fields as they were written, and the defaults that protect something.
+fn fields(kind: DocumentKind, text: &str) -> Result<Map<String, Value>, String> {
+    let mut fields = tree::fields(text)?;
+    if kind == DocumentKind::Policy {
+        for (field, default) in ImagePolicy::defaults() {
+            fields.entry(field).or_insert(default);
+        }
+    }
+    Ok(fields)
 }
 
 fn has_entry(list: &Value, entry: &Value) -> bool {
@@ -124,6 +133,8 @@ mod tests {
             ("kind: retention\nquotas: [{limit: 1GiB}]", "[{limit: 1GiB}]", "", Some(("quotas", true))),
             ("kind: retention\nrules: [{keep_tags: [12e4567]}]", "12e", "13e", Some(("rules", true))),
             ("kind: retention\nrules: [{keep_tags: [1.10]}]", "1.10", "1.1", Some(("rules", true))),
+            ("kind: settings\nof_a_later_release: 1", "of_a_later_release: 1", "", Some(("of_a_later_release", true))),
+            (&format!("{policy}\nlater: 1"), "later: 1", "", Some(("later", true))),
             (access, "a, b", "c, b, a", None),
             (access, "a, b", "a", Some(("rules", true))),
             (policy, "enforce", "warn", Some(("mode", true))),
@@ -135,7 +146,8 @@ mod tests {
             (policy, "name: a", "name: a\ntemplates: enforce", None),
             (&policy.replace("enforce", "warn"), "[x]", "[z]", Some(("rules", false))),
         ] {
-            let found = between(old, &old.replace(from, to));
+            let kind = DocumentKind::from_text(old.split_whitespace().nth(1).unwrap());
+            let found = between(kind, old, &old.replace(from, to));
             let found: Vec<_> =
                 found.iter().map(|one| (one.what.split(':').next().unwrap(), one.is_protective)).collect();
             assert_eq!(found, Vec::from_iter(wanted), "{from} → {to}");

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::alias::{Alias, check_alias};
+use super::protection::{Protection, by_field};
 #[cfg(test)]
 use super::stand_ins;
 use super::upstreams::{Named, Upstream, registry_in};
@@ -142,6 +143,24 @@ impl Settings {
         // Earlier releases refuse a field that they do not know, whatever its value is.
         let of_fields = if self.page_actions.is_some() { level::PAGE_ACTIONS } else { level::FIRST };
         self.upstreams.iter().map(Upstream::level).fold(of_fields, u32::max)
+    }
+
+    /// The fields that protect something.
+    pub(super) fn protection() -> Protection {
+        by_field! {
+            immutable_tags: true,
+            missing_content: false,
+            collect_untagged: false,
+            history: false,
+            garbage_grace: false,
+            replicas: false,
+            replace_lost_nodes: false,
+            registry_names: false,
+            aliases: false,
+            upstreams: false,
+            workloads: false,
+            page_actions: false,
+        }
     }
 
     /// Whether the web pages may change anything.
