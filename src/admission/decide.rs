@@ -11,7 +11,6 @@ use std::sync::Arc;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::documents::block::Block;
 use crate::documents::demand::{APPROVAL, Demand};
@@ -158,7 +157,8 @@ impl Finding {
 }
 
 /// The effect of an objection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Effect {
     Deny,

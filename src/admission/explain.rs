@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::Admission;
 pub(crate) use super::decide::Effect;
@@ -28,7 +27,8 @@ use crate::values::timestamp::rfc3339;
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The decision on an image in a pod, and its reasons.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Explanation {
     /// Whether the image may run.
     pub(crate) allowed: bool,
@@ -68,7 +68,8 @@ pub(crate) struct Explanation {
 }
 
 /// A signed statement that is demanded, and all signatures that were examined for it.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct DemandExplanation {
     /// Such as `signature by release`.
     pub(crate) demand: String,
@@ -76,7 +77,8 @@ pub(crate) struct DemandExplanation {
 }
 
 /// Whether a signature or an attestation counts.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SignatureExplanation {
     /// The manifest that contains it, as `REPOSITORY@DIGEST`.
     pub(crate) manifest: String,
@@ -90,7 +92,8 @@ pub(crate) struct SignatureExplanation {
 }
 
 /// The result of one policy.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct PolicyExplanation {
     pub(crate) name: String,
     pub(crate) revision: u64,
@@ -100,7 +103,8 @@ pub(crate) struct PolicyExplanation {
 }
 
 /// Whether a rule applies to the image.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct RuleExplanation {
     pub(crate) name: String,
     /// `deny`, `approve` or `require`.
@@ -109,7 +113,8 @@ pub(crate) struct RuleExplanation {
 }
 
 /// An objection to the image.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FindingExplanation {
     /// The rule; null if no rule approves the image.
     pub(crate) rule: Option<String>,

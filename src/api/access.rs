@@ -4,7 +4,6 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, get, web};
 use flotilla_raft::{Actor, DocumentKind, DocumentName, RepositoryName};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::documents::owners;
 use crate::access::{ADMINS, Client, Explained, Reason};
@@ -17,7 +16,8 @@ use crate::node::Node;
 use crate::values::timestamp::{expiry, now};
 
 /// Whether an account may do something, and why.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ExplainedAccess {
     pub(crate) allowed: bool,
     pub(crate) reason: String,
@@ -28,7 +28,7 @@ pub(crate) struct ExplainedAccess {
 
 /// Explains whether an account may do something. Without the permission `audit`, a client can only ask about itself,
 /// or as an owner about the repositories in its paths.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("who" = Option<String>, Query,
             description = "`user:NAME`, `user:ISSUER/NAME`, `robot:NAME`, `group:NAME`, `serviceaccount:NAMESPACE/NAME` or `anonymous`; default: the client"),
@@ -36,7 +36,7 @@ pub(crate) struct ExplainedAccess {
         ("repository" = Option<String>, Query),
     ),
     responses((status = 200, body = ExplainedAccess)),
-)]
+))]
 #[get("/api/v1/access/explain")]
 pub(super) async fn explain_access(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;

@@ -12,9 +12,8 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
-use utoipa::ToSchema;
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use super::documents::unconfirmed::follower_warning;
 use super::documents::{change, put_all, refused, text_at, unavailable};
 use crate::access::audit::{AuditOperation, AuditVerb};
@@ -52,12 +51,13 @@ const OWN_REVOCATION_EVERY: Duration = Duration::from_secs(10);
 static OWN_REVOCATIONS: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(get_account).service(change_password).service(revoke_own).service(revoke_user);
 }
 
 /// Who a client is, and what it may do.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Profile {
     /// Such as `user:alice` or `robot:ci`. `operator` with the cluster secret, and `anonymous` without logins.
     pub(crate) name: String,
@@ -81,7 +81,8 @@ pub(crate) struct Profile {
 }
 
 /// A delegation that names a client among its owners.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct OwnedTeam {
     /// The name of its documents, and the `team` of its robots.
     pub(crate) name: String,
@@ -119,7 +120,8 @@ impl Profile {
 }
 
 /// A change of one's own password.
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PasswordChange {
     /// The password until now.
@@ -129,7 +131,8 @@ pub(crate) struct PasswordChange {
 }
 
 /// The user whose tokens and sessions end.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Revocation {
     /// `NAME`, or `ISSUER/NAME` for a user of an issuer.
@@ -137,7 +140,8 @@ pub(crate) struct Revocation {
 }
 
 /// The result of a change to an account.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct AccountChanged {
     /// The revision at which it took effect.
     pub(crate) revision: u64,
@@ -147,7 +151,8 @@ pub(crate) struct AccountChanged {
 }
 
 /// The result of ending one's own tokens and sessions.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct OwnRevocation {
     /// The revision at which it took effect.
     pub(crate) revision: u64,
@@ -160,21 +165,21 @@ pub(crate) struct OwnRevocation {
 }
 
 /// Says who the client is and what it may do.
-#[utoipa::path(responses((status = 200, body = Profile)))]
+#[cfg_attr(test, utoipa::path(responses((status = 200, body = Profile))))]
 #[get("/api/v1/account")]
 async fn get_account(request: HttpRequest) -> Result<HttpResponse, HttpError> {
     Ok(HttpResponse::Ok().json(Profile::of(&*client(&request)?)))
 }
 
 /// Changes the password of the user who sends the request. This ends their personal tokens and sessions.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     request_body(content = PasswordChange),
     responses(
         (status = 200, body = AccountChanged),
         (status = 400, description = "The client is no user with a password, or the new one is too short"),
         (status = 403, description = "The current password is wrong"),
     )
-)]
+))]
 #[put("/api/v1/account/password")]
 async fn change_password(
     node: web::Data<Node>,
@@ -212,14 +217,14 @@ async fn change_password(
 }
 
 /// Ends all personal tokens, access tokens and sessions of the user who sends the request. The user can log in again.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     responses(
         (status = 200, body = OwnRevocation),
         (status = 400, description = "The client is no person"),
         (status = 409, description = "The upgrade to 0.15 is not complete"),
         (status = 429, description = "The user has asked for this within the last 10 seconds"),
     )
-)]
+))]
 #[post("/api/v1/account/revoke")]
 async fn revoke_own(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;
@@ -296,10 +301,10 @@ async fn warnings_of_sites(node: &Node, client: &Client) -> Vec<String> {
 }
 
 /// Ends all personal tokens, access tokens and sessions of a user. The user can log in again.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     request_body(content = Revocation),
     responses((status = 200, body = AccountChanged), (status = 404, description = "There is no such user or issuer")),
-)]
+))]
 #[post("/api/v1/revocations")]
 async fn revoke_user(
     node: web::Data<Node>,

@@ -10,14 +10,14 @@ use crate::http::revision::at_revision;
 use crate::node::Node;
 
 /// Explains whether an image may run in a pod, with the result of each policy and rule.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("image" = String, Query, description = "The image, written as in a pod"),
         ("namespace" = String, Query),
         ("service_account" = Option<String>, Query, description = "The ServiceAccount that creates the pod, as `NAMESPACE/NAME`"),
     ),
     responses((status = 200, body = Explanation, description = "The decision and its reasons"))
-)]
+))]
 #[get("/api/v1/admission/explain")]
 pub(crate) async fn explain_image(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let wanted = |name: &str| {

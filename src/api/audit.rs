@@ -6,7 +6,6 @@ use flotilla_raft::{DocumentKind, DocumentName, Member};
 use flotilla_storage::Digest;
 use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::documents::{owners, refused};
 use crate::access::Client;
@@ -28,7 +27,8 @@ const EXPORT_PAGES_MAX: usize = 10;
 const EXPORT_MAX: usize = 8 << 20;
 
 /// Records of all nodes.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct AuditRecords {
     /// The newest records that match, the oldest first.
     pub(crate) records: Vec<AuditRecord<'static>>,
@@ -162,7 +162,7 @@ fn time(name: &str, text: Option<&str>) -> Result<Option<String>, HttpError> {
 /// Searches the audit logs of all nodes. Returns up to 1,000 records.
 ///
 /// Owners without the permission `audit` get what concerns their teams.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("since" = Option<String>, Query, description = "Only requests that ended after this time, in RFC 3339 format, or within a duration such as `1h`"),
         ("until" = Option<String>, Query, description = "Only requests that ended before this time"),
@@ -174,7 +174,7 @@ fn time(name: &str, text: Option<&str>) -> Result<Option<String>, HttpError> {
         ("limit" = Option<u64>, Query, description = "Return fewer records. Those with the same time always stay on one page"),
     ),
     responses((status = 200, body = AuditRecords)),
-)]
+))]
 #[get("/api/v1/audit")]
 pub(super) async fn search_audit(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;

@@ -6,9 +6,8 @@ use actix_web::{HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::WholeState as _;
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use super::repositories::{Sort, first_by};
 use super::status::{ClusterStatus, Verdict};
 use crate::http::error::{HttpError, blocking_http};
@@ -27,12 +26,12 @@ const GROWTH_MIN: u64 = 100 << 20;
 const GROWTH_PART: u64 = 10;
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(cluster).service(upgrade).service(confirm_move);
 }
 
 /// Returns the state of the cluster, as this node sees it.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params((
         "current" = Option<bool>, Query,
         description = "Only answer if a majority confirms that this node knows the current members",
@@ -44,7 +43,7 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
         (status = 200, body = ClusterStatus, description = "The state of the cluster and its members"),
         (status = 503, description = "This node does not belong to a cluster yet, or there is no quorum"),
     ),
-)]
+))]
 #[get("/api/v1/cluster")]
 async fn cluster(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<ClusterStatus>, HttpError> {
     if query(&request, "current").is_some_and(|current| current == "true") {
@@ -65,10 +64,10 @@ async fn cluster(node: web::Data<Node>, request: HttpRequest) -> Result<web::Jso
 }
 
 /// Completes the upgrade to a new release. Older releases can no longer be used afterwards.
-#[utoipa::path(responses(
+#[cfg_attr(test, utoipa::path(responses(
     (status = 204, description = "The upgrade is complete, or there was none"),
     (status = 503, description = "Not all members run the new release yet, or there is no quorum"),
-))]
+)))]
 #[post("/api/v1/cluster/upgrade")]
 async fn upgrade(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     node.consensus.upgrade().await.map_err(|reason| HttpError::unavailable(format!("cannot upgrade yet: {reason}")))?;
@@ -76,17 +75,18 @@ async fn upgrade(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
 }
 
 /// The nodes whose move was confirmed.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ConfirmedMove {
     /// Their new peer addresses, by their names. Empty if no node was waiting.
     pub(crate) nodes: BTreeMap<String, String>,
 }
 
 /// Confirms that the nodes with new peer addresses have moved, and are not copies of nodes that still run.
-#[utoipa::path(responses(
+#[cfg_attr(test, utoipa::path(responses(
     (status = 200, body = ConfirmedMove),
     (status = 503, description = "A node also answers at its old address, or no majority of the voters can be found"),
-))]
+)))]
 #[post("/api/v1/cluster/confirm-move")]
 async fn confirm_move(node: web::Data<Node>) -> Result<web::Json<ConfirmedMove>, HttpError> {
     let confirmed = node.consensus.confirm_move().await;

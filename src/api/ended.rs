@@ -7,7 +7,6 @@ use flotilla_raft::json::Object;
 use flotilla_raft::secrets::{ENDED_MAX, EndedRecord, EndedRecords, Fingerprint, affects_secrets};
 use flotilla_raft::{DocumentName, WholeState as _, level};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::account::AccountChanged;
 use super::documents::{change, refused, unavailable};
@@ -25,14 +24,16 @@ use crate::values::duration;
 const BODY_MAX: u64 = 512 << 10;
 
 /// What has ended for some accounts.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct EndedAccounts {
     /// By name. A page without any is the last.
     pub(crate) accounts: Vec<EndedAccount>,
 }
 
 /// What has ended for one account.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct EndedAccount {
     /// `user/NAME`, `robot/NAME`, `user/ISSUER/NAME`, `issuer/NAME` for all users of an issuer, or `revocations/default` if the
     /// account is not known.
@@ -74,10 +75,10 @@ impl EndedAccount {
 }
 
 /// Lists the revocations, and the fingerprints of passwords and tokens that have ended.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("after" = Option<String>, Query, description = "The last account of the previous page")),
     responses((status = 200, body = EndedAccounts)),
-)]
+))]
 #[get("/api/v1/revocations")]
 pub(super) async fn list_revocations(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
@@ -91,14 +92,14 @@ pub(super) async fn list_revocations(node: web::Data<Node>, request: HttpRequest
 }
 
 /// Adds one page of revocations and fingerprints, as from a backup. Those that exist stay.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     request_body(content = EndedAccounts),
     responses(
         (status = 200, body = AccountChanged),
         (status = 400, description = "An entry is invalid"),
         (status = 409, description = "An upgrade is not complete"),
     )
-)]
+))]
 #[put("/api/v1/revocations")]
 pub(super) async fn add_revocations(
     node: web::Data<Node>,

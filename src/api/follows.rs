@@ -4,9 +4,8 @@ use actix_web::{HttpRequest, HttpResponse, get, post, put, web};
 use flotilla_raft::json::Object;
 use flotilla_raft::{DocumentKind, DocumentName};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use super::documents::refused;
 use super::secret_files::list_secret_files;
 use crate::access::audit::{AuditOperation, AuditVerb};
@@ -25,13 +24,14 @@ use crate::second_site::{FollowStatus, OnlyHere, ResumeOptions};
 const ROLES_MAX: u64 = 1 << 20;
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(list_follows).service(take_over).service(hand_over).service(resume_following);
     routes.service(list_roles).service(restore_roles).service(list_secret_files);
 }
 
 /// The `follow` documents.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FollowList {
     pub(crate) follows: Vec<FollowStatus>,
     /// With `ask`: the current revision of that site; null if it does not answer.
@@ -50,10 +50,10 @@ pub(crate) struct FollowList {
 /// Says how far this site has followed others, and which ones follow it.
 ///
 /// Errors may name repositories, so they need the permission `audit`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("ask" = Option<String>, Query, description = "The name of a document whose source is asked for its revision")),
     responses((status = 200, body = FollowList)),
-)]
+))]
 #[get("/api/v1/follows")]
 async fn list_follows(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
@@ -80,24 +80,24 @@ async fn list_follows(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
 }
 
 /// Stops following, and takes pushes. Applying the document again does not change that.
-#[utoipa::path(params(("name" = String, Path)), responses((status = 200, body = FollowStatus)))]
+#[cfg_attr(test, utoipa::path(params(("name" = String, Path)), responses((status = 200, body = FollowStatus))))]
 #[post("/api/v1/follows/{name}/take-over")]
 async fn take_over(node: web::Data<Node>, name: web::Path<String>) -> Result<web::Json<FollowStatus>, HttpError> {
     node.second_sites.take_over(&document(&name)?).await.map(web::Json)
 }
 
 /// Swaps roles with the site that follows this one. Responds when that site takes pushes.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("name" = String, Path)),
     responses((status = 200, body = FollowStatus), (status = 409, description = "The other site is not ready, or has not taken over yet")),
-)]
+))]
 #[post("/api/v1/follows/{name}/hand-over")]
 async fn hand_over(node: web::Data<Node>, name: web::Path<String>) -> Result<web::Json<FollowStatus>, HttpError> {
     node.second_sites.hand_over(&document(&name)?).await.map(web::Json)
 }
 
 /// Follows the other site although this one has stopped or has taken over, and lists what only this one has.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("name" = String, Path),
         ("dry_run" = Option<bool>, Query, description = "Only list it"),
@@ -107,7 +107,7 @@ async fn hand_over(node: web::Data<Node>, name: web::Path<String>) -> Result<web
         (status = 200, body = OnlyHere),
         (status = 409, description = "The other site does not answer, follows this one, or led before it"),
     ),
-)]
+))]
 #[post("/api/v1/follows/{name}/resume")]
 async fn resume_following(
     node: web::Data<Node>,
@@ -124,7 +124,7 @@ async fn resume_following(
 }
 
 /// Lists the roles of the `follow` documents, for a backup.
-#[utoipa::path(responses((status = 200, body = SiteRoles)))]
+#[cfg_attr(test, utoipa::path(responses((status = 200, body = SiteRoles))))]
 #[get("/api/v1/follow-roles")]
 async fn list_roles(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
@@ -134,10 +134,10 @@ async fn list_roles(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
 }
 
 /// Takes the roles of a backup, unless this site knows of a later switch.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     request_body = SiteRoles,
     responses((status = 204, description = "Done"), (status = 409, description = "An upgrade is not complete")),
-)]
+))]
 #[put("/api/v1/follow-roles")]
 async fn restore_roles(
     node: web::Data<Node>,

@@ -7,9 +7,8 @@ use flotilla_raft::rules::Rules;
 use flotilla_raft::{Candidate, FormerManifest, Holding};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::revision::at_revision;
@@ -25,7 +24,8 @@ const PLAN_MAX: usize = 1000;
 const PLACES_MAX: usize = 20;
 
 /// Since when something has been unused, and when it will be deleted.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Unused {
     /// The time since which it has been unused, in RFC 3339 format.
     pub(crate) unused_since: String,
@@ -34,7 +34,8 @@ pub(crate) struct Unused {
 }
 
 /// The data that is unused.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct GcPlan {
     pub(crate) unused: Vec<GcCandidate>,
     /// Whether there is more than this list contains.
@@ -51,7 +52,8 @@ pub(crate) struct GcPlan {
 }
 
 /// The images without a tag.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct UntaggedImages {
     pub(crate) images: u64,
     /// The approximate size of what only these images need, in bytes. What several repositories have counts in each.
@@ -65,7 +67,8 @@ pub(crate) struct UntaggedImages {
 }
 
 /// The images without a tag in one repository.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct UntaggedInRepository {
     pub(crate) repository: String,
     pub(crate) images: u64,
@@ -78,7 +81,8 @@ pub(crate) struct UntaggedInRepository {
 }
 
 /// What deletes the images without a tag in a repository.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum UntaggedDeleter {
     /// A retention rule, or `collect_untagged`.
@@ -92,14 +96,16 @@ pub(crate) enum UntaggedDeleter {
 }
 
 /// A time in which nothing is deleted automatically, because the registry's time has jumped or is in the future.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct DeletionPause {
     /// When it ends, in RFC 3339 format; null if it lasts until the registry's time has been reset.
     pub(crate) until: Option<String>,
 }
 
 /// An unused manifest, blob or file.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct GcCandidate {
     pub(crate) kind: GarbageKind,
     /// The repository; null for a file.
@@ -110,7 +116,8 @@ pub(crate) struct GcCandidate {
 }
 
 /// The kind of unused data.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum GarbageKind {
     /// A deleted manifest that the history of a tag refers to.
@@ -122,7 +129,8 @@ pub(crate) enum GarbageKind {
 }
 
 /// The result of a garbage collection.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct GcReport {
     /// Deleted manifests that had no tag.
     pub(crate) untagged_manifests: u64,
@@ -142,7 +150,8 @@ pub(crate) struct GcReport {
 }
 
 /// The uses of a digest.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct DigestUse {
     pub(crate) digest: String,
     pub(crate) size: u64,
@@ -154,7 +163,8 @@ pub(crate) struct DigestUse {
 }
 
 /// The uses of a digest in one repository.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct RepositoryUse {
     pub(crate) repository: String,
     /// Whether it is a manifest of the repository.
@@ -177,7 +187,7 @@ pub(crate) struct RepositoryUse {
 }
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(plan).service(collect).service(explain);
 }
 
@@ -242,7 +252,7 @@ fn untagged_images(mut search: UntaggedSearch) -> UntaggedImages {
 }
 
 /// Lists unused data, and when it will be deleted. Also counts the images without a tag.
-#[utoipa::path(responses((status = 200, body = GcPlan, description = "The unused data")))]
+#[cfg_attr(test, utoipa::path(responses((status = 200, body = GcPlan, description = "The unused data"))))]
 #[get("/api/v1/gc/plan")]
 async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
@@ -283,10 +293,10 @@ async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpRespons
 }
 
 /// Deletes the data that is due now, on every node.
-#[utoipa::path(responses(
+#[cfg_attr(test, utoipa::path(responses(
     (status = 200, body = GcReport, description = "What was deleted"),
     (status = 503, description = "No quorum"),
-))]
+)))]
 #[post("/api/v1/gc/run")]
 async fn collect(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let CollectionRun { collected, revision, untagged_error } = node.maintenance.collect().await?;
@@ -305,13 +315,13 @@ async fn collect(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
 }
 
 /// Explains what uses a digest, or when it will be deleted.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("digest" = String, Path)),
     responses(
         (status = 200, body = DigestUse, description = "The uses of the digest"),
         (status = 404, description = "This registry does not have it"),
     )
-)]
+))]
 #[get("/api/v1/gc/blobs/{digest}")]
 async fn explain(
     node: web::Data<Node>,

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use actix_web::{HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::{Command, Cursor, DocumentKind, DocumentName, Place};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use super::documents::{change, unknown};
 use crate::documents::hook::Hook;
 use crate::events::hooks::HookStatus;
@@ -18,19 +17,21 @@ use crate::node::Node;
 use crate::node::health::of_files::{UnusableFile, unusable_files};
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(list_hooks).service(test_hook).service(skip_events);
 }
 
 /// All hooks.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct HookStatuses {
     /// By name.
     pub(crate) hooks: Vec<HookStatus>,
 }
 
 /// The result of a test event.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct HookTest {
     /// The node that has sent it.
     pub(crate) node: String,
@@ -42,14 +43,15 @@ pub(crate) struct HookTest {
 }
 
 /// What a hook has skipped.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SkippedEvents {
     /// The hook continues after this event or revision.
     pub(crate) after: String,
 }
 
 /// Shows how far each hook is behind, and why.
-#[utoipa::path(responses((status = 200, body = HookStatuses)))]
+#[cfg_attr(test, utoipa::path(responses((status = 200, body = HookStatuses))))]
 #[get("/api/v1/hooks")]
 async fn list_hooks(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
@@ -74,10 +76,10 @@ pub(crate) async fn statuses(node: &Node, revision: u64) -> Result<Vec<HookStatu
 }
 
 /// Sends an invented push of `flotilla/test:test` to the receiver of a hook.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("name" = String, Path)),
     responses((status = 200, body = HookTest), (status = 404, body = Object, description = "There is no such hook")),
-)]
+))]
 #[post("/api/v1/hooks/{name}/test")]
 async fn test_hook(
     node: web::Data<Node>,
@@ -95,7 +97,7 @@ async fn test_hook(
 }
 
 /// Drops the event that a hook cannot deliver.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("name" = String, Path),
         ("all" = Option<bool>, Query, description = "Drop all events that are waiting"),
@@ -105,7 +107,7 @@ async fn test_hook(
         (status = 404, body = Object, description = "There is no such hook"),
         (status = 409, body = Object, description = "No event is failing"),
     ),
-)]
+))]
 #[post("/api/v1/hooks/{name}/skip")]
 async fn skip_events(
     node: web::Data<Node>,

@@ -5,7 +5,6 @@ use actix_web::{HttpRequest, HttpResponse, get, web};
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::documents::refused;
 use crate::documents::image_reference::{ImageReference, without_scheme};
@@ -144,10 +143,11 @@ pub(super) fn denied(view: &View, permission: &str, repository: &str) -> HttpErr
 }
 
 /// The manifest that a name stands for.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ResolvedImage {
     pub(crate) repository: String,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     /// Whether a name of this registry was dropped from the beginning of the name; missing otherwise.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -155,10 +155,10 @@ pub(crate) struct ResolvedImage {
 }
 
 /// Finds the digest of an image. This does not count as a pull, and asks no upstream.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("image" = String, Query, description = "`REPOSITORY:TAG` or `REPOSITORY@DIGEST`. The first 12 digits of a digest are enough")),
     responses((status = 200, body = ResolvedImage), (status = 404, body = Object, description = "There is no such image; `detail.repository` is the repository that the name stands for")),
-)]
+))]
 #[get("/api/v1/resolve")]
 pub(super) async fn resolve_image(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;

@@ -12,7 +12,6 @@ use flotilla_raft::rules::GlobMatcher;
 use flotilla_raft::{DocumentName, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::http::checked;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -35,7 +34,8 @@ const PAGE_BYTES: u64 = 1 << 20;
 const MANIFESTS_MAX: usize = 50;
 
 /// A page of the images of all repositories at one revision.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Images {
     /// The revision that the list refers to. It is the same on all pages.
     pub(crate) revision: u64,
@@ -51,13 +51,14 @@ pub(crate) struct Images {
 }
 
 /// A tag and the manifest that it points at.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TagOfImage {
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) repository: RepositoryName,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) tag: Tag,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     /// The revision at which it last moved.
     #[serde(default)]
@@ -68,11 +69,12 @@ pub(crate) struct TagOfImage {
 }
 
 /// A manifest of a repository.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ImageManifest {
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) repository: RepositoryName,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     pub(crate) media_type: String,
     /// Its size in bytes.
@@ -87,9 +89,10 @@ pub(crate) struct ImageManifest {
 }
 
 /// A blob and its size.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SizedBlob {
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     pub(crate) bytes: u64,
 }
@@ -199,7 +202,7 @@ struct Rows {
 ///
 /// A `Link` header leads to the next page. Manifests that were deleted since are included as long as they are kept for
 /// history. Reading them does not count as pulling the images.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("revision" = Option<u64>, Query, description = "Default: the current revision"),
         ("repository" = Option<String>, Query, description = "A glob, such as `team/**`"),
@@ -211,7 +214,7 @@ struct Rows {
         (status = 200, body = Images),
         (status = 410, body = Object, description = "The revision is no longer kept"),
     )
-)]
+))]
 #[get("/api/v1/images")]
 pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let pattern = query(&request, "repository").unwrap_or("**".into());

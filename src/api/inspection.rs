@@ -7,7 +7,6 @@ use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, get, web};
 use flotilla_raft::{Tag, TagRecord};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::image_names::NamedImage;
 use crate::http::checked;
@@ -29,14 +28,14 @@ const TAGS_WITHIN: Duration = Duration::from_secs(8);
 /// Says who signed an image, how it was built, and what its scans and SBOMs contain.
 ///
 /// This does not count as a pull, and asks no upstream.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("image" = String, Query, description = "`REPOSITORY:TAG` or `REPOSITORY@DIGEST`. The first 12 digits of a digest are enough"),
         ("findings" = Option<String>, Query, description = "List up to 10,000 findings with this severity, or this text in their id or package. Empty for all"),
         ("packages" = Option<String>, Query, description = "List up to 10,000 packages with this text in their name. Empty for all"),
     ),
     responses((status = 200, body = Inspection), (status = 404, body = Object, description = "There is no such image")),
-)]
+))]
 #[get("/api/v1/inspection")]
 pub(super) async fn inspect_image(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
@@ -57,17 +56,19 @@ pub(super) async fn inspect_image(node: web::Data<Node>, request: HttpRequest) -
 }
 
 /// A page of the tags of a repository.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct DescribedTags {
     pub(crate) repository: String,
     pub(crate) tags: Vec<DescribedTag>,
 }
 
 /// A tag with its image.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct DescribedTag {
     pub(crate) tag: String,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     /// The size of its blobs for all platforms, in bytes; null if its manifest is very large.
     pub(crate) bytes: Option<u64>,
@@ -89,7 +90,7 @@ pub(crate) struct DescribedTag {
 }
 
 /// Lists the tags of a repository by name, with their images and signatures. The tags of attachments are left out.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("repository" = String, Path, description = "The repository; may contain slashes"),
         ("after" = Option<String>, Query, description = "Only tags after this one, from a `Link`"),
@@ -98,7 +99,7 @@ pub(crate) struct DescribedTag {
         (status = 200, body = DescribedTags, description = "`Link` refers to the next page"),
         (status = 404, description = "The repository does not exist"),
     )
-)]
+))]
 #[get("/api/v1/tags/{repository:.+}")]
 pub(super) async fn describe_tags(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let repository = Repository::of(&request)?;

@@ -7,8 +7,8 @@ use flotilla_raft::json::Object;
 use flotilla_raft::{DocumentCondition, DocumentKind, DocumentName, WholeState as _};
 use flotilla_storage::StorageError;
 use serde_json::{Map, Value, json};
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use super::documents::{
     ChangedDocument, DocumentRollback, ROLLBACK_MAX, audit_notes, change, put_all, refused, text_at, unknown,
 };
@@ -31,7 +31,7 @@ const KIND: &str = "kind: policy\n";
 const JSON_KIND: &str = "{\"kind\": \"policy\", ";
 
 /// Registers the routes without documenting them.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     let policy = "/api/v1/policies/{name}";
     let history = "/api/v1/policies/{name}/history";
     routes

@@ -11,9 +11,9 @@ use crate::http::error::{HttpError, blocking_http};
 use crate::node::Node;
 
 /// Returns metrics in the OpenMetrics format.
-#[utoipa::path(responses(
+#[cfg_attr(test, utoipa::path(responses(
     (status = 200, content_type = "application/openmetrics-text", description = "All metrics of this node"),
-))]
+)))]
 #[get("/metrics")]
 pub(super) async fn metrics_page(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let page = blocking_http(move || Ok::<_, HttpError>(page(&node))).await?;

@@ -39,14 +39,28 @@ pub(crate) mod undo;
 mod watch;
 
 use flotilla_raft::Command;
-use utoipa_actix_web::service_config::ServiceConfig;
 use uuid::Uuid;
 
 use crate::http::error::HttpError;
 use crate::node::Node;
 
+/// Where routes are registered.
+#[cfg(not(test))]
+type Routes<'a> = actix_web::web::ServiceConfig;
+
+/// Where routes are registered. Only tests collect the OpenAPI description, because it takes long to compile.
+#[cfg(test)]
+type Routes<'a> = utoipa_actix_web::service_config::ServiceConfig<'a>;
+
+/// Registers the routes of [`configure`] with a server.
+pub(crate) fn serve(routes: &mut actix_web::web::ServiceConfig) {
+    #[cfg(test)]
+    let routes = &mut Routes::new(routes);
+    configure(routes);
+}
+
 /// Registers the routes that Flotilla adds to those of the specification. The OpenAPI document describes them.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(admission::explain_image);
     probes::configure(routes);
     cluster::configure(routes);

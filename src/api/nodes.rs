@@ -6,10 +6,9 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, ResponseError, delete, post, put, web};
 use flotilla_raft::{Command, Consensus, Member, Removal, RemoveError, replaced_by};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-use utoipa_actix_web::service_config::ServiceConfig;
 use uuid::Uuid;
 
+use super::Routes;
 use crate::http::error::{Code, HttpError};
 use crate::http::request::query;
 use crate::node::Node;
@@ -20,19 +19,20 @@ const SEEN_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(remove).service(drain).service(undrain).service(replace);
 }
 
 /// The result of removing a member.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Removed {
     /// What may have been lost; null unless the removal was forced.
     pub(crate) may_be_lost: Option<String>,
 }
 
 /// Removes a member for good.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("node" = String, Path, description = "The id of the member, or its name if that is unique"),
         ("force" = Option<bool>, Query, description = "Remove it even if the last copies of blobs may be lost"),
@@ -43,7 +43,7 @@ pub(crate) struct Removed {
         (status = 409, description = "The removal was refused; the message says what would be lost"),
         (status = 503, description = "There is no leader; retry later"),
     )
-)]
+))]
 #[delete("/api/v1/nodes/{node}")]
 async fn remove(
     node: web::Data<Node>,
@@ -60,7 +60,7 @@ async fn remove(
 }
 
 /// Moves the blobs and the leadership of a member to other nodes.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("node" = String, Path, description = "The id of the member, or its name if that is unique")),
     responses(
         (status = 204, description = "The member is being drained; `GET /api/v1/cluster` shows the progress"),
@@ -68,28 +68,28 @@ async fn remove(
         (status = 409, description = "Another member is already being drained, or no other node can store its blobs"),
         (status = 503, description = "No quorum"),
     )
-)]
+))]
 #[put("/api/v1/nodes/{node}/drain")]
 async fn drain(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
     set_draining(&node.consensus, &name, true).await
 }
 
 /// Stops draining a member.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("node" = String, Path, description = "The id of the member, or its name if that is unique")),
     responses(
         (status = 204, description = "The member stores blobs again"),
         (status = 404, description = "There is no such member"),
         (status = 503, description = "No quorum"),
     )
-)]
+))]
 #[delete("/api/v1/nodes/{node}/drain")]
 async fn undrain(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
     set_draining(&node.consensus, &name, false).await
 }
 
 /// Lets a node that came back with an empty disk replace its old id.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("node" = String, Path, description = "The name of the node, which is the same for both ids")),
     responses(
         (status = 204, description = "The old id has been removed"),
@@ -97,7 +97,7 @@ async fn undrain(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpR
         (status = 409, description = "The old id is still reachable, or no new id with this name has joined"),
         (status = 503, description = "There is no leader; retry later"),
     )
-)]
+))]
 #[post("/api/v1/nodes/{node}/replace")]
 async fn replace(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
     let deadline = Instant::now() + SEEN_WITHIN;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use actix_web::{get, web};
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use crate::http::error::HttpError;
 use crate::node::Node;
 
@@ -12,12 +12,12 @@ use crate::node::Node;
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(startupz).service(healthz).service(readyz);
 }
 
 /// Startup probe: 200 once the storage is open and the log has been replayed. The server does not listen before that.
-#[utoipa::path(responses((status = 200, description = "The node has started")))]
+#[cfg_attr(test, utoipa::path(responses((status = 200, description = "The node has started"))))]
 #[get("/startupz")]
 async fn startupz() -> &'static str {
     "started\n"
@@ -26,10 +26,10 @@ async fn startupz() -> &'static str {
 /// Liveness probe: 200 while the process responds and its storage makes progress.
 ///
 /// Does not depend on leaders or a quorum. It never waits, so it also responds while a disk hangs.
-#[utoipa::path(responses(
+#[cfg_attr(test, utoipa::path(responses(
     (status = 200, description = "The process and its storage work"),
     (status = 503, description = "The storage hangs or has stopped; the message says which"),
-))]
+)))]
 #[get("/healthz")]
 async fn healthz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
     match node.consensus.storage_busy_for() {
@@ -42,10 +42,10 @@ async fn healthz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
 }
 
 /// Readiness probe: 200 while the node can serve requests.
-#[utoipa::path(responses(
+#[cfg_attr(test, utoipa::path(responses(
     (status = 200, description = "The node can serve requests"),
     (status = 503, description = "The node cannot serve requests; the message says why"),
-))]
+)))]
 #[get("/readyz")]
 async fn readyz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
     Err(HttpError::unavailable(match node.consensus.incompatible_peer() {

@@ -4,8 +4,8 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, get, put, web};
 use flotilla_raft::json::Object;
 use flotilla_raft::{DocumentKind, DocumentName};
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use super::documents::refused;
 use crate::documents::access::Permission;
 use crate::http::body::read_body;
@@ -24,12 +24,12 @@ const BODY_MAX: u64 = 16 << 20;
 const COMPARE_MEMORY: usize = 4;
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(list_clusters).service(await_report).service(put_report);
 }
 
 /// Lists the other Kubernetes clusters, and when each last reported.
-#[utoipa::path(responses((status = 200, body = ReportingClusters)))]
+#[cfg_attr(test, utoipa::path(responses((status = 200, body = ReportingClusters))))]
 #[get("/api/v1/clusters")]
 async fn list_clusters(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
@@ -38,14 +38,14 @@ async fn list_clusters(node: web::Data<Node>) -> Result<HttpResponse, HttpError>
 }
 
 /// Waits up to 25 seconds until the next report of a Kubernetes cluster is due.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("name" = String, Path),
         ("revision" = Option<u64>, Query, description = "That of the last report"),
         ("time_ms" = Option<u64>, Query, description = "That of the last report. Without it, one is due at once"),
     ),
     responses((status = 200, body = ReportTurn), (status = 404, description = "No document declares this cluster")),
-)]
+))]
 #[get("/api/v1/clusters/{name}/report")]
 async fn await_report(
     node: web::Data<Node>,
@@ -64,7 +64,7 @@ async fn await_report(
 }
 
 /// Replaces the list of images that a Kubernetes cluster uses. Only the differences are written.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("name" = String, Path)),
     request_body = ClusterReport,
     responses(
@@ -72,7 +72,7 @@ async fn await_report(
         (status = 404, description = "No document declares this cluster"),
         (status = 409, description = "A newer report has arrived, or the name belongs to another cluster"),
     )
-)]
+))]
 #[put("/api/v1/clusters/{name}/report")]
 async fn put_report(
     node: web::Data<Node>,

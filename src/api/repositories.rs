@@ -15,9 +15,8 @@ use flotilla_raft::rules::{GlobMatcher, Quota, Rules};
 use flotilla_raft::{Registry, RepositoryName, RepositorySize, TotalSize, level};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
 use crate::documents::teams::Paths;
@@ -39,7 +38,8 @@ const LIST_MAX: usize = 1000;
 const PAGE: usize = 1000;
 
 /// Repositories with their sizes.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Repositories {
     /// Up to 1,000 repositories. Set `after` for the next ones, if the order is by name.
     pub(crate) repositories: Vec<SizedRepository>,
@@ -67,7 +67,8 @@ pub(crate) struct Repositories {
 }
 
 /// The size of all repositories in a path.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SizedPath {
     pub(crate) path: String,
     /// The number of repositories with this name or below it.
@@ -107,7 +108,8 @@ impl PathStorage {
 }
 
 /// How full a quota is.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct QuotaUse {
     /// A repository, or a path and `/**`.
     pub(crate) repositories: String,
@@ -139,7 +141,8 @@ impl fmt::Display for QuotaUse {
 }
 
 /// The size of a repository, including deleted images that are kept for history.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SizedRepository {
     pub(crate) repository: String,
     /// The size of its blobs and manifests, in bytes.
@@ -204,7 +207,7 @@ impl Sort {
 }
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(list_repositories).service(list_unused_images).service(delete_repository);
 }
 
@@ -256,14 +259,14 @@ pub(crate) fn first_by(
 ///
 /// Without the permission `audit`, it has only those that the client may pull, no shared sizes, and only the
 /// quotas within the paths of its teams.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("sort" = Option<String>, Query, description = "`name` (the default), `size`, `growth` or `pushed`; largest or newest first"),
         ("after" = Option<String>, Query, description = "Only repositories whose names come after this one"),
         ("repository" = Option<String>, Query, description = "Only repositories that match this glob, such as `team/**`"),
     ),
     responses((status = 200, body = Repositories)),
-)]
+))]
 #[get("/api/v1/repositories")]
 async fn list_repositories(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let sort = Sort::of(&request)?;
@@ -342,10 +345,10 @@ fn pullable(
 /// Lists the images that nobody has pulled or pushed for 30 days and that nothing runs, or says why it cannot tell.
 ///
 /// Owners without the permission `audit` get those in their paths.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("repository" = Option<String>, Query, description = "Only repositories that match this glob, such as `team/**`")),
     responses((status = 200, body = UnusedImages)),
-)]
+))]
 #[get("/api/v1/unused-images")]
 async fn list_unused_images(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let wanted = wanted_repositories(&request)?;
@@ -355,7 +358,8 @@ async fn list_unused_images(node: web::Data<Node>, request: HttpRequest) -> Resu
 }
 
 /// The result of deleting a repository.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct RepositoryDeleted {
     /// The revision at which the last part was deleted.
     pub(crate) revision: u64,
@@ -371,7 +375,7 @@ pub(crate) struct RepositoryDeleted {
 /// Until it is gone, pushes to it get 503. If this request is interrupted, the leader deletes the rest. If it follows
 /// another site, only what that site has deleted can be erased. Until an upgrade from a release before 0.14 is
 /// complete, every deletion erases.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("repository" = String, Path, description = "The repository; may contain slashes"),
         ("erase" = Option<bool>, Query, description = "For administrators: also delete its history, so that it cannot be restored"),
@@ -381,7 +385,7 @@ pub(crate) struct RepositoryDeleted {
         (status = 403, description = "A rule makes one of its tags immutable"),
         (status = 404, description = "The repository does not exist"),
     )
-)]
+))]
 #[delete("/api/v1/repositories/{repository:.+}")]
 async fn delete_repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let repository = Repository::of(&request)?;

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use actix_web::{HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::DocumentName;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use super::documents::{documents_or_none, owners, refused, retention_with};
 use super::gc::{DeletionPause, deletion_pause};
 use crate::access::fairness;
@@ -32,7 +31,8 @@ const PLAN_MAX: usize = 1000;
 const UNNAMED_CLUSTER: &str = "(name withheld)";
 
 /// The tags that no retention rule keeps.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct RetentionPlan {
     /// Up to 1,000 of them.
     pub(crate) tags: Vec<RetentionTag>,
@@ -66,7 +66,8 @@ pub(crate) struct RetentionPlan {
 }
 
 /// What the retention rules for tags apply to.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct RetentionCoverage {
     /// The number of rules.
     pub(crate) rules: u64,
@@ -75,7 +76,8 @@ pub(crate) struct RetentionCoverage {
 }
 
 /// A tag that no retention rule keeps.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct RetentionTag {
     pub(crate) repository: String,
     pub(crate) tag: String,
@@ -87,7 +89,8 @@ pub(crate) struct RetentionTag {
 }
 
 /// An image without a tag that a rule deletes.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct RetentionImage {
     pub(crate) repository: String,
     pub(crate) digest: String,
@@ -98,7 +101,8 @@ pub(crate) struct RetentionImage {
 }
 
 /// The result of applying the retention rules.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct RetentionReport {
     /// The number of deleted tags.
     pub(crate) deleted: u64,
@@ -111,12 +115,12 @@ pub(crate) struct RetentionReport {
 }
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(retention_plan).service(preview_retention).service(run_retention);
 }
 
 /// Lists the tags that no retention rule keeps. Owners without the permission `audit` get those in their paths.
-#[utoipa::path(responses((status = 200, body = RetentionPlan)))]
+#[cfg_attr(test, utoipa::path(responses((status = 200, body = RetentionPlan))))]
 #[get("/api/v1/retention/plan")]
 async fn retention_plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
@@ -131,11 +135,11 @@ async fn retention_plan(node: web::Data<Node>, request: HttpRequest) -> Result<H
 }
 
 /// Lists what these retention rules would delete. Applies nothing. Owners can try the documents of their teams.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("delete" = Option<String>, Query, description = "A document that is deleted at the same time. May be repeated. The body may then be `[]`")),
     request_body(content = String, content_type = "application/yaml", description = "Documents of the kind `retention`. Those in force with other names count, too"),
     responses((status = 200, body = RetentionPlan), (status = 400, description = "The document is invalid")),
-)]
+))]
 #[post("/api/v1/retention/preview")]
 async fn preview_retention(
     node: web::Data<Node>,
@@ -244,7 +248,7 @@ async fn plan_of(
 }
 
 /// Deletes the tags and scans that no retention rule keeps, without waiting for the leader to do it.
-#[utoipa::path(responses((status = 200, body = RetentionReport), (status = 503, description = "No quorum")))]
+#[cfg_attr(test, utoipa::path(responses((status = 200, body = RetentionReport), (status = 503, description = "No quorum"))))]
 #[post("/api/v1/retention/run")]
 async fn run_retention(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     node.consensus.read_barrier().await?;

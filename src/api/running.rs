@@ -7,9 +7,8 @@ use flotilla_raft::DocumentName;
 use flotilla_raft::json::Object;
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use super::documents::{documents_in, refused};
 use crate::admission::workloads::{Exposure, RunningImages, StoppedImage};
 use crate::documents::image_reference::{ImageReference, without_scheme};
@@ -26,36 +25,38 @@ use crate::values::registry_host::registry_of;
 const FETCH_MAX: u64 = 64 << 10;
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(list_running).service(search_running).service(fetch_running).service(preview_documents);
 }
 
 /// An image to store.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct WantedImage {
     /// Its name, as in a pod.
     pub(crate) image: String,
     /// Further manifests of the same repository, such as those that its pods run.
     #[serde(default)]
-    #[schema(value_type = Vec<String>)]
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
     pub(crate) digests: BTreeSet<Digest>,
 }
 
 /// What documents would stop.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct StoppedImages {
     /// One entry for each image and namespace.
     pub(crate) stopped: Vec<StoppedImage>,
 }
 
 /// Lists the images of all pods and workloads, and whether they would start if every other registry were down.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("cluster" = Option<String>, Query, description = "Only the cluster that reports under this name"),
         ("mirrored" = Option<String>, Query,
         description = "A registry whose images machines pull from here, besides those that the chart has set up. May be repeated")),
     responses((status = 200, body = RunningImages), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
-)]
+))]
 #[get("/api/v1/running")]
 async fn list_running(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let mirrored = query_all(&request, "mirrored").iter().map(|host| registry_of(host)).collect::<Result<Vec<_>, _>>();
@@ -66,14 +67,14 @@ async fn list_running(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
 }
 
 /// Searches the scans and SBOMs of the images of all pods and workloads. Takes either `cve` or `package`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("cluster" = Option<String>, Query, description = "Only the cluster that reports under this name"),
         ("cve" = Option<String>, Query, description = "The id of a vulnerability, such as `CVE-2026-1234`"),
         ("package" = Option<String>, Query, description = "A part of a package's name, or `NAME@VERSION`"),
     ),
     responses((status = 200, body = Exposure), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
-)]
+))]
 #[get("/api/v1/running/search")]
 async fn search_running(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let question = match (query(&request, "cve"), query(&request, "package")) {
@@ -91,10 +92,10 @@ async fn search_running(node: web::Data<Node>, request: HttpRequest) -> Result<H
 }
 
 /// Fetches an image from its upstream, with all layers for the platforms in use. Responds when it is stored.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     request_body(content = WantedImage),
     responses((status = 204, description = "Stored, as far as quotas allow"), (status = 429, body = Object, description = "The upstream limits pulls")),
-)]
+))]
 #[post("/api/v1/running/fetch")]
 async fn fetch_running(
     node: web::Data<Node>,
@@ -113,11 +114,11 @@ async fn fetch_running(
 }
 
 /// Lists the images of pods and workloads that could not start again if these documents were applied. Applies nothing.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("delete" = Option<String>, Query, description = "Instead of a body: a document to delete, as `KIND/NAME`. May be repeated")),
     request_body(content = String, content_type = "application/yaml", description = "As for applying them"),
     responses((status = 200, body = StoppedImages), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
-)]
+))]
 #[post("/api/v1/running/preview")]
 async fn preview_documents(
     node: web::Data<Node>,

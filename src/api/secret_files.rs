@@ -4,7 +4,6 @@ use std::path::Path;
 
 use actix_web::{get, web};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::http::error::{HttpError, blocking_http};
 use crate::node::Node;
@@ -16,14 +15,15 @@ const FOLDERS: [&str; 3] = ["follow", "hooks", "issuers"];
 const NAMES_MAX: usize = 5000;
 
 /// The files in `secrets_dir` on one node.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SecretFiles {
     /// As `DIRECTORY/NAME`, sorted.
     pub(crate) files: Vec<String>,
 }
 
 /// Lists the names of the secret files on this node, without their contents.
-#[utoipa::path(responses((status = 200, body = SecretFiles), (status = 409, description = "A directory cannot be read")))]
+#[cfg_attr(test, utoipa::path(responses((status = 200, body = SecretFiles), (status = 409, description = "A directory cannot be read"))))]
 #[get("/api/v1/secret-files")]
 pub(super) async fn list_secret_files(node: web::Data<Node>) -> Result<web::Json<SecretFiles>, HttpError> {
     let secrets_dir = node.config.secrets_dir.clone();

@@ -12,8 +12,8 @@ use flotilla_raft::{DocumentKind, DocumentName, RepositoryName, level};
 use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use super::blocks::tags_that_have_left;
 use super::documents::{refused, unavailable};
 use crate::documents::access::Permission;
@@ -62,7 +62,7 @@ struct FollowerRequest {
 }
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes
         .service(describe_site)
         .service(source_changes)
@@ -179,7 +179,7 @@ async fn json_body<T: DeserializeOwned + Send + 'static>(
 /// For followers: describes this site.
 ///
 /// On all routes for followers, 412 means that this is not the cluster or the history that the request names.
-#[utoipa::path(params(FollowerQuery), responses((status = 200, body = SiteInfo)))]
+#[cfg_attr(test, utoipa::path(params(FollowerQuery), responses((status = 200, body = SiteInfo))))]
 #[get("/api/v1/source/site")]
 async fn describe_site(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SiteInfo>, HttpError> {
     let FollowerRequest { offer, asked } = check_request(&node, &request).await?;
@@ -191,14 +191,14 @@ async fn describe_site(node: web::Data<Node>, request: HttpRequest) -> Result<we
 }
 
 /// For followers: waits up to five seconds for the changes after a position. Without `documents`, it does not wait.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(FollowerQuery, ("asked" = Option<u64>, Query, description = "From the last response")),
     responses(
         (status = 200, body = SourceChanges),
         (status = 409, description = "By the rules of release 0.14: this site follows the one that asks"),
         (status = 410, description = "The changes are no longer kept"),
     )
-)]
+))]
 #[get("/api/v1/source/changes")]
 async fn source_changes(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SourceChanges>, HttpError> {
     let FollowerRequest { offer, asked } = check_request(&node, &request).await?;
@@ -287,10 +287,10 @@ fn changes_after(
 }
 
 /// For followers: lists the manifests and tags as they are now.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(FollowerQuery, ("after" = Option<String>, Query, description = "The last entry of the page before, as `REPOSITORY:TAG` or `REPOSITORY@DIGEST`")),
     responses((status = 200, body = SourceInventory)),
-)]
+))]
 #[get("/api/v1/source/inventory")]
 async fn source_inventory(
     node: web::Data<Node>,
@@ -308,10 +308,10 @@ async fn source_inventory(
 }
 
 /// For followers: returns a manifest, even a blocked one or one that is only kept for history.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(FollowerQuery, ("repository" = String, Query), ("digest" = String, Query)),
     responses((status = 200, body = SourceManifest), (status = 404, description = "It, or a part of it, is no longer kept")),
-)]
+))]
 #[get("/api/v1/source/manifest")]
 async fn source_manifest(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SourceManifest>, HttpError> {
     let offer = check_request(&node, &request).await?.offer;
@@ -328,10 +328,10 @@ async fn source_manifest(node: web::Data<Node>, request: HttpRequest) -> Result<
 }
 
 /// For followers: lists the blocks and accounts, or returns the texts of some.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(FollowerQuery, ("name" = Option<String>, Query, description = "`KIND/NAME`. May be repeated 20 times")),
     responses((status = 200, body = SourceDocuments)),
-)]
+))]
 #[get("/api/v1/source/documents")]
 async fn source_documents(
     node: web::Data<Node>,
@@ -391,10 +391,10 @@ fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<SourceDocuments, Sto
 }
 
 /// For followers that copy the accounts: lists the revocations, and the fingerprints of the secrets that have ended.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(FollowerQuery, ("after" = Option<String>, Query, description = "The last account of the previous page")),
     responses((status = 200, body = SourceEnded)),
-)]
+))]
 #[get("/api/v1/source/ended")]
 async fn source_ended(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SourceEnded>, HttpError> {
     let offer = check_current_request(&node, &request).await?.offer;
@@ -408,7 +408,7 @@ async fn source_ended(node: web::Data<Node>, request: HttpRequest) -> Result<web
 }
 
 /// For followers: says which of their images and documents this site has had. It changes nothing.
-#[utoipa::path(params(FollowerQuery), request_body = FormerItems, responses((status = 200, body = FormerAnswers)))]
+#[cfg_attr(test, utoipa::path(params(FollowerQuery), request_body = FormerItems, responses((status = 200, body = FormerAnswers))))]
 #[post("/api/v1/source/former")]
 async fn source_former(
     node: web::Data<Node>,
@@ -427,11 +427,11 @@ async fn source_former(
 }
 
 /// For followers: reports what runs and what was pulled there. Retention spares these images for up to 30 days.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(FollowerQuery),
     request_body = FollowerReport,
     responses((status = 204, description = "It is stored"), (status = 409, description = "There are too many followers")),
-)]
+))]
 #[put("/api/v1/source/report")]
 async fn source_report(
     node: web::Data<Node>,

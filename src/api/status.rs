@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::repositories::SizedRepository;
 use crate::node::health::members::{NodeStatus, Role, voters_to_spare};
@@ -16,7 +15,8 @@ use crate::second_site::FollowStatus;
 use crate::values::timestamp::duration;
 
 /// The state of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ClusterStatus {
     /// The id of the cluster, which it got when it was created.
     pub(crate) cluster_id: String,
@@ -85,7 +85,8 @@ pub(crate) struct ClusterStatus {
 }
 
 /// Blobs that are being copied between nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Moving {
     /// The number of copies that are still to be made.
     pub(crate) blobs: u64,
@@ -96,7 +97,8 @@ pub(crate) struct Moving {
 }
 
 /// The leader.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Leader {
     /// Its node id.
     pub(crate) id: String,
@@ -105,7 +107,8 @@ pub(crate) struct Leader {
 }
 
 /// The state of the cluster in one word.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Verdict {
     /// All voters are reachable and up to date, no copy of a blob is missing, and all nodes accept pushes.

@@ -5,7 +5,6 @@ use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::json::Object;
 use flotilla_raft::{Condition, Tag};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::propose;
 use crate::access::audit::{AuditOperation, AuditVerb};
@@ -30,14 +29,16 @@ const PAGE_MAX: usize = 1000;
 const BODY_MAX: u64 = 4096;
 
 /// The history of a tag.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TagHistory {
     /// The versions of the tag, newest first.
     pub(crate) history: Vec<TagVersion>,
 }
 
 /// A version of a tag.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TagVersion {
     /// The revision of the change.
     pub(crate) revision: u64,
@@ -50,7 +51,7 @@ pub(crate) struct TagVersion {
 }
 
 /// Lists what a tag pointed at, newest first.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("repository" = String, Path, description = "The repository; may contain slashes"),
         ("tag" = String, Path),
@@ -60,7 +61,7 @@ pub(crate) struct TagVersion {
         (status = 200, body = TagHistory, description = "The history; `Link` refers to the next page"),
         (status = 404, description = "The tag never existed"),
     )
-)]
+))]
 #[get("/api/v1/repositories/{repository:.+}/tags/{tag}/history")]
 pub(super) async fn tag_history(
     node: web::Data<Node>,
@@ -105,7 +106,8 @@ pub(super) async fn tag_history(
 }
 
 /// The version to return to.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Rollback {
     /// The tag will point at the same manifest as at this revision.
@@ -113,7 +115,8 @@ pub(crate) struct Rollback {
 }
 
 /// The result of a rollback.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct RolledBack {
     /// The revision of the change.
     pub(crate) revision: u64,
@@ -124,7 +127,7 @@ pub(crate) struct RolledBack {
 /// Points a tag at the same manifest as at an earlier revision. If its image was deleted since, it is restored.
 ///
 /// A rollback that is refused changes nothing.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("repository" = String, Path, description = "The repository; may contain slashes"),
         ("tag" = String, Path),
@@ -138,7 +141,7 @@ pub(crate) struct RolledBack {
         (status = 410, description = "The revision is no longer kept"),
         (status = 412, description = "The tag points at another manifest, whose digest is in `ETag`"),
     )
-)]
+))]
 #[post("/api/v1/repositories/{repository:.+}/tags/{tag}/rollback")]
 pub(super) async fn roll_back_tag(
     node: web::Data<Node>,

@@ -6,9 +6,8 @@ use actix_web::{HttpRequest, post, web};
 use flotilla_raft::clock::AHEAD_MAX_MS;
 use flotilla_raft::level;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::http::error::{Code, HttpError};
 use crate::http::operations::OperationNotes;
@@ -20,7 +19,8 @@ use crate::values::timestamp::{self, rfc3339};
 const EARLIEST_MS: u64 = 1_767_225_600_000;
 
 /// A reset of the registry's time.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TimeReset {
     /// The registry's time before the reset.
     pub(crate) from: String,
@@ -33,12 +33,12 @@ pub(crate) struct TimeReset {
 }
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(reset_time);
 }
 
 /// Sets the registry's time back to the clocks of the nodes. Everything that is dated later gets the present date.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("now" = String, Query, description = "The time on the client's clock, in RFC 3339 format. The nodes must agree"),
         ("dry_run" = Option<bool>, Query, description = "Only check and describe the reset"),
@@ -48,7 +48,7 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
         (status = 400, description = "`now` is missing, or is not a time"),
         (status = 409, description = "The clocks of the nodes look wrong, or an upgrade is not complete"),
     ),
-)]
+))]
 #[post("/api/v1/cluster/reset-time")]
 async fn reset_time(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<TimeReset>, HttpError> {
     let Some(client_time) = query(&request, "now").and_then(|now| timestamp::parse(&now)) else {

@@ -5,9 +5,8 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, ResponseError as _, get, post, web};
 use serde::Serialize;
-use utoipa::ToSchema;
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use crate::access::token::Scopes;
 use crate::access::{Client, Login, LoginError};
 use crate::http::body::read_body;
@@ -29,12 +28,13 @@ const EXPIRES_IN_ONCE: u64 = 3600;
 const FORM_MAX: u64 = 64 << 10;
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(get_token).service(post_token);
 }
 
 /// An access token.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct IssuedToken {
     token: String,
     /// The same token, for clients of OAuth 2.
@@ -57,13 +57,13 @@ struct Form {
 }
 
 /// Issues an access token. Clients without credentials get an anonymous one.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("authorization" = Option<String>, Header, description = "Basic authentication"),
         ("scope" = Option<String>, Query, description = "What the token is for, such as `repository:team/app:pull`; may be repeated"),
     ),
     responses((status = 200, body = IssuedToken), (status = 401, description = "Wrong name or password")),
-)]
+))]
 #[get("/token")]
 async fn get_token(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let connection = connection(&request)?;
@@ -77,13 +77,13 @@ async fn get_token(node: web::Data<Node>, request: HttpRequest) -> Result<HttpRe
 }
 
 /// Issues an access token for the name and password in a form.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     request_body(
         content = String, content_type = "application/x-www-form-urlencoded",
         description = "`grant_type=password` with `username`, `password` and `scope`"
     ),
     responses((status = 200, body = IssuedToken), (status = 401, description = "Wrong name or password")),
-)]
+))]
 #[post("/token")]
 async fn post_token(
     node: web::Data<Node>,

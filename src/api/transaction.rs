@@ -8,7 +8,6 @@ use flotilla_raft::json::{Object, objects};
 use flotilla_raft::{Command, Condition, Refusal, TagChange, actor};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::image_names::denied;
 use super::propose;
@@ -34,7 +33,8 @@ const CHANGES_MAX: usize = 1000;
 const BODY_MAX: u64 = 1 << 20;
 
 /// Changes that are made together.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Transaction {
     /// 1 to 1,000 changes, each to a different tag.
@@ -46,7 +46,8 @@ pub(crate) struct Transaction {
 }
 
 /// A change to a tag. The conditions have the same form as the HTTP headers with these names.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Change {
     pub(crate) repository: String,
@@ -58,7 +59,8 @@ pub(crate) struct Change {
 }
 
 /// The result of a transaction.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TagsChanged {
     /// The revision of the changes; after a dry run, the current one.
     pub(crate) revision: u64,
@@ -68,7 +70,7 @@ pub(crate) struct TagsChanged {
 }
 
 /// Changes several tags at once: all of them or none.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("restore" = Option<bool>, Query,
             description = "For administrators: the tags come from a backup, and may belong to an upstream"),
@@ -83,7 +85,7 @@ pub(crate) struct TagsChanged {
         (status = 404, description = "A manifest or tag does not exist; nothing was changed"),
         (status = 412, description = "A condition is not met; nothing was changed"),
     )
-)]
+))]
 #[post("/api/v1/transactions")]
 pub(super) async fn transact(
     node: web::Data<Node>,

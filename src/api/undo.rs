@@ -5,9 +5,8 @@ use flotilla_raft::json::Object;
 use flotilla_raft::{Actor, RepositoryName, UnchangedRepository, level};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use super::access::full_name;
 use super::documents::refused;
 use crate::access::audit::{AuditOperation, AuditVerb};
@@ -34,12 +33,13 @@ const BODY_MAX: u64 = 16 << 10;
 const LIST_MAX: usize = 1000;
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes.service(undo_changes).service(list_deleted).service(restore_repository);
 }
 
 /// The changes to take back.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct UndoRequest {
     /// The account, such as `robot:ci`; or `anonymous`, or `retention`.
@@ -93,13 +93,13 @@ impl UndoRequest {
 ///
 /// This takes several revisions. If it is interrupted, the same request does the rest. For owners, it only covers the
 /// paths and documents of their teams.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     request_body = UndoRequest,
     responses(
         (status = 200, body = UndoReport),
         (status = 409, description = "Retention would delete the tags again, an owner would exceed a quota, or the upgrade to 0.14 is not complete"),
     )
-)]
+))]
 #[post("/api/v1/undo")]
 async fn undo_changes(
     node: web::Data<Node>,
@@ -179,7 +179,8 @@ pub(crate) fn note_tags(request: &HttpRequest, report: &UndoReport) {
 }
 
 /// Deleted repositories that can be restored.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct DeletedRepositories {
     /// Up to 1,000, by name. Set `after` for the next ones.
     pub(crate) repositories: Vec<RestorableRepository>,
@@ -190,7 +191,8 @@ pub(crate) struct DeletedRepositories {
 }
 
 /// The last deletion of a repository. Times are in RFC 3339 format.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct RestorableRepository {
     pub(crate) repository: String,
     /// The size of what is kept of it, in bytes.
@@ -202,10 +204,10 @@ pub(crate) struct RestorableRepository {
 }
 
 /// Lists the deleted repositories that the client may restore, or all with the permission `audit`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("after" = Option<String>, Query, description = "Only repositories whose names come after this one")),
     responses((status = 200, body = DeletedRepositories)),
-)]
+))]
 #[get("/api/v1/deleted-repositories")]
 async fn list_deleted(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let after = query(&request, "after").map(|name| name.parse::<RepositoryName>()).transpose()?;
@@ -232,10 +234,10 @@ async fn list_deleted(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
 }
 
 /// Takes back the last deletion of a repository. Tags that were pushed since stay as they are.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("repository" = String, Path, description = "The repository; may contain slashes")),
     responses((status = 200, body = UndoReport), (status = 404, description = "It is not deleted, or no longer kept")),
-)]
+))]
 #[post("/api/v1/deleted-repositories/{repository:.+}/restore")]
 async fn restore_repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let report = restore(&node, &Repository::of(&request)?, false, None).await?;

@@ -10,7 +10,6 @@ use flotilla_raft::Place;
 use futures::{Stream, stream};
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
-use utoipa::ToSchema;
 
 use crate::access::fairness::PoolClient;
 use crate::access::fairness::watchers::WatcherPlace;
@@ -38,7 +37,8 @@ const PATTERN_MAX: usize = 512;
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// The response to a poll.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Events {
     /// The value of `since` for the next poll.
     next: String,
@@ -46,7 +46,7 @@ struct Events {
 }
 
 /// Reports every change to tags and manifests, once and in order.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("since" = Option<String>, Query, description = "Continue after this revision or event id; default: now"),
         ("last-event-id" = Option<String>, Header, description = "The same as `since`, and takes precedence over it"),
@@ -59,7 +59,7 @@ struct Events {
         (status = 410, description = "The revision is no longer kept; `detail.oldest` is the oldest one"),
         (status = 429, description = "This node has the maximum number of watchers"),
     )
-)]
+))]
 #[get("/api/v1/watch")]
 pub(super) async fn watch(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let view = View::of(&request)?;

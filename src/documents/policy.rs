@@ -8,7 +8,6 @@ use flotilla_raft::rules::{GlobMatcher, glob};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use utoipa::ToSchema;
 
 use super::demand::{Attested, Demand};
 use super::exception::{Exception, WrittenException};
@@ -107,7 +106,8 @@ fn everywhere() -> Vec<String> {
 }
 
 /// The effect of a policy's objections.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Mode {
     /// Deny the image.

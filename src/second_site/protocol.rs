@@ -12,7 +12,6 @@ use flotilla_raft::{
 };
 use flotilla_storage::{Algorithm, Digest};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 use uuid::Uuid;
 
 use crate::documents::former_tag::FormerTag;
@@ -26,18 +25,19 @@ pub(super) const SOURCE_HAS_STOPPED: &str = "the other site has stopped, and tak
     If no site leads, run `flotilla follow take-over` at the one that is to; if a third one does, point `urls` at it";
 
 /// What every request of a follower says.
-#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
+#[cfg_attr(test, into_params(parameter_in = Query))]
 pub(crate) struct FollowerQuery {
     /// The id of the follower's cluster
-    #[param(value_type = String)]
+    #[cfg_attr(test, param(value_type = String))]
     pub(crate) follower: Uuid,
     /// The followed repositories, separated by commas
     pub(crate) repositories: String,
     /// Whether it copies the accounts
     pub(crate) accounts: bool,
     /// The id that this cluster must have
-    #[param(value_type = Option<String>)]
+    #[cfg_attr(test, param(value_type = Option<String>))]
     pub(crate) source: Option<Uuid>,
     /// From a position, which must be part of this cluster's history
     pub(crate) revision: Option<u64>,
@@ -75,12 +75,13 @@ impl FollowerQuery {
 }
 
 /// A site, and what it is to the one that asks.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SiteInfo {
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) cluster: Uuid,
     /// Its current `revision`, confirmed by a majority, and the time of its last change, `changed_ms`.
-    #[schema(value_type = Object)]
+    #[cfg_attr(test, schema(value_type = Object))]
     pub(crate) position: SourcePosition,
     /// Whether it follows the asking site for any of the repositories.
     pub(crate) follows_you: bool,
@@ -89,7 +90,7 @@ pub(crate) struct SiteInfo {
     /// The revision of that site which its tags equal, or did when it took over.
     pub(crate) reached: Option<u64>,
     /// Its own position when it took over.
-    #[schema(value_type = Option<Object>)]
+    #[cfg_attr(test, schema(value_type = Option<Object>))]
     pub(crate) took_over_at: Option<SourcePosition>,
     /// Missing by the rules of release 0.14.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -137,17 +138,18 @@ impl SiteInfo {
 }
 
 /// What a site says about itself once the upgrade to release 0.15 is complete at both.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SiteTerms {
     /// Its own `follow` documents for any of the repositories.
     pub(crate) claims: Vec<Claim>,
     /// The current point in its history: a `position`, and an `era`.
-    #[schema(value_type = Object)]
+    #[cfg_attr(test, schema(value_type = Object))]
     pub(crate) mark: HistoryMark,
     /// Whether it has proof that the position or the mark in the request is part of its history.
     pub(crate) has_your_history: bool,
     /// The paths of its upstreams among the repositories. It does not offer what is below them.
-    #[schema(value_type = Vec<String>)]
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
     pub(crate) caches: FollowScope,
     /// The names of the Kubernetes clusters that report to it.
     pub(crate) clusters: Vec<String>,
@@ -189,20 +191,22 @@ impl SiteTerms {
 }
 
 /// What a site does with some repositories.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Claim {
-    #[schema(value_type = Vec<String>)]
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
     pub(crate) scope: FollowScope,
     pub(crate) role: ClaimedRole,
     /// The latest lead that it has had or has followed: `number`, `is_take_over`, `time_ms`, `site` and `by`.
-    #[schema(value_type = Object)]
+    #[cfg_attr(test, schema(value_type = Object))]
     pub(crate) lead: Lead,
     /// Whether the other site of this document is the one that asks.
     pub(crate) is_about_you: bool,
 }
 
 /// The role in a claim.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum ClaimedRole {
     Leads,
@@ -217,12 +221,13 @@ pub(crate) enum ClaimedRole {
 }
 
 /// The changes after a position.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SourceChanges {
     /// Whole revisions, in order.
     pub(crate) revisions: Vec<SourceRevision>,
     /// Up to where they are complete.
-    #[schema(value_type = Object)]
+    #[cfg_attr(test, schema(value_type = Object))]
     pub(crate) position: SourcePosition,
     /// The revision at which a copied document last changed.
     pub(crate) documents: u64,
@@ -249,35 +254,38 @@ impl SourceChanges {
 }
 
 /// Changes that were made together.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SourceRevision {
-    #[schema(value_type = Object)]
+    #[cfg_attr(test, schema(value_type = Object))]
     pub(crate) position: SourcePosition,
     pub(crate) entries: Vec<SourceEntry>,
 }
 
 /// A page of all manifests and tags.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SourceInventory {
     /// By repository, and then manifests before tags. Empty after the last.
     pub(crate) entries: Vec<SourceEntry>,
 }
 
 /// A manifest or a tag.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SourceEntry {
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) repository: RepositoryName,
     /// Null for a manifest.
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(crate) tag: Option<Tag>,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     pub(crate) is_deleted: bool,
     /// The revision at which it became this.
     pub(crate) revision: u64,
     /// For a tag: `time_ms`, `revision` and `actor` of its last push.
-    #[schema(value_type = Option<Object>)]
+    #[cfg_attr(test, schema(value_type = Option<Object>))]
     pub(crate) push: Option<TagPush>,
     /// For a manifest: its size, and its share of the size of its blobs.
     pub(crate) bytes: u64,
@@ -293,13 +301,14 @@ pub(crate) struct SourceEntry {
 }
 
 /// Where a change was first made.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SourceOrigin {
     /// The id of that cluster.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) site: Uuid,
     /// The `revision` of the change there, and its `number` within that.
-    #[schema(value_type = Object)]
+    #[cfg_attr(test, schema(value_type = Object))]
     pub(crate) place: Place,
     /// The account; empty without a login.
     pub(crate) actor: String,
@@ -440,7 +449,8 @@ pub(super) fn name_hash(name: &str) -> u64 {
 }
 
 /// A manifest, and the parts of it that the source has.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SourceManifest {
     pub(crate) media_type: String,
     /// Its bytes in Base64.
@@ -448,42 +458,43 @@ pub(crate) struct SourceManifest {
     /// When it was pushed, in milliseconds since the Unix epoch.
     pub(crate) time_ms: u64,
     /// Its blobs, with their sizes in bytes.
-    #[schema(value_type = BTreeMap<String, u64>)]
+    #[cfg_attr(test, schema(value_type = BTreeMap<String, u64>))]
     pub(crate) blobs: BTreeMap<Digest, u64>,
     /// The manifests that it lists.
-    #[schema(value_type = Vec<String>)]
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
     pub(crate) children: Vec<Digest>,
     /// Whether it names more than these.
     pub(crate) is_partial: bool,
 }
 
 /// The documents that a follower copies. By the rules of release 0.14, there are only `digests` and `texts`.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SourceDocuments {
     /// The digest of each one's content. If texts were asked for, only of those.
-    #[schema(value_type = BTreeMap<String, String>)]
+    #[cfg_attr(test, schema(value_type = BTreeMap<String, String>))]
     pub(crate) digests: BTreeMap<DocumentName, Digest>,
     /// The texts that were asked for, as far as they exist.
-    #[schema(value_type = BTreeMap<String, String>)]
+    #[cfg_attr(test, schema(value_type = BTreeMap<String, String>))]
     pub(crate) texts: BTreeMap<DocumentName, String>,
     /// For the blocks among the texts: the tags that have named their images, and no longer do.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schema(value_type = BTreeMap<String, Vec<String>>)]
+    #[cfg_attr(test, schema(value_type = BTreeMap<String, Vec<String>>))]
     pub(crate) former_tags: BTreeMap<DocumentName, Vec<FormerTag>>,
     /// Where in Git each account is declared.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schema(value_type = BTreeMap<String, String>)]
+    #[cfg_attr(test, schema(value_type = BTreeMap<String, String>))]
     pub(crate) sources: BTreeMap<DocumentName, String>,
     /// The last change of each block, including the lifted ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schema(value_type = BTreeMap<String, SourceOrigin>)]
+    #[cfg_attr(test, schema(value_type = BTreeMap<String, SourceOrigin>))]
     pub(crate) origins: BTreeMap<DocumentName, SourceOrigin>,
     /// The revision at which a secret last ended.
     #[serde(default)]
     pub(crate) ended: u64,
     /// A point in the history of the source that is no earlier than these documents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Object>)]
+    #[cfg_attr(test, schema(value_type = Option<Object>))]
     pub(crate) known: Option<HistoryMark>,
 }
 
@@ -491,17 +502,19 @@ pub(crate) struct SourceDocuments {
 pub(crate) const TEXTS_MAX: usize = 20;
 
 /// What has ended for some accounts.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SourceEnded {
     /// By name, each with `revoked_ms` and `fingerprints`. A page without any is the last.
-    #[schema(value_type = BTreeMap<String, Object>)]
+    #[cfg_attr(test, schema(value_type = BTreeMap<String, Object>))]
     pub(crate) accounts: EndedRecords,
     #[serde(default)]
     pub(crate) by_owners: EndedByOwners,
 }
 
 /// The robots in a page of ended secrets whose tokens the owners of a team may have chosen.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct EndedByOwners {
     /// The team of each robot that has one, by `robot/NAME`.
     pub(crate) teams: BTreeMap<String, String>,
@@ -510,30 +523,33 @@ pub(crate) struct EndedByOwners {
 }
 
 /// Things that a follower has, and that its source may once have had.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FormerItems {
     pub(crate) images: Vec<FormerImage>,
     /// Each as its name, and the digest of its content.
-    #[schema(value_type = Vec<Vec<String>>)]
+    #[cfg_attr(test, schema(value_type = Vec<Vec<String>>))]
     pub(crate) documents: Vec<(DocumentName, Digest)>,
 }
 
 /// A manifest or a tag of a follower.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FormerImage {
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) repository: RepositoryName,
     /// Null for a manifest.
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(crate) tag: Option<Tag>,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     /// When the follower got the manifest, in milliseconds since the Unix epoch.
     pub(crate) time_ms: u64,
 }
 
 /// Whether the source has had each of these things, in their order. For an image, it must have had it first.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FormerAnswers {
     pub(crate) images: Vec<bool>,
     pub(crate) documents: Vec<bool>,

@@ -5,7 +5,6 @@ use flotilla_raft::second_site::{FollowRecord, FollowRole, FollowScope, Lead, Sa
 use flotilla_raft::{DocumentKind, DocumentName, WholeState as _};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 use uuid::Uuid;
 
 use super::SecondSites;
@@ -16,30 +15,33 @@ use crate::http::error::{Code, HttpError};
 pub(super) const CLUSTERS_MAX: usize = 1000;
 
 /// The roles of all `follow` documents.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SiteRoles {
     pub(crate) roles: Vec<SiteRole>,
 }
 
 /// The role of one `follow` document.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SiteRole {
     /// The name of the document.
     pub(crate) name: String,
     pub(crate) repositories: Vec<String>,
     pub(crate) role: BackedUpRole,
     /// The latest lead that the site knew: `number`, `is_take_over`, `time_ms`, `site` and `by`.
-    #[schema(value_type = Object)]
+    #[cfg_attr(test, schema(value_type = Object))]
     pub(crate) lead: Lead,
     /// The id of the other cluster.
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(crate) source: Option<Uuid>,
     /// The Kubernetes clusters that reported to it.
     pub(crate) clusters: Vec<String>,
 }
 
 /// What a site did with the repositories of a document.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum BackedUpRole {
     Leading,

@@ -11,7 +11,6 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::{Declared, SecondSites};
 use crate::peers::supervisor::WorkerFailure;
@@ -19,7 +18,8 @@ use crate::registry::other_clusters::contacts::{Aged, SILENT_AFTER, SourceContac
 use crate::values::timestamp::{duration, rfc3339};
 
 /// What a site does with the repositories of a `follow` document.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum FollowState {
     Comparing,
@@ -30,7 +30,8 @@ pub(crate) enum FollowState {
 }
 
 /// How far this site has followed another one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FollowStatus {
     /// The name of the document.
     pub(crate) name: String,
@@ -70,7 +71,8 @@ pub(crate) struct FollowStatus {
 }
 
 /// A take-over or a hand-over.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SiteSwitch {
     /// Each one raises this number. It is 0 for one that was made with release 0.14.
     pub(crate) number: u64,

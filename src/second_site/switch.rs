@@ -10,7 +10,6 @@ use flotilla_raft::{DocumentKind, DocumentName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
-use utoipa::ToSchema;
 
 use super::compare::{Comparison, Difference, DocumentDifferences};
 use super::link::SiteLink;
@@ -47,7 +46,8 @@ const NAMED_MAX: usize = 100_000;
 const NAMED_DOCUMENTS_MAX: usize = 3;
 
 /// What this site has, and the one that it is to follow lacks.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct OnlyHere {
     /// Up to 100,000 tags and manifests. Following moves them into the history.
     pub(crate) images: Vec<LocalImage>,
@@ -76,14 +76,15 @@ pub(crate) struct ResumeOptions {
 }
 
 /// A tag or manifest that only this site has.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct LocalImage {
     /// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
     pub(crate) name: String,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     /// The image that the other site has under this tag; null if it has none.
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(crate) at_source: Option<Digest>,
     /// Whether the other site had it first, and has replaced or deleted it since.
     #[serde(default)]

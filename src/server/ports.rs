@@ -18,7 +18,6 @@ use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
 use tokio_rustls::TlsAcceptor;
-use utoipa_actix_web::AppExt;
 
 use crate::access::fairness::pace::end_when_stalled;
 use crate::admission::serve as webhooks;
@@ -175,9 +174,7 @@ fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Serv
             .wrap(from_fn(pages::finish))
             // `/v2` comes first, because all other routes are compared with the path one by one.
             .service(web::scope("/v2").default_service(web::to(distribution)))
-            .into_utoipa_app()
-            .configure(api::configure)
-            .into_app()
+            .configure(api::serve)
             .configure(pages::configure)
             .default_service(web::to(distribution))
     };
@@ -278,6 +275,8 @@ async fn distribution(
 
 #[cfg(test)]
 fn openapi() -> utoipa::openapi::OpenApi {
+    use utoipa_actix_web::AppExt as _;
+
     App::new().into_utoipa_app().configure(api::configure).split_for_parts().1
 }
 

@@ -4,13 +4,13 @@ use std::fmt::Display;
 
 use flotilla_raft::RepositoryName;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// One thing that a request did. If the request has failed, one that it was meant to do.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct AuditOperation {
     /// What was done, such as `promote`, `delete_tag` or `create_document`. Later releases add values.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) verb: AuditVerb,
     /// What it was done to, such as `team/app:v1` or `robot/ci`; missing if that is unknown or hidden.
     #[serde(default, skip_serializing_if = "String::is_empty")]

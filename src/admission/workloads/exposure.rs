@@ -8,7 +8,6 @@ use flotilla_raft::{Registry, ReportedImage, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use utoipa::ToSchema;
 
 use super::clusters::Surveyed;
 use super::summary::used_by;
@@ -38,7 +37,8 @@ const MATCHES_MAX: usize = 20;
 const USERS_MAX: usize = 20;
 
 /// Which images that run have a vulnerability or a package.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Exposure {
     /// The images for which a report says so.
     pub(crate) affected: Vec<ExposedImage>,
@@ -59,12 +59,13 @@ pub(crate) struct Exposure {
 }
 
 /// An image that runs, or that a workload names.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ExposedImage {
     /// Its name, as workloads write it.
     pub(crate) image: String,
     /// Null if neither a pod nor this registry knows it.
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(crate) digest: Option<Digest>,
     pub(crate) pods: u64,
     /// Its workloads and pods.

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::stored::ImageSupply;
 use crate::kubernetes::survey::{Survey, Usage, WebhookReach};
@@ -18,7 +17,8 @@ const USERS_MAX: usize = 10;
 const UNUSED_MAX: usize = 10;
 
 /// The images of all pods and workloads.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct RunningImages {
     /// The revision of the data.
     pub(crate) revision: u64,
@@ -39,7 +39,8 @@ pub(crate) struct RunningImages {
 }
 
 /// An image that runs, or that a workload names.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct RunningImage {
     /// Its name, as workloads write it.
     pub(crate) image: String,
@@ -50,11 +51,11 @@ pub(crate) struct RunningImage {
     /// Its workloads, and its pods in each namespace.
     pub(crate) used_by: Vec<String>,
     /// The manifests that its pods run.
-    #[schema(value_type = Vec<String>)]
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
     pub(crate) digests: BTreeSet<Digest>,
     /// The manifest that a new pod would get; null if that is not known.
     #[serde(default)]
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(crate) next_digest: Option<Digest>,
     /// The repository of this registry that its name refers to; null if there is none.
     pub(crate) repository: Option<String>,
@@ -83,7 +84,8 @@ pub(crate) struct RunningImage {
 }
 
 /// An image that is admitted now, but would be refused.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct StoppedImage {
     pub(crate) image: String,
     /// Its workloads and pods in one namespace.

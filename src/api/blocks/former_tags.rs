@@ -6,7 +6,6 @@ use actix_web::{HttpRequest, HttpResponse, get, web};
 use flotilla_raft::{Registry, RepositoryName};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::places::PlaceSearch;
 use crate::documents::block::{Block, has_registry, one_image};
@@ -21,15 +20,16 @@ use crate::registry::view::View;
 const TAGS_MAX: usize = 10_000;
 
 /// The tags that name or have named the images of blocks.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct BlockedTags {
     /// `REPOSITORY:TAG`, by the name of the block. Only in repositories that the client may pull from.
-    #[schema(value_type = BTreeMap<String, Vec<String>>)]
+    #[cfg_attr(test, schema(value_type = BTreeMap<String, Vec<String>>))]
     pub(crate) blocks: BTreeMap<String, BTreeSet<FormerTag>>,
 }
 
 /// Lists the tags that name or have named a blocked image, and that pods may thus not use without a digest.
-#[utoipa::path(responses((status = 200, body = BlockedTags)))]
+#[cfg_attr(test, utoipa::path(responses((status = 200, body = BlockedTags))))]
 #[get("/api/v1/blocks/tags")]
 pub(in crate::api) async fn blocked_tags(
     node: web::Data<Node>,

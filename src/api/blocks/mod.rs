@@ -55,7 +55,7 @@ struct BlockRequest {
 }
 
 /// Finds what a block of an image has to name, and what it would stop. Changes nothing.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("image" = String, Query, description = "As in a pod, or a repository of this registry; with a tag or a digest. Or a digest alone"),
         ("current" = Option<bool>, Query, description = "Only the image that the tag names now"),
@@ -64,7 +64,7 @@ struct BlockRequest {
         ("quick" = Option<bool>, Query, description = "Ask neither the upstream nor Kubernetes"),
     ),
     responses((status = 200, body = BlockPlan), (status = 404, body = Object, description = "This registry has no such image")),
-)]
+))]
 #[get("/api/v1/blocks/plan")]
 pub(super) async fn plan_block(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let asked = BlockRequest::of(&request)?;

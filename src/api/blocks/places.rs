@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use flotilla_raft::{ManifestRecord, Registry, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::documents::former_tag::FormerTag;
 use crate::registry::image::{ImageGraph, former_tags};
@@ -18,11 +17,12 @@ const PLACES_MAX: usize = 1000;
 pub(crate) const NAMES_MAX: usize = 20;
 
 /// A manifest in a repository that a block would stop.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct BlockedPlace {
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) repository: RepositoryName,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     pub(crate) tags: Vec<String>,
 }

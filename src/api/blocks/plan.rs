@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::places::BlockedPlace;
 use super::versions::PlannedVersion;
@@ -12,20 +11,21 @@ use crate::documents::block::Block;
 use crate::documents::former_tag::FormerTag;
 
 /// What blocking an image means.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct BlockPlan {
     /// The name of the image for the document.
     pub(crate) image: String,
     /// The manifests to block: the chosen versions of a tag, everything below them, and what is blocked already.
-    #[schema(value_type = Vec<String>)]
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
     pub(crate) digests: BTreeSet<Digest>,
     /// The platforms of those among them that an index lists.
     #[serde(default)]
-    #[schema(value_type = BTreeMap<String, String>)]
+    #[cfg_attr(test, schema(value_type = BTreeMap<String, String>))]
     pub(crate) platforms: BTreeMap<Digest, String>,
     /// For the document: the former tags of restored blocks with some of the same manifests, which the history lacks.
     #[serde(default)]
-    #[schema(value_type = Vec<String>)]
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
     pub(crate) former_tags: BTreeSet<FormerTag>,
     /// Whether the document has to stop the tag whatever it names, because its upstream has not said what that is.
     #[serde(default)]
@@ -47,7 +47,7 @@ pub(crate) struct BlockPlan {
     pub(crate) pods: Vec<String>,
     /// Why new pods may start on machines that have the image; null if the webhooks deny them.
     #[serde(default = "of_earlier_release")]
-    #[schema(default = json!(null))]
+    #[cfg_attr(test, schema(default = json!(null)))]
     pub(crate) pods_not_stopped: Option<String>,
     /// What a block cannot stop.
     pub(crate) gaps: Vec<String>,

@@ -3,7 +3,6 @@
 use flotilla_raft::{Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::registry::image::ImageGraph;
 use crate::values::timestamp::rfc3339;
@@ -12,9 +11,10 @@ use crate::values::timestamp::rfc3339;
 const HISTORY_MAX: usize = 10_000;
 
 /// An image that a tag names, or has named.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct PlannedVersion {
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     /// When the tag first named it here, in RFC 3339 format; null if only the upstream or a pod knows it.
     pub(crate) since: Option<String>,

@@ -44,14 +44,14 @@ pub(crate) fn start(node: &web::Data<Node>) {
 }
 
 /// Applies the documents in the ConfigMap of the Helm chart now. The nodes also do this by themselves when it changes.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("if_changed" = Option<bool>, Query, description = "Keep changes by hand if this content has been applied before")),
     responses(
         (status = 200, body = DocumentChanges, description = "Documents that wait for an upgrade count as skipped"),
         (status = 400, body = Object, description = "There is no such ConfigMap, or a document is invalid"),
         (status = 503, body = Object, description = "There is no quorum, or the API server does not answer"),
     )
-)]
+))]
 #[post("/api/v1/documents/config-map")]
 pub(super) async fn apply_config_map(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let if_changed = query(&request, "if_changed").is_some_and(|value| value != "false");

@@ -19,9 +19,8 @@ use flotilla_raft::secrets::SecretTerms;
 use flotilla_raft::{DocumentCondition, DocumentKind, DocumentName, DocumentVersion, WholeState as _, level};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::Routes;
 use crate::documents::access::Permission;
 use crate::documents::account::is_account;
 use crate::documents::revocations::shown_text;
@@ -54,7 +53,7 @@ pub(crate) const FLOTILLA_PRUNE_CHECK: &str = "flotilla-prune-check";
 const FOLLOWERS_WITHIN: Duration = Duration::from_secs(4);
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+pub(crate) fn configure(routes: &mut Routes<'_>) {
     routes
         .service(list_documents)
         .service(put_documents)
@@ -67,7 +66,8 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
 }
 
 /// Versions of documents.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct DocumentVersions {
     /// The revision that the list refers to.
     pub(crate) revision: u64,
@@ -75,10 +75,11 @@ pub(crate) struct DocumentVersions {
 }
 
 /// A version of a document, without its text.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ListedVersion {
     /// `KIND/NAME`
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) document: DocumentName,
     /// The revision at which it took effect.
     pub(crate) revision: u64,
@@ -91,7 +92,8 @@ pub(crate) struct ListedVersion {
 }
 
 /// The results of a change to documents.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct DocumentChanges {
     pub(crate) changes: Vec<ChangedDocument>,
     /// If a block is among them: the nodes that have not confirmed the change, and may not follow it yet.
@@ -114,10 +116,11 @@ impl DocumentChanges {
 }
 
 /// The result for one document.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ChangedDocument {
     /// `KIND/NAME`
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) document: DocumentName,
     /// The revision of the version in force, or of the deletion.
     pub(crate) revision: u64,
@@ -146,7 +149,8 @@ impl ChangedDocument {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum DocumentResult {
     Created,
@@ -166,7 +170,8 @@ impl DocumentResult {
 }
 
 /// The version to restore.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DocumentRollback {
     /// A revision at which the version was in force.
@@ -174,10 +179,10 @@ pub(crate) struct DocumentRollback {
 }
 
 /// Lists the documents in force, by name. Owners without the permission `audit` get those of their teams.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("revision" = Option<u64>, Query, description = "List the documents that were in force at this revision")),
     responses((status = 200, body = DocumentVersions)),
-)]
+))]
 #[get("/api/v1/documents")]
 async fn list_documents(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
@@ -197,7 +202,7 @@ async fn list_documents(node: web::Data<Node>, request: HttpRequest) -> Result<H
 
 /// Applies one or more documents: all of them or none. Other documents do not change. Passwords and tokens that have ended are
 /// left out with a warning. Owners may apply the documents of their teams.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("if-match" = Option<String>, Header, description = "Only change the documents if each has this `ETag`"),
         ("if-none-match" = Option<String>, Header, description = "`*`: only if none of the documents exists"),
@@ -216,7 +221,7 @@ async fn list_documents(node: web::Data<Node>, request: HttpRequest) -> Result<H
         (status = 400, body = Object, description = "A document is invalid; the message contains the line"),
         (status = 412, body = Object, description = "A document does not meet the condition"),
     )
-)]
+))]
 #[put("/api/v1/documents")]
 async fn put_documents(
     node: web::Data<Node>,
@@ -284,7 +289,7 @@ pub(super) async fn documents_or_none(
 }
 
 /// Returns a document as it was written.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("kind" = String, Path),
         ("name" = String, Path, description = "`default` for settings"),
@@ -295,7 +300,7 @@ pub(super) async fn documents_or_none(
             description = "The document; `ETag` is its revision"),
         (status = 404, body = Object, description = "The document does not exist, or did not exist at this revision"),
     )
-)]
+))]
 #[get("/api/v1/documents/{kind}/{name}")]
 async fn get_document(
     node: web::Data<Node>,
@@ -321,7 +326,7 @@ async fn get_document(
 }
 
 /// Deletes a document. Deleted settings return to their defaults.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("kind" = String, Path),
         ("name" = String, Path),
@@ -332,7 +337,7 @@ async fn get_document(
         (status = 404, body = Object, description = "The document does not exist"),
         (status = 412, body = Object, description = "The document does not meet the condition"),
     )
-)]
+))]
 #[delete("/api/v1/documents/{kind}/{name}")]
 async fn delete_document(
     node: web::Data<Node>,
@@ -378,13 +383,13 @@ async fn delete_document(
 }
 
 /// Lists the versions of a document, newest first.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(("kind" = String, Path), ("name" = String, Path)),
     responses(
         (status = 200, body = DocumentVersions, description = "Up to 100 versions"),
         (status = 404, body = Object, description = "The document never existed, or its history is no longer kept"),
     )
-)]
+))]
 #[get("/api/v1/documents/{kind}/{name}/history")]
 async fn document_history(
     node: web::Data<Node>,
@@ -422,7 +427,7 @@ async fn document_history(
 
 /// Restores the version of a document that was in force at a revision. Passwords and tokens that have ended are left out with a
 /// warning.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("kind" = String, Path),
         ("name" = String, Path),
@@ -435,7 +440,7 @@ async fn document_history(
         (status = 404, body = Object, description = "It did not exist at this revision, or is no longer kept"),
         (status = 412, body = Object, description = "The document does not meet the condition"),
     )
-)]
+))]
 #[post("/api/v1/documents/{kind}/{name}/rollback")]
 async fn roll_document_back(
     node: web::Data<Node>,

@@ -20,7 +20,7 @@ use crate::node::Node;
 
 /// Applies the documents of a source, and deletes those that it had before. It never removes or shrinks a block, or restores a
 /// revoked token or a former password.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     params(
         ("source" = String, Query, description = "Any name for the place where the documents are declared"),
         ("repository" = Option<String>, Query,
@@ -41,7 +41,7 @@ use crate::node::Node;
         (status = 409, body = Object, description = "A document needs an upgrade to be complete"),
         (status = 412, body = Object, description = "A document has changed in the meantime"),
     )
-)]
+))]
 #[post("/api/v1/documents/sync")]
 pub(super) async fn sync_documents(
     node: web::Data<Node>,

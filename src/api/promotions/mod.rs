@@ -15,7 +15,6 @@ use flotilla_raft::json::{Object, objects};
 use flotilla_raft::{Command, Condition, Refusal, TagChange};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 use uuid::Uuid;
 
 use super::documents::refused;
@@ -43,7 +42,8 @@ const TAGS_MAX: usize = 1000;
 const ATTEMPTS: usize = 5;
 
 /// Images to promote together.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Promotions {
     /// 1 to 100 of them.
@@ -58,7 +58,8 @@ pub(crate) struct Promotions {
 }
 
 /// An image, and where to copy it.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Promotion {
     /// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`. The first 12 digits of a digest are enough.
@@ -68,7 +69,8 @@ pub(crate) struct Promotion {
 }
 
 /// The result of a promotion.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Promoted {
     /// The revision at which all tags moved; after a dry run, the current one.
     pub(crate) revision: u64,
@@ -82,14 +84,15 @@ pub(crate) struct Promoted {
 }
 
 /// An image in its new place.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct PromotedImage {
     /// `REPOSITORY:TAG`
     pub(crate) target: String,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     /// What the tag pointed at before; null if it is new.
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(crate) previous: Option<Digest>,
     /// How many manifests of signatures and other attachments came with it.
     pub(crate) attachments: u64,
@@ -98,7 +101,7 @@ pub(crate) struct PromotedImage {
 /// Copies images with all platforms and attachments to other repositories, and then moves all their tags at one revision.
 ///
 /// After an error, no tag has moved. Repeating the request is safe.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     request_body = Promotions,
     responses(
         (status = 200, body = Promoted),
@@ -106,7 +109,7 @@ pub(crate) struct PromotedImage {
         (status = 404, description = "A source does not exist"),
         (status = 409, description = "A source lacks a platform or a layer"),
     )
-)]
+))]
 #[post("/api/v1/promotions")]
 pub(super) async fn promote(
     node: web::Data<Node>,

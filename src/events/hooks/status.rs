@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use flotilla_raft::{Cursor, RevisionGap};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::peers::supervisor::WorkerFailure;
 use crate::process::problems::{Problem, ProblemKind};
@@ -20,7 +19,8 @@ const LAGS_AFTER: Duration = Duration::from_secs(5 * 60);
 const GAP_REPORTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How far a hook has got. It may be a second behind.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct HookStatus {
     /// The name of the hook.
     pub(crate) name: String,
@@ -44,7 +44,8 @@ pub(crate) struct HookStatus {
 }
 
 /// A message that a chat has refused several times, and that is not sent again.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct DroppedMessage {
     /// The revision of its event, or of its last event.
     pub(crate) revision: u64,
@@ -55,7 +56,8 @@ pub(crate) struct DroppedMessage {
 }
 
 /// An event that the receiver has not accepted.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct HookFailure {
     /// Its id, as in a watch.
     pub(crate) event: String,
@@ -66,7 +68,8 @@ pub(crate) struct HookFailure {
 }
 
 /// Revisions with events that were lost: they were no longer kept, or a chat has refused them.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct HookGap {
     /// The first of them.
     pub(crate) first: u64,

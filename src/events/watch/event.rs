@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use flotilla_raft::{Change, Changed, Place, RepositoryName};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::registry::view::View;
 use crate::values::timestamp::rfc3339;
 
 /// A change of a tag or manifest.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Event {
     /// The id of the event. Use it as `since` to continue after this event.
     pub(crate) id: String,
@@ -20,7 +20,8 @@ pub(crate) struct Event {
 }
 
 /// The details of the change.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct EventData {
     /// The revision of the change.
     revision: u64,

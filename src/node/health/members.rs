@@ -2,12 +2,12 @@
 
 use flotilla_raft::{Absence, BlobCounts, Consensus, Member, NodeId};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::peers::node_id::node_id_text;
 
 /// A member of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct NodeStatus {
     /// Its node id, which is random and stored with its data.
     pub(crate) id: String,
@@ -61,7 +61,8 @@ pub(crate) struct NodeStatus {
 }
 
 /// The role of a node in Raft.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Role {
     /// The voter that orders all changes.
@@ -73,7 +74,8 @@ pub(crate) enum Role {
 }
 
 /// The blobs that a node has, and those that it should have.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Blobs {
     /// The number of blobs that it should have and has.
     pub(crate) held: u64,

@@ -5,7 +5,6 @@ use std::time::{Duration, SystemTime};
 use flotilla_raft::RoundFailure;
 use flotilla_raft::TaskRecord;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::node::Node;
 use crate::process::problems::{Problem, ProblemKind};
@@ -18,7 +17,8 @@ const FAILING_FOR: Duration = Duration::from_secs(5);
 const COUNTED_AFTER: Duration = Duration::from_secs(2);
 
 /// A background task of a node. Times are in RFC 3339 format.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TaskStatus {
     pub(crate) node: String,
     pub(crate) name: String,

@@ -16,7 +16,6 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::values::timestamp::{now, rfc3339};
 pub(crate) use kinds::ProblemKind;
@@ -31,7 +30,8 @@ const LOGINS_LOGGED_EVERY: Duration = Duration::from_secs(60);
 const OF_ONE_KIND_MAX: usize = 50;
 
 /// Something that keeps the cluster from doing what its operator expects.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Problem {
     /// Its permanent name, such as `disk_full`. Later releases may add names.
     pub(crate) name: String,

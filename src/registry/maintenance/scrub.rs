@@ -15,7 +15,6 @@ use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, Semaphore};
-use utoipa::ToSchema;
 
 use super::Maintenance;
 use super::byte_rate::Rate;
@@ -54,7 +53,8 @@ const QUIET_FOR: Duration = Duration::from_secs(10 * 60);
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// The scrub of one node.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct NodeScrub {
     /// The node's name.
     pub(crate) name: String,
@@ -63,7 +63,8 @@ pub(crate) struct NodeScrub {
 }
 
 /// How far a node has verified its files.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ScrubStatus {
     /// When the current or last pass began (RFC 3339). Null before the first pass.
     pub(crate) began: Option<String>,

@@ -8,7 +8,6 @@ use flotilla_raft::second_site::FollowScope;
 use flotilla_raft::{ManifestRecord, Registry, RepositoryName, Tag, WholeState as _, paging};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::blind_spots::{BlindSpot, UNUSED_AFTER_MS};
 use super::in_use::InUse;
@@ -37,7 +36,8 @@ const ATTACHMENT_LAYERS: [&str; 3] =
     ["application/vnd.dev.cosign.simplesigning", "application/vnd.dsse.envelope", "application/vnd.in-toto"];
 
 /// The images that nobody has pulled or pushed for 30 days and that nothing runs, or why that is not known.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct UnusedImages {
     /// The images; null if the registry cannot tell.
     pub(crate) unused: Option<UnusedList>,
@@ -46,7 +46,8 @@ pub(crate) struct UnusedImages {
 }
 
 /// Unused images.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct UnusedList {
     /// Up to 1,000 of them, the largest first.
     pub(crate) images: Vec<UnusedImage>,
@@ -58,10 +59,11 @@ pub(crate) struct UnusedList {
 }
 
 /// An image that nobody uses.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct UnusedImage {
     pub(crate) repository: String,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     /// Up to 10 of its tags.
     pub(crate) tags: Vec<String>,

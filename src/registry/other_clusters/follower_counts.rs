@@ -7,18 +7,18 @@ use flotilla_raft::second_site::{FollowScope, FollowerIdentity};
 use flotilla_raft::{Registry, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 use uuid::Uuid;
 
 /// The most counts in a report.
 pub(super) const COUNTS_MAX: usize = 20_000;
 
 /// How often a manifest was pulled at a follower on one day.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FollowerCount {
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     repository: RepositoryName,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     digest: Digest,
     /// The time of the last pull, or the end of an earlier day (UTC), in milliseconds since the Unix epoch.
     time_ms: u64,

@@ -13,7 +13,6 @@ use flotilla_storage::planted::Bug;
 use flotilla_storage::{Algorithm, Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
-use utoipa::ToSchema;
 use uuid::Uuid;
 
 use super::follower_counts::{COUNTS_MAX, FollowerCount, new_totals};
@@ -42,7 +41,8 @@ const OF_ONE_ACCOUNT_MAX: usize = FOLLOWERS_MAX / 4;
 const ONE_ENTRY: usize = 200;
 
 /// What is in use at a follower.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FollowerReport {
     /// Whether `images` is known. If not, the last list stays.
     pub(crate) has_images: bool,
@@ -66,18 +66,20 @@ fn assumed_unsure() -> bool {
 }
 
 /// The last pull of a manifest at a follower.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FollowerPull {
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) repository: RepositoryName,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     /// How long ago it was, in milliseconds.
     pub(crate) age_ms: u64,
 }
 
 /// A site that follows this one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FollowerStatus {
     /// The id of its cluster.
     pub(crate) cluster: String,

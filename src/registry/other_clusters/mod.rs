@@ -21,7 +21,6 @@ use flotilla_storage::StorageError;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use utoipa::ToSchema;
 
 use crate::documents::cluster::REPORT_EVERY;
 use crate::documents::in_force::InForce;
@@ -66,13 +65,15 @@ pub(crate) struct Reporter {
 }
 
 /// The other Kubernetes clusters.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ReportingClusters {
     pub(crate) clusters: Vec<ReportingCluster>,
 }
 
 /// Another Kubernetes cluster.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ReportingCluster {
     pub(crate) name: String,
     /// The number of images that run or can start there.

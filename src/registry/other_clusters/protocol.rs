@@ -7,7 +7,6 @@ use flotilla_raft::{ClusterFacts, ReportedImage};
 use flotilla_storage::Digest;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use utoipa::ToSchema;
 
 /// The most entries in a report.
 pub(crate) const ENTRIES_MAX: usize = 50_000;
@@ -30,7 +29,8 @@ pub(crate) struct ReportTicket {
 }
 
 /// Whether to report now. Only list the cluster after this response has arrived.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ReportTurn {
     /// The current revision, for the report.
     pub(crate) revision: u64,
@@ -40,7 +40,8 @@ pub(crate) struct ReportTurn {
 }
 
 /// Everything that a Kubernetes cluster uses. It replaces the last report.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ClusterReport {
     /// From the response to `GET` before the cluster was listed.
     pub(crate) revision: u64,
@@ -60,19 +61,21 @@ pub(crate) struct ClusterReport {
 }
 
 /// One use of an image.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct UsedImage {
     /// Its name, as a pod or workload writes it.
     pub(crate) image: String,
     /// Where it runs or can start; null if it is only mentioned, as by the old ReplicaSets of a Deployment.
     pub(crate) namespace: Option<String>,
     /// A manifest that pods run under this name.
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(crate) digest: Option<Digest>,
 }
 
 /// By how many entries a report differs from the last one.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ReportReceipt {
     pub(crate) added: usize,
     pub(crate) removed: usize,

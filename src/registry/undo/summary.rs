@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// What an undo would change, or has changed.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct UndoReport {
     /// The last revision whose changes are taken back.
     pub(crate) revision: u64,
@@ -40,22 +40,24 @@ pub(crate) struct UndoReport {
 }
 
 /// A tag that returns to an earlier version. If both digests are the same, only its place in the order of pushes changes.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct RevertedTag {
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) repository: RepositoryName,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) tag: Tag,
     /// Its manifest before the undo; null if it did not exist.
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(crate) from: Option<Digest>,
     /// Its manifest after the undo; null if it is deleted.
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(crate) to: Option<Digest>,
 }
 
 /// A change that is not taken back.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct UndoConflict {
     /// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
     pub(crate) name: String,
@@ -63,11 +65,12 @@ pub(crate) struct UndoConflict {
 }
 
 /// A manifest that the account has added to a repository.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct PushedManifest {
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) repository: RepositoryName,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     pub(crate) kind: PushedKind,
     /// Whether another repository had it before. A block would stop it there as well. Always false for an owner.
@@ -79,7 +82,8 @@ pub(crate) struct PushedManifest {
 }
 
 /// What a pushed manifest is: an image, a part of an index that was pushed as well, or a signature or another attachment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum PushedKind {
     Image,
@@ -88,7 +92,8 @@ pub(crate) enum PushedKind {
 }
 
 /// A document that the account has changed.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TouchedDocument {
     pub(crate) document: String,
     /// The command that returns it to what it was before.
@@ -98,7 +103,8 @@ pub(crate) struct TouchedDocument {
 }
 
 /// The account and the time of an undo.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Reversal {
     pub(crate) by: String,
     pub(crate) since: String,

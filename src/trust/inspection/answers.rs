@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::attached_file::{AttachedFile, ReportList};
 use super::attachments::{Attachments, PlacedFile};
@@ -29,7 +28,8 @@ pub(crate) struct WantedRows {
 }
 
 /// A vulnerability in a package of an image.
-#[derive(Debug, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ListedFinding {
     pub(crate) severity: Severity,
     pub(crate) id: String,
@@ -44,7 +44,8 @@ pub(crate) struct ListedFinding {
 }
 
 /// A package in an image.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ListedPackage {
     pub(crate) name: String,
     pub(crate) version: String,
@@ -55,7 +56,8 @@ pub(crate) struct ListedPackage {
 }
 
 /// What a report says about a vulnerability or a package.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ReportMatch {
     pub(crate) package: String,
     pub(crate) version: String,

@@ -3,7 +3,6 @@
 use flotilla_raft::Tag;
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::Examiner;
 use super::answers::{ListedFinding, ListedPackage, WantedRows};
@@ -25,10 +24,11 @@ const TAGS_MAX: usize = 20;
 const TITLE_MAX: usize = 200;
 
 /// What is known about an image.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Inspection {
     pub(crate) repository: String,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
     /// Up to 20 of its tags.
     pub(crate) tags: Vec<String>,
@@ -83,7 +83,8 @@ pub(crate) struct Inspection {
 }
 
 /// What an attachment is for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum AttachmentRole {
     Signature,
@@ -94,7 +95,8 @@ pub(crate) enum AttachmentRole {
 }
 
 /// A signature, a report or another file that is attached to an image.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Attachment {
     pub(crate) role: AttachmentRole,
     /// Such as `SBOM (SPDX)`.
@@ -103,10 +105,10 @@ pub(crate) struct Attachment {
     pub(crate) about: String,
     /// The repository that holds it.
     pub(crate) repository: String,
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub(crate) manifest: Digest,
     /// Its content; null if its manifest has no layers.
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(crate) blob: Option<Digest>,
     /// The size of that blob in bytes.
     pub(crate) bytes: u64,

@@ -4,7 +4,6 @@ use std::fmt;
 
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::budget::Cost;
 use super::tables::{Package, Severity, Tables, Vulnerability, cleaned, is_blank, qualifier};
@@ -48,7 +47,8 @@ pub(crate) struct ReportSummary {
 }
 
 /// How many findings there are of each severity.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SeverityCounts {
     pub(crate) critical: u64,
     pub(crate) high: u64,
@@ -74,7 +74,8 @@ impl fmt::Display for SeverityCounts {
 }
 
 /// Where an image was built from. Fields that are not known are empty.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Build {
     /// The URL of its source code.
     pub(crate) source: String,
