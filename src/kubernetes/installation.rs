@@ -5,13 +5,14 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use futures::future::try_join;
-use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use uuid::Uuid;
 
+use super::excerpts::Service;
 use super::{ANSWER_TIMEOUT, client};
 
 /// The key in the Secret. The chart mounts it as a file of this name.

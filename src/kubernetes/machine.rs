@@ -1,11 +1,11 @@
 //! What the API server knows about one machine, for `flotilla node-setup`.
 
 use anyhow::Context as _;
-use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::GetParams;
 use tokio::time::timeout;
 
+use super::excerpts::Node;
 use super::zones::ZONE_LABEL;
 use super::{ANSWER_TIMEOUT, client};
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use futures::TryStreamExt as _;
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kube::api::{ListParams, WatchEvent, WatchParams};
 use kube::{Api, Client, Config};
 use serde::de::DeserializeOwned;
@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::ANSWER_TIMEOUT;
+use super::excerpts::Service;
 use super::installation::AUTHORITY_KEY;
 use super::zones::ZONE_ANNOTATION;
 use crate::process::backoff::Backoff;

@@ -8,6 +8,7 @@ mod cluster_report;
 mod controller;
 mod documents;
 mod events;
+mod excerpts;
 mod failover;
 mod installation;
 pub(crate) mod machine;

@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 
 use anyhow::Context as _;
-use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
 use super::Installation;
+use super::excerpts::Pod;
 use crate::values::timestamp::rfc3339;
 
 /// The reason in a `Ready` condition that a node has set to false.

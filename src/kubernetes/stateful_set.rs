@@ -3,14 +3,14 @@
 use std::sync::Once;
 
 use anyhow::{Context as _, bail};
-use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::Event;
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 use tokio::time::timeout;
 
 use super::events::Notice;
+use super::excerpts::{PersistentVolumeClaim, StatefulSet};
 use super::{ANSWER_TIMEOUT, Installation};
 use crate::values::timestamp::rfc3339;
 

@@ -3,12 +3,12 @@
 use std::sync::Once;
 
 use anyhow::Context as _;
-use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
 use kube::api::ListParams;
 use serde_json::json;
 use tokio::time::timeout;
 
+use super::excerpts::{Node, Pod};
 use super::{ANSWER_TIMEOUT, Installation};
 
 /// The label of a Node that names its zone.
