@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -86,14 +87,19 @@ impl Tasks {
     pub fn spawn<F: Future<Output = ()> + Send + 'static>(&self, name: &'static str, run: impl FnOnce(Task) -> F) {
         self.records.lock().entry(name).or_default();
         let task = Task { name, tasks: self.clone() };
-        let running = AssertUnwindSafe(run(task.clone())).catch_unwind();
+        self.spawn_boxed(task.clone(), Box::pin(run(task)));
+    }
+
+    /// Not generic, so that it is only compiled once.
+    fn spawn_boxed(&self, task: Task, running: BoxFuture<'static, ()>) {
+        let running = AssertUnwindSafe(running).catch_unwind();
         let mut stopped = self.stopped.subscribe();
         tokio::spawn(async move {
             tokio::select! {
                 _ = stopped.wait_for(|stopped| *stopped) => {}
                 ended = running => if ended.is_err() {
                     task.report(Err("it has crashed: restart this node, and report a bug"));
-                    task.tasks.records.lock().entry(name).or_default().has_crashed = true;
+                    task.tasks.records.lock().entry(task.name).or_default().has_crashed = true;
                 },
             }
         });

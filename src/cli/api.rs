@@ -14,6 +14,7 @@ use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::network::ConnectionFailure;
+use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, HeaderValue, WARNING, WWW_AUTHENTICATE};
 use reqwest::{Certificate, Client, ClientBuilder, Method, Request, RequestBuilder, Response, StatusCode, Url};
@@ -489,6 +490,8 @@ fn next_of(link: &str) -> Option<String> {
 
 /// Runs a subcommand that uses the network.
 pub(super) fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    // Without its type, the runtime is not compiled again for each command.
+    let work: LocalBoxFuture<'_, _> = Box::pin(work);
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 

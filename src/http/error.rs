@@ -18,7 +18,7 @@ use super::{checked, decimal};
 use crate::access::LoginError;
 use crate::access::fairness::{self, turns};
 use crate::blobs::BlobError;
-use crate::process::blocking::blocking;
+use crate::process::blocking::{BlockingOutput, BlockingWork, blocking};
 use crate::process::problems::disk_errors;
 use crate::process::request_id;
 
@@ -449,7 +449,8 @@ where
     T: Send + 'static,
     E: Into<HttpError> + Send + 'static,
 {
-    blocking_in_turn(fairness::turn().await?, work).await
+    let output = run_after_waiting(BlockingWork::new(work)).await?;
+    output.into_value::<Result<T, E>>().map_err(Into::into)
 }
 
 /// Runs blocking work like [`blocking_http`], for a request that has already waited for its turn.
@@ -461,10 +462,19 @@ where
     T: Send + 'static,
     E: Into<HttpError> + Send + 'static,
 {
+    let output = run_in_turn(turn, BlockingWork::new(work)).await?;
+    output.into_value::<Result<T, E>>().map_err(Into::into)
+}
+
+async fn run_after_waiting(work: BlockingWork) -> Result<BlockingOutput, HttpError> {
+    run_in_turn(fairness::turn().await?, work).await
+}
+
+async fn run_in_turn(turn: Option<turns::Turn>, work: BlockingWork) -> Result<BlockingOutput, HttpError> {
     // The work continues if the client disconnects, so it owns the turn. The turn is returned together with the result,
     // so that results cannot pile up in front of a busy worker.
-    match blocking(move || (work(), turn)).await {
-        Ok((result, _turn)) => result.map_err(Into::into),
+    match blocking(move || (work.run_here(), turn)).await {
+        Ok((output, _turn)) => Ok(output),
         Err(StorageError::Closed) => Err(stopping()),
         Err(error) => Err(error.into()),
     }
