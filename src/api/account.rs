@@ -13,9 +13,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use super::Routes;
 use super::documents::unconfirmed::follower_warning;
 use super::documents::{change, put_all, refused, text_at, unavailable};
+use super::routes::Routes;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::access::passwords::hashed;
 use crate::access::{Client, Login, LoginError};
@@ -51,7 +51,7 @@ const OWN_REVOCATION_EVERY: Duration = Duration::from_secs(10);
 static OWN_REVOCATIONS: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(get_account).service(change_password).service(revoke_own).service(revoke_user);
 }
 

@@ -7,8 +7,8 @@ use flotilla_raft::WholeState as _;
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
-use super::Routes;
 use super::repositories::{Sort, first_by};
+use super::routes::Routes;
 use super::status::{ClusterStatus, Verdict};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::query;
@@ -26,7 +26,7 @@ const GROWTH_MIN: u64 = 100 << 20;
 const GROWTH_PART: u64 = 10;
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(cluster).service(upgrade).service(confirm_move);
 }
 

@@ -5,8 +5,8 @@ use flotilla_raft::json::Object;
 use flotilla_raft::{DocumentKind, DocumentName};
 use serde::{Deserialize, Serialize};
 
-use super::Routes;
 use super::documents::refused;
+use super::routes::Routes;
 use super::secret_files::list_secret_files;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
@@ -24,7 +24,7 @@ use crate::second_site::{FollowStatus, OnlyHere, ResumeOptions};
 const ROLES_MAX: u64 = 1 << 20;
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(list_follows).service(take_over).service(hand_over).service(resume_following);
     routes.service(list_roles).service(restore_roles).service(list_secret_files);
 }

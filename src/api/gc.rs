@@ -8,7 +8,7 @@ use flotilla_raft::{Candidate, FormerManifest, Holding};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 
-use super::Routes;
+use super::routes::Routes;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::revision::at_revision;
@@ -187,7 +187,7 @@ pub(crate) struct RepositoryUse {
 }
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(plan).service(collect).service(explain);
 }
 

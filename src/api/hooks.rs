@@ -6,8 +6,8 @@ use actix_web::{HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::{Command, Cursor, DocumentKind, DocumentName, Place};
 use serde::{Deserialize, Serialize};
 
-use super::Routes;
 use super::documents::{change, unknown};
+use super::routes::Routes;
 use crate::documents::hook::Hook;
 use crate::events::hooks::HookStatus;
 use crate::http::error::{HttpError, blocking_http};
@@ -17,7 +17,7 @@ use crate::node::Node;
 use crate::node::health::of_files::{UnusableFile, unusable_files};
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(list_hooks).service(test_hook).service(skip_events);
 }
 

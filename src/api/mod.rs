@@ -26,6 +26,7 @@ pub(crate) mod promotions;
 mod reporters;
 pub(crate) mod repositories;
 pub(crate) mod retention;
+pub(crate) mod routes;
 pub(crate) mod running;
 pub(crate) mod scrub;
 pub(crate) mod secret_files;
@@ -43,24 +44,10 @@ use uuid::Uuid;
 
 use crate::http::error::HttpError;
 use crate::node::Node;
-
-/// Where routes are registered.
-#[cfg(not(test))]
-type Routes<'a> = actix_web::web::ServiceConfig;
-
-/// Where routes are registered. Only tests collect the OpenAPI description, because it takes long to compile.
-#[cfg(test)]
-type Routes<'a> = utoipa_actix_web::service_config::ServiceConfig<'a>;
-
-/// Registers the routes of [`configure`] with a server.
-pub(crate) fn serve(routes: &mut actix_web::web::ServiceConfig) {
-    #[cfg(test)]
-    let routes = &mut Routes::new(routes);
-    configure(routes);
-}
+use routes::Routes;
 
 /// Registers the routes that Flotilla adds to those of the specification. The OpenAPI document describes them.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(admission::explain_image);
     probes::configure(routes);
     cluster::configure(routes);

@@ -8,7 +8,7 @@ use flotilla_raft::{Command, Consensus, Member, Removal, RemoveError, replaced_b
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::Routes;
+use super::routes::Routes;
 use crate::http::error::{Code, HttpError};
 use crate::http::request::query;
 use crate::node::Node;
@@ -19,7 +19,7 @@ const SEEN_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(remove).service(drain).service(undrain).service(replace);
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actix_web::{get, web};
 
-use super::Routes;
+use super::routes::Routes;
 use crate::http::error::HttpError;
 use crate::node::Node;
 
@@ -12,7 +12,7 @@ use crate::node::Node;
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(startupz).service(healthz).service(readyz);
 }
 

@@ -5,8 +5,8 @@ use actix_web::{HttpRequest, HttpResponse, get, put, web};
 use flotilla_raft::json::Object;
 use flotilla_raft::{DocumentKind, DocumentName};
 
-use super::Routes;
 use super::documents::refused;
+use super::routes::Routes;
 use crate::documents::access::Permission;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -24,7 +24,7 @@ const BODY_MAX: u64 = 16 << 20;
 const COMPARE_MEMORY: usize = 4;
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(list_clusters).service(await_report).service(put_report);
 }
 

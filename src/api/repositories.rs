@@ -16,7 +16,7 @@ use flotilla_raft::{Registry, RepositoryName, RepositorySize, TotalSize, level};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
-use super::Routes;
+use super::routes::Routes;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
 use crate::documents::teams::Paths;
@@ -207,7 +207,7 @@ impl Sort {
 }
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(list_repositories).service(list_unused_images).service(delete_repository);
 }
 

@@ -6,9 +6,9 @@ use actix_web::{HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::DocumentName;
 use serde::{Deserialize, Serialize};
 
-use super::Routes;
 use super::documents::{documents_or_none, owners, refused, retention_with};
 use super::gc::{DeletionPause, deletion_pause};
+use super::routes::Routes;
 use crate::access::fairness;
 use crate::documents::Document;
 use crate::documents::access::Permission;
@@ -115,7 +115,7 @@ pub(crate) struct RetentionReport {
 }
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(retention_plan).service(preview_retention).service(run_retention);
 }
 

@@ -8,8 +8,8 @@ use flotilla_raft::json::Object;
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
-use super::Routes;
 use super::documents::{documents_in, refused};
+use super::routes::Routes;
 use crate::admission::workloads::{Exposure, RunningImages, StoppedImage};
 use crate::documents::image_reference::{ImageReference, without_scheme};
 use crate::http::body::read_body;
@@ -25,7 +25,7 @@ use crate::values::registry_host::registry_of;
 const FETCH_MAX: u64 = 64 << 10;
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(list_running).service(search_running).service(fetch_running).service(preview_documents);
 }
 

@@ -3,7 +3,7 @@
 use actix_web::{HttpResponse, get, post, web};
 use serde::{Deserialize, Serialize};
 
-use super::Routes;
+use super::routes::Routes;
 use crate::node::Node;
 use crate::registry::maintenance::NodeScrub;
 
@@ -15,7 +15,7 @@ pub(crate) struct Scrubs {
 }
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(scrub_status).service(start_scrub);
 }
 

@@ -13,9 +13,9 @@ use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::Routes;
 use super::blocks::tags_that_have_left;
 use super::documents::{refused, unavailable};
+use super::routes::Routes;
 use crate::documents::access::Permission;
 use crate::documents::account_changes;
 use crate::documents::block::Block;
@@ -62,7 +62,7 @@ struct FollowerRequest {
 }
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes
         .service(describe_site)
         .service(source_changes)

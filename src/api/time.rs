@@ -7,7 +7,7 @@ use flotilla_raft::clock::AHEAD_MAX_MS;
 use flotilla_raft::level;
 use serde::{Deserialize, Serialize};
 
-use super::Routes;
+use super::routes::Routes;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::http::error::{Code, HttpError};
 use crate::http::operations::OperationNotes;
@@ -33,7 +33,7 @@ pub(crate) struct TimeReset {
 }
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(reset_time);
 }
 

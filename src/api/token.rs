@@ -6,7 +6,7 @@ use actix_web::http::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, ResponseError as _, get, post, web};
 use serde::Serialize;
 
-use super::Routes;
+use super::routes::Routes;
 use crate::access::token::Scopes;
 use crate::access::{Client, Login, LoginError};
 use crate::http::body::read_body;
@@ -28,7 +28,7 @@ const EXPIRES_IN_ONCE: u64 = 3600;
 const FORM_MAX: u64 = 64 << 10;
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(get_token).service(post_token);
 }
 

@@ -6,9 +6,9 @@ use flotilla_raft::{Actor, RepositoryName, UnchangedRepository, level};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
-use super::Routes;
 use super::access::full_name;
 use super::documents::refused;
+use super::routes::Routes;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
 use crate::http::body::read_body;
@@ -33,7 +33,7 @@ const BODY_MAX: u64 = 16 << 10;
 const LIST_MAX: usize = 1000;
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(undo_changes).service(list_deleted).service(restore_repository);
 }
 

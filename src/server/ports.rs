@@ -174,7 +174,7 @@ fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Serv
             .wrap(from_fn(pages::finish))
             // `/v2` comes first, because all other routes are compared with the path one by one.
             .service(web::scope("/v2").default_service(web::to(distribution)))
-            .configure(api::serve)
+            .configure(api::configure)
             .configure(pages::configure)
             .default_service(web::to(distribution))
     };
@@ -275,9 +275,9 @@ async fn distribution(
 
 #[cfg(test)]
 fn openapi() -> utoipa::openapi::OpenApi {
-    use utoipa_actix_web::AppExt as _;
-
-    App::new().into_utoipa_app().configure(api::configure).split_for_parts().1
+    let mut description = utoipa::openapi::OpenApi::default();
+    api::configure(&mut description);
+    description
 }
 
 #[cfg(test)]

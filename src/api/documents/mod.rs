@@ -20,7 +20,7 @@ use flotilla_raft::{DocumentCondition, DocumentKind, DocumentName, DocumentVersi
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
-use super::Routes;
+use super::routes::Routes;
 use crate::documents::access::Permission;
 use crate::documents::account::is_account;
 use crate::documents::revocations::shown_text;
@@ -53,7 +53,7 @@ pub(crate) const FLOTILLA_PRUNE_CHECK: &str = "flotilla-prune-check";
 const FOLLOWERS_WITHIN: Duration = Duration::from_secs(4);
 
 /// Registers the routes.
-pub(crate) fn configure(routes: &mut Routes<'_>) {
+pub(crate) fn configure(routes: &mut impl Routes) {
     routes
         .service(list_documents)
         .service(put_documents)
