@@ -192,10 +192,18 @@ impl Node {
         path: &str,
         fill: impl FnOnce(RequestBuilder) -> RequestBuilder,
     ) -> anyhow::Result<Response> {
+        self.open_request(fill(self.new_request(method, path)?)).await
+    }
+
+    fn new_request(&self, method: Method, path: &str) -> anyhow::Result<RequestBuilder> {
         self.check_choice()?;
         let first = self.urls().first().context("--url is empty")?;
-        let request = fill(self.client(first)?.request(method, joined(first, path)?)).build()?;
-        let mut response = self.execute(request).await?;
+        Ok(self.client(first)?.request(method, joined(first, path)?))
+    }
+
+    /// The part of [`Self::open`] that is not compiled again for each caller.
+    async fn open_request(&self, request: RequestBuilder) -> anyhow::Result<Response> {
+        let mut response = self.execute(request.build()?).await?;
         if response.status() == StatusCode::UNAUTHORIZED
             && let Some(login) = self.sent_login(response.url())
         {
@@ -428,7 +436,8 @@ impl Node {
         path: &str,
         fill: impl FnOnce(RequestBuilder) -> RequestBuilder,
     ) -> anyhow::Result<Response> {
-        accepted(self.open(method, path, |request| fill(request.timeout(LIMIT))).await?).await
+        let request = fill(self.new_request(method, path)?.timeout(LIMIT));
+        accepted(self.open_request(request).await?).await
     }
 
     /// Gets a JSON document, and the path of the next page if there is one.
