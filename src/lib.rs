@@ -1,5 +1,5 @@
 //! Flotilla, a highly available OCI registry: the node and its command line. `main.rs` is the only binary. Apart from
-//! it, only fuzz targets and one test use this crate.
+//! it, only fuzz targets use this crate.
 
 mod access;
 mod admission;
@@ -23,10 +23,7 @@ mod server;
 mod trust;
 mod values;
 
-use std::path::Path;
 use std::process::ExitCode;
-
-use flotilla_raft::network::Dialer;
 
 use crate::peers::secret;
 use crate::process::{name_service, signals};
@@ -41,9 +38,4 @@ pub fn run() -> ExitCode {
         return ExitCode::FAILURE;
     }
     cli::run()
-}
-
-/// Connects to the peer ports of the cluster with this secret file, as its nodes do. For tests.
-pub fn dialer(secret_file: &Path) -> anyhow::Result<Dialer> {
-    secret::ClusterSecret::read(secret_file)?.dialer()
 }

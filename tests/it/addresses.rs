@@ -10,7 +10,7 @@ use chaos_tests::image::Image;
 use chaos_tests::ports;
 use chaos_tests::wait::until_ok;
 
-use crate::fixture::{RUNTIME, SOON, add, flotilla};
+use crate::fixture::{SOON, add, block_on, flotilla};
 
 /// An account, and what it has pushed.
 struct User {
@@ -66,7 +66,7 @@ impl User {
 }
 
 fn with_logins(nodes: usize, test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
-    RUNTIME.block_on(on_own_cluster(Options { nodes, auth: true, ..Options::default() }, test))
+    block_on(on_own_cluster(Options { nodes, auth: true, ..Options::default() }, test))
 }
 
 /// Gives these stopped nodes new ports, and all nodes the new `peers`.
@@ -209,7 +209,7 @@ fn the_leader_follows_a_node_that_moves_but_not_a_copy() -> Result<()> {
 
 #[test]
 fn no_cluster_forms_until_each_node_answers_at_its_address() -> Result<()> {
-    RUNTIME.block_on(async {
+    block_on(async {
         let mut cluster = Cluster::launch(&Options::with_args(["--peer-advertise", "127.0.0.1:1"]))?;
         let formed = async {
             let addresses: Vec<_> = cluster.nodes().iter().map(|node| node.peer_address.clone()).collect();

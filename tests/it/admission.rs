@@ -275,7 +275,7 @@ fn policies_are_explained_and_tested_on_the_command_line() -> Result<()> {
             done && said.contains("docker.io/library/nginx:latest") && said.contains("warn: no rule approves it"),
             "{said}"
         );
-        let cases = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/admission");
+        let cases = concat!(env!("CARGO_MANIFEST_DIR"), "/admission");
         let (done, said) = flotilla(&["policy", "test", cases]).await?;
         ensure!(done && said.contains("failed: 0"), "{said}");
         Ok(())

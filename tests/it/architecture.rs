@@ -8,6 +8,8 @@ use anyhow::{Context, Result, ensure};
 use regex_lite::Regex;
 use toml::{Table, Value};
 
+use crate::fixture::ROOT;
+
 const OURS: [&str; 4] = ["flotilla", "flotilla-raft", "flotilla-storage", "chaos-tests"];
 
 const SOURCES: [&str; 8] =
@@ -40,7 +42,7 @@ const FOLDERS: [&str; 19] = [
 const HANDLERS: [&str; 5] = ["api", "cache/pull", "pages", "registry/oci", "server/ports"];
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+    Path::new(ROOT)
 }
 
 /// Every package that a manifest names, in any of its dependency tables.

@@ -15,13 +15,13 @@ use chaos_tests::{ports, tools};
 use serde_json::json;
 use tokio::process::Command;
 
-use crate::fixture::{RUNTIME, SOON, flotilla, on_cluster_with, push_small, succeeds, tags_of};
+use crate::fixture::{SOON, block_on, flotilla, on_cluster_with, push_small, succeeds, tags_of};
 
 const MIB: usize = 1 << 20;
 
 /// A cluster of three with images, a single empty node, and a folder for archives.
 fn on_two_clusters(test: impl AsyncFnOnce(&Cluster, &Cluster, &str) -> Result<()>) -> Result<()> {
-    RUNTIME.block_on(async {
+    block_on(async {
         let source = Cluster::start(Options::default()).await?;
         let target = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
         let folder = tempfile::tempdir()?;

@@ -15,7 +15,7 @@ use flotilla_raft::DOCUMENTS_MAX;
 use futures::future::try_join_all;
 
 use crate::fixture::{
-    RUNTIME, SOON, add, command, each, flotilla, is_error, on_cluster_with, push_index, push_small, succeeds,
+    SOON, add, block_on, command, each, flotilla, is_error, on_cluster_with, push_index, push_small, succeeds,
 };
 use crate::stand_in::{Proxy, on_registries, on_registries_with, status};
 use crate::upstreams::settings;
@@ -257,7 +257,7 @@ fn a_block_keeps_the_digests_that_others_add_while_it_is_written() -> Result<()>
         proxy.now(move |request| {
             let text = if request.method().as_str() == "PUT" { texts.next()? } else { return None };
             // This thread belongs to the runtime of the proxy.
-            let applied = thread::scope(|scope| scope.spawn(|| RUNTIME.block_on(client.apply(&text))).join());
+            let applied = thread::scope(|scope| scope.spawn(|| block_on(client.apply(&text))).join());
             if matches!(applied, Ok(Ok(_))) { None } else { status(400) }
         });
         let arguments = ["block", "app:v1", "--reason", "CVE-1", "--yes", "--url", &proxy.url];

@@ -18,7 +18,7 @@ use reqwest::Method;
 use serde_json::json;
 use tokio::sync::RwLock;
 
-use crate::fixture::{RUNTIME, SOON, push_small, succeeds, tags_of};
+use crate::fixture::{RUNTIME, SOON, block_on, push_small, succeeds, tags_of};
 use crate::stand_in::on_registries_with;
 use crate::upstreams::settings;
 
@@ -84,7 +84,7 @@ async fn forward(busy: Data<Busy>, request: HttpRequest) -> HttpResponse {
 #[ignore = "slow"]
 fn callers_share_a_walk_that_survives_delays_and_limits_and_no_pull_depends_on_it() -> Result<()> {
     let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
-    let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
+    let kubernetes = block_on(Kubernetes::start(programs))?;
     let (faults, seen, gate) = Default::default();
     let busy = Arc::new(Busy { api_server: kubernetes.client(), faults, seen, gate });
     let data = Data::from(busy.clone());
@@ -107,7 +107,7 @@ fn callers_share_a_walk_that_survives_delays_and_limits_and_no_pull_depends_on_i
         retention_sees_the_newest_pod(&kubernetes, cluster).await?;
         eviction_does_not_hold_up_pulls(&kubernetes, &busy, origin, cluster).await
     });
-    RUNTIME.block_on(handle.stop(false));
+    block_on(handle.stop(false));
     result
 }
 

@@ -9,7 +9,7 @@ use chaos_tests::tools;
 #[ignore = "needs test tools"]
 fn the_chart_passes_its_checks() -> Result<()> {
     let [helm, ..] = tools::find(["helm", "python/bin/python3", "promtool"])?;
-    let check = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/check");
+    let check = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/check");
     let output = Command::new(check).env("TOOLS", helm.parent().context("a directory")?).output().context(check)?;
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     ensure!(output.status.success() && !said.contains("skipped"), "{said}");

@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::fixture::{RUNTIME, SOON, on_cluster, on_cluster_with, push_small};
+use crate::fixture::{SOON, block_on, on_cluster, on_cluster_with, push_small};
 
 /// A credential helper that keeps one login in a file.
 const HELPER: &str = r#"#!/bin/sh
@@ -92,7 +92,7 @@ impl Person {
 #[test]
 #[ignore = "needs test tools"]
 fn a_login_is_remembered_and_shared_with_docker() -> Result<()> {
-    RUNTIME.block_on(async {
+    block_on(async {
         let cluster = Cluster::launch(&Options { nodes: 1, auth: true, ..Options::with_args(["--tls-enabled=true"]) })?;
         let result = logs_in(&cluster).await;
         cluster.judged(result)

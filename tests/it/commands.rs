@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::fixture::{SOON, ZEROS, add, flotilla, on_cluster_with, push_small};
+use crate::fixture::{ROOT, SOON, ZEROS, add, flotilla, on_cluster_with, push_small};
 
 /// The text has all these parts, however they are spaced.
 fn says(text: &str, parts: &[&str]) -> Result<()> {
@@ -145,7 +145,7 @@ fn the_advice_of_pages_fits_the_situation() -> Result<()> {
 #[tokio::test]
 async fn policy_test_writes_responses_and_prints_only_what_differs() -> Result<()> {
     let case = tempfile::tempdir()?;
-    let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/admission/alias-pinned");
+    let example = Path::new(ROOT).join("tests/admission/alias-pinned");
     for name in ["policy.yaml", "state.txt", "request.json"] {
         fs::copy(example.join(name), case.path().join(name))?;
     }

@@ -13,7 +13,7 @@ use chaos_tests::tools;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::fixture::{add, each, on_cluster_with, on_own_cluster};
+use crate::fixture::{ROOT, add, each, on_cluster_with, on_own_cluster};
 
 /// How many checks this version of the program has with its default settings. Two are disabled. Others are skipped if the
 /// registry answers that it does not do this: it does not mount a blob from a repository that the access token is not for.
@@ -85,7 +85,7 @@ fn the_official_conformance_program_passes_while_the_leader_is_killed() -> Resul
 /// The README, its badge and the page behind it say what the tests above demand.
 #[test]
 fn the_badge_tells_the_truth() -> Result<()> {
-    let read = |file: &str| std::fs::read_to_string(format!("{}/{file}", env!("CARGO_MANIFEST_DIR")));
+    let read = |file: &str| std::fs::read_to_string(format!("{ROOT}/{file}"));
     let default = DEFAULT_CHECKS[0].1;
     let all = format!("{},{:03}", ALL_CHECKS / 1000, ALL_CHECKS % 1000);
     let told = format!("{default} checks by default, {all} in full: no failures");

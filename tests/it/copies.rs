@@ -9,7 +9,7 @@ use chaos_tests::wait::until_ok;
 use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-use crate::fixture::{RUNTIME, SOON, on_cluster_with};
+use crate::fixture::{SOON, block_on, on_cluster_with};
 
 /// Each upload chooses which node comes first in its chain. With this many, both orders occur.
 const UPLOADS: usize = 12;
@@ -67,7 +67,7 @@ fn every_upload_gets_its_copies_whatever_happens_to_its_chain() -> Result<()> {
 
 #[test]
 fn three_required_copies_exist_at_the_acknowledgement_even_if_a_node_refuses_chains() -> Result<()> {
-    RUNTIME.block_on(async {
+    block_on(async {
         let mut cluster = Cluster::start(Options::with_args(["--min-copies", "3"])).await?;
         let result = push_to_a_node_with_little_room(&mut cluster).await;
         cluster.judged(result)

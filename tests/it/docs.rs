@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
+use crate::fixture::ROOT;
+
 fn documents() -> Result<Vec<PathBuf>> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(ROOT);
     let folders = ["", "docs", "docs/adr", "docs/install", "benches", "chaos-tests", "deploy", "simulation"];
     let folders = folders.map(|folder| root.join(folder));
     let mut found = Vec::new();
@@ -72,7 +74,7 @@ fn named_pages(text: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn every_page_that_the_program_or_the_chart_names_exists() -> Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(ROOT);
     // Released programs print these, although the pages have other names.
     let mut named =
         Vec::from(["docs/peers.md", "docs/running.md"].map(|page| (PathBuf::from("0.13"), page.to_owned())));
@@ -95,7 +97,7 @@ fn every_page_that_the_program_or_the_chart_names_exists() -> Result<()> {
 
 #[test]
 fn every_source_file_that_the_manual_names_exists() -> Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(ROOT);
     let mut count = 0;
     for document in documents()? {
         let text = fs::read_to_string(&document)?;
@@ -113,7 +115,7 @@ fn every_source_file_that_the_manual_names_exists() -> Result<()> {
 
 #[test]
 fn commands_name_the_current_release() -> Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(ROOT);
     let deployed = ["chart/Chart.yaml", "chart/ci/everything.yaml", "chart/values.yaml", "compose/compose.yaml"];
     let files = documents()?.into_iter().chain(deployed.map(|file| root.join("deploy").join(file)));
     let mut others = Vec::new();

@@ -11,7 +11,7 @@ use chaos_tests::wait::until_ok;
 use serde_json::json;
 
 use crate::cosign::call_node;
-use crate::fixture::{RUNTIME, SOON, on_cluster_with, push_small, succeeds};
+use crate::fixture::{SOON, block_on, on_cluster_with, push_small, succeeds};
 use crate::problems::Views;
 
 const SCAN: &str = "https://cosign.sigstore.dev/attestation/vuln/v1";
@@ -35,7 +35,7 @@ fn policy(exceptions: &str) -> String {
 #[ignore = "needs test tools"]
 fn exceptions_apply_until_they_end_and_are_reported_like_expiring_attestations() -> Result<()> {
     let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
-    let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
+    let kubernetes = block_on(Kubernetes::start(programs))?;
     let kubectl = async |arguments: &str| kubernetes.kubectl(&arguments.split(' ').collect::<Vec<_>>()).await;
     let kubeconfig = kubernetes.kubeconfig().display().to_string();
     on_cluster_with(

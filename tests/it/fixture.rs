@@ -13,9 +13,12 @@ pub(crate) use chaos_tests::fixture::{SOON, add, each, flotilla, push_small};
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
 use chaos_tests::raw::{Connection, Head};
 use chaos_tests::wait::until;
+use futures::future::LocalBoxFuture;
 use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::OnceCell;
+
+/// The root of the repository.
+pub(crate) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// The shared nodes' limit for a body that stands still.
 pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,8 +26,6 @@ pub(crate) const ZEROS: &str = "sha256:00000000000000000000000000000000000000000
 
 pub(crate) static RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime"));
-/// A cluster that could not start is not started again by the next test.
-static SHARED: OnceCell<Result<&'static Cluster, String>> = OnceCell::const_new();
 
 /// A test of each of these parts of a scenario.
 macro_rules! runs {
@@ -40,18 +41,22 @@ macro_rules! runs {
 }
 pub(crate) use runs;
 
+/// Runs a future to its end. It is boxed, so that the runtime is not compiled again for each test.
+pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
+    let work: LocalBoxFuture<'_, T> = Box::pin(work);
+    RUNTIME.block_on(work)
+}
+
 /// Runs a test on the shared cluster.
 pub(crate) fn on_cluster(test: impl AsyncFnOnce(&'static Cluster) -> Result<()>) -> Result<()> {
-    RUNTIME.block_on(async {
-        let started = SHARED
-            .get_or_init(async || {
-                let options = Options::with_args(["--body-timeout", "5s"]);
-                Cluster::start(options).await.map(Cluster::shared).map_err(|error| format!("{error:?}"))
-            })
-            .await;
-        let cluster = started.as_ref().map_err(|error| anyhow!("no cluster: {error}"))?;
-        test(cluster).await
-    })
+    block_on(test(shared_cluster()?))
+}
+
+fn shared_cluster() -> Result<&'static Cluster> {
+    /// A cluster that could not start is not started again by the next test.
+    static SHARED: LazyLock<Result<&'static Cluster>> =
+        LazyLock::new(|| block_on(Cluster::start(Options::with_args(["--body-timeout", "5s"]))).map(Cluster::shared));
+    SHARED.as_ref().copied().map_err(|error| anyhow!("no cluster: {error:?}"))
 }
 
 /// Runs a test on a cluster of its own, whose nodes it may stop.
@@ -61,11 +66,8 @@ pub(crate) fn on_own_cluster(test: impl AsyncFnOnce(&Cluster) -> Result<()>) -> 
 
 /// Runs a test on a cluster of its own with these options.
 pub(crate) fn on_cluster_with(options: Options, test: impl AsyncFnOnce(&Cluster) -> Result<()>) -> Result<()> {
-    RUNTIME.block_on(async {
-        let cluster = Cluster::start(options).await?;
-        let result = test(&cluster).await;
-        cluster.judged(result)
-    })
+    let cluster = block_on(Cluster::start(options))?;
+    cluster.judged(block_on(test(&cluster)))
 }
 
 /// Waits until a node has the file of a blob. Just after a push, its own counts do not show yet that it lacks one.

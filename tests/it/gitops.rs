@@ -14,7 +14,7 @@ use chaos_tests::tools;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 
-use crate::fixture::{ZEROS, command, flotilla, on_cluster_with, on_own_cluster, succeeds, want};
+use crate::fixture::{ROOT, ZEROS, command, flotilla, on_cluster_with, on_own_cluster, succeeds, want};
 
 fn policy(name: &str) -> String {
     format!("{{kind: policy, name: {name}, mode: warn, default: approve}}")
@@ -417,7 +417,7 @@ fn teams_change_their_retention_rules_at_once_and_only_within_their_paths() -> R
 fn the_example_of_the_chart_applies_without_a_warning() -> Result<()> {
     let [helm] = tools::find(["helm"])?;
     let arguments = "template flotilla deploy/chart -f deploy/chart/ci/production.yaml -s templates/documents.yaml";
-    let output = Command::new(helm).args(arguments.split(' ')).current_dir(env!("CARGO_MANIFEST_DIR")).output()?;
+    let output = Command::new(helm).args(arguments.split(' ')).current_dir(ROOT).output()?;
     let rendered = String::from_utf8(output.stdout)?;
     let text = rendered.lines().find_map(|line| line.strip_prefix("  documents.yaml: "));
     let text: String =

@@ -12,7 +12,7 @@ use chaos_tests::ports;
 use chaos_tests::process::Process;
 use chaos_tests::wait::until_ok;
 
-use crate::fixture::{RUNTIME, SOON};
+use crate::fixture::{SOON, block_on};
 
 /// Starts a node that logs every request to the file `log`, and returns its client port.
 fn start(mut command: Command, folder: &Path) -> Result<(Process, u16)> {
@@ -26,7 +26,7 @@ fn start(mut command: Command, folder: &Path) -> Result<(Process, u16)> {
 /// Waits until the node has answered at this host, and has logged the client with the same address.
 fn is_reached(host: &str, port: u16, folder: &Path) -> Result<()> {
     let logged = format!(r#""client":"{}""#, host.trim_matches(['[', ']']));
-    RUNTIME.block_on(until_ok(SOON, "the node answers", async || {
+    block_on(until_ok(SOON, "the node answers", async || {
         plain_http(SOON).get(format!("http://{host}:{port}/v2/")).send().await?;
         let log = fs::read_to_string(folder.join("log"))?;
         ensure!(log.contains(&logged), "{log}");

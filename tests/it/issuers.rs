@@ -17,7 +17,7 @@ use futures::StreamExt as _;
 use serde_json::{Value, json};
 
 use crate::access::{on_protected_with, token};
-use crate::fixture::{RUNTIME, want};
+use crate::fixture::{block_on, want};
 
 const AUDIENCE: &str = "https://registry.example";
 
@@ -187,7 +187,7 @@ subjects: [{kind: ServiceAccount, name: deployer, namespace: prod}]
 #[ignore = "needs test tools"]
 fn service_accounts_log_in_and_get_permissions_from_roles() -> Result<()> {
     let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
-    let mut kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
+    let mut kubernetes = block_on(Kubernetes::start(programs))?;
     let kubeconfig = kubernetes.kubeconfig().display().to_string();
     on_protected_with(&["--kubeconfig", &kubeconfig], async |cluster, root| {
         let kubectl = async |arguments: &[&str], input: &str| {

@@ -14,7 +14,7 @@ use chaos_tests::process::{Process, Signal};
 use chaos_tests::wait::until_ok;
 use tempfile::TempDir;
 
-use crate::fixture::{RUNTIME, SOON, flotilla};
+use crate::fixture::{SOON, block_on, flotilla};
 
 const REGISTRY: &str = "--registry=registry.example:5000";
 const INSTALL: [&str; 2] = ["--mirror=https://127.0.0.1:5000", "--credentials-for=registry.example:5000"];
@@ -85,7 +85,7 @@ impl Machine {
     }
 
     fn logs(&self, text: &str) -> Result<()> {
-        RUNTIME.block_on(until_ok(SOON, text, async || {
+        block_on(until_ok(SOON, text, async || {
             let log = fs::read_to_string(self.path("log"))?;
             ensure!(log.contains(text), "{log}");
             Ok(())
@@ -94,12 +94,12 @@ impl Machine {
 
     fn probe(&self) -> Result<(bool, String)> {
         let file = format!("--status-file={}", self.path("status").display());
-        RUNTIME.block_on(flotilla(&["node-setup", "--check", &file]))
+        block_on(flotilla(&["node-setup", "--check", &file]))
     }
 
     fn set_up(&self, more: &[&str]) -> Result<(bool, String)> {
         let root = format!("--root={}", self.0.path().display());
-        RUNTIME.block_on(flotilla(&[&["node-setup", &root, REGISTRY], more].concat()))
+        block_on(flotilla(&[&["node-setup", &root, REGISTRY], more].concat()))
     }
 
     fn succeeds(&self, more: &[&str]) -> Result<String> {

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use chaos_tests::kubernetes::Kubernetes;
 use chaos_tests::tools;
 
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/kustomize");
+const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/kustomize");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs test tools"]

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 use tokio::net::TcpStream;
 
-use crate::fixture::{RUNTIME, SOON, flotilla};
+use crate::fixture::{SOON, block_on, flotilla};
 use crate::stand_in::{Proxy, status};
 
 const REGISTRY: &str = "flotilla.flotilla.svc:5000";
@@ -49,7 +49,7 @@ fn containerd_pulls_whatever_happens_to_the_first_node() -> Result<()> {
     let program = beside_services(folder.path())?;
     // The certificates are only valid for 127.0.0.1 because that is the address of the Services.
     let extra_args = vec!["--tls-enabled=true".to_owned(), format!("--tls-names=localhost,{}", SERVICES.join(","))];
-    RUNTIME.block_on(async {
+    block_on(async {
         let cluster = Cluster::launch(&Options { extra_args, binary: Some(program.clone()), ..Options::default() })?;
         let result = pulls_from(&cluster, &program, programs, folder.path()).await;
         cluster.judged(result)
@@ -63,7 +63,7 @@ fn without_the_fallback_containerd_only_gets_what_the_mirror_serves() -> Result<
     namespaces::require()?;
     let folder = tempfile::tempdir()?;
     let one_node = || Options { nodes: 1, ..Options::default() };
-    RUNTIME.block_on(async {
+    block_on(async {
         let (origin, mirror) = tokio::try_join!(Cluster::start(one_node()), Cluster::start(one_node()))?;
         origin.client().push("app", "refused", &image(&[100])?, Way::Put).await?;
         mirror.client().push("app", "served", &image(&[100])?, Way::Put).await?;
@@ -93,7 +93,7 @@ fn a_cache_in_front_is_asked_for_content_but_not_for_tags_and_may_fail() -> Resu
     let closed = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     closed.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())?;
     let stopped = format!("http://{}", closed.local_addr()?.as_socket().context("an address")?);
-    RUNTIME.block_on(async {
+    block_on(async {
         let cluster = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
         cluster.client().push("team/app", "small", &image(&[100])?, Way::Put).await?;
         let node = cluster.node(0).url.as_str();
@@ -150,7 +150,7 @@ fn a_cache_in_the_default_file_is_reported_until_it_is_named() -> Result<()> {
         let mirror = "--mirror=http://127.0.0.1:5000";
         let arguments =
             ["node-setup", &root, "--hosts-dir=/certs", "--registry=a.example", "--registry=b.example", mirror];
-        let (done, said) = RUNTIME.block_on(flotilla(&[&arguments, more].concat()))?;
+        let (done, said) = block_on(flotilla(&[&arguments, more].concat()))?;
         ensure!(done, "{said}");
         Ok(said)
     };
@@ -171,7 +171,7 @@ fn a_file_of_somebody_else_does_not_keep_other_registries_from_being_set_up() ->
         "node-setup --root {} --hosts-dir /certs --registry a.example --registry b.example --mirror http://127.0.0.1:5000",
         root.path().display()
     );
-    let (done, said) = RUNTIME.block_on(flotilla(&Vec::from_iter(arguments.split(' '))))?;
+    let (done, said) = block_on(flotilla(&Vec::from_iter(arguments.split(' '))))?;
     ensure!(!done && said.contains(" /certs/a.example: hosts.toml was not written by this command"), "{said}");
     ensure!(root.path().join("certs/b.example/hosts.toml").exists());
     Ok(())
@@ -184,7 +184,7 @@ fn the_installed_credential_provider_answers_a_kubelet() -> Result<()> {
     fs::create_dir_all(root.path().join("var/lib/rancher/k3s/agent"))?;
     let set_up = |more: &[&str]| {
         let arguments = ["node-setup", "--root", root.path().to_str().context("a path")?, "--registry", REGISTRY];
-        let (done, said) = RUNTIME.block_on(flotilla(&[&arguments, more].concat()))?;
+        let (done, said) = block_on(flotilla(&[&arguments, more].concat()))?;
         ensure!(done, "{said}");
         Ok(said)
     };
@@ -227,7 +227,7 @@ fn containerd_1_and_2_pull_from_ipv6_addresses() -> Result<()> {
     let closed = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     closed.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())?;
     let registry = closed.local_addr()?.as_socket().context("an address")?.to_string();
-    RUNTIME.block_on(async {
+    block_on(async {
         let cluster = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
         cluster.client().push("app", "v1", &image(&[100])?, Way::Put).await?;
         // This form of 127.0.0.1 also works on a machine without IPv6.

@@ -13,7 +13,7 @@ use chaos_tests::wait::until_ok;
 use futures::future::try_join_all;
 use reqwest::Method;
 
-use crate::fixture::{RUNTIME, SOON, add, each, flotilla, want};
+use crate::fixture::{SOON, add, block_on, each, flotilla, want};
 
 /// Where an operator sees problems, all through the first node.
 pub(crate) struct Views {
@@ -108,7 +108,7 @@ pub(crate) async fn of_a_hanging_disk(
 }
 
 fn on(options: Options, test: impl AsyncFnOnce(&mut Cluster, Views) -> Result<()>) -> Result<()> {
-    RUNTIME.block_on(on_own_cluster(options, async |cluster| {
+    block_on(on_own_cluster(options, async |cluster| {
         let views = Views::of(cluster);
         test(cluster, views).await
     }))
@@ -416,7 +416,7 @@ fn what_an_upgrade_leaves_to_do() -> Result<()> {
 
 #[test]
 fn status_waits_for_a_cluster_that_has_not_formed_yet() -> Result<()> {
-    RUNTIME.block_on(async {
+    block_on(async {
         let cluster = Cluster::launch(&Options { auth: true, ..Options::default() })?;
         cluster.node(2).kill();
         let views = Views::of(&cluster);

@@ -27,7 +27,7 @@ use chaos_tests::{ports, tools};
 use reqwest::Certificate;
 use serde_json::Value;
 
-use crate::fixture::{SOON, on_cluster_with};
+use crate::fixture::{ROOT, SOON, on_cluster_with};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const ADMIN: &str = "admin";
@@ -122,7 +122,7 @@ async fn check_alerts(site: &Site, page: &str) -> Result<()> {
 }
 
 fn read(file: &str) -> Result<String> {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).context(file.to_owned())
+    fs::read_to_string(Path::new(ROOT).join(file)).context(file.to_owned())
 }
 
 /// A fenced block, whose first line is `# On MACHINES` for commands, or `# On MACHINES: PATH` for a file.

@@ -11,7 +11,7 @@ use chaos_tests::image::Image;
 use chaos_tests::wait::until_ok;
 use flotilla_storage::{Keyspace, Metadata as _, MetadataStore};
 
-use crate::fixture::{RUNTIME, SOON, each, flotilla, has_file, on_own_cluster, push_small};
+use crate::fixture::{SOON, block_on, each, flotilla, has_file, on_own_cluster, push_small};
 
 /// How long it may take until the survivor accepts pushes.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(60);
@@ -25,7 +25,7 @@ async fn on_data(cluster: &Cluster, node: usize, arguments: &[&str], asked: usiz
 #[test]
 #[ignore = "slow"]
 fn one_survivor_becomes_a_new_cluster_that_others_join() -> Result<()> {
-    RUNTIME.block_on(async {
+    block_on(async {
         let cluster = Cluster::start(Options::with_args(["--replicas", "2"])).await?;
         let result = recover(&cluster).await;
         cluster.judged(result)
@@ -232,7 +232,7 @@ fn fsck_finds_and_repairs_damage() -> Result<()> {
 
 #[test]
 fn a_node_whose_state_differs_from_the_others_stops() -> Result<()> {
-    RUNTIME.block_on(async {
+    block_on(async {
         let cluster = Cluster::start(Options::default()).await?;
         let result = lose_a_row(&cluster).await;
         cluster.judged(result)

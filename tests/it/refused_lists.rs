@@ -7,7 +7,7 @@ use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::wait::until_ok;
 use serde_json::json;
 
-use crate::fixture::{RUNTIME, SOON, push_small, succeeds, tags_of};
+use crate::fixture::{SOON, block_on, push_small, succeeds, tags_of};
 use crate::problems::Views;
 use crate::stand_in::{Proxy, status};
 
@@ -32,7 +32,7 @@ fn started(request: &HttpRequest, may_list_revisions: bool) -> Option<HttpRespon
 
 /// Runs a test on a node whose API server is a stand-in. The test also gets the path of the kubeconfig.
 fn with_api_server(test: impl AsyncFnOnce(&Cluster, &Proxy, &str) -> Result<()>) -> Result<()> {
-    RUNTIME.block_on(async {
+    block_on(async {
         let api_server = Proxy::start("")?;
         api_server.now(|_| status(403));
         let folder = tempfile::tempdir()?;

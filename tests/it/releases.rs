@@ -20,7 +20,7 @@ use futures::future::try_join_all;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::fixture::{RUNTIME, SOON, ZEROS, add, each, flotilla, on_own_cluster, want};
+use crate::fixture::{ROOT, SOON, ZEROS, add, block_on, each, flotilla, on_own_cluster, want};
 
 const GOLDEN: [&str; 2] = ["raft/testdata/golden", "storage/testdata"];
 
@@ -44,7 +44,7 @@ struct Release {
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+    Path::new(ROOT)
 }
 
 fn releases() -> Result<Vec<Release>> {
@@ -148,7 +148,7 @@ fn all_mean_the_same(former: &Path) -> Result<()> {
         let name = case.file_stem().unwrap_or_default().to_string_lossy();
         means_the_same(case, former).await.with_context(|| format!("tests/surface/accepted/{name}"))
     });
-    RUNTIME.block_on(try_join_all(compared)).map(drop)
+    block_on(try_join_all(compared)).map(drop)
 }
 
 async fn means_the_same(case: &Path, former: &Path) -> Result<()> {

@@ -14,7 +14,7 @@ use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
-use crate::fixture::{RUNTIME, SOON, command, push_index, push_index_of, push_small, succeeds, tags_of};
+use crate::fixture::{SOON, block_on, command, push_index, push_index_of, push_small, succeeds, tags_of};
 use crate::foreign_text::{AWKWARD, ESCAPED, is_escaped};
 use crate::problems::Views;
 use crate::stand_in::{Proxy, on_registries_with, status};
@@ -30,7 +30,7 @@ const NO_LATEST: &str =
 #[ignore = "slow"]
 fn what_is_promised_to_start_without_other_registries_starts_and_nothing_else_is_promised() -> Result<()> {
     let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
-    let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
+    let kubernetes = block_on(Kubernetes::start(programs))?;
     let kubeconfig = kubernetes.kubeconfig().display().to_string();
     let options = Options::with_args(["--kubeconfig", &kubeconfig, "--kubernetes-release", "flotilla"]);
     on_registries_with(options, async |origin, proxy, cluster| {
@@ -95,7 +95,7 @@ fn what_is_promised_to_start_without_other_registries_starts_and_nothing_else_is
 #[ignore = "slow"]
 fn without_the_chart_running_images_are_kept_if_the_node_may_list_them() -> Result<()> {
     let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
-    let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
+    let kubernetes = block_on(Kubernetes::start(programs))?;
     let kubectl = async |arguments: &str| {
         let said = kubernetes.kubectl(&arguments.split(' ').collect::<Vec<_>>()).await?;
         ensure!(said.done, "{arguments}: {}", said.err);
@@ -151,7 +151,7 @@ fn without_the_chart_running_images_are_kept_if_the_node_may_list_them() -> Resu
 #[ignore = "slow"]
 fn a_block_follows_what_pods_run_and_previews_agree_with_admission() -> Result<()> {
     let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
-    let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
+    let kubernetes = block_on(Kubernetes::start(programs))?;
     let kubeconfig = kubernetes.kubeconfig().display().to_string();
     let options = Options { nodes: 1, webhooks: true, ..Options::with_args(["--kubeconfig", &kubeconfig]) };
     on_registries_with(options, async |origin, proxy, cluster| {

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+use crate::fixture::ROOT;
 
 /// Returns the standard output of a command that must succeed.
 fn output(command: &mut Command) -> Result<String> {

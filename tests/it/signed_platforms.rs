@@ -9,7 +9,7 @@ use chaos_tests::signing::Key;
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 
-use crate::fixture::{RUNTIME, SOON, push_index, push_index_of, succeeds};
+use crate::fixture::{SOON, block_on, push_index, push_index_of, succeeds};
 use crate::stand_in::{Proxy, on_registries_with, status};
 use crate::upstreams::{pull, settings};
 
@@ -44,7 +44,7 @@ impl Nested {
 #[ignore = "slow"]
 fn an_index_that_is_signed_in_the_repository_of_a_signer_is_kept_for_its_running_platform() -> Result<()> {
     let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
-    let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
+    let kubernetes = block_on(Kubernetes::start(programs))?;
     let kubeconfig = kubernetes.kubeconfig().display().to_string();
     let options = Options { nodes: 1, ..Options::with_args(["--kubeconfig", &kubeconfig]) };
     on_registries_with(options, async |origin, proxy, cluster| {

@@ -9,7 +9,7 @@ use anyhow::Result;
 use chaos_tests::cluster::{Cluster, Options};
 use parking_lot::Mutex;
 
-use crate::fixture::RUNTIME;
+use crate::fixture::block_on;
 
 /// Answers a request in place of the registry, or lets it pass. Its body is among its extensions.
 type Rule = Box<dyn FnMut(&HttpRequest) -> Option<HttpResponse> + Send>;
@@ -91,7 +91,7 @@ pub(crate) fn on_registries_with(
     options: Options,
     test: impl AsyncFnOnce(&Cluster, &Proxy, &Cluster) -> Result<()>,
 ) -> Result<()> {
-    RUNTIME.block_on(async {
+    block_on(async {
         let origin = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
         let target = Cluster::start(options).await?;
         let proxy = Proxy::start(&origin.node(0).url)?;

@@ -8,8 +8,10 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use chaos_tests::cluster::binary;
 
+use crate::fixture::ROOT;
+
 fn read(file: &str) -> Result<String> {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).context(file.to_owned())
+    fs::read_to_string(Path::new(ROOT).join(file)).context(file.to_owned())
 }
 
 #[test]

@@ -10,7 +10,7 @@ use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use serde_json::json;
 
-use crate::fixture::{RUNTIME, SOON, files_beside_metadata, on_cluster_with, succeeds};
+use crate::fixture::{SOON, block_on, files_beside_metadata, on_cluster_with, succeeds};
 use crate::problems::Views;
 use crate::stand_in::on_registries_with;
 use crate::upstreams::settings;
@@ -73,7 +73,7 @@ fn at_its_limit_a_node_refuses_pushes_passes_on_cached_images_and_can_be_cleaned
 
 #[test]
 fn copies_and_repair_stay_within_the_limit() -> Result<()> {
-    RUNTIME.block_on(on_own_cluster(Options::default(), async |cluster| {
+    block_on(on_own_cluster(Options::default(), async |cluster| {
         cluster.node(0).stop().await?;
         cluster.node_mut(0).set_argument("--storage-limit", "1MB");
         cluster.node(0).restart()?;
@@ -97,7 +97,7 @@ fn copies_and_repair_stay_within_the_limit() -> Result<()> {
 fn the_size_of_its_volume_limits_a_new_installation_and_warns_an_upgraded_one() -> Result<()> {
     let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let former = tools::release("0.12.1")?;
-    let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
+    let kubernetes = block_on(Kubernetes::start(programs))?;
     let kubeconfig = kubernetes.kubeconfig().display().to_string();
     let options =
         |name| Options { nodes: 1, ..Options::with_args(["--kubeconfig", &kubeconfig, "--kubernetes-release", name]) };
@@ -114,12 +114,12 @@ fn the_size_of_its_volume_limits_a_new_installation_and_warns_an_upgraded_one() 
         let template =
             json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
         let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template, "volumeClaimTemplates": [claim("data", "1M")]});
-        RUNTIME.block_on(create(
+        block_on(create(
             json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": name}, "spec": spec}),
         ))?;
     }
 
-    RUNTIME.block_on(on_own_cluster(Options { binary: Some(former), ..options("upgraded") }, async |cluster| {
+    block_on(on_own_cluster(Options { binary: Some(former), ..options("upgraded") }, async |cluster| {
         cluster.node(0).kill();
         cluster.node(0).set_program(&binary()?);
         cluster.node(0).restart()?;

@@ -10,7 +10,7 @@ use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use tokio::process::Command;
 
-use crate::fixture::{RUNTIME, SOON};
+use crate::fixture::{SOON, block_on};
 
 #[test]
 #[ignore = "needs test tools"]
@@ -25,7 +25,7 @@ fn a_strict_client_trusts_the_authority_of_an_earlier_release() -> Result<()> {
 }
 
 fn trusts_a_new_authority_and_one_of(program: PathBuf) -> Result<()> {
-    RUNTIME.block_on(async {
+    block_on(async {
         let options = Options { nodes: 1, ..Options::with_args(["--tls-enabled=true"]) };
         let new = Cluster::launch(&options)?;
         let upgraded = Cluster::launch(&Options { binary: Some(program), ..options })?;

@@ -15,10 +15,10 @@ use chaos_tests::wait::until_ok;
 use chaos_tests::webhooks::{Hook, pod};
 use serde_json::Value;
 
-use crate::fixture::{RUNTIME, SOON};
+use crate::fixture::{ROOT, SOON, block_on};
 
 pub(crate) fn read(file: &str) -> Result<String> {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).context(file.to_owned())
+    fs::read_to_string(Path::new(ROOT).join(file)).context(file.to_owned())
 }
 
 /// The members of an object, or nothing.
@@ -103,7 +103,7 @@ fn add_values(schema: &Value, default: &Value, path: &str, lines: &mut BTreeSet<
 fn metrics_and_labels_that_a_release_offered_are_still_there() -> Result<()> {
     let options =
         Options { nodes: 1, webhooks: true, extra_args: vec!["--tls-enabled=true".to_owned()], ..Options::default() };
-    let page = RUNTIME.block_on(async {
+    let page = block_on(async {
         let cluster = Cluster::launch(&options)?;
         let page = metrics_after_use(&cluster).await;
         cluster.judged(page)

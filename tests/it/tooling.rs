@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use chaos_tests::tools;
 
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+use crate::fixture::ROOT;
 
 /// Features that only test builds have. Each adds functions that the product does not call, or only changes how fast a
 /// pattern is matched.

@@ -11,11 +11,12 @@ use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::image::Image;
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
+use flotilla_raft::network::Dialer;
 use flotilla_raft::{Consensus, DocumentChange, Levels, NodeRecord};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
-use crate::fixture::{RUNTIME, SOON, flotilla, on_cluster_with, push_small, want};
+use crate::fixture::{ROOT, SOON, block_on, flotilla, on_cluster_with, push_small, want};
 
 const PROTECTED: &str = "kind: settings\nimmutable_tags: [{name: releases, repositories: prod/**, tags: v*}]\n";
 
@@ -91,7 +92,7 @@ async fn may_run(client: &Client, image: &str, namespace: &str) -> Result<bool> 
 #[ignore = "needs an earlier release"]
 fn what_release_0_11_accepted_works_after_an_upgrade_a_rollback_and_a_restore() -> Result<()> {
     let former = tools::release("0.11.0")?;
-    RUNTIME.block_on(async {
+    block_on(async {
         let flawed = [
             "--audit-max-size=10",
             "--upload-ttl=5M",
@@ -277,7 +278,7 @@ async fn test_cases_may_come_from_windows_and_lie_in_a_git_repository() -> Resul
     fs::create_dir(folder.path().join(".git"))?;
     fs::create_dir(&case)?;
     for name in ["policy.yaml", "state.txt", "request.json", "response.json"] {
-        let text = fs::read_to_string(Path::new("tests/admission/update-changed-image").join(name))?;
+        let text = fs::read_to_string(Path::new(ROOT).join("tests/admission/update-changed-image").join(name))?;
         fs::write(case.join(name), format!("\u{feff}{}", text.replace('\n', "\r\n")))?;
     }
     says(&flotilla(&command).await?.1, &["test cases: 1, failed: 0"])?;
@@ -380,7 +381,8 @@ pub(crate) async fn propose_unchecked(cluster: &Cluster, command: flotilla_raft:
         version: env!("CARGO_PKG_VERSION").to_owned(),
         levels: Levels::SUPPORTED,
     };
-    let dialer = ::flotilla::dialer(&cluster.secret_file())?;
+    // The only node calls nobody, so this needs no secret.
+    let dialer = Dialer::new(|| reqwest::Client::builder().tls_certs_only([]));
     // With a runtime of its own, no task outlives this and keeps the files locked.
     let write = move || {
         tokio::runtime::Runtime::new()?.block_on(async {

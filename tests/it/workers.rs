@@ -8,7 +8,7 @@ use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::wait::{until, until_ok};
 use tokio::process::Command;
 
-use crate::fixture::{RUNTIME, SOON, on_own_cluster, push_small, succeeds};
+use crate::fixture::{SOON, block_on, on_own_cluster, push_small, succeeds};
 use crate::kubeconfig::with_variables;
 use crate::stand_in::{Proxy, status};
 
@@ -22,7 +22,7 @@ fn without_certificate_authorities_plain_http_works_and_https_says_what_to_insta
         let output = Command::new(&program).args(arguments).output().await?;
         anyhow::Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
     };
-    RUNTIME.block_on(async {
+    block_on(async {
         let cluster = Cluster::start(Options { nodes: 1, binary: Some(program.clone()), ..Options::default() }).await?;
         let result = async {
             let receiver = Proxy::start("")?;

@@ -16,7 +16,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
 
 use super::token;
-use crate::fixture::{RUNTIME, SOON, add};
+use crate::fixture::{ROOT, SOON, add, block_on};
 use crate::surface::read;
 
 /// Every hidden name, tag and annotation contains this.
@@ -255,7 +255,7 @@ fn example(api: &Value, schema: &Value, field: &str, repository: &str, digest: &
 
 /// All routes. Those that delete come last.
 fn routes(images: &Images) -> Result<Vec<Route>> {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let source = Path::new(ROOT).join("src");
     let api: Value = serde_json::from_str(&read("docs/openapi.json")?)?;
     let mut paths = BTreeSet::new();
     for before in ["Resource::new(", "oci(", "&str ="] {
@@ -501,7 +501,7 @@ enum Viewer {
 }
 
 fn compare_registries(viewer: Viewer) -> Result<()> {
-    RUNTIME.block_on(async {
+    block_on(async {
         let start = || Cluster::start(Options { nodes: 1, auth: true, ..Options::default() });
         let (full, bare) = tokio::try_join!(start(), start())?;
         let result = async {

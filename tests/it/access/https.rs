@@ -8,7 +8,7 @@ use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::wait::until_ok;
 use chaos_tests::webhooks::Files;
 
-use crate::fixture::{RUNTIME, SOON, flotilla};
+use crate::fixture::{SOON, block_on, flotilla};
 
 #[test]
 fn clients_use_https_and_a_replaced_certificate_without_a_restart() -> Result<()> {
@@ -20,7 +20,7 @@ fn clients_use_https_and_a_replaced_certificate_without_a_restart() -> Result<()
         let extra_args = [&["--tls-enabled", "true"], arguments].concat().into_iter().map(str::to_owned).collect();
         Options { nodes: 1, auth: true, extra_args, ..Options::default() }
     };
-    RUNTIME.block_on(async {
+    block_on(async {
         let cluster = Cluster::launch(&with(&[]))?;
         let result = uses_https(&cluster, None).await;
         cluster.judged(result)?;

@@ -211,7 +211,7 @@ fn challenge(reply: &Reply) -> Result<String> {
 
 #[test]
 fn the_table_of_this_test_has_every_route() -> Result<()> {
-    let document = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/openapi.json"))?;
+    let document = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/openapi.json"))?;
     let document: Value = serde_json::from_str(&document)?;
     let paths = document["paths"].as_object().context("paths")?;
     let described: BTreeSet<(String, &str)> = paths
@@ -228,7 +228,7 @@ fn the_table_of_this_test_has_every_route() -> Result<()> {
 /// Unlike the next test, this one also covers the pages and the routes of former releases.
 #[test]
 fn only_the_listed_routes_are_marked_for_owners() -> Result<()> {
-    let code = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/src/http/route.rs"))?;
+    let code = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../src/http/route.rs"))?;
     let marked = code.split("Resource::new(").filter(|declaration| declaration.contains(".also_for_owners()"));
     let marked: BTreeSet<&str> = marked.filter_map(|declaration| declaration.split('"').nth(1)).collect();
     let listed: BTreeSet<&str> = FOR_OWNERS.iter().copied().collect();

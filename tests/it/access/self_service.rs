@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::on_protected;
 use super::visitor::Visitor;
-use crate::fixture::{RUNTIME, add, command, want};
+use crate::fixture::{add, block_on, command, want};
 
 /// `htpasswd -nbB Dora_M wonderland`, as Windows saves it.
 const HTPASSWD: &str =
@@ -72,44 +72,41 @@ fn users_change_their_password_and_nothing_else() -> Result<()> {
 #[ignore = "needs an earlier release"]
 fn what_older_nodes_would_not_understand_waits_for_the_upgrade() -> Result<()> {
     let former = tools::release("0.12.1")?;
-    RUNTIME.block_on(on_own_cluster(
-        Options { auth: true, binary: Some(former), ..Options::default() },
-        async |cluster| {
-            let password = add(cluster, &["user", "add", "root", "--admin"]).await?;
-            let upgrade = async |node: usize| {
-                cluster.node(node).stop().await?;
-                cluster.node(node).set_program(&binary()?);
-                cluster.node(node).restart()?;
-                cluster.wait_ready(GROWN).await
-            };
-            upgrade(0).await?;
-            let root = cluster.client().only(0).logged_in("root", &password);
-            let node = &cluster.node(0).url;
-            let mut browser = Visitor::logged_in(node, "root", &password).await?;
-            let issuer = "{kind: issuer, name: corp, url: 'https://sso.example', audience: flotilla, login: {}}";
-            let mut attempts = async || {
-                let replies = [
-                    browser.ask_for_token(node).await?,
-                    root.send(Method::PUT, "/api/v1/documents", &[], issuer.into()).await?,
-                    root.send(Method::POST, "/api/v1/revocations", &[], r#"{"user": "root"}"#.into()).await?,
-                ];
-                let mut results = replies.map(|reply| (reply.status == 200, reply.text())).to_vec();
-                results.push(import_dora(cluster).await?);
-                anyhow::Ok(results)
-            };
-            for (done, said) in attempts().await? {
-                ensure!(!done && said.contains("upgrade"), "{said}");
-            }
-            upgrade(1).await?;
-            upgrade(2).await?;
-            until_ok(GROWN, "the level is raised", async || {
-                Ok(root.post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
-            })
-            .await?;
-            for (done, said) in attempts().await? {
-                ensure!(done, "{said}");
-            }
-            Ok(())
-        },
-    ))
+    block_on(on_own_cluster(Options { auth: true, binary: Some(former), ..Options::default() }, async |cluster| {
+        let password = add(cluster, &["user", "add", "root", "--admin"]).await?;
+        let upgrade = async |node: usize| {
+            cluster.node(node).stop().await?;
+            cluster.node(node).set_program(&binary()?);
+            cluster.node(node).restart()?;
+            cluster.wait_ready(GROWN).await
+        };
+        upgrade(0).await?;
+        let root = cluster.client().only(0).logged_in("root", &password);
+        let node = &cluster.node(0).url;
+        let mut browser = Visitor::logged_in(node, "root", &password).await?;
+        let issuer = "{kind: issuer, name: corp, url: 'https://sso.example', audience: flotilla, login: {}}";
+        let mut attempts = async || {
+            let replies = [
+                browser.ask_for_token(node).await?,
+                root.send(Method::PUT, "/api/v1/documents", &[], issuer.into()).await?,
+                root.send(Method::POST, "/api/v1/revocations", &[], r#"{"user": "root"}"#.into()).await?,
+            ];
+            let mut results = replies.map(|reply| (reply.status == 200, reply.text())).to_vec();
+            results.push(import_dora(cluster).await?);
+            anyhow::Ok(results)
+        };
+        for (done, said) in attempts().await? {
+            ensure!(!done && said.contains("upgrade"), "{said}");
+        }
+        upgrade(1).await?;
+        upgrade(2).await?;
+        until_ok(GROWN, "the level is raised", async || {
+            Ok(root.post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
+        })
+        .await?;
+        for (done, said) in attempts().await? {
+            ensure!(done, "{said}");
+        }
+        Ok(())
+    }))
 }

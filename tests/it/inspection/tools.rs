@@ -11,7 +11,7 @@ use chaos_tests::tools;
 use serde_json::{Value, json};
 
 use super::{OPENSSL, contains, push_for, says};
-use crate::fixture::{RUNTIME, on_cluster_with};
+use crate::fixture::{block_on, on_cluster_with};
 
 /// The ways to attach a report. Each is the tag of an image, and has the commands for it and what `inspect` then says.
 const WAYS: [(&str, &[&str], &str); 10] = [
@@ -95,7 +95,7 @@ impl<'a> Workshop<'a> {
 fn reports_are_read_however_they_are_attached_and_searched_for_what_runs() -> Result<()> {
     let names = ["etcd", "kube-apiserver", "kubectl", "cosign", "cosign2", "oras", "syft", "trivy", "helm"];
     let [etcd, api_server, kubectl, ..] = tools::find(names)?;
-    let kubernetes = RUNTIME.block_on(Kubernetes::start([etcd, api_server, kubectl]))?;
+    let kubernetes = block_on(Kubernetes::start([etcd, api_server, kubectl]))?;
     let options =
         Options { nodes: 1, ..Options::with_args(["--kubeconfig", &kubernetes.kubeconfig().display().to_string()]) };
     on_cluster_with(options, async |cluster| {

@@ -18,7 +18,7 @@ const SELECTORS: [&str; 2] = [r#"namespace="flotilla", job="flotilla""#, r#"name
 fn the_manual_describes_every_alert() -> Result<()> {
     let [helm] = tools::find(["helm"])?;
     let arguments = "template flotilla . -n flotilla -f ci/everything.yaml --show-only templates/alerts.yaml";
-    let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/chart");
+    let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/chart");
     let output = Command::new(helm).current_dir(chart).args(arguments.split(' ')).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let rules: Value = serde_saphyr::from_str(&String::from_utf8(output.stdout)?)?;

@@ -27,7 +27,7 @@ fn the_manual_describes_every_field_of_every_kind() -> Result<()> {
 #[ignore = "needs test tools"]
 fn the_schema_accepts_the_examples_of_the_manual_and_refuses_mistakes() -> Result<()> {
     let [python] = tools::find(["python/bin/python3"])?;
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/reference/check_schema.py");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/it/reference/check_schema.py");
     let output = Command::new(python).arg(script).output().context(script)?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())

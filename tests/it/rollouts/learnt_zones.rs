@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
 use super::{Blob, PATIENCE, Reader, has_zones, holders, problems, restart_with, status_at, store};
-use crate::fixture::RUNTIME;
+use crate::fixture::block_on;
 use crate::stand_in::Proxy;
 use crate::values::propose_unchecked;
 
@@ -133,7 +133,7 @@ fn on_installation(
     machines: &[&str],
     test: impl AsyncFnOnce(&mut Cluster, &ApiServer) -> Result<()>,
 ) -> Result<()> {
-    RUNTIME.block_on(async {
+    block_on(async {
         let api_server = ApiServer::start()?;
         for (ordinal, zone) in machines.iter().enumerate() {
             api_server.add_machine(ordinal, zone);

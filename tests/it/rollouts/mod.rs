@@ -19,7 +19,7 @@ use chaos_tests::image::{random_bytes, sha256};
 use chaos_tests::wait::with_retries;
 use serde_json::Value;
 
-use crate::fixture::{RUNTIME, each, files_beside_metadata, has, want};
+use crate::fixture::{block_on, each, files_beside_metadata, has, want};
 
 const MIB: usize = 1 << 20;
 
@@ -162,7 +162,7 @@ fn in_zones(zones: &[&str], copies: usize) -> Options {
 
 /// Runs a test on a cluster of its own, once all nodes know these zones.
 fn on_zones(zones: &[&str], copies: usize, test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
-    RUNTIME.block_on(on_own_cluster(in_zones(zones, copies), async |cluster| {
+    block_on(on_own_cluster(in_zones(zones, copies), async |cluster| {
         has_zones(cluster, zones).await?;
         test(cluster).await
     }))

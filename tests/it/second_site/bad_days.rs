@@ -11,7 +11,7 @@ use chaos_tests::wait::until_ok;
 use serde_json::Value;
 
 use super::{APP, catch_up, follow, history, on_sites, on_sites_with, single, status_when};
-use crate::fixture::{RUNTIME, SOON, add, command, has_file, on_cluster_with, push_small, succeeds, tags_of};
+use crate::fixture::{SOON, add, block_on, command, has_file, on_cluster_with, push_small, succeeds, tags_of};
 use crate::stand_in::{Proxy, status};
 use crate::upstreams::settings;
 
@@ -39,7 +39,7 @@ fn a_generated_bad_week_breaks_no_rule() -> Result<()> {
         replay: None,
         shrink_seconds: 0,
     };
-    RUNTIME.block_on(two_sites(&options, 1))
+    block_on(two_sites(&options, 1))
 }
 
 #[test]

@@ -15,7 +15,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::masks;
-use crate::fixture::{RUNTIME, SOON, add};
+use crate::fixture::{SOON, add, block_on};
 
 /// The situation in which a transcript begins. Its user has an empty home directory, which is also the current one.
 #[derive(Default)]
@@ -71,7 +71,7 @@ impl Transcript {
 
     /// Runs each line in a shell of its own, and compares the transcript with its snapshot.
     pub(super) fn record(self, lines: &[&str]) -> Result<()> {
-        let text = RUNTIME.block_on(async {
+        let text = block_on(async {
             let Some(options) = &self.node else { return self.run(None, lines).await };
             let cluster = Cluster::start(options.clone()).await?;
             let result = self.run(Some(&cluster), lines).await;

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::proxy::Behaviour;
 use super::{pull, settings, with_upstream};
-use crate::fixture::{RUNTIME, SOON, each, flotilla, is_error, want};
+use crate::fixture::{SOON, block_on, each, flotilla, is_error, want};
 
 #[test]
 fn a_running_registry_is_imported() -> Result<()> {
@@ -89,7 +89,7 @@ fn a_running_registry_is_imported() -> Result<()> {
 #[ignore = "needs test tools"]
 fn a_docker_registry_with_a_login_is_an_upstream_and_is_imported() -> Result<()> {
     let [program] = tools::find(["docker-registry"])?;
-    RUNTIME.block_on(async {
+    block_on(async {
         let folder = tempfile::tempdir()?;
         let place = |name: &str| folder.path().join(name);
         let mut origin = Distribution::new(&program, &place("images"))?;

@@ -23,7 +23,7 @@ use chaos_tests::webhooks::{Hook, pod};
 use futures::future::try_join_all;
 use serde_json::json;
 
-use crate::fixture::{RUNTIME, SOON, each, has, is_error, on_own_cluster, push_index_of, push_small};
+use crate::fixture::{SOON, block_on, each, has, is_error, on_own_cluster, push_index_of, push_small};
 use proxy::{Behaviour, Proxy};
 
 /// The settings with an upstream at this URL.
@@ -35,7 +35,7 @@ pub(crate) fn settings(url: &str, more: &str) -> String {
 
 /// Runs a test with an upstream that has no other clients, and three nodes that fetch from it.
 fn with_upstream(test: impl AsyncFnOnce(&Client, &Proxy, &Cluster) -> Result<()>) -> Result<()> {
-    RUNTIME.block_on(async {
+    block_on(async {
         let upstream = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
         let cluster = Cluster::start(Options::default()).await?;
         let proxy = Proxy::start(&upstream.node(0).url)?;
@@ -495,7 +495,7 @@ fn images_are_held_back_until_their_upstream_has_had_them_for_long_enough() -> R
 
 #[test]
 fn policies_know_images_that_nobody_has_pulled() -> Result<()> {
-    RUNTIME.block_on(async {
+    block_on(async {
         let upstream = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
         let cluster = Cluster::start(Options { webhooks: true, ..Options::default() }).await?;
         let test = async {
