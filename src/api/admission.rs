@@ -2,7 +2,9 @@
 
 use actix_web::{HttpRequest, HttpResponse, get, web};
 
-use crate::admission::explain::{Explanation, explained};
+#[cfg(test)]
+use crate::admission::explain::Explanation;
+use crate::admission::explain::explained;
 use crate::http::error::{Code, HttpError};
 use crate::http::freshness::Freshness;
 use crate::http::request::query;

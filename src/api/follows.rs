@@ -17,6 +17,7 @@ use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::registry::other_clusters::followers::FollowerStatus;
+#[cfg(test)]
 use crate::second_site::saved::SiteRoles;
 use crate::second_site::{FollowStatus, OnlyHere, ResumeOptions};
 

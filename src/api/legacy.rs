@@ -11,7 +11,6 @@ use serde_json::{Map, Value, json};
 use super::documents::{
     ChangedDocument, DocumentRollback, ROLLBACK_MAX, audit_notes, change, put_all, refused, text_at, unknown,
 };
-use super::routes::Routes;
 use crate::documents::policy::Policy;
 use crate::documents::{self, CHANGE_MAX, join, parse_stored, split, yaml};
 use crate::http::FLOTILLA_REVISION;
@@ -31,7 +30,7 @@ const KIND: &str = "kind: policy\n";
 const JSON_KIND: &str = "{\"kind\": \"policy\", ";
 
 /// Registers the routes without documenting them.
-pub(crate) fn configure(routes: &mut impl Routes) {
+pub(crate) fn configure(routes: &mut web::ServiceConfig) {
     let policy = "/api/v1/policies/{name}";
     let history = "/api/v1/policies/{name}/history";
     routes

@@ -71,7 +71,6 @@ pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(blocks::plan_block);
     routes.service(blocks::former_tags::blocked_tags);
     running::configure(routes);
-    legacy::configure(routes);
     routes.service(audit::search_audit);
     routes.service(tags::tag_history).service(tags::roll_back_tag).service(transaction::transact).service(watch::watch);
     routes.service(images::list_images).service(image_names::resolve_image);

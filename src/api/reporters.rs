@@ -14,7 +14,9 @@ use crate::http::freshness::Freshness;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
-use crate::registry::other_clusters::protocol::{ClusterReport, ReportReceipt, ReportTicket, ReportTurn};
+use crate::registry::other_clusters::protocol::{ClusterReport, ReportTicket};
+#[cfg(test)]
+use crate::registry::other_clusters::protocol::{ReportReceipt, ReportTurn};
 use crate::registry::other_clusters::{Reporter, ReportingClusters};
 
 /// The maximum size of a report, in bytes.

@@ -26,6 +26,7 @@ use crate::http::operations::OperationNotes;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
+#[cfg(test)]
 use crate::registry::maintenance::UnusedImages;
 use crate::registry::view::{Repository, View};
 use crate::values::patterns;

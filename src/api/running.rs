@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::documents::{documents_in, refused};
 use super::routes::Routes;
-use crate::admission::workloads::{Exposure, RunningImages, StoppedImage};
+use crate::admission::workloads::StoppedImage;
+#[cfg(test)]
+use crate::admission::workloads::{Exposure, RunningImages};
 use crate::documents::image_reference::{ImageReference, without_scheme};
 use crate::http::body::read_body;
 use crate::http::error::HttpError;

@@ -26,7 +26,9 @@ use crate::http::request::{client, query, query_all};
 use crate::node::Node;
 use crate::registry::oci::{content, past};
 use crate::registry::other_clusters::contacts::{FollowerContact, SILENT_AFTER};
-use crate::registry::other_clusters::followers::{FollowerReport, Followers};
+#[cfg(test)]
+use crate::registry::other_clusters::followers::FollowerReport;
+use crate::registry::other_clusters::followers::Followers;
 use crate::registry::view::{Handout, Item, Purpose, View};
 use crate::second_site::offer::{Offer, depends_on_source};
 use crate::second_site::offered_documents::content_digest;

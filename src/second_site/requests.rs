@@ -5,7 +5,7 @@ use actix_web::http::header::WARNING;
 use actix_web::http::{Method, StatusCode};
 use flotilla_raft::command::FollowAction;
 use flotilla_raft::second_site::{FollowRecord, FollowRole, is_account_document};
-use flotilla_raft::{Actor, DocumentKind, DocumentName, Outcome, RepositoryName, Tag, WholeState as _};
+use flotilla_raft::{Actor, Outcome, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
 

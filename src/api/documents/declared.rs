@@ -10,8 +10,10 @@ use actix_web::{HttpRequest, HttpResponse, ResponseError as _, post, web};
 use flotilla_raft::{Command, DocumentName, Registry, WholeState as _, actor, level};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
+#[cfg(test)]
+use super::DocumentChanges;
 use super::sync::{SyncTerms, Synced, sync};
-use super::{ChangedDocument, DocumentChanges, DocumentResult, refused, unavailable};
+use super::{ChangedDocument, DocumentResult, refused, unavailable};
 use crate::api::propose;
 use crate::documents::naming::parse_with_names;
 use crate::documents::pipelines::Pipeline;

@@ -5,11 +5,10 @@ use actix_web::{HttpRequest, HttpResponse, post, web};
 use flotilla_raft::level;
 use flotilla_raft::{DocumentKind, DocumentName, WholeState as _};
 
+#[cfg(test)]
+use super::DocumentChanges;
 use super::applying::{Terms, put_on_terms};
-use super::{
-    ChangedDocument, DocumentChanges, FLOTILLA_PRUNE_CHECK, audit_notes, changed, documents_or_none, refused,
-    unchanged_since,
-};
+use super::{ChangedDocument, FLOTILLA_PRUNE_CHECK, audit_notes, changed, documents_or_none, refused, unchanged_since};
 use crate::documents::pipelines::{Pipeline, PipelineRun};
 use crate::documents::source::{DocumentSource, SyncError, SyncPlan, SyncWarning, declaring};
 use crate::documents::{Document, former_sources};

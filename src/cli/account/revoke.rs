@@ -42,7 +42,7 @@ impl Revoke {
         // Nodes before 0.14 have no profile.
         let profile = query.node.get::<Profile>("/api/v1/account").await.map(|(profile, _)| profile);
         let Some(name) = name else { return end_own(&query, &profile?).await };
-        let account = as_user(name).to_string();
+        let account = as_user(&name).to_string();
         match profile {
             Ok(profile) if profile.name.eq_ignore_ascii_case(&account) => end_own(&query, &profile).await,
             Ok(profile) => end_those_of(&query, &name, &profile.name).await,

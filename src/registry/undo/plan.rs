@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::rules::Rules;
 use flotilla_raft::{
-    Actor, DocumentName, Registry, RepositoryDeletion, RepositoryName, Tag, TagPush, TagRecord, UndoAction, UndoStep,
+    Actor, Registry, RepositoryDeletion, RepositoryName, Tag, TagPush, TagRecord, UndoAction, UndoStep,
 };
 use flotilla_storage::{Digest, StorageError};
 
