@@ -5,7 +5,7 @@ RELEASE := $(TARGET_DIR)/release
 
 # Runs a command, and notes how long it took under a name.
 TIMES := $(TARGET_DIR)/times
-timed = @echo "$(2)"; mkdir -p $(TARGET_DIR); start=$$(date +%s); $(2) && printf '%5d s  %s\n' $$(($$(date +%s) - start)) '$(1)' | tee -a $(TIMES)
+timed = @echo "$(2)"; mkdir -p '$(TARGET_DIR)'; start=$$(date +%s); $(2) && printf '%5d s  %s\n' $$(($$(date +%s) - start)) '$(1)' | tee -a '$(TIMES)'
 
 # Tests, lints and `make dev` use the same packages and features, so that nothing is compiled twice.
 WORKSPACE := --workspace --no-default-features --locked
@@ -21,28 +21,37 @@ help: ## List the targets
 
 dev: ## Build Flotilla and run three nodes on this machine (ARGS='--nodes 5 --port 6000')
 	cargo build $(WORKSPACE) --bin flotilla
-	@exec $(TARGET_DIR)/debug/flotilla dev $(ARGS)
+	@printf '\nTo use the command `flotilla` in another terminal:\n  export PATH="%s:$$PATH"\n\n' "$$(realpath '$(TARGET_DIR)/debug')"
+	@exec '$(TARGET_DIR)/debug/flotilla' dev $(ARGS)
 
 # Tests often wait for an election or a timeout, so it takes more threads than processors to keep these busy.
-test: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 2)
+test: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 4)
 test-with-tools: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 1)
 # The backtrace of an error shows little but the async runtime, and pushes the message out of a shortened log.
 test: export RUST_LIB_BACKTRACE = 0
-test: ## Run the tests that need only Flotilla. Installs nothing, needs no root and edits no files
+test: export TEST_TIMES := $(shell realpath -m '$(TARGET_DIR)/test-times')
+test: ## Run the tests that need only Flotilla, or some of them (ONLY=tags::). Installs nothing, needs no root and edits no files
 # This also builds the program that the tests start.
 	$(call timed,build the tests,cargo test $(WORKSPACE) --no-run)
-	$(call timed,tests without tools,cargo test $(WORKSPACE) --no-fail-fast)
+	@rm -f "$$TEST_TIMES"
+	$(call timed,tests without tools,cargo test $(WORKSPACE) --no-fail-fast -- $(ONLY))
+	@test -s "$$TEST_TIMES" || { echo 'No test has run. Check ONLY; for an ignored test, use tests/tools/run-ignored.' >&2; exit 1; }
+	@sort -rn -o "$$TEST_TIMES" "$$TEST_TIMES"
+	@echo "Tests passed: $$(wc -l <"$$TEST_TIMES"). The slowest, in seconds (all are in $(TARGET_DIR)/test-times):"
+	@head -n 5 "$$TEST_TIMES"
+ifndef ONLY
 ifdef SIGSTORE_CONFORMANCE
-	tests/tools/run-ignored 'needs SIGSTORE_CONFORMANCE'
+	TEST_TIMES= tests/tools/run-ignored 'needs SIGSTORE_CONFORMANCE'
+endif
 endif
 
 ci: ## Run the lints, `make test`, and the tests with real clients, a browser and Kubernetes. Installs these, and needs root
-	@rm -f $(TIMES)
+	@rm -f '$(TIMES)'
 	$(call timed,install the linters,.ci/linters)
 # The installation mostly waits for the network, and the lints often leave a processor idle.
 	@$(MAKE) tools TOOLS_OPTION=--for-ci & tools=$$!; $(MAKE) check; checked=$$?; wait $$tools && exit $$checked
 	@$(MAKE) test test-with-tools
-	@echo; cat $(TIMES)
+	@echo; cat '$(TIMES)'
 
 gate: ## Run the open steps of the release gate (MINUTES=45, STEPS=core, AFFECTED='backup million')
 	cargo build --package gate --locked
@@ -56,12 +65,21 @@ check: ## Check formatting, licences, lints, the manual and the documentation of
 	$(call timed,formatting,cargo fmt --all --check)
 	$(call timed,scripts,.ci/lint-scripts)
 	$(call timed,manual,docs/site/build --optional)
-	PATH="$(abspath $(TARGET_DIR))/tools:$$PATH" cargo deny --locked check licenses bans sources
+	PATH="$$(realpath '$(TARGET_DIR)')/tools:$$PATH" cargo deny --locked check licenses bans sources
 	$(call timed,clippy,cargo clippy $(WORKSPACE) --all-targets -- -D warnings)
 	$(call timed,documentation of the code,RUSTDOCFLAGS=-Dwarnings cargo doc $(WORKSPACE) --no-deps --document-private-items)
 
+HAS_HISTORY := $(filter false,$(shell test -e .git && git rev-parse --is-shallow-repository 2>/dev/null))
+# In CI, a missing history is a failure.
+NEEDS_HISTORY ?= $(CI)
+
 test-with-tools: ## Run the tests that need the programs of `make tools`, or root (part of `make ci`)
 	$(call timed,tests with tools,tests/tools/run-ignored 'needs test tools')
+ifeq ($(HAS_HISTORY)$(NEEDS_HISTORY),)
+	@echo 'skipped: the tests that need the history of the repository, which a source archive or a shallow clone lacks'
+else
+	$(call timed,tests with the history,tests/tools/run-ignored 'needs the history')
+endif
 
 TRIAL ?= $(TARGET_DIR)/flotilla-trial
 
@@ -81,11 +99,11 @@ setup: tools
 
 fix: ## Format the code and apply clippy's fixes
 	cargo fmt --all
-	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+	cargo clippy $(WORKSPACE) --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
 
 conformance: tools ## Run the official conformance tests: on one node, on three, and while the leader is killed
-	cargo test --locked --no-default-features --test it conformance -- --include-ignored --nocapture
+	cargo test $(WORKSPACE) conformance:: -- --include-ignored --nocapture
 
 FUZZ_SECONDS ?= 600
 FUZZ_TARGETS ?= $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs)))
@@ -106,10 +124,10 @@ fuzz: ## Fuzz each parser, or FUZZ_TARGETS, for FUZZ_SECONDS (600). Needs cargo-
 			-seed=$(FUZZ_SEED) -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -print_final_stats=1 || exit 1; \
 	done
 
-# Optimized, and with openraft's validation of its own state. All other crates are shared with `make test`.
+# With openraft's validation of its own state, which takes more than half of the time. Most crates are shared with `make test`.
 simulation:
 	cargo build $(WORKSPACE) --bin simulation --features '$(FEATURES)' \
-		--config profile.dev.package.flotilla-raft.opt-level=1 --config profile.dev.package.validit.debug-assertions=true
+		--config profile.dev.package.openraft.opt-level=1 --config profile.dev.package.validit.debug-assertions=true
 
 simulate: simulation ## Run clusters in simulated time until a seed fails or you stop it (ARGS='--minutes 60')
 	$(TARGET_DIR)/debug/simulation search $(ARGS)

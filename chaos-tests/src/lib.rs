@@ -33,6 +33,7 @@ pub mod proxy;
 pub mod raw;
 pub mod reports;
 pub mod scenarios;
+pub mod script;
 pub mod signing;
 pub mod tools;
 mod undo;

@@ -122,5 +122,5 @@ impl Drop for Process {
 pub fn at_exit(action: extern "C" fn()) {
     // SAFETY: a plain function pointer without captured state; failure means "never called".
     let refused = unsafe { libc::atexit(action) };
-    debug_assert_eq!(refused, 0, "atexit keeps at least 32 actions");
+    assert_eq!(refused, 0, "atexit keeps at least 32 actions");
 }

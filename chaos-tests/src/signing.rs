@@ -3,7 +3,7 @@
 use anyhow::Result;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use rcgen::{KeyPair, SigningKey as _};
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, SigningKey as _};
 use serde_json::{Value, json};
 
 use crate::client::{Client, Way};
@@ -27,7 +27,7 @@ pub struct Key(KeyPair);
 impl Key {
     /// A new one.
     pub fn new() -> Result<Self> {
-        Ok(Self(KeyPair::generate()?))
+        Ok(Self(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?))
     }
 
     /// The document that makes it a signer.

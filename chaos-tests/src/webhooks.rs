@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256};
 use serde_json::{Value, json};
 
 use crate::client;
@@ -49,9 +49,9 @@ impl Files {
     pub fn renew(&self) -> anyhow::Result<()> {
         let mut authority = CertificateParams::new(Vec::new())?;
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let authority_key = KeyPair::generate()?;
+        let authority_key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let authority_cert = authority.self_signed(&authority_key)?;
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let names = vec![SERVICE.to_owned(), "127.0.0.1".to_owned()];
         let cert = CertificateParams::new(names)?.signed_by(&key, &Issuer::new(authority, authority_key))?;
         let generation = format!("..{:x}", rand::random::<u64>());

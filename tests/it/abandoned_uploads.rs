@@ -1,17 +1,15 @@
 //! Uploads that one client abandons do not stop the pushes of others.
 
-use std::fs::{self, Permissions};
 use std::net::IpAddr;
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Client, Way, http};
-use chaos_tests::cluster::{Cluster, Options, binary};
+use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::{random_bytes, sha256};
-use chaos_tests::namespaces;
 use chaos_tests::wait::until_ok;
+use chaos_tests::{namespaces, script};
 
 use crate::fixture::{SOON, add, each, is_error, on_cluster_with};
 
@@ -110,11 +108,8 @@ fn abandoned_uploads_do_not_keep_the_disk_full() -> Result<()> {
     on_cluster_with(options, async |cluster| {
         let node = cluster.node(0);
         let program = folder.path().join("flotilla");
-        let mount = format!("mount -t tmpfs -o size=128m tmpfs {}", node.data_dir.display());
-        let flotilla = binary()?.canonicalize()?;
-        let run = format!("exec {} \"$@\"", flotilla.display());
-        fs::write(&program, format!("#!/bin/sh\nexec unshare --mount sh -c '{mount} && {run}' sh \"$@\"\n"))?;
-        fs::set_permissions(&program, Permissions::from_mode(0o755))?;
+        let mount = format!("-t tmpfs -o size=128m tmpfs {}", script::quoted(&node.data_dir));
+        script::write_wrapper_with_mount(&program, &mount)?;
         node.stop().await?;
         node.set_program(&program);
         node.restart()?;

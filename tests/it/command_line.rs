@@ -1,12 +1,12 @@
 //! The command line as a person uses it every day: logins, JSON, exit statuses and habits.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::cluster::{Cluster, Options, binary};
+use chaos_tests::script;
 use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -144,8 +144,7 @@ async fn uses_a_helper(host: &str, secret: &str, token: &str) -> Result<()> {
     robot.write(".docker/config.json", r#"{"credsStore": "test"}"#)?;
     let login = format!("$F ca {secret} >ca.crt; echo {token} | $F login {host} --node-ca ca.crt --password-stdin");
     robot.sees(&login, 1, "cannot run docker-credential-test").await?;
-    robot.write("docker-credential-test", HELPER)?;
-    fs::set_permissions(robot.path("docker-credential-test"), fs::Permissions::from_mode(0o700))?;
+    script::write(&robot.path("docker-credential-test"), HELPER)?;
     robot.sees(&login, 0, "as robot:ci").await?;
     ensure!(fs::read_to_string(robot.path("keychain"))?.contains(token));
     ensure!(!fs::read_to_string(robot.path(".docker/config.json"))?.contains("\"auth\""));
@@ -168,8 +167,7 @@ async fn finds_the_keychain_and_the_variable(host: &str, secret: &str, token: &s
 
     // Which of them is the default depends on the programs of this machine.
     for helper in ["docker-credential-pass", "docker-credential-secretservice"] {
-        robot.write(helper, HELPER)?;
-        fs::set_permissions(robot.path(helper), fs::Permissions::from_mode(0o700))?;
+        script::write(&robot.path(helper), HELPER)?;
     }
     robot.run(&format!("echo {token} | $F login {host} --node-ca ca.crt --password-stdin"), 0).await?;
     ensure!(fs::read_to_string(robot.path("keychain"))?.contains(token));

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use chaos_tests::client::{Client, Way};
 use chaos_tests::cluster::{Cluster, Options, binary, new_secret};
 use chaos_tests::image::Image;
+use chaos_tests::script::quoted;
 use chaos_tests::wait::until_ok;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
@@ -105,7 +106,7 @@ async fn the_audit_log_is_brief(cluster: &Cluster) -> Result<()> {
 
 async fn the_password_is_asked_for(cluster: &Cluster, password: &str) -> Result<()> {
     // `script` gives the command a terminal.
-    let line = format!("'{}' user list --user root --url {}", binary()?.display(), cluster.node(0).url);
+    let line = format!("{} user list --user root --url {}", quoted(binary()?), cluster.node(0).url);
     let mut command = Command::new("script");
     command.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn()?;

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use chaos_tests::client::Client;
 use chaos_tests::cluster::{Node, binary};
 use chaos_tests::dev::{Dev, free_base};
+use chaos_tests::script::quoted;
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 
@@ -181,8 +182,8 @@ async fn a_lost_disk_is_replaced_and_a_node_that_runs_keeps_its_data() -> Result
     let (done, said) = flotilla(&["dev", "node", "wipe", "n1", "--data-dir", &data]).await?;
     ensure!(!done && said.contains("stop it before you wipe it"), "{said}");
 
-    let program = binary()?.display().to_string();
-    let node = |action: &str| format!("{program} dev node {action} n3 --data-dir {data}");
+    let program = quoted(binary()?);
+    let node = |action: &str| format!("{program} dev node {action} n3 --data-dir {}", quoted(&data));
     let replace = format!("until {program} node replace n3 --url {}; do sleep 1; done", urls[0]);
     let lose = [node("kill"), node("wipe"), node("start"), replace].join(" && ");
     drill(&urls[0], &["--duration", "1s", "--", "timeout", "100", "sh", "-c", &lose], 0).await?;

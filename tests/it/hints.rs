@@ -1,14 +1,14 @@
 //! Nodes whose names resolve to an old IP address. Each node has its own `/etc/hosts`.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs::{self};
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use chaos_tests::client::Way;
-use chaos_tests::cluster::{Cluster, Node, Options, binary};
+use chaos_tests::cluster::{Cluster, Node, Options};
 use chaos_tests::image::{Image, sha256};
+use chaos_tests::script;
 use chaos_tests::wait::until_ok;
 
 use crate::fixture::{SOON, has_file};
@@ -17,10 +17,7 @@ const NAME: &str = "moving.test";
 
 /// Writes a program that runs Flotilla with this file as `/etc/hosts`.
 fn with_hosts(program: &Path, hosts: &Path) -> Result<()> {
-    let run =
-        format!("mount --bind {} /etc/hosts && exec {} \"$@\"", hosts.display(), binary()?.canonicalize()?.display());
-    fs::write(program, format!("#!/bin/sh\nexec unshare --mount sh -c '{run}' sh \"$@\"\n"))?;
-    Ok(fs::set_permissions(program, Permissions::from_mode(0o755))?)
+    script::write_wrapper_with_mount(program, &format!("--bind {} /etc/hosts", script::quoted(hosts)))
 }
 
 async fn logs(node: &Node, text: &str) -> Result<()> {

@@ -1,15 +1,15 @@
 //! A node on a machine that has a proxy, with a `kubeconfig` or an upstream.
 
-use std::fs::{self, Permissions};
+use std::fs::{self};
 use std::net::TcpListener;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use actix_web::HttpResponse;
 use anyhow::{Result, ensure};
-use chaos_tests::cluster::{Cluster, Options, binary};
+use chaos_tests::cluster::{Cluster, Options};
+use chaos_tests::script;
 use serde_json::{Value, json};
 
 use crate::fixture::flotilla;
@@ -18,9 +18,7 @@ use crate::stand_in::Proxy;
 /// Writes a program that is `flotilla` with these variables.
 pub(crate) fn with_variables(folder: &Path, variables: &str) -> Result<PathBuf> {
     let program = folder.join("flotilla");
-    let script = format!("#!/bin/sh\nexec env {variables} {} \"$@\"\n", binary()?.canonicalize()?.display());
-    fs::write(&program, script)?;
-    fs::set_permissions(&program, Permissions::from_mode(0o755))?;
+    script::write_wrapper(&program, &format!("env {variables}"))?;
     Ok(program)
 }
 

@@ -1,17 +1,17 @@
 //! `flotilla node-setup` only gives a kubelet the credential provider if that kubelet starts with it.
 //! `chaos-tests kubernetes pod-logins` shows that a real one does. And it only reports success where the kubelet uses its files.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::fs::{self};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::cluster::binary;
-use chaos_tests::namespaces;
 use chaos_tests::process::{Process, Signal};
 use chaos_tests::wait::until_ok;
+use chaos_tests::{namespaces, script};
 use tempfile::TempDir;
 
 use crate::fixture::{SOON, block_on, flotilla};
@@ -60,8 +60,8 @@ impl Machine {
     }
 
     fn program(&self, path: &str, output: &str) -> Result<()> {
-        self.write(path, &format!("#!/bin/sh\necho {output}\n"))?;
-        Ok(fs::set_permissions(self.path(path), Permissions::from_mode(0o755))?)
+        fs::create_dir_all(self.path(path).parent().context("a directory")?)?;
+        script::write(&self.path(path), &format!("#!/bin/sh\necho {output}\n"))
     }
 
     /// Adds a process of root.

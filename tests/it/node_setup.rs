@@ -1,9 +1,8 @@
 //! containerd pulls through the files that `flotilla node-setup` writes, whatever happens to the first node.
 
 use std::collections::BTreeMap;
-use std::fs::{self, Permissions};
+use std::fs::{self};
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -12,11 +11,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Client, Way, http};
-use chaos_tests::cluster::{Cluster, Options, binary};
+use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::{Image, random_bytes, sha256};
 use chaos_tests::process::{self, Signal};
 use chaos_tests::wait::until_ok;
-use chaos_tests::{namespaces, tools};
+use chaos_tests::{namespaces, script, tools};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
@@ -254,14 +253,7 @@ fn beside_services(folder: &Path) -> Result<PathBuf> {
     let hosts = folder.join("hosts");
     let program = folder.join("flotilla");
     fs::write(&hosts, format!("127.0.0.1 localhost {}\n", SERVICES.join(" ")))?;
-    let flotilla = binary()?.canonicalize()?;
-    let script = format!(
-        "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind {} /etc/hosts && exec {} \"$@\"' sh \"$@\"\n",
-        hosts.display(),
-        flotilla.display()
-    );
-    fs::write(&program, script)?;
-    fs::set_permissions(&program, Permissions::from_mode(0o755))?;
+    script::write_wrapper_with_mount(&program, &format!("--bind {} /etc/hosts", script::quoted(hosts)))?;
     Ok(program)
 }
 

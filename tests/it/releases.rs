@@ -58,7 +58,7 @@ fn git(arguments: &[&str]) -> Result<Vec<u8>> {
 }
 
 #[test]
-#[ignore = "needs test tools"]
+#[ignore = "needs the history"]
 fn released_golden_files_never_change() -> Result<()> {
     // Data lasts from 0.2.0 on.
     for release in releases()?.iter().filter(|release| !release.version.starts_with("0.1.")) {

@@ -51,14 +51,33 @@ fn tests_and_releases_build_the_dependencies_with_the_same_features() -> Result<
     Ok(())
 }
 
+#[test]
+fn make_test_reuses_every_crate_that_make_dev_has_built() -> Result<()> {
+    let tested = features(&["--workspace", "--edges", "normal,build,dev"])?;
+    for (package, features) in features(&["--workspace", "--edges", "normal,build"])? {
+        let added = Vec::from_iter(tested[&package].difference(&features));
+        ensure!(added.is_empty(), "a dev-dependency adds {added:?} to {package}: turn that on in [dependencies]");
+    }
+    Ok(())
+}
+
 /// Runs a script in the place of a test program, with a limit of one second. Returns its status and output.
 fn limited(script: &str) -> Result<(Option<i32>, String)> {
+    limited_with(&[], script)
+}
+
+fn limited_with(variables: &[(&str, &str)], script: &str) -> Result<(Option<i32>, String)> {
     let folder = tempfile::tempdir()?;
     fs::create_dir(folder.path().join("deps"))?;
     let program = folder.path().join("deps/sh");
     symlink("/bin/sh", &program)?;
     let mut command = Command::new(format!("{ROOT}/tests/tools/run-test"));
-    let output = command.arg(program).args(["-c", script]).env("TEST_TIME_LIMIT", "1").output()?;
+    let output = command
+        .arg(program)
+        .args(["-c", script])
+        .env("TEST_TIME_LIMIT", "1")
+        .envs(variables.iter().copied())
+        .output()?;
     Ok((output.status.code(), String::from_utf8(output.stdout)?))
 }
 
@@ -66,6 +85,35 @@ fn limited(script: &str) -> Result<(Option<i32>, String)> {
 fn tests_do_not_see_the_logins_of_whoever_runs_them() -> Result<()> {
     let (_, said) = limited("echo $XDG_CONFIG_HOME $DOCKER_CONFIG")?;
     ensure!(said.matches("/deps/sh.config").count() == 2, "{said}");
+    Ok(())
+}
+
+#[test]
+fn tests_only_get_the_variables_that_are_meant_for_them() -> Result<()> {
+    let foreign = [
+        "FLOTILLA_URL",
+        "FLOTILLA_LISTEN",
+        "https_proxy",
+        "ALL_PROXY",
+        "KUBECONFIG",
+        "AWS_REGION",
+        "GIT_DIR",
+        "TMPDIR",
+        "HOME",
+    ];
+    let mut variables = Vec::from(foreign.map(|name| (name, "/of the user")));
+    variables.push(("FLOTILLA_SEED", "7"));
+    let (_, said) = limited_with(&variables, "env")?;
+    ensure!(!said.contains("/of the user") && said.contains("FLOTILLA_SEED=7\n"), "{said}");
+    Ok(())
+}
+
+#[test]
+fn the_time_of_each_test_that_has_run_is_recorded() -> Result<()> {
+    let times = tempfile::NamedTempFile::new()?;
+    let script = "echo 'test a::b ... ok <1.250s>\ntest c ... ignored, slow\ntest d ... FAILED'";
+    limited_with(&[("TEST_TIMES", times.path().to_str().context("a path")?)], script)?;
+    assert_eq!(fs::read_to_string(times)?, "   1.250  a::b\n       ?  d\n");
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use chaos_tests::image::{Image, sha256};
 use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
-use crate::access::on_protected;
+use crate::access::on_protected_node;
 use crate::fixture::{SOON, add, command, on_cluster_with, push_small, succeeds, tags_of, want};
 
 fn image() -> Image {
@@ -20,7 +20,7 @@ async fn undo(client: &Client, request: Value) -> Result<Value> {
 
 #[test]
 fn a_stolen_token_cannot_erase_and_only_its_own_images_are_blocked() -> Result<()> {
-    on_protected(async |cluster, root| {
+    on_protected_node(async |cluster, root| {
         let thief = cluster.client().logged_in("manager", &add(cluster, &["user", "add", "manager"]).await?);
         root.apply("{kind: settings, immutable_tags: [{name: releases, repositories: '**', tags: 'r*'}]}").await?;
         let good = image();

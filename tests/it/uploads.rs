@@ -416,7 +416,7 @@ fn chunks_out_of_order_are_refused_also_in_the_closing_put() -> Result<()> {
 #[test]
 fn a_body_that_stands_still_is_given_up() -> Result<()> {
     on_cluster(async |cluster| {
-        for (node, client) in cluster.nodes().iter().zip(each(cluster)) {
+        let at_each_node = cluster.nodes().iter().zip(each(cluster)).map(async |(node, client)| {
             let digest = sha256(&random_bytes(&mut rand::rng(), 1_000));
             let location = client.open_upload("stalled/app").await?;
             let began = Instant::now();
@@ -432,7 +432,9 @@ fn a_body_that_stands_still_is_given_up() -> Result<()> {
             ensure!(began.elapsed() >= BODY_TIMEOUT / 2, "{} has no patience: {:?}", node.name, began.elapsed());
             blob_nowhere(cluster, "stalled/app", &digest).await?;
             client.get(&location).await?.expect(&[204, 404])?;
-        }
+            Ok(())
+        });
+        futures::future::try_join_all(at_each_node).await?;
         Ok(())
     })
 }

@@ -1,8 +1,6 @@
 //! One robot floods each pool of a node in turn. Another client at the same address pulls and pushes meanwhile, and a
 //! kubelet probes.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -14,10 +12,11 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::client::{Client, Method, Pushed, Way};
-use crate::cluster::{Cluster, Options, binary};
+use crate::cluster::{Cluster, Options};
 use crate::fixture::{SOON, add, on_own_cluster};
 use crate::image::{Image, sha256};
 use crate::raw::Connection;
+use crate::script;
 use crate::wait::until_ok;
 
 /// With this limit of open files, a node has 512 connections and 448 watchers.
@@ -68,9 +67,7 @@ const FLOODS: [(Flood, Option<&str>); 10] = [
 /// Writes a script into `folder` that runs a node with this limit of open files, and returns it.
 pub fn with_open_files(folder: &Path, files: usize) -> Result<PathBuf> {
     let script = folder.join("flotilla");
-    let program = binary()?.canonicalize()?;
-    fs::write(&script, format!("#!/bin/sh\nexec prlimit --nofile={files} '{}' \"$@\"\n", program.display()))?;
-    fs::set_permissions(&script, Permissions::from_mode(0o755))?;
+    script::write_wrapper(&script, &format!("prlimit --nofile={files}"))?;
     Ok(script)
 }
 

@@ -12,8 +12,8 @@ use gate::{manual, releases};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The reason of the ignored tests that `make ci` runs.
-const IN_CI: &str = "needs test tools";
+/// The reasons of the ignored tests that `make ci` runs.
+const IN_CI: [&str; 2] = ["needs test tools", "needs the history"];
 
 fn checkout() -> Checkout {
     Checkout::at(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
@@ -96,8 +96,10 @@ fn every_fuzz_target_is_in_a_step() -> Result<()> {
 #[test]
 fn every_ignored_test_is_in_a_step_or_in_ci() -> Result<()> {
     let steps = Steps::read(&checkout())?;
-    let in_ci = format!("tests/tools/run-ignored '{IN_CI}')");
-    ensure!(read("Makefile")?.contains(&in_ci), "`make ci` does not run its tests");
+    for reason in IN_CI {
+        let command = format!("tests/tools/run-ignored '{reason}')");
+        ensure!(read("Makefile")?.contains(&command), "`make ci` does not run the tests with the reason {reason}");
+    }
     let mut files = Vec::new();
     rust_files(checkout().root(), &mut files)?;
     let mut reasons = BTreeSet::new();
@@ -112,14 +114,17 @@ fn every_ignored_test_is_in_a_step_or_in_ci() -> Result<()> {
             let whole = format!("tests/tools/run-ignored '{reason}'");
             let is_in_step = steps.all.iter().any(|step| step.run.lines().any(|line| line.ends_with(&whole)));
             ensure!(
-                reason == IN_CI || is_in_step,
+                IN_CI.contains(&reason) || is_in_step,
                 "{}: nothing runs tests with {line}. DEVELOPING.md lists the reasons",
                 file.display()
             );
             reasons.insert(reason.to_owned());
         }
     }
-    ensure!(reasons.contains(IN_CI) && reasons.contains("needs SIGSTORE_CONFORMANCE"), "{reasons:?}");
+    ensure!(
+        IN_CI.iter().all(|reason| reasons.contains(*reason)) && reasons.contains("needs SIGSTORE_CONFORMANCE"),
+        "{reasons:?}"
+    );
     Ok(())
 }
 

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
 use chaos_tests::wait::until_ok;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::token;
@@ -180,7 +181,19 @@ pub(super) struct Request {
 }
 
 /// The string literals that directly follow `before` in the code of a file or folder, without its tests.
-fn literals(path: &Path, before: &str) -> Result<BTreeSet<String>> {
+fn literals(path: &Path, before: &'static str) -> Result<BTreeSet<String>> {
+    /// Hundreds of routes ask about the same files.
+    static KNOWN: Mutex<BTreeMap<(PathBuf, &str), BTreeSet<String>>> = Mutex::new(BTreeMap::new());
+    let key = (path.to_owned(), before);
+    if let Some(known) = KNOWN.lock().get(&key) {
+        return Ok(known.clone());
+    }
+    let found = read_literals(path, before)?;
+    KNOWN.lock().insert(key, found.clone());
+    Ok(found)
+}
+
+fn read_literals(path: &Path, before: &'static str) -> Result<BTreeSet<String>> {
     if path.is_dir() {
         let mut found = BTreeSet::new();
         for entry in fs::read_dir(path)? {

@@ -187,12 +187,22 @@ pub(crate) fn on_protected_with(
     test: impl AsyncFnOnce(&Cluster, &Client) -> Result<()>,
 ) -> Result<()> {
     let extra_args = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-    on_cluster_with(Options { auth: true, extra_args, ..Options::default() }, async |cluster| {
-        // The first administrator is created by somebody who has the cluster secret.
-        let root = cluster.client().logged_in("root", &add(cluster, &["user", "add", "root", "--admin"]).await?);
-        root.apply(RULES).await?;
-        test(cluster, &root).await
-    })
+    let options = Options { auth: true, extra_args, ..Options::default() };
+    on_cluster_with(options, async |cluster| test(cluster, &protect(cluster).await?).await)
+}
+
+/// Runs a test on a single node that wants logins, for what does not depend on the node that is asked.
+pub(crate) fn on_protected_node(test: impl AsyncFnOnce(&Cluster, &Client) -> Result<()>) -> Result<()> {
+    let options = Options { nodes: 1, auth: true, ..Options::default() };
+    on_cluster_with(options, async |cluster| test(cluster, &protect(cluster).await?).await)
+}
+
+/// Applies [`RULES`], and returns an administrator.
+async fn protect(cluster: &Cluster) -> Result<Client> {
+    // The first administrator is created by somebody who has the cluster secret.
+    let root = cluster.client().logged_in("root", &add(cluster, &["user", "add", "root", "--admin"]).await?);
+    root.apply(RULES).await?;
+    Ok(root)
 }
 
 /// Gets an access token for these scopes. Without a name, an anonymous one.
@@ -238,7 +248,7 @@ fn only_the_listed_routes_are_marked_for_owners() -> Result<()> {
 
 #[test]
 fn every_route_wants_its_permission_from_every_kind_of_client() -> Result<()> {
-    on_protected(async |cluster, root| {
+    on_protected_node(async |cluster, root| {
         // Otherwise, everyone could list what anonymous clients may pull.
         root.apply(&(RULES.replace(PUBLIC, "") + DELEGATION)).await?;
         let anonymous = cluster.client();
@@ -281,7 +291,7 @@ fn every_route_wants_its_permission_from_every_kind_of_client() -> Result<()> {
 
 #[test]
 fn anonymous_clients_pull_what_is_public_and_must_log_in_to_push() -> Result<()> {
-    on_protected(async |cluster, root| {
+    on_protected_node(async |cluster, root| {
         let image = Image::random(&mut rand::rng(), &[2_000]);
         root.push("public/app", "v1", &image, Way::Put).await?;
         root.push("team/app", "v1", &image, Way::Put).await?;
@@ -399,7 +409,7 @@ async fn regroup(root: &Client, account: &str) -> Result<()> {
 
 #[test]
 fn an_access_token_expires_with_the_robots_token() -> Result<()> {
-    on_protected(async |cluster, _| {
+    on_protected_node(async |cluster, _| {
         let robot = add(cluster, &["robot", "add", "ci", "--expires", "10s"]).await?;
         let pull = token(&cluster.client().logged_in("ci", &robot), &["repository:team/app:pull"]).await?;
         let puller = cluster.client().authorized(&format!("Bearer {pull}"));
@@ -497,7 +507,7 @@ fn a_robot_pushes_with_its_token_and_every_change_names_it() -> Result<()> {
 
 #[test]
 fn a_blob_is_only_mounted_from_a_repository_that_the_client_may_pull() -> Result<()> {
-    on_protected(async |cluster, root| {
+    on_protected_node(async |cluster, root| {
         let blob: Bytes = random_bytes(&mut rand::rng(), 50_000);
         let digest = sha256(&blob);
         root.push_blob("secret/app", &blob, Way::Put).await?;
@@ -559,7 +569,7 @@ fn a_watcher_sees_what_it_may_pull_until_that_changes() -> Result<()> {
 
 #[test]
 fn a_client_that_expects_100_is_refused_before_it_sends_its_body() -> Result<()> {
-    on_protected(async |cluster, _| {
+    on_protected_node(async |cluster, _| {
         let mut connection = Connection::open(&cluster.node(0).url).await?;
         let headers = ["Expect: 100-continue", "Content-Length: 2000000"];
         connection.request("PUT", "/v2/team/app/manifests/v1", &headers).await?;
@@ -591,7 +601,7 @@ fn who_guesses_passwords_has_to_wait() -> Result<()> {
 
 #[test]
 fn the_command_line_explains_the_rules() -> Result<()> {
-    on_protected(async |cluster, _| {
+    on_protected_node(async |cluster, _| {
         let url = cluster.node(0).url.clone();
         let secret = cluster.secret_file();
         let secret = secret.to_str().context("a path")?;

@@ -1,8 +1,7 @@
 //! Runs the clients.
 //!
 //! Every client has stores and settings of its own in a temporary folder, so neither a user's images
-//! nor a daemon that runs on this machine is touched. dockerd is our own as well; `ctr` talks to the
-//! containerd that it runs.
+//! nor a daemon that runs on this machine is touched. dockerd and containerd are our own as well.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -23,6 +22,11 @@ const LAYERS_BYTES: [u64; 3] = [5_000, 300_000, 6 << 20];
 const CALL_LIMIT: Duration = Duration::from_secs(120);
 const DAEMON_START_LIMIT: Duration = Duration::from_secs(60);
 const DAEMON_END_LIMIT: Duration = Duration::from_secs(20);
+
+/// Turns off the plugins that use paths of the machine.
+const CONTAINERD_CONFIG: &str = "version = 2
+disabled_plugins = ['io.containerd.grpc.v1.cri', 'io.containerd.internal.v1.opt', 'io.containerd.nri.v1.nri']
+";
 
 /// Where the clients keep what they hold, and which registry they talk to.
 pub(super) struct Stores {
@@ -347,12 +351,14 @@ impl Stores {
     }
 }
 
-/// A docker daemon on a private socket, without a bridge and without firewall rules. It runs a
-/// containerd of its own.
+/// A docker daemon on a private socket, without a bridge and without firewall rules.
 pub(super) struct Dockerd<'a> {
     stores: &'a Stores,
-    process: Child,
     socket: String,
+    containerd_socket: String,
+    // Dropped in this order.
+    _dockerd: Daemon,
+    _containerd: Daemon,
 }
 
 impl<'a> Dockerd<'a> {
@@ -360,27 +366,31 @@ impl<'a> Dockerd<'a> {
         let folder = stores.path("docker");
         fs::create_dir(&folder)?;
         let below = |name: &str| folder.join(name).display().to_string();
+
+        // Left to itself, dockerd would use the containerd of this machine if one is running.
+        let containerd_socket = below("containerd.sock");
+        fs::write(below("containerd.toml"), CONTAINERD_CONFIG)?;
+        let mut command = stores.command("containerd");
+        command.args(["--config", &below("containerd.toml"), "--address", &containerd_socket]).args([
+            "--root",
+            &below("containerd"),
+            "--state",
+            &below("containerd-state"),
+        ]);
+        let containerd =
+            Daemon::start(command, &folder, || stores.call("ctr", &["-a", &containerd_socket, "version"]))?;
+
+        // It refuses options that the machine's /etc/docker/daemon.json has as well.
+        fs::write(below("daemon.json"), "{}")?;
         let socket = format!("unix://{}", below("docker.sock"));
-        let log = File::create(folder.join("log"))?;
         let mut command = stores.command("dockerd");
         command
+            .args(["--config-file", &below("daemon.json"), "--containerd", &containerd_socket])
             .args(["--host", &socket, "--data-root", &below("data"), "--exec-root", &below("exec")])
             .args(["--pidfile", &below("pid"), "--storage-driver=vfs", "--bridge=none"])
-            .args(["--iptables=false", "--ip6tables=false", "--ip-forward=false"])
-            .stdout(log.try_clone()?)
-            .stderr(log);
-        let process = process::spawn(command).context("dockerd")?;
-        let mut daemon = Self { stores, process, socket };
-        let began = Instant::now();
-        while let Err(reason) = daemon.docker(&["version"]) {
-            let ended = daemon.process.try_wait()?;
-            if ended.is_some() || began.elapsed() > DAEMON_START_LIMIT {
-                let log = text_of(&folder.join("log"));
-                return Err(reason.context(format!("dockerd does not start ({ended:?}): {log}")));
-            }
-            std::thread::sleep(Duration::from_millis(200));
-        }
-        Ok(daemon)
+            .args(["--iptables=false", "--ip6tables=false", "--ip-forward=false"]);
+        let dockerd = Daemon::start(command, &folder, || stores.call("docker", &["-H", &socket, "version"]))?;
+        Ok(Self { stores, socket, containerd_socket, _dockerd: dockerd, _containerd: containerd })
     }
 
     pub(super) fn docker(&self, arguments: &[&str]) -> anyhow::Result<String> {
@@ -388,13 +398,37 @@ impl<'a> Dockerd<'a> {
     }
 
     pub(super) fn ctr(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        let socket = self.stores.path("docker/exec/containerd/containerd.sock").display().to_string();
-        let options = ["-a", &socket, "-n", "flotilla", "images"].map(str::to_owned);
+        let options = ["-a", &self.containerd_socket, "-n", "flotilla", "images"].map(str::to_owned);
         self.stores.call("ctr", &with(&options, arguments))
     }
 }
 
-impl Drop for Dockerd<'_> {
+/// dockerd or containerd, which is stopped when this is dropped.
+struct Daemon {
+    process: Child,
+}
+
+impl Daemon {
+    /// Starts it with its log in `folder`, and waits until `probe` succeeds.
+    fn start(mut command: Command, folder: &Path, probe: impl Fn() -> anyhow::Result<String>) -> anyhow::Result<Self> {
+        let name = command.get_program().display().to_string();
+        let log_file = folder.join(format!("{name}.log"));
+        let log = File::create(&log_file)?;
+        command.stdout(log.try_clone()?).stderr(log);
+        let mut daemon = Self { process: process::spawn(command).context(name.clone())? };
+        let began = Instant::now();
+        while let Err(reason) = probe() {
+            let ended = daemon.process.try_wait()?;
+            if ended.is_some() || began.elapsed() > DAEMON_START_LIMIT {
+                return Err(reason.context(format!("{name} does not start ({ended:?}): {}", text_of(&log_file))));
+            }
+            std::thread::sleep(Duration::from_millis(200));
+        }
+        Ok(daemon)
+    }
+}
+
+impl Drop for Daemon {
     fn drop(&mut self) {
         // Asked first: killed at once it would leave mounts behind. Errors mean that it is gone already.
         let _ = process::send(&mut self.process, Signal::Terminate);

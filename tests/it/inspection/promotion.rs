@@ -10,7 +10,7 @@ use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
 use super::{push_both, push_for, refuses, says};
-use crate::access::on_protected;
+use crate::access::on_protected_node;
 use crate::fixture::{SOON, add, has_file, on_cluster_with, tags_of};
 use crate::signatures::POLICIES;
 use crate::stand_in::{on_registries, status};
@@ -92,7 +92,7 @@ fn missing_platforms_of_a_cached_image_are_fetched_or_refused() -> Result<()> {
 
 #[test]
 fn a_promotion_needs_pull_at_the_source_and_push_at_the_target() -> Result<()> {
-    on_protected(async |cluster, root| {
+    on_protected_node(async |cluster, root| {
         let writer = cluster.client().logged_in("writer", &add(cluster, &["user", "add", "writer"]).await?);
         for repository in ["team/app", "secret/app"] {
             push_for(root, repository, "v1", "amd64").await?;

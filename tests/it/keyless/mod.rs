@@ -14,7 +14,7 @@ use chaos_tests::webhooks::{Hook, Verdict, pod};
 use serde_json::{Value, json};
 
 use crate::cosign::ask;
-use crate::fixture::{ROOT, on_cluster_with, push_small, succeeds};
+use crate::fixture::{on_cluster_with, push_small, succeeds};
 use crate::problems::Views;
 use crate::stand_in::on_registries_with;
 use crate::upstreams::settings;
@@ -28,7 +28,7 @@ const CERTIFICATE: &str = "dev.sigstore.cosign/certificate";
 const LOG_ENTRY: &str = "dev.sigstore.cosign/bundle";
 
 fn data(name: &str) -> PathBuf {
-    [ROOT, "tests/it/keyless/data", name].iter().collect()
+    [env!("CARGO_MANIFEST_DIR"), "it/keyless/data", name].iter().collect()
 }
 
 /// The signer `ci`, for the workflow when a repository of acme calls it.

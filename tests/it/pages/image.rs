@@ -9,7 +9,7 @@ use flate2::write::GzEncoder;
 use serde_json::json;
 
 use super::page;
-use crate::access::on_protected_with;
+use crate::access::on_protected_node;
 use crate::fixture::add;
 
 fn archive(files: &[(&str, &str)]) -> Result<Bytes> {
@@ -24,7 +24,7 @@ fn archive(files: &[(&str, &str)]) -> Result<Bytes> {
 
 #[test]
 fn a_chart_shows_its_readme_and_its_values_until_it_is_blocked() -> Result<()> {
-    on_protected_with(&[], async |cluster, root| {
+    on_protected_node(async |cluster, root| {
         let config = Bytes::from(json!({"name": "shop", "version": "1.2.3", "appVersion": "4.5.6"}).to_string());
         let files = archive(&[
             ("shop/values.yaml", "replicas: <three>"),

@@ -141,7 +141,7 @@ impl Transcript {
     }
 }
 
-/// A shell that inherits nothing from the environment of the tests.
+/// A shell that inherits only the programs and certificate authorities from the environment of the tests.
 struct Shell {
     home: PathBuf,
     variables: Vec<(String, String)>,
@@ -160,6 +160,9 @@ impl Shell {
         let mut shell = Self { home, variables: Vec::new(), shown: String::new() };
         shell.set("HOME", shell.home.display().to_string());
         shell.set("PATH", format!("{}:{}", programs.display(), std::env::var("PATH")?));
+        if let Ok(authorities) = std::env::var("SSL_CERT_FILE") {
+            shell.set("SSL_CERT_FILE", authorities);
+        }
         Ok(shell)
     }
 

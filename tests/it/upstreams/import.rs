@@ -1,15 +1,14 @@
 //! `flotilla import` copies the images of a running registry.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Method, Way};
-use chaos_tests::cluster::{Cluster, Options, binary};
+use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::distribution::{Distribution, HTPASSWD};
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
-use chaos_tests::tools;
+use chaos_tests::{script, tools};
 use futures::future::try_join_all;
 use serde_json::json;
 
@@ -101,9 +100,7 @@ fn a_docker_registry_with_a_login_is_an_upstream_and_is_imported() -> Result<()>
 
         let credentials = json!({"auths": {&origin.url: {"username": "ci", "password": "secret"}}}).to_string();
         let wrapper = place("flotilla");
-        let program = binary()?.canonicalize()?;
-        fs::write(&wrapper, format!("#!/bin/sh\nHUB='{credentials}' exec {} \"$@\"\n", program.display()))?;
-        fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755))?;
+        script::write_wrapper(&wrapper, &format!("env HUB={}", script::quoted(&credentials)))?;
         let cluster = Cluster::start(Options { binary: Some(wrapper), ..Options::default() }).await?;
         let result = async {
             let client = cluster.client();

@@ -1,8 +1,7 @@
 //! The logins of clouds: refresh tokens, and helpers whose passwords expire.
 
 use std::collections::HashMap;
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs::{self};
 use std::path::Path;
 
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
@@ -31,8 +30,7 @@ fn upstream(url: &str, credentials: &Path) -> String {
 /// Nodes that find this script as the helper `cloud`.
 fn with_helper(folder: &Path, script: &str) -> Result<Options> {
     let helper = folder.join("docker-credential-cloud");
-    fs::write(&helper, script)?;
-    fs::set_permissions(helper, Permissions::from_mode(0o755))?;
+    chaos_tests::script::write(&helper, script)?;
     let program = with_variables(folder, &format!("PATH={}:/usr/bin:/bin", folder.display()))?;
     Ok(Options { binary: Some(program), ..Options::default() })
 }

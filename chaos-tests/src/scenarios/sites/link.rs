@@ -1,8 +1,6 @@
 //! A network namespace for each site, and a slow, lossy link between the two. Clients reach each site over a link of
 //! their own, which has no faults and is not counted.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::Duration;
 
@@ -10,8 +8,9 @@ use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 
 use super::position::{FOLLOWED, TIMEOUT};
-use crate::cluster::{Cluster, Node, Options, binary};
+use crate::cluster::{Cluster, Node, Options};
 use crate::namespaces::run;
+use crate::script;
 
 /// The speed of the link and the share of packets that it loses, in each direction.
 const RATE: &str = "24mbit";
@@ -71,8 +70,7 @@ impl LinkEnd {
         let mut cluster = Cluster::launch(&Options::with_args(["--tls-enabled=false"]))?;
         cluster.nodes().iter().for_each(Node::kill);
         let script = cluster.folder().join("enter");
-        fs::write(&script, format!("#!/bin/sh\nexec {} '{}' \"$@\"\n", self.entrance(), binary()?.display()))?;
-        fs::set_permissions(&script, Permissions::from_mode(0o755))?;
+        script::write_wrapper(&script, &self.entrance())?;
         for index in 0..cluster.nodes().len() {
             let node = cluster.node_mut(index);
             if node.data_dir.exists() {

@@ -3,6 +3,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use flotilla_storage::{Algorithm, Digest};
 use tokio::time::Instant;
 
@@ -113,7 +114,7 @@ fn a_long_row_that_is_replaced_while_it_is_read_is_not_damaged() {
     let store = open_state(dir.path()).expect("a state");
     let key = keys::layout();
     let version = |number: u8| {
-        let value = wire::encode(Kind::Row, &vec![number; 40_000]).expect("encoded");
+        let value = wire::encode(Kind::Row, &Bytes::from(vec![number; 40_000])).expect("encoded");
         let rows = long_rows::split(key.clone(), value).expect("split");
         rows.into_iter().map(|(key, value)| (key, Some(value))).collect()
     };
@@ -130,8 +131,8 @@ fn a_long_row_that_is_replaced_while_it_is_read_is_not_damaged() {
         });
         let until = Instant::now() + Duration::from_secs(60);
         while torn < 100 && Instant::now() < until {
-            torn += u32::from(registry.row_once::<Vec<u8>>(&key).is_err());
-            match registry.row::<Vec<u8>>(&key) {
+            torn += u32::from(registry.row_once::<Bytes>(&key).is_err());
+            match registry.row::<Bytes>(&key) {
                 Ok(found) => assert!(found.is_some_and(|bytes| bytes.iter().all(|byte| *byte == bytes[0]))),
                 // It was replaced during each attempt.
                 Err(problem) => assert!(matches!(problem, StorageError::Corrupt { .. }), "{problem}"),
