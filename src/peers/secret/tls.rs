@@ -17,8 +17,8 @@ use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, CipherSuite, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible,
-    ServerConfig, SignatureScheme,
+    CertificateError, CipherSuite, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, NamedGroup,
+    PeerIncompatible, ServerConfig, SignatureScheme,
 };
 
 use super::file::Secret;
@@ -108,6 +108,8 @@ impl Keys {
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = crypto_provider();
     provider.cipher_suites.sort_by_key(|cipher| cipher.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    // The default is P-384, which takes milliseconds for each connection. X25519 is as strong as the keys of the nodes.
+    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
     Arc::new(provider)
 }
 
