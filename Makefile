@@ -124,10 +124,10 @@ fuzz: ## Fuzz each parser, or FUZZ_TARGETS, for FUZZ_SECONDS (600). Needs cargo-
 			-seed=$(FUZZ_SEED) -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -print_final_stats=1 || exit 1; \
 	done
 
-# With openraft's validation of its own state, which takes more than half of the time. Most crates are shared with `make test`.
+# Optimized, and with openraft's validation of its own state. All other crates are shared with `make test`.
 simulation:
-	cargo build $(WORKSPACE) --bin simulation --features '$(FEATURES)' \
-		--config profile.dev.package.openraft.opt-level=1 --config profile.dev.package.validit.debug-assertions=true
+	cargo build $(WORKSPACE) --bin simulation --features '$(FEATURES)' --config profile.dev.package.validit.debug-assertions=true \
+		$(foreach crate,openraft flotilla-raft simulation,--config profile.dev.package.$(crate).opt-level=2)
 
 simulate: simulation ## Run clusters in simulated time until a seed fails or you stop it (ARGS='--minutes 60')
 	$(TARGET_DIR)/debug/simulation search $(ARGS)

@@ -211,13 +211,14 @@ fn a_statement_of_25_megabytes_counts() -> Result<()> {
 }
 
 /// The method of `openssl genpkey`, the arguments for signing, and why the signature does not count.
-const METHODS: [(&str, &str, &str); 7] = [
+const METHODS: [(&str, &str, &str); 8] = [
     ("RSA", "-digest sha384", ""),
     ("RSA", "-digest sha512", ""),
     ("RSA", "-digest sha512 -pkeyopt rsa_padding_mode:pss -pkeyopt rsa_pss_saltlen:digest", ""),
     ("RSA", "-digest sha256 -pkeyopt rsa_padding_mode:pss -pkeyopt rsa_pss_saltlen:max", "salt that is longer"),
     ("EC -pkeyopt ec_paramgen_curve:P-256", "-digest sha384", ""),
     ("EC -pkeyopt ec_paramgen_curve:P-256", "-digest sha512", "ECDSA with SHA-512"),
+    ("EC -pkeyopt ec_paramgen_curve:P-384", "-digest sha384", ""),
     ("ED25519", "", ""),
 ];
 

@@ -88,7 +88,7 @@ impl Memtable {
     /// Freezes the active table so that it can be drained, and returns it with the scans that must end first, because
     /// they do not know all of its rows. The previous table must have been released.
     pub(super) fn freeze(&mut self) -> (Arc<Table>, WaitGroup) {
-        debug_assert!(self.frozen.is_none(), "one drain at a time");
+        assert!(self.frozen.is_none(), "one drain at a time");
         let frozen = Arc::new(std::mem::take(&mut self.active));
         self.frozen = Some(frozen.clone());
         (frozen, std::mem::take(&mut self.scans))
