@@ -267,7 +267,8 @@ fn the_list_of_handlers_is_up_to_date() -> Result<()> {
     for handler in HANDLERS {
         ensure!(names.iter().any(|name| name == handler), "src/{handler} has moved: correct HANDLERS");
     }
-    let routes = modules.iter().filter(|(_, code)| code.contains("#[utoipa::path"));
+    let routes = modules.iter().filter(|(_, code)| code.contains("utoipa::path("));
+    ensure!(routes.clone().count() > 0, "no route was found");
     let missed = Vec::from_iter(routes.map(|(module, _)| module.join("/")).filter(|name| !is_handler(name)));
     ensure!(missed.is_empty(), "add these to HANDLERS: {missed:?}");
     Ok(())

@@ -1,6 +1,6 @@
 //! Nodes whose names resolve to an old IP address. Each node has its own `/etc/hosts`.
 
-use std::fs::{self};
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 

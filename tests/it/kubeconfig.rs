@@ -1,6 +1,6 @@
 //! A node on a machine that has a proxy, with a `kubeconfig` or an upstream.
 
-use std::fs::{self};
+use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

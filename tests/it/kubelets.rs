@@ -1,7 +1,7 @@
 //! `flotilla node-setup` only gives a kubelet the credential provider if that kubelet starts with it.
 //! `chaos-tests kubernetes pod-logins` shows that a real one does. And it only reports success where the kubelet uses its files.
 
-use std::fs::{self};
+use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;

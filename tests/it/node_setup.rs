@@ -1,7 +1,7 @@
 //! containerd pulls through the files that `flotilla node-setup` writes, whatever happens to the first node.
 
 use std::collections::BTreeMap;
-use std::fs::{self};
+use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

@@ -56,6 +56,9 @@ fn everything_in_a_release_has_its_licence_notice() -> Result<()> {
     ] {
         ensure!(notices.contains(part) && notices.contains(text), "{part}: {text}");
     }
-    ensure!(!notices.contains("\nproptest ") && !notices.contains(ROOT), "it names what a release does not contain");
+    ensure!(
+        !notices.contains("\nproptest ") && !notices.contains(&*fs::canonicalize(ROOT)?.to_string_lossy()),
+        "it names what a release does not contain"
+    );
     Ok(())
 }

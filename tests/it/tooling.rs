@@ -109,9 +109,18 @@ fn tests_only_get_the_variables_that_are_meant_for_them() -> Result<()> {
 }
 
 #[test]
+fn no_more_tests_run_at_once_than_a_machine_can_carry() -> Result<()> {
+    for (wanted, expected) in [("1", 1..=1), ("500", 4..=16)] {
+        let (_, said) = limited_with(&[("RUST_TEST_THREADS", wanted)], "echo $RUST_TEST_THREADS")?;
+        ensure!(expected.contains(&said.trim().parse::<u32>()?), "{wanted} became {said}");
+    }
+    Ok(())
+}
+
+#[test]
 fn the_time_of_each_test_that_has_run_is_recorded() -> Result<()> {
     let times = tempfile::NamedTempFile::new()?;
-    let script = "echo 'test a::b ... ok <1.250s>\ntest c ... ignored, slow\ntest d ... FAILED'";
+    let script = "echo 'test a::b ... ok <1.250s>\ntest c ... ignored, slow\ntest d ... its output\nFAILED'";
     limited_with(&[("TEST_TIMES", times.path().to_str().context("a path")?)], script)?;
     assert_eq!(fs::read_to_string(times)?, "   1.250  a::b\n       ?  d\n");
     Ok(())

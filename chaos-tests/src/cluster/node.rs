@@ -75,8 +75,9 @@ impl Node {
         let mut command = Command::new(&program);
         command
             .args(&self.arguments)
-            // It is meant for the test, and a node would take it for an unknown setting.
+            // These are meant for the test, and a node would take them for unknown settings.
             .env_remove("FLOTILLA_SEED")
+            .env_remove("FLOTILLA_IMAGE")
             // If the tests run in a pod, the node must not use the Kubernetes cluster around them.
             .env_remove("KUBERNETES_SERVICE_HOST")
             .stdin(Stdio::null())

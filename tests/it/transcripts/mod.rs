@@ -1,5 +1,5 @@
 //! What a person sees on the command line: each command, its output and its exit status. The transcripts are in `snapshots/`, so a
-//! changed message shows in the diff. `INSTA_UPDATE=always cargo test --test it transcripts::` rewrites them.
+//! changed message shows in the diff. `INSTA_UPDATE=always make test ONLY=transcripts::` rewrites them.
 
 mod access;
 mod applying;

@@ -1,7 +1,7 @@
 //! The logins of clouds: refresh tokens, and helpers whose passwords expire.
 
 use std::collections::HashMap;
-use std::fs::{self};
+use std::fs;
 use std::path::Path;
 
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
