@@ -1,6 +1,7 @@
 //! The command line as a person uses it every day: logins, JSON, exit statuses and habits.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Stdio;
 
@@ -30,7 +31,10 @@ struct Person(TempDir);
 
 impl Person {
     fn new() -> Result<Self> {
-        Ok(Self(tempfile::tempdir()?))
+        let person = Self(tempfile::tempdir()?);
+        // Lines use `$F` without quotes, and the path of the program may have spaces.
+        symlink(binary()?.canonicalize()?, person.path("flotilla"))?;
+        Ok(person)
     }
 
     fn path(&self, file: &str) -> PathBuf {
@@ -45,7 +49,7 @@ impl Person {
     fn command(&self, program: &str) -> Result<Command> {
         let mut command = Command::new(program);
         let path = format!("{}:{}", self.0.path().display(), std::env::var("PATH")?);
-        command.env_clear().env("HOME", self.0.path()).env("PATH", path).env("F", binary()?);
+        command.env_clear().env("HOME", self.0.path()).env("PATH", path).env("F", self.path("flotilla"));
         command.current_dir(self.0.path()).kill_on_drop(true);
         Ok(command)
     }

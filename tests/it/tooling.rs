@@ -23,6 +23,8 @@ const ONLY_IN_TESTS: [(&str, &[&str]); 4] = [
 fn features(arguments: &[&str]) -> Result<BTreeMap<String, BTreeSet<String>>> {
     let output = Command::new(env!("CARGO"))
         .current_dir(ROOT)
+        // A wrapper such as sccache is not among the programs that tests find.
+        .env("RUSTC_WRAPPER", "")
         .args(["tree", "--locked", "--no-default-features", "--prefix", "none", "--format", "{p}|{f}"])
         .args(arguments)
         .output()?;
