@@ -29,15 +29,15 @@ test: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 3)
 test-with-tools: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 1)
 # The backtrace of an error shows little but the async runtime, and pushes the message out of a shortened log.
 test: export RUST_LIB_BACKTRACE = 0
-test: export TEST_TIMES := $(shell realpath -m '$(TARGET_DIR)/test-times')
+test: export TEST_TIMES := $(shell realpath -m '$(TARGET_DIR)/test-times$(if $(ONLY),-only)')
 test: ## Run the tests that need only Flotilla, or some of them (ONLY=tags::). Installs nothing, needs no root and edits no files
 # This also builds the program that the tests start.
 	$(call timed,build the tests,cargo test $(WORKSPACE) --no-run)
 	@rm -f "$$TEST_TIMES"
 	$(call timed,tests without tools,cargo test $(WORKSPACE) --no-fail-fast -- $(ONLY))
-	@test -s "$$TEST_TIMES" || { echo 'No test has run. Check ONLY; for an ignored test, use tests/tools/run-ignored.' >&2; exit 1; }
+	@test -s "$$TEST_TIMES" || { echo "No test has run. For an ignored one, use: tests/tools/run-ignored 'REASON' $(ONLY)" >&2; exit 1; }
 	@sort -rn -o "$$TEST_TIMES" "$$TEST_TIMES"
-	@echo "Tests passed: $$(wc -l <"$$TEST_TIMES"). The slowest, in seconds (all are in $(TARGET_DIR)/test-times):"
+	@echo "Tests passed: $$(wc -l <"$$TEST_TIMES"). The slowest, in seconds (all are in $$TEST_TIMES):"
 	@head -n 5 "$$TEST_TIMES"
 ifndef ONLY
 ifdef SIGSTORE_CONFORMANCE
