@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Method, Way};
-use chaos_tests::cluster::{Cluster, Options};
+use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::distribution::{Distribution, HTPASSWD};
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
 use chaos_tests::{script, tools};
@@ -115,7 +115,7 @@ fn a_docker_registry_with_a_login_is_an_upstream_and_is_imported() -> Result<()>
             client.apply(&login("env:HUB")).await?;
             // One node has no credentials, so the others fetch everything.
             let node = cluster.node(0);
-            node.set_program(&program);
+            node.set_program(&binary()?);
             node.stop().await?;
             node.restart()?;
             cluster.wait_ready(SOON).await?;
