@@ -25,7 +25,7 @@ dev: ## Build Flotilla and run three nodes on this machine (ARGS='--nodes 5 --po
 	@exec '$(TARGET_DIR)/debug/flotilla' dev $(ARGS)
 
 # Tests often wait for an election or a timeout, so it takes more threads than processors to keep these busy.
-test: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 3)
+test: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 2)
 test-with-tools: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 1)
 # The backtrace of an error shows little but the async runtime, and pushes the message out of a shortened log.
 test: export RUST_LIB_BACKTRACE = 0

@@ -356,6 +356,8 @@ fn blocks_and_signers_are_refused_while_a_node_runs_release_0_11() -> Result<()>
 async fn use_up_documents(client: &Client) -> Result<()> {
     let hash = "$argon2id$v=19$m=19456,t=2,p=1$c29tZXNhbHRzb21l$fLwZbvh2cp8bzSnTI8rTvdnS5Xe3FOTDwtXrfMoMzMk";
     let user = |number| format!("{{kind: user, name: u{number}, password: '{hash}'}}\n");
+    // Without optimization, this one request takes seconds of CPU time, which other tests compete for.
+    let client = client.clone().with_timeout(3 * SOON);
     client.apply(&Vec::from_iter((0..DOCUMENTS_MAX).map(user)).join("---\n")).await?;
     Ok(())
 }
