@@ -69,9 +69,18 @@ pub(super) struct ImagePolicy {
     rules: Vec<Rule>,
 }
 
+/// The fields of a policy that can be weaker or stronger. Unlike a whole policy, they can also be read from the empty document
+/// with which a deletion is compared.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct PolicyStrictness {
+    pin: Pin,
+    templates: Templates,
+}
+
 impl ImagePolicy {
     /// The fields that would no longer protect as much if the version `new` changed them.
-    pub(super) fn protection(&self, new: &Self) -> Protection {
+    pub(super) fn protection(&self, new: &PolicyStrictness) -> Protection {
         if self.mode != Mode::Enforce {
             return Protection::Nothing;
         }
@@ -91,7 +100,7 @@ impl ImagePolicy {
         }
     }
 
-    /// What the fields mean that a policy leaves out. It can also lose something when one of these is added.
+    /// The defaults of optional fields. Adding one of these fields can weaken a policy, too.
     pub(super) fn defaults() -> [(&'static str, Value); 3] {
         [
             ("namespaces", json!(everywhere())),

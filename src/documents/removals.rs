@@ -4,7 +4,7 @@ use flotilla_raft::DocumentKind;
 use serde_json::{Map, Value};
 
 use super::block::Block;
-use super::policy::ImagePolicy;
+use super::policy::{ImagePolicy, PolicyStrictness};
 use super::protection::Protection;
 use super::settings::Settings;
 use super::{parse_stored, yaml};
@@ -77,7 +77,7 @@ fn protection(kind: DocumentKind, old: &str, new: &str) -> Protection {
     match kind {
         DocumentKind::Settings => Settings::protection(),
         DocumentKind::Block => Block::protection(),
-        DocumentKind::Policy => match (yaml::<ImagePolicy>(old), yaml::<ImagePolicy>(new)) {
+        DocumentKind::Policy => match (yaml::<ImagePolicy>(old), yaml::<PolicyStrictness>(new)) {
             (Ok(old), Ok(new)) => old.protection(&new),
             _ => Protection::All,
         },
@@ -121,6 +121,16 @@ fn includes(now: &Value, was: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deleting_a_policy_only_removes_protection_if_it_is_enforced() {
+        for (mode, wanted) in [("enforce", &["mode: \"enforce\""][..]), ("warn", &[]), ("audit", &[])] {
+            let old = format!("kind: policy\nname: a\nmode: {mode}\ndefault: approve");
+            let mut found = between(DocumentKind::Policy, &old, "kind: policy");
+            found.retain(|removal| removal.is_protective);
+            assert_eq!(Vec::from_iter(found.iter().map(|removal| removal.what.as_str())), wanted, "{mode}");
+        }
+    }
 
     #[test]
     fn what_is_left_out_or_weakened_is_found_and_what_is_added_is_not() {
