@@ -499,7 +499,7 @@ fn next_of(link: &str) -> Option<String> {
 
 /// Runs a subcommand that uses the network.
 pub(super) fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    // Without its type, the runtime is not compiled again for each command.
+    // Boxed, so that the runtime is not compiled again for each command.
     let work: LocalBoxFuture<'_, _> = Box::pin(work);
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }

@@ -14,7 +14,7 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     Ok(BlockingWork::new(work).run().await?.into_value())
 }
 
-/// Work without its type. Otherwise, tokio's tasks would be compiled once for each of some hundred callers.
+/// Type-erased work. Otherwise, tokio's task code would be compiled again for each of hundreds of callers.
 pub(crate) struct BlockingWork(Box<dyn FnOnce() -> BlockingOutput + Send>);
 
 /// What a [`BlockingWork`] has returned.
