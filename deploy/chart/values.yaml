@@ -3,7 +3,7 @@
 image:
   # The name under which your machines can pull Flotilla's image. Required. It must be in another registry
   repository: ""
-  # Default: the version of the chart. A digest can follow, as in 0.16.0@sha256:…
+  # Default: the version of the chart. A digest can follow, as in 0.17.0@sha256:…
   tag: ""
   # Always, IfNotPresent or Never. Default: that of Kubernetes
   pullPolicy: ""
