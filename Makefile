@@ -135,7 +135,7 @@ simulate: simulation ## Run clusters in simulated time until a seed fails or you
 chaos: gate ## The same as `make gate`
 
 CHAOS := cargo run --release --locked --package chaos-tests --
-SCENARIOS ?= dead-machine 'dead-machine --machines 5' zones upgrade 'upgrade --from former' scaling shrinking lost-volume drain power-cut \
+SCENARIOS ?= dead-machine 'dead-machine --machines 5' sick-node zones upgrade 'upgrade --from former' scaling shrinking lost-volume drain power-cut \
 	api-server clusters pod-logins backups documents argo second-site restricted uninstall models manual ipv6 random-user
 IMAGE = $(TARGET_DIR)/image/flotilla-$(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml).tar
 

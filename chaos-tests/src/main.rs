@@ -232,6 +232,13 @@ enum Scenario {
     },
     /// Many machines log in and pull the same image at once: no pull fails, few requests go elsewhere, and memory stays low.
     Rollout(RolloutOptions),
+    /// One node is half dead in each of several ways: measures how soon the others work, and it withdraws. Needs root.
+    SickNode,
+    /// Far more clients than the nodes can serve: no node withdraws or hands over.
+    Overload {
+        #[arg(long, default_value_t = 10)]
+        minutes: u64,
+    },
     /// One robot floods each pool of a node in turn: another client's p99 stays below a second, and no probe fails.
     Fairness {
         /// The duration of each flood.
@@ -254,6 +261,7 @@ impl Scenario {
                 | Self::Kubernetes(_)
                 | Self::Crash { .. }
                 | Self::FullDisk
+                | Self::SickNode
                 | Self::Haproxy { .. }
                 | Self::CiPushes { .. }
                 | Self::SecondSite { .. }
@@ -332,6 +340,8 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::LimitedImport { tags, pulls } => scenarios::limited_import(tags, pulls).await,
         Scenario::Import { images } => scenarios::import(images, seed).await,
         Scenario::Rollout(options) => scenarios::rollout(options, seed).await,
+        Scenario::SickNode => scenarios::sick_node().await,
+        Scenario::Overload { minutes } => scenarios::overload(minutes).await,
         Scenario::Fairness { seconds } => scenarios::fairness::fairness(seconds).await,
         Scenario::Clients { count } => scenarios::clients(count, seed).await,
     }?;

@@ -1,6 +1,7 @@
 //! The interface for `src/`: propose, read, change the membership.
 
 mod absence;
+mod checkups;
 mod contradiction;
 mod errors;
 mod forwarding;
@@ -26,10 +27,11 @@ mod upgrades;
 mod voters;
 mod vouching;
 mod writes;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flotilla_storage::{Latency, StorageError};
@@ -51,6 +53,7 @@ pub use founding::Search;
 pub use options::Options;
 pub use serve::ServeError;
 
+use self::checkups::Checkups;
 use self::forwarding::Forwarding;
 use self::liveness::{Liveness, ReleaseTimes};
 use self::moving::OwnMove;
@@ -148,6 +151,9 @@ struct ConsensusInner {
     log: RaftLog,
     watches: StateWatches,
     liveness: Liveness,
+    checkups: Checkups,
+    /// The id in the state, once it has been read.
+    cluster_id: OnceLock<Uuid>,
     confirmed: Confirmed,
     client: RaftClient,
     /// `None` once this node is stopping.
@@ -242,6 +248,7 @@ impl Consensus {
             counters: watches.counters.clone(),
             confirmed: confirmed.clone(),
             routes: routes.clone(),
+            election_min: options.election_min,
         };
         let config =
             Arc::new(options.raft_config().validate().map_err(|problem| StartError::Raft(problem.to_string()))?);
@@ -263,10 +270,7 @@ impl Consensus {
         raft.runtime_config().elect(!has_moved);
 
         let liveness = Liveness::new(options.node_id, confirmed.clone());
-        let address = options.record.peer_address.clone();
-        let tasks = Tasks::default();
         let ping_client = RaftClient::new(dialer)?;
-        tasks.spawn("pings", |task| liveness.clone().run(ping_client, address, watches.progress.clone(), task));
 
         let inner = ConsensusInner {
             options,
@@ -277,6 +281,8 @@ impl Consensus {
             log,
             watches,
             liveness,
+            checkups: Checkups::default(),
+            cluster_id: OnceLock::new(),
             confirmed,
             client,
             queues: RwLock::new(None),
@@ -291,12 +297,14 @@ impl Consensus {
             surplus: parking_lot::Mutex::default(),
             blobs: parking_lot::Mutex::default(),
             secret: AtomicU32::new(0),
-            tasks,
+            tasks: Tasks::default(),
         };
         let consensus = Self { inner: Arc::new(inner) };
         *consensus.inner.queues.write() = Some(consensus.queues());
 
         let tasks = consensus.tasks();
+        tasks.spawn("pings", |task| consensus.inner.liveness.clone().run(consensus.clone(), ping_client, task));
+        tasks.spawn("leadership", |task| consensus.clone().watch_leadership(task));
         tasks.spawn("snapshots", |task| consensus.clone().build_snapshots(task));
         tasks.every("state comparison", contradiction::COMPARED_EVERY, &consensus, Self::compare_states);
         tasks.every("joining", founding::REJOIN_EVERY, &consensus, Self::rejoin);
@@ -681,8 +689,12 @@ impl Consensus {
 
     /// This node's identity, as it reports it to other nodes.
     pub fn identity(&self) -> Identity {
-        // A damaged row stops the node when apply reads it. Here it only hides the cluster's id.
-        let cluster_id = self.inner.registry.cluster_id().ok().flatten();
+        // Remembered, because a read of the state would block the peer port while the disk hangs.
+        let cluster_id = self.inner.cluster_id.get().copied().or_else(|| {
+            // A damaged row stops the node when apply reads it. Here it only hides the cluster's id.
+            let stored = self.inner.registry.cluster_id().ok().flatten()?;
+            Some(*self.inner.cluster_id.get_or_init(|| stored))
+        });
         Identity {
             id: self.node_id(),
             record: self.inner.options.record.clone(),

@@ -19,6 +19,7 @@ pub mod consensus;
 mod consensus_tests;
 mod cursor;
 mod document_kind;
+mod fitness;
 pub mod json;
 pub mod level;
 mod linked_file;
@@ -64,6 +65,7 @@ pub use consensus::{
 };
 pub use cursor::{Cursor, Place, RevisionGap, Stall};
 pub use document_kind::DocumentKind;
+pub use fitness::{Ailment, Diagnosis, Fitness};
 pub use level::Levels;
 pub use linked_file::LinkedFile;
 pub use member::{Member, NodeId, NodeRecord, Seat, SurplusRecord, SurplusRecords, ZONE_MAX};

@@ -32,6 +32,13 @@ pub struct Member {
     pub seat: Seat,
 }
 
+impl Member {
+    /// Whether the cluster relies on the member's vote or on its copies.
+    pub fn is_relied_on(&self) -> bool {
+        self.voter || !self.seat.draining
+    }
+}
+
 /// How many members must have a blob before a push is acknowledged, if `min_copies` of `replicas` are configured. This
 /// is at most the number of members that are not draining. If `min_copies` is at most a majority of the replicas, it is
 /// also at most a majority of those that can exist. With a single voter it is one, because that voter alone

@@ -181,6 +181,11 @@ impl RaftLog {
         self.store.sync_times()
     }
 
+    /// How long a sync takes now.
+    pub(crate) fn current_sync_time(&self) -> Duration {
+        self.store.current_sync_time()
+    }
+
     /// The number of syncs since the log was opened.
     pub(crate) fn sync_count(&self) -> u64 {
         self.store.sync_count()

@@ -20,6 +20,7 @@ use crate::command::{
     UndoStep,
 };
 use crate::cursor::Place;
+use crate::fitness::{Ailment, Diagnosis, Fitness, Vitals, WorkingMajority};
 use crate::level::Levels;
 use crate::member::NodeRecord;
 use crate::network::{
@@ -855,6 +856,16 @@ fn calls_of_the_peer_port_keep_their_form() {
             levels: Levels { lowest: 1, highest: 2 },
         },
     );
+    let vitals = Vitals {
+        diagnosis: Diagnosis { fitness: Fitness::Unfit, ailment: Some(Ailment::SlowLink) },
+        is_dependable: false,
+        could_lead: true,
+        sync_time: std::time::Duration::from_millis(1200),
+        majority: Some(WorkingMajority { leader: 1, voters: [1, 3].into(), needed: 2, applied_index: 12 }),
+        unreachable: [4].into(),
+        slow_links: [5].into(),
+    };
+    golden("call-vitals", Kind::Request, &(0xabc_u64, vitals));
     golden(
         "reply-identity",
         Kind::Response,

@@ -2,6 +2,7 @@
 
 mod members;
 mod nodes;
+mod progress;
 mod requests;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ pub(crate) struct Violation {
 pub(crate) fn check(events: &Events) -> Result<(), Violation> {
     nodes::check(events)?;
     members::check(events)?;
+    progress::check(events)?;
     healing(events)?;
     requests::check(events)
 }

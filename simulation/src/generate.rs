@@ -27,7 +27,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
     };
     let share = pick(random, &[0.15, 0.3, 0.6]);
     // Bursts take long to run, so there is at most one.
-    let all = KINDS.iter().map(|(kind, ..)| *kind).filter(|kind| *kind != Kind::Burst);
+    let all = KINDS.iter().map(|(kind, ..)| *kind).filter(|kind| *kind != Kind::Burst && !kind.is_sickness());
     let mut kinds: Vec<Kind> = all.filter(|_| random.random_bool(share)).collect();
     kinds.extend([Kind::Kill, pick(random, &[Kind::Join, Kind::Remove, Kind::LoseDisk])]);
     // Few seeds would get as far as a twin that is accepted.
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn plans_use_every_kind_of_fault_and_survive_their_text_form() {
-        let plans: Vec<Plan> = (0..50).map(plan).collect();
+        let plans: Vec<Plan> = (0..50).map(plan).chain(crate::sick::plans(0)).collect();
         plans.iter().for_each(|plan| assert_eq!(&plan.to_string().parse::<Plan>().unwrap(), plan));
         let kinds: BTreeSet<Kind> = plans.iter().flat_map(|plan| &plan.faults).map(|fault| fault.kind).collect();
         assert_eq!(kinds.len(), KINDS.len());

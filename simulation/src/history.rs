@@ -144,6 +144,11 @@ pub(crate) enum Event {
     },
     /// The node learns that the leader hands over.
     HandOver(Id),
+    /// The node has become unfit, or is no longer so.
+    Readiness {
+        node: Id,
+        is_ready: bool,
+    },
     InstalledCopy(Id),
     /// The node has confirmed a vote or entries that are not on its disk.
     Unsynced {
@@ -287,6 +292,8 @@ impl fmt::Display for Event {
             Self::DiskLost(node) => write!(out, "{node} has lost its disk, or has an older copy of it"),
             Self::Leads { node, term, .. } => write!(out, "{node} leads in term {term}"),
             Self::HandOver(node) => write!(out, "{node} learns that the leader hands over"),
+            Self::Readiness { node, is_ready: true } => write!(out, "{node} is ready again"),
+            Self::Readiness { node, is_ready: false } => write!(out, "{node} is not ready"),
             Self::InstalledCopy(node) => write!(out, "{node} installs a copy of the state"),
             Self::Unsynced { node, what } => write!(out, "{node} confirms {what}, which is not on its disk"),
             Self::Applied { node, revision, checksum } => write!(out, "{node} applies {revision}: {checksum:016x}"),

@@ -38,6 +38,8 @@ pub(crate) struct Hardware {
     pub(crate) drift_percent: AtomicI64,
     /// How much longer a sync may take.
     pub(crate) slow_sync_ms: AtomicU64,
+    /// How long every sync takes at least. A change also applies to the one in progress.
+    pub(crate) sync_min_ms: Arc<AtomicU64>,
 }
 
 /// The surroundings of one process.
@@ -48,6 +50,8 @@ pub(crate) struct Host {
     pub(crate) is_twin: AtomicBool,
     /// Whether the cluster has once had its address.
     pub(crate) was_member: bool,
+    /// Whether its release knows [`Call::Vitals`].
+    pub(crate) has_vitals: bool,
     pub(crate) id: Id,
     /// What it advertises. On its own machine, this always leads to itself.
     pub(crate) address: String,
@@ -89,6 +93,9 @@ impl Host {
 
 impl Carrier for Host {
     fn carry(&self, address: &str, node: Option<NodeId>, call: Call, body: Vec<u8>) -> BoxFuture<'_, Response> {
+        if call == Call::Vitals && !self.has_vitals {
+            return Box::pin(async { Err(CallError::Refused { status: 404, reason: "unknown call".into() }) });
+        }
         let own = (address == self.address).then_some(self.machine());
         let Some(to) = own.or_else(|| self.dns.machine_at(address, self.history.now_ms())) else {
             return Box::pin(async {
@@ -137,7 +144,7 @@ impl Simulated for Host {
         let random = Mutex::new(SmallRng::from_rng(&mut *self.random.lock()));
         let limit_ms = move || 5 + hardware.slow_sync_ms.load(Ordering::Relaxed);
         let sync_time = move || Duration::from_millis(random.lock().random_range(1..limit_ms()));
-        Arc::new(OpenLog::open(self.disk.clone(), self.power.clone(), sync_time))
+        Arc::new(OpenLog::open(self.disk.clone(), self.power.clone(), self.hardware.sync_min_ms.clone(), sync_time))
     }
 
     fn open_state(&self) -> Arc<dyn Metadata> {

@@ -22,6 +22,7 @@ mod power;
 mod process;
 mod random;
 mod search;
+mod sick;
 mod summary;
 mod world;
 
@@ -58,6 +59,11 @@ enum Command {
     },
     /// Print the plan of a seed, in the form of a scenario
     Plan { seed: u64 },
+    /// Hold each one-way cut and each fault of a disk for 30 seconds, and check that the healthy nodes keep working
+    Sick {
+        #[arg(long, default_value_t = 0)]
+        seed: u64,
+    },
     /// Check that the search finds each planted bug. Needs a build with `--features planted-bugs`
     Planted,
 }
@@ -66,6 +72,7 @@ fn main() -> ExitCode {
     let passed = match Command::parse() {
         Command::Search(search) => search.run(),
         Command::Run { plan, verbose, summary } => read(&plan).and_then(|plan| run(&plan, verbose, summary)),
+        Command::Sick { seed } => sick::run_all(seed),
         Command::Planted => planted::find_all(),
         Command::Shrink { plan } => read(&plan).and_then(search::explain),
         Command::Plan { seed } => write!(io::stdout(), "{}", generate::plan(seed)).map(|()| true).map_err(Into::into),

@@ -107,10 +107,23 @@ pub(crate) enum Kind {
     Upgrade,
     /// So many changes at once that the log is purged, and nodes that lack it need a copy of the state.
     Burst,
+    /// Some calls among three nodes are lost. The amount is a set of [`crate::sick::LINKS`], with the target as node 0.
+    CutCalls,
+    /// Every sync takes this long.
+    ThrottleDisk,
+    /// No sync ends.
+    HangDisk,
+}
+
+impl Kind {
+    /// Whether the other nodes must go on working during the fault. No other fault may happen meanwhile.
+    pub(crate) fn is_sickness(self) -> bool {
+        matches!(self, Self::CutCalls | Self::ThrottleDisk | Self::HangDisk)
+    }
 }
 
 /// Each kind with its name and the unit of its amount.
-pub(crate) const KINDS: [(Kind, &str, &str); 29] = [
+pub(crate) const KINDS: [(Kind, &str, &str); 32] = [
     (Kind::Kill, "kill", "steps"),
     (Kind::Stop, "stop", ""),
     (Kind::Freeze, "freeze", ""),
@@ -140,6 +153,9 @@ pub(crate) const KINDS: [(Kind, &str, &str); 29] = [
     (Kind::Release, "release", "level"),
     (Kind::Upgrade, "upgrade", ""),
     (Kind::Burst, "burst", "changes"),
+    (Kind::CutCalls, "cut-calls", "links"),
+    (Kind::ThrottleDisk, "throttle-disk", "ms"),
+    (Kind::HangDisk, "hang-disk", ""),
 ];
 
 impl Plan {

@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 /// Each bug of `flotilla_storage::planted` that concerns the metadata, and the rules that it may break first.
-const BUGS: [(&str, &[&str]); 9] = [
+const BUGS: [(&str, &[&str]); 10] = [
     ("AcknowledgeBeforeSync", &["I9:"]),
     ("ForgetVote", &["I9:"]),
     ("ReadWithoutBarrier", &["I2:"]),
@@ -15,6 +15,7 @@ const BUGS: [(&str, &[&str]); 9] = [
     ("RemoveWithoutQuorum", &["I25: no removal", "the cluster heals"]),
     ("RaiseLevelEarly", &["I29:"]),
     ("TrustMoves", &["I12: a copy", "I10, I12:", "the cluster heals"]),
+    ("IgnoreSickness", &["two nodes keep working"]),
 ];
 
 /// Returns whether all bugs are found.
@@ -23,7 +24,11 @@ pub(crate) fn find_all() -> Result<bool> {
     let mut all_found = true;
     for (bug, rules) in BUGS {
         let mut search = Command::new(std::env::current_exe()?);
-        search.args(["search", "--from", "0", "--seeds", "2000", "--no-shrink"]).env("PLANTED_BUG", bug);
+        match bug {
+            "IgnoreSickness" => search.arg("sick"),
+            _ => search.args(["search", "--from", "0", "--seeds", "2000", "--no-shrink"]),
+        };
+        search.env("PLANTED_BUG", bug);
         let said = String::from_utf8(search.output()?.stdout)?;
         let found =
             said.lines().find(|line| line.starts_with("BROKEN") && rules.iter().any(|rule| line.contains(rule)));

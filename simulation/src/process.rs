@@ -42,6 +42,7 @@ struct Observed {
     revision: u64,
     level: u32,
     leads: bool,
+    is_unfit: bool,
 }
 
 impl Process {
@@ -95,11 +96,13 @@ impl Process {
             let arrived_at = host.machine();
             let refused = |status, reason: String| CallError::Refused { status, reason };
             let response = match node.is_none_or(|node| node == host.id.0) {
+                true if call == Call::Vitals && !host.has_vitals => Err(refused(404, "unknown call".into())),
                 true => consensus.serve(call, &body, ip).await.map_err(|problem| refused(503, problem.to_string())),
                 false => Err(refused(421, "this is another node".into())),
             };
             // A copy whose log does not have its address yet introduces itself, and is pinged there in return.
-            let is_introduced = call == Call::Ping && consensus.members().iter().all(|member| member.id != host.id.0);
+            let is_introduced = matches!(call, Call::Ping | Call::Vitals)
+                && consensus.members().iter().all(|member| member.id != host.id.0);
             let is_as_member =
                 !is_introduced && !matches!(call, Call::Identity | Call::Members | Call::Reach | Call::Announce);
             if host.is_twin() && !host.was_member && from != host.machine() && is_as_member && response.is_ok() {
@@ -167,6 +170,10 @@ impl Observed {
             host.record(Event::Leads { node, term: consensus.status().term, process: host.process });
         }
         self.leads = leads;
+        let is_unfit = consensus.why_unfit().is_some();
+        if std::mem::replace(&mut self.is_unfit, is_unfit) != is_unfit {
+            host.record(Event::Readiness { node, is_ready: !is_unfit });
+        }
         if consensus.applied_index() == self.revision {
             return false;
         }

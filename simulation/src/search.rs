@@ -126,7 +126,8 @@ pub(crate) fn explain(mut plan: Plan) -> Result<bool> {
     Ok(false)
 }
 
-fn summary_of(plan: &Plan) -> Result<Summary> {
+/// Runs a plan in a process of its own.
+pub(crate) fn summary_of(plan: &Plan) -> Result<Summary> {
     match output_of(plan, &["--summary"])? {
         Ok(json) => serde_json::from_str(&json).context("the summary of a run"),
         Err(reason) => Ok(Summary::aborted(reason)),

@@ -20,7 +20,7 @@ use crate::dns::{Dns, address_of, name_of};
 use crate::history::{Event, History, Id, Members};
 use crate::host::{Hardware, Host};
 use crate::network::{Content, Message, Network};
-use crate::plan::{NODES_MAX, Plan};
+use crate::plan::{NEWEST, NODES_MAX, Plan};
 use crate::power::Power;
 use crate::process::Process;
 use crate::random::generator;
@@ -206,6 +206,7 @@ impl World {
             machine: number.into(),
             is_twin: (number == TWIN).into(),
             was_member: self.twin_was_member,
+            has_vitals: highest == NEWEST,
             id,
             address,
             dns: self.dns.clone(),

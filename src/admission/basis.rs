@@ -78,7 +78,7 @@ impl Admission {
 
     /// Why this node answers reviews with 503, if it does. Does blocking I/O.
     pub(crate) fn unavailable(&self) -> Option<String> {
-        let DecisionBasis { refusal, is_unavailable, .. } = self.standing(!self.consensus.quorum_reachable());
+        let DecisionBasis { refusal, is_unavailable, .. } = self.standing(!self.consensus.is_in_touch());
         if is_unavailable { refusal } else { None }
     }
 

@@ -77,6 +77,9 @@ pub(crate) async fn readyz(admission: Arc<Admission>) -> HttpResponse {
     if admission.readiness.is_stopping() {
         return HttpResponse::ServiceUnavailable().body("this node is stopping\n");
     }
+    if let Some(ailment) = admission.consensus.why_unfit() {
+        return HttpResponse::ServiceUnavailable().body(format!("this node is unfit, because {ailment}\n"));
+    }
     // Must check by itself: once this fails, the node receives no reviews that would update the result.
     let is_stale = admission.catch_up(PROBE_TIMEOUT).await;
     match blocking(move || admission.standing(is_stale).refusal).await {

@@ -4,7 +4,8 @@ use actix_web::{HttpResponse, get, web};
 use flotilla_raft::WholeState as _;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::http::error::{HttpError, blocking_http};
@@ -61,6 +62,15 @@ fn page(node: &Node) -> String {
     counter("raft_snapshots_sent", "Snapshots sent to followers", raft.snapshots_sent);
     counter("raft_snapshots_installed", "Snapshots installed from a leader", raft.snapshots_installed);
     counter("panics", "Panics of this process, each of which is a bug", crate::process::log::panics());
+    let sick = Family::<[(&str, String); 2], Gauge>::default();
+    for member in members.iter() {
+        if let Some(ailment) = consensus.diagnosis_of(member.id).and_then(|diagnosis| diagnosis.ailment) {
+            // The library does not escape the values of labels.
+            let name = member.record.name.replace(['"', '\\', '\n'], "_");
+            sick.get_or_create(&[("member", name), ("cause", ailment.name().to_owned())]).set(1);
+        }
+    }
+    registry.register("node_sick", "1 for each member that is slow or unfit, with the cause", sick);
     let latencies = consensus.latencies();
     for (name, help, latency) in [
         ("raft_log_sync_duration", "Time to sync the log to the disk", &latencies.log_sync),

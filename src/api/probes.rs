@@ -1,15 +1,11 @@
 //! The probes of Kubernetes and other supervisors.
 
-use std::time::Duration;
-
 use actix_web::{get, web};
 
 use super::routes::Routes;
 use crate::http::error::HttpError;
 use crate::node::Node;
-
-/// If a single write to the log or the state takes longer than this, the storage hangs.
-const STUCK_AFTER: Duration = Duration::from_secs(10);
+use crate::node::health::watchdog::why_not_alive;
 
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut impl Routes) {
@@ -32,12 +28,9 @@ async fn startupz() -> &'static str {
 )))]
 #[get("/healthz")]
 async fn healthz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
-    match node.consensus.storage_busy_for() {
-        Ok(busy) if busy < STUCK_AFTER => Ok("alive\n"),
-        Ok(busy) => {
-            Err(HttpError::unavailable(format!("the storage hangs: a write has taken {} s so far", busy.as_secs())))
-        }
-        Err(problem) => Err(HttpError::unavailable(format!("the storage has stopped: {problem}"))),
+    match why_not_alive(&node.consensus) {
+        None => Ok("alive\n"),
+        Some(reason) => Err(HttpError::unavailable(reason)),
     }
 }
 
@@ -49,6 +42,7 @@ async fn healthz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
 #[get("/readyz")]
 async fn readyz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
     Err(HttpError::unavailable(match node.consensus.incompatible_peer() {
+        _ if let Some(ailment) = node.consensus.why_unfit() => format!("this node is unfit, because {ailment}"),
         _ if node.readiness.is_ready() => return Ok("ready\n"),
         _ if node.readiness.is_stopping() => "stopping".into(),
         Some(reason) => reason,

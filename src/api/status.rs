@@ -8,7 +8,7 @@ use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
 use super::repositories::SizedRepository;
-use crate::node::health::members::{NodeStatus, Role, voters_to_spare};
+use crate::node::health::members::{NodeFitness, NodeStatus, Role, voters_to_spare};
 use crate::node::health::tasks::TaskStatus;
 use crate::process::problems::{Problem, ProblemKind};
 use crate::second_site::FollowStatus;
@@ -111,7 +111,7 @@ pub(crate) struct Leader {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Verdict {
-    /// All voters are reachable and up to date, no copy of a blob is missing, and all nodes accept pushes.
+    /// All nodes that vote or store blobs work, no copy of a blob is missing, and all nodes accept pushes.
     Healthy,
     /// The cluster tolerates fewer failures than it should, a node refuses pushes, or two sites do not work together.
     Degraded,
@@ -193,6 +193,9 @@ impl ClusterStatus {
             (Verdict::NoQuorum, _) if causes().any(|problem| problem.is(ProblemKind::MoveWaiting)) => {
                 "No quorum: nodes that have moved serve nothing until they are accepted.".to_owned()
             }
+            (Verdict::NoQuorum, _) if self.nodes.iter().any(|node| node.fitness == Some(NodeFitness::Unfit)) => {
+                "No quorum at this node, but a majority works without it: ask another node.".to_owned()
+            }
             (Verdict::NoQuorum, _) => "No quorum: images can be pulled, but nothing can be written.".to_owned(),
             _ if self.only_sites_degrade() => "Degraded: the nodes work, but a second site needs attention.".to_owned(),
             (Verdict::Degraded, _) if !refusing.is_empty() => {
@@ -261,7 +264,7 @@ fn critical_zones(nodes: &[NodeStatus], replicas: usize) -> Option<Vec<String>> 
     // Placement puts the copies of a blob into as many zones as possible.
     let zones_with_copy = replicas.min(keepers().map(|node| &node.zone).collect::<BTreeSet<_>>().len());
     let is_survived = |lost: &str| {
-        let votes = voters().filter(|node| node.reachable && node.zone != lost).count();
+        let votes = voters().filter(|node| node.is_working() && node.zone != lost).count();
         let mut failed: BTreeSet<&str> =
             keepers().filter(|node| may_lack_blobs(node)).map(|node| &*node.zone).collect();
         if keepers().any(|node| node.zone == lost) {
@@ -273,10 +276,10 @@ fn critical_zones(nodes: &[NodeStatus], replicas: usize) -> Option<Vec<String>> 
 }
 
 fn may_lack_blobs(node: &NodeStatus) -> bool {
-    node.blobs.is_none_or(|blobs| blobs.missing > 0 || !blobs.compared)
+    !node.is_working() || node.blobs.is_none_or(|blobs| blobs.missing > 0 || !blobs.compared)
 }
 
-/// How many nodes may fail at once without losing the last copy of a blob. Nodes that miss blobs or are unreachable
+/// How many nodes may fail at once without losing the last copy of a blob. Nodes that miss blobs or do not work
 /// count as failed.
 fn copies_to_spare(nodes: &[NodeStatus], replicas: usize) -> usize {
     let keepers = nodes.iter().filter(|node| !node.draining);
@@ -298,6 +301,8 @@ fn moving(nodes: &[NodeStatus]) -> Option<Moving> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_raft::Ailment;
+
     use super::*;
     use crate::node::health::members::Blobs;
     use crate::node::health::of_members::{MAX_LAG_ENTRIES, of_members};
@@ -313,6 +318,9 @@ mod tests {
             peer_address: String::new(),
             unreachable_because: None,
             absence: None,
+            fitness: None,
+            ailment: None,
+            unreached: Vec::new(),
             waits_for: None,
             reachable: true,
             outdated_disk: false,
@@ -450,11 +458,35 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_has_no_vote_and_its_absence_degrades_nothing() {
+    fn a_learner_that_is_away_degrades_unless_it_is_drained() {
         let status =
             three(|nodes| nodes.push(NodeStatus { reachable: false, blobs: None, ..node("n4", Role::Learner) }));
-        assert_eq!(verdict(&status), (Verdict::Healthy, 1));
+        assert_eq!(verdict(&status), (Verdict::Degraded, 1));
         assert!(status.problems[0].is(ProblemKind::NodeAway));
+        let drained = NodeStatus { draining: true, ..status.nodes[3].clone() };
+        assert_eq!(verdict(&three(|nodes| nodes.push(drained.clone()))), (Verdict::Healthy, 1));
+    }
+
+    #[test]
+    fn an_unfit_node_counts_as_failed_and_a_slow_one_is_a_warning() {
+        let with = |fitness, ailment| {
+            three(|nodes| {
+                nodes[2].fitness = Some(fitness);
+                nodes[2].ailment = Some(ailment);
+            })
+        };
+        let unfit = with(NodeFitness::Unfit, Ailment::StorageHangs);
+        assert_eq!(verdict(&unfit), (Verdict::Degraded, 0));
+        assert!(unfit.summary().ends_with("n3 is unfit and not ready, because its storage hangs."));
+        let slow = with(NodeFitness::Slow, Ailment::SlowLink);
+        assert_eq!(verdict(&slow), (Verdict::Healthy, 1));
+        assert!(slow.problems[0].is(ProblemKind::LinkSlow));
+    }
+
+    #[test]
+    fn two_followers_that_do_not_reach_each_other_cannot_replace_the_leader() {
+        let status = three(|nodes| nodes[1].unreached = vec!["id-n3".to_owned()]);
+        assert_eq!(verdict(&status), (Verdict::Degraded, 0));
     }
 
     #[test]

@@ -132,7 +132,8 @@ impl Blobs {
         let room = Arc::clone(&copies.room).try_acquire_owned().map_err(|_| CopyError::TooMany)?;
         let mut writer = StagingWriter::new(blocking(move || disk.stage_copy()).await??);
         let members = self.consensus().members();
-        let next: Vec<_> = members.iter().filter(|member| next.contains(&member.id)).cloned().collect();
+        let next = members.iter().filter(|member| next.contains(&member.id) && self.is_preferred(member.id));
+        let next: Vec<_> = next.cloned().collect();
         let mut onward = Fanout::begin(self, upload, &next, 1);
         self.receive(Pieces::new(body, self.copy_stall()), &mut writer, &mut onward).await?;
         let length = writer.len();

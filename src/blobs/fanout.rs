@@ -5,16 +5,18 @@
 //! given up, and its nodes get the whole blob later.
 
 use std::io::ErrorKind;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_raft::{Member, NodeId};
 use futures::{FutureExt as _, StreamExt as _};
+use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use uuid::Uuid;
 
+use super::races::{Course, LOOK_EVERY, WaitBudget};
 use super::{Blobs, Traffic};
 use crate::peers::client::Seal;
 use crate::process::request_id;
@@ -48,6 +50,7 @@ struct Chain {
     first: NodeId,
     /// How long to wait if the queue of pieces is full.
     max_wait: Duration,
+    budget: WaitBudget,
     pieces: mpsc::Sender<Bytes>,
     seal: oneshot::Sender<Seal>,
     /// The task that sends the copy. It returns the promise of the first node, or `None` if the copy failed.
@@ -68,15 +71,9 @@ impl Fanout {
 
     /// Sends a piece to every chain, and gives up each chain that does not accept it in time.
     pub(crate) async fn push(&mut self, piece: &Bytes) {
-        for chain in std::mem::take(&mut self.chains) {
-            match chain.pieces.send_timeout(piece.clone(), chain.max_wait).await {
-                Ok(()) if !chain.promise.is_finished() => self.chains.push(chain),
-                Err(mpsc::error::SendTimeoutError::Timeout(_)) => tracing::warn!(
-                    node_id = format!("{:012x}", chain.first),
-                    "a node is too slow to store its copy of an upload; it will get the blob later"
-                ),
-                // The chain has failed, and its task has logged the reason.
-                Ok(()) | Err(mpsc::error::SendTimeoutError::Closed(_)) => {}
+        for mut chain in std::mem::take(&mut self.chains) {
+            if chain.push(piece).await {
+                self.chains.push(chain);
             }
         }
     }
@@ -99,6 +96,7 @@ impl Chain {
         let (seal, sealed) = oneshot::channel();
         let max_wait = FULL_QUEUE_WAIT + WAIT_PER_HOP * u32::try_from(next.len()).unwrap_or(0);
         let first_id = first.id;
+        let budget = WaitBudget::new(blobs, first_id, Course::Send);
         let blobs = blobs.clone();
         let sealed = sealed.shared();
 
@@ -121,6 +119,28 @@ impl Chain {
                 .inspect_err(|error| tracing::warn!(%error, %upload, "gave up the copy of an upload on another node"))
                 .ok()
         }));
-        Some(Self { first: first_id, max_wait, pieces, seal, promise })
+        Some(Self { first: first_id, max_wait, budget, pieces, seal, promise })
+    }
+
+    /// Queues a piece. Returns `false` if the chain has failed, or is too slow.
+    async fn push(&mut self, piece: &Bytes) -> bool {
+        let began = Instant::now();
+        while began.elapsed() < self.max_wait && !self.budget.should_leave() {
+            let looked = Instant::now();
+            match self.pieces.send_timeout(piece.clone(), LOOK_EVERY).await {
+                Ok(()) => {
+                    self.budget.spend(looked.elapsed(), piece.len());
+                    return !self.promise.is_finished();
+                }
+                Err(SendTimeoutError::Timeout(_)) => self.budget.spend(LOOK_EVERY, 0),
+                // The chain's task has logged the reason.
+                Err(SendTimeoutError::Closed(_)) => return false,
+            }
+        }
+        tracing::warn!(
+            node_id = format!("{:012x}", self.first),
+            "a node is too slow to store its copy of an upload; it will get the blob later"
+        );
+        false
     }
 }

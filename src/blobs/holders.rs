@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_raft::{Member, NodeId};
-use flotilla_storage::{Digest, Sums};
+use flotilla_storage::{Digest, SUMMED_BYTES, Sums};
 use parking_lot::Mutex;
 use reqwest::Response;
 use tokio::time::timeout;
 
+use super::races::{Course, LOOK_EVERY, WaitBudget};
 use super::traffic::{Meter, Traffic};
 use super::{Blobs, placement};
 use crate::peers::client::{CHECKSUMS_HEADER, Checks, PeerError, STALL_TIMEOUT};
@@ -21,8 +22,12 @@ use crate::peers::order::{ReaderPlace, nearest_first};
 /// unreachable, because pings share a link that a rollout fills.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often a request without progress looks whether its node still answers pings.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How long a request waits for a silent node.
+const REPLACED_AFTER: Duration = Duration::from_secs(1);
+
+/// A reader only leaves a slow holder after this many bytes. It has then made progress, so it asks all nodes again, and
+/// returns to this one if no other has the blob.
+const LEFT_AFTER_BYTES: u64 = SUMMED_BYTES as u64;
 
 /// How long [`RecentNodes`] remembers a node.
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
@@ -51,29 +56,32 @@ pub(crate) struct HolderResponse {
     traffic: Traffic,
     response: Response,
     meter: Meter,
+    budget: WaitBudget,
     length: u64,
     received: u64,
 }
 
 impl Blobs {
-    /// All other members, in the order in which they are asked for a blob. Nodes that are silent, or
-    /// have just stalled, come last.
+    /// All other members, in the order in which they are asked for a blob. Nodes that are silent or
+    /// not fit come last.
     pub(crate) fn holders_to_ask(&self, digest: &Digest) -> VecDeque<Member> {
         let mut ordered = reading_order(digest, &self.consensus().members(), self.copies_of(digest), self.node_id());
         // The sort is stable, so each group stays in order.
-        ordered.sort_by_cached_key(|member| (self.is_silent(member.id), self.inner.stalls.contains(member.id)));
+        ordered.sort_by_cached_key(|member| (self.is_silent(member.id), self.consensus().fitness_of(member.id)));
         ordered.into()
     }
 
     /// Whether another node is probably down, and not just busy.
-    fn is_silent(&self, node: NodeId) -> bool {
+    pub(super) fn is_silent(&self, node: NodeId) -> bool {
         !self.consensus().answered_within(node, SILENCE_TIMEOUT)
     }
 
-    /// Whether a node is silent, while another holder of a blob answers.
-    fn is_replaceable(&self, node: NodeId, digest: &Digest) -> bool {
+    /// Whether a node is silent and has sent nothing for a while, and another holder of a blob answers.
+    fn is_replaceable(&self, node: NodeId, digest: &Digest, waiting_since: Instant) -> bool {
         let placed = || placement::placed(digest, &self.consensus().members(), self.copies_of(digest));
-        self.is_silent(node) && placed().into_iter().any(|other| other != self.node_id() && !self.is_silent(other))
+        waiting_since.elapsed() >= REPLACED_AFTER
+            && self.is_silent(node)
+            && placed().into_iter().any(|other| other != self.node_id() && !self.is_silent(other))
     }
 
     /// Asks a node for a range of a blob.
@@ -88,23 +96,34 @@ impl Blobs {
         let length = range.end - range.start;
         // On a full link, a connection may take seconds. That is no reason to turn to another zone while pings arrive.
         let is_patient = !self.is_silent(holder.id);
+        let mut budget = WaitBudget::new(self, holder.id, Course::Read(*digest, range.clone()));
+        let began = Instant::now();
         let mut asking = pin!(self.peers().get(holder, digest, range, checks, is_patient));
         let asked = loop {
             match timeout(LOOK_EVERY, &mut asking).await {
                 Ok(asked) => break asked,
-                Err(_) if self.is_replaceable(holder.id, digest) => break Err(PeerError::Stalled { node: holder.id }),
-                Err(_) => {}
+                Err(_) if self.is_replaceable(holder.id, digest, began) => {
+                    break Err(PeerError::Stalled { node: holder.id });
+                }
+                Err(_) => budget.spend(LOOK_EVERY, 0),
             }
         };
         let response = asked.inspect_err(|error| {
             tracing::debug!(%digest, %error, "cannot read a blob from another node");
-            if matches!(error, PeerError::Stalled { .. }) {
-                self.inner.stalls.record(holder.id);
-            }
         })?;
         let meter = self.meter(holder, traffic);
         let blobs = self.clone();
-        Ok(HolderResponse { blobs, holder: holder.id, digest: *digest, traffic, response, meter, length, received: 0 })
+        Ok(HolderResponse {
+            blobs,
+            holder: holder.id,
+            digest: *digest,
+            traffic,
+            response,
+            meter,
+            budget,
+            length,
+            received: 0,
+        })
     }
 }
 
@@ -114,21 +133,34 @@ impl HolderResponse {
         Sums::from_hex(self.response.headers().get(CHECKSUMS_HEADER)?.as_bytes(), self.length)
     }
 
-    /// The next bytes; `None` at the end of the range, and if the response has broken off or stalled.
+    /// Whether the holder has turned out to be slower than another one.
+    pub(crate) fn is_too_slow(&self) -> bool {
+        self.received >= LEFT_AFTER_BYTES && self.budget.should_leave()
+    }
+
+    /// The next bytes; `None` at the end of the range, and if the response has broken off, has stalled or is too slow.
     pub(crate) async fn next(&mut self) -> Option<Bytes> {
         let began = Instant::now();
         let mut chunk = loop {
+            if self.is_too_slow() {
+                return None;
+            }
+            let looked = Instant::now();
             match timeout(LOOK_EVERY, self.response.chunk()).await {
-                Ok(chunk) => break chunk.ok()??,
-                Err(_) if began.elapsed() >= STALL_TIMEOUT => {
-                    self.blobs.inner.stalls.record(self.holder);
-                    return None;
+                Ok(chunk) => {
+                    let chunk = chunk.ok()??;
+                    // A reader that is not polled waits for its client, and not for the holder.
+                    self.budget.spend(looked.elapsed().min(LOOK_EVERY), chunk.len());
+                    break chunk;
                 }
+                Err(_) if began.elapsed() >= STALL_TIMEOUT => return None,
                 // Repair would have to begin again, so it waits.
-                Err(_) if self.traffic == Traffic::Pull && self.blobs.is_replaceable(self.holder, &self.digest) => {
+                Err(_)
+                    if self.traffic == Traffic::Pull && self.blobs.is_replaceable(self.holder, &self.digest, began) =>
+                {
                     return None;
                 }
-                Err(_) => {}
+                Err(_) => self.budget.spend(LOOK_EVERY, 0),
             }
         };
         self.meter.count(&chunk);

@@ -45,6 +45,8 @@ struct LocalBlobsState {
     nowhere: HashSet<u64>,
     /// The blobs that are here, but belong on other nodes.
     surplus: HashSet<u64>,
+    /// Blobs that arrived during a drain, and were confirmed without this node's copy. They do not count as surplus.
+    spare: HashSet<u64>,
     held_bytes: u64,
     missing_bytes: u64,
     /// The full digests of some missing blobs, with their sizes in bytes.
@@ -124,7 +126,7 @@ impl LocalBlobs {
             missing_bytes: state.missing_bytes,
             nowhere: state.nowhere.len() as u64,
             nowhere_bytes,
-            surplus: state.surplus.len() as u64,
+            surplus: (state.surplus.len() - state.spare.intersection(&state.surplus).count()) as u64,
             repair_rate: 0,
         }
     }
@@ -188,7 +190,17 @@ impl LocalBlobs {
 
     /// Records that a blob is no longer here, and need not be.
     pub(crate) fn forget(&self, digest: &Digest) {
-        self.state.lock().forget(digest);
+        let mut state = self.state.lock();
+        state.forget(digest);
+        state.spare.remove(&digest.hashed());
+    }
+
+    /// Records that nothing depends on this node's copy of a blob, as long as the members stay the same.
+    pub(crate) fn mark_spare(&self, digest: &Digest) {
+        let mut state = self.state.lock();
+        if state.spare.len() < LISTED_MAX {
+            state.spare.insert(digest.hashed());
+        }
     }
 
     /// Records that a missing blob is no longer needed. If a push has brought it in the meantime, it counts as held.
@@ -220,6 +232,9 @@ impl LocalBlobs {
         state.listed_surplus.retain(|digest| seen.contains(digest.hashed()));
         state.held_bytes = state.held.values().sum();
         state.missing_bytes = state.missing.values().sum();
+        if state.compared != by {
+            state.spare.clear();
+        }
         state.compared = by;
     }
 

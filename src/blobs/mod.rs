@@ -20,15 +20,18 @@ mod passing;
 mod pieces;
 pub(crate) mod placement;
 mod quota;
+mod races;
 mod read;
 mod read_repair;
 mod remote;
 mod replication;
+mod targets;
 mod traffic;
 mod verified;
 mod writer;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use flotilla_raft::command::INLINE_BODY_MAX;
@@ -36,7 +39,7 @@ use flotilla_raft::{BlobCounts, Consensus, NodeId, Replicas};
 use flotilla_storage::{BlobStore, Digest, Latency, StorageError};
 use futures::Stream;
 use futures::stream::BoxStream;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::broadcast;
 
 use crate::peers::client::PeerClient;
@@ -44,9 +47,9 @@ use crate::process::blocking::blocking;
 use crate::process::config::Config;
 use copies::UploadCopies;
 use feeds::Feeds;
-use holders::RecentNodes;
 use local_blobs::LocalBlobs;
 use passing::PassingCopies;
+use races::Races;
 use read_repair::Claims;
 use traffic::CrossZoneBytes;
 
@@ -96,8 +99,9 @@ struct BlobsInner {
     local_blobs: LocalBlobs,
     passing: PassingCopies,
     feeds: Arc<Feeds>,
-    /// The nodes from which a read has stalled. Their disks may hang, although they answer pings.
-    stalls: RecentNodes,
+    races: Races,
+    /// The zone and the time of the last push, if its copies were all in one zone although there are others.
+    confirmed_in_one_zone: Mutex<Option<(String, Instant)>>,
     cross_zone: CrossZoneBytes,
     copy_times: Latency,
     /// The digests whose number of copies differs from the configuration.
@@ -116,7 +120,8 @@ impl Blobs {
             local_blobs: LocalBlobs::default(),
             passing: PassingCopies::default(),
             feeds: Arc::default(),
-            stalls: RecentNodes::default(),
+            races: Races::default(),
+            confirmed_in_one_zone: Mutex::default(),
             cross_zone: CrossZoneBytes::default(),
             copy_times: Latency::default(),
             replicas: RwLock::default(),

@@ -1,10 +1,12 @@
 //! Makes bytes durable on enough nodes before their name may be committed (invariant I3).
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_raft::{Answer, Body, Member, NodeId, Pin, Refusal, RepositoryName};
 use flotilla_storage::{Digest, SealError, StorageError};
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt as _, stream};
 use tokio::task::{JoinHandle, JoinSet};
@@ -12,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::copies::CopyError;
 use super::file::local_file;
-use super::placement;
+use super::races::Course;
 use super::{BlobError, Blobs, Traffic};
 use crate::peers::client::PeerError;
 use crate::process::blocking::blocking;
@@ -26,6 +28,12 @@ const TICK: Duration = Duration::from_millis(250);
 
 /// A copy is late if another one could have been sent in the meantime at this rate, which is about 1 Gbit/s.
 const SENT_BYTES_PER_MS: u64 = 128 * 1024;
+
+/// How many times a node of another zone is asked before a push does without it.
+const ZONE_ATTEMPTS: usize = 3;
+
+/// The smallest blob, in bytes, whose late copy suggests a slow link.
+const CHALLENGED_FROM_BYTES: u64 = 512 << 10;
 
 /// How many times a blob is proposed at most, if holders leave the cluster or collect the bytes in the meantime.
 const PROPOSE_ATTEMPTS: usize = 3;
@@ -52,12 +60,25 @@ pub(crate) struct Replication {
     wanted: Redundancy,
     /// The copies that are durable on other nodes.
     done: Vec<DurableCopy>,
-    /// The nodes that were asked since the last pause.
-    asked: Vec<NodeId>,
-    /// The tasks that make copies. A task returns `None` if it failed.
-    running: JoinSet<Option<DurableCopy>>,
-    /// Whether all nodes have failed once. Further failures are not worth a warning each.
-    is_retrying: bool,
+    /// The nodes that were asked, and have no copy yet.
+    asked: HashMap<NodeId, Attempts>,
+    /// The tasks that make copies. Each returns its node, and the promise unless it has failed.
+    running: JoinSet<(NodeId, Option<u64>)>,
+}
+
+/// The attempts to make a copy on one node.
+struct Attempts {
+    count: usize,
+    /// When the last one began.
+    began: Instant,
+    is_running: bool,
+}
+
+impl Attempts {
+    /// Whether a push still waits for this node to get into a second zone.
+    fn is_promising(&self) -> bool {
+        self.count - usize::from(self.is_running) < ZONE_ATTEMPTS
+    }
 }
 
 /// A copy that another node has stored durably.
@@ -89,8 +110,7 @@ impl Blobs {
         let mut replication =
             Replication::new(self, digest, bytes.len() as u64, ReplicaSource::Bytes(bytes.clone()), wanted);
         // Other nodes sync their disks while this one does.
-        let other_replicas = wanted.replicas.saturating_sub(1);
-        replication.replicate_to(other_replicas.max(self.needed_others(wanted)));
+        replication.count_or_send(Vec::new());
         self.store_locally(bytes, digest).await?;
         Ok(replication)
     }
@@ -141,7 +161,7 @@ impl Blobs {
     }
 
     /// How many nodes must have a blob durably.
-    fn needed(&self, wanted: Redundancy) -> usize {
+    pub(super) fn needed(&self, wanted: Redundancy) -> usize {
         self.consensus().copies_needed(wanted.replicas, wanted.min_copies)
     }
 
@@ -151,6 +171,18 @@ impl Blobs {
         let members = self.consensus().members();
         let own_copy_counts = members.iter().any(|member| member.id == own && !member.seat.draining);
         self.needed(wanted) - usize::from(own_copy_counts)
+    }
+
+    fn is_draining(&self) -> bool {
+        self.consensus().members().iter().any(|member| member.id == self.node_id() && member.seat.draining)
+    }
+
+    /// Records that a blob was linked with enough copies on other nodes. A drain of this node then need not wait for it,
+    /// or it would only end in a pause between pushes.
+    pub(crate) fn note_stored_elsewhere(&self, digest: &Digest, linked_with: Redundancy) {
+        if self.is_draining() && linked_with.replicas >= self.copies_of(digest) {
+            self.local_blobs().mark_spare(digest);
+        }
     }
 
     /// Whether the blobs of `from` are acknowledged with at least as many copies as `repository` requires. If `from` is
@@ -186,9 +218,8 @@ impl Replication {
             size,
             source,
             done: Vec::new(),
-            asked: Vec::new(),
+            asked: HashMap::new(),
             running: JoinSet::new(),
-            is_retrying: false,
         }
     }
 
@@ -210,12 +241,16 @@ impl Replication {
             let copied = self.wait().await;
             self.blobs.copy_times().observe(began.elapsed());
             copied?;
+            let was_draining = self.blobs.is_draining();
             let answer = propose(self.body()).await?;
             match answer.result {
                 Err(Refusal::HoldersGone) => self.forget_departed_holders(),
                 Err(Refusal::PromiseExpired) => self.promise_again(),
                 Err(_) => return Ok(answer),
                 Ok(_) => {
+                    if was_draining {
+                        self.blobs.note_stored_elsewhere(&self.digest, self.wanted);
+                    }
                     self.finish_in_background();
                     return Ok(answer);
                 }
@@ -224,18 +259,16 @@ impl Replication {
         Err(BlobError::TooFewCopies.into())
     }
 
-    /// Tracks the peers that are sealing their own copies of the upload. If there are none, sends the file to all
-    /// replicas.
+    /// Tracks the peers that are sealing their own copies of the upload. If there are none, sends the file to the
+    /// nodes that should get it first.
     pub(crate) fn count_or_send(&mut self, promises: Vec<(NodeId, JoinHandle<Option<u64>>)>) {
         if promises.is_empty() {
-            self.replicate_to(self.wanted.replicas.saturating_sub(1));
+            for peer in self.blobs.first_targets(self.digest.as_bytes(), self.wanted) {
+                self.send_to(peer);
+            }
         }
         for (node, promise) in promises {
-            self.asked.push(node);
-            self.running.spawn(async move {
-                let promised = promise.await.ok().flatten()?;
-                Some(DurableCopy { node, promised })
-            });
+            self.track(node, Box::pin(async { promise.await.ok().flatten() }));
         }
     }
 
@@ -258,75 +291,121 @@ impl Replication {
         self.running.detach_all();
     }
 
-    /// Sends the blob to more peers, until `wanted` of them have it or are receiving it.
-    fn replicate_to(&mut self, wanted: usize) {
-        let missing = wanted.saturating_sub(self.done.len() + self.running.len());
-        for peer in self.candidates().into_iter().take(missing) {
-            self.asked.push(peer.id);
-            let blobs = self.blobs.clone();
-            let source = self.source.clone();
-            let digest = self.digest;
-            let size = self.size;
-            let is_retrying = self.is_retrying;
-            self.running.spawn(request_id::keep(async move {
-                let sent = blobs.send(&peer, &digest, size, source).await;
-                if let Err(error) = &sent
-                    && !is_retrying
-                {
-                    tracing::warn!(%digest, %error, name = peer.record.name, "cannot copy a blob to another node");
-                }
-                sent.ok().map(|promised| DurableCopy { node: peer.id, promised })
-            }));
+    fn send_to(&mut self, peer: Member) {
+        let node = peer.id;
+        let blobs = self.blobs.clone();
+        let source = self.source.clone();
+        let digest = self.digest;
+        let size = self.size;
+        let is_retrying = self.asked.contains_key(&node);
+        let sending = Box::pin(request_id::keep(async move {
+            let sent = blobs.send(&peer, &digest, size, source).await;
+            if let Err(error) = &sent
+                && !is_retrying
+            {
+                tracing::warn!(%digest, %error, name = peer.record.name, "cannot copy a blob to another node");
+            }
+            sent.ok()
+        }));
+        self.track(node, sending);
+    }
+
+    /// Records that a task makes a copy on a node.
+    fn track(&mut self, node: NodeId, promise: BoxFuture<'static, Option<u64>>) {
+        let count = self.attempts_at(node) + 1;
+        self.asked.insert(node, Attempts { count, began: Instant::now(), is_running: true });
+        self.running.spawn(async move { (node, promise.await) });
+    }
+
+    fn attempts_at(&self, node: NodeId) -> usize {
+        self.asked.get(&node).map_or(0, |attempts| attempts.count)
+    }
+
+    /// Sends the blob to more of `nodes`, until `wanted` of them are receiving it. Nodes that have failed come last.
+    fn keep_sending(&mut self, nodes: &[NodeId], wanted: usize) {
+        let receiving = nodes.iter().filter(|id| self.asked.get(id).is_some_and(|attempts| attempts.is_running));
+        let missing = wanted.saturating_sub(receiving.count());
+        if missing == 0 {
+            return;
+        }
+        let is_due = |attempts: &Attempts| !attempts.is_running && attempts.began.elapsed() >= TICK;
+        let mut peers = self.blobs.replication_targets(self.digest.as_bytes(), self.wanted.replicas);
+        peers.retain(|peer| nodes.contains(&peer.id) && self.asked.get(&peer.id).is_none_or(is_due));
+        peers.sort_by_key(|peer| self.attempts_at(peer.id));
+        for peer in peers.into_iter().take(missing) {
+            self.send_to(peer);
         }
     }
 
-    /// The reachable peers that have not been asked yet. The peers that should store the blob come first.
-    fn candidates(&self) -> Vec<Member> {
-        let peers = self.blobs.replication_targets(self.digest.as_bytes(), self.wanted.replicas);
-        let is_done = |peer: &Member| self.done.iter().any(|copy| copy.node == peer.id);
-        peers.into_iter().filter(|peer| !is_done(peer) && !self.asked.contains(&peer.id)).collect()
+    /// The other nodes that pass a test, have no copy yet, and can store one.
+    fn able_nodes(&self, test: impl Fn(&Member) -> bool) -> Vec<NodeId> {
+        let has_copy = |id: NodeId| id == self.blobs.node_id() || self.done.iter().any(|copy| copy.node == id);
+        let members = self.blobs.consensus().members();
+        let able = members.iter().filter(|member| !has_copy(member.id) && test(member) && self.blobs.can_store(member));
+        able.map(|member| member.id).collect()
     }
 
-    /// Waits until enough nodes have stored the blob durably. If some nodes fail or are late, asks other nodes.
+    /// Waits until enough nodes have stored the blob durably, in two zones if that is possible. If some nodes fail or
+    /// are late, asks other nodes.
     async fn wait(&mut self) -> Result<(), BlobError> {
         let deadline = Instant::now() + COPY_TIMEOUT;
         let late_from = Instant::now() + TICK + Duration::from_millis(self.size / SENT_BYTES_PER_MS);
         loop {
             // Members may join, leave or be drained in the meantime.
-            let wanted = self.blobs.needed_others(self.wanted);
-            if self.done.len() >= wanted {
+            let missing = self.blobs.needed_others(self.wanted).saturating_sub(self.done.len());
+            let only_zone = self.blobs.only_zone(self.wanted, self.done.iter().map(|copy| copy.node));
+            let elsewhere = self.able_nodes(|member| {
+                only_zone.as_ref().is_some_and(|zone| member.seat.zone != *zone)
+                    && self.asked.get(&member.id).is_none_or(Attempts::is_promising)
+            });
+            if missing == 0 && elsewhere.is_empty() {
+                if self.blobs.needed(self.wanted) >= 2 {
+                    self.blobs.note_zone_of_push(only_zone);
+                }
                 return Ok(());
             }
 
             // Once the copies are late, one more node is asked than is needed.
-            let spare = usize::from(Instant::now() >= late_from);
-            self.replicate_to(wanted + spare);
-            if self.running.is_empty() && Instant::now() >= deadline {
-                return Err(BlobError::TooFewCopies);
+            let is_late = Instant::now() >= late_from;
+            if is_late {
+                self.challenge_late_nodes();
+            }
+            self.keep_sending(&elsewhere, 1 + usize::from(is_late));
+            let may_retry = Instant::now() < deadline;
+            if missing > 0 {
+                let is_open = |attempts: &Attempts| attempts.is_running || may_retry;
+                let nodes = self.able_nodes(|member| self.asked.get(&member.id).is_none_or(is_open));
+                self.keep_sending(&nodes, missing + usize::from(is_late));
+                if self.running.is_empty() && !may_retry {
+                    return Err(BlobError::TooFewCopies);
+                }
             }
 
             let tick = Instant::now() + TICK;
             match timeout_at(tick, self.running.join_next()).await {
-                Ok(Some(finished)) => self.record_finished(finished.ok().flatten()),
-                Ok(None) => {
-                    // All peers failed or cannot be reached: pause, then ask all of them again.
-                    tokio::time::sleep_until(tick).await;
-                    self.asked.clear();
-                    self.is_retrying = true;
-                }
-                // No copy has finished within this tick.
-                Err(_) => {}
-            }
-            if self.done.len() < wanted && !self.blobs.consensus().quorum_reachable() {
-                return Err(BlobError::TooFewCopies);
+                Ok(Some(Ok((node, promised)))) => self.record_finished(node, promised),
+                _ if !self.blobs.consensus().is_in_touch() => return Err(BlobError::TooFewCopies),
+                _ => tokio::time::sleep_until(tick).await,
             }
         }
     }
 
-    /// Records the result of a task, which is `None` if the task failed.
-    fn record_finished(&mut self, copy: Option<DurableCopy>) {
-        if let Some(copy) = copy {
-            self.done.push(copy);
+    /// A blob that fits into the buffers of a connection never holds up its chain. Only its copy is late.
+    fn challenge_late_nodes(&self) {
+        for (node, attempts) in &self.asked {
+            if self.size >= CHALLENGED_FROM_BYTES && attempts.is_running && attempts.began.elapsed() >= TICK {
+                self.blobs.challenge(*node, Course::Send);
+            }
+        }
+    }
+
+    /// Records the result of a task, which has no promise if it failed.
+    fn record_finished(&mut self, node: NodeId, promised: Option<u64>) {
+        if let Some(promised) = promised {
+            self.asked.remove(&node);
+            self.done.push(DurableCopy { node, promised });
+        } else if let Some(attempts) = self.asked.get_mut(&node) {
+            attempts.is_running = false;
         }
     }
 
@@ -348,18 +427,6 @@ impl Replication {
 }
 
 impl Blobs {
-    /// The other members that are reachable, have most of the log and are not drained. They are in the order in which
-    /// they are asked to store the content with this `key`: first the nodes that should store it, then their
-    /// substitutes.
-    pub(crate) fn replication_targets(&self, key: &[u8], copies: usize) -> Vec<Member> {
-        let own = self.node_id();
-        let members = self.consensus().members();
-        let ordered = placement::ordered(key, &members, copies).into_iter();
-        let others = ordered.filter(|id| *id != own && self.consensus().may_promise(*id));
-        let member = |id| members.iter().find(|member| member.id == id && !member.seat.draining).cloned();
-        others.filter_map(member).collect()
-    }
-
     /// Sends a blob to a peer, unless it already has it. Returns the peer's promise.
     async fn send(&self, peer: &Member, digest: &Digest, size: u64, source: ReplicaSource) -> Result<u64, PeerError> {
         if let Some((held_size, promised)) = self.peers().promise(peer, digest).await?

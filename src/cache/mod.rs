@@ -271,6 +271,7 @@ impl Fetcher {
         if !ordered.contains(&this) {
             ordered.push(this);
         }
+        ordered.sort_by_cached_key(|id| consensus.fitness_of(*id));
         let peer = |id| members.iter().find(|member| member.id == id && id != this).cloned();
         ordered.into_iter().map(peer).collect()
     }

@@ -28,7 +28,7 @@ impl Fetcher {
         let consensus = &self.0.consensus;
         let registry = self.0.consensus.registry();
         // Without a quorum, the review has a warning anyway.
-        if registry.kind_revision(DocumentKind::Block)? == 0 || !consensus.quorum_reachable() {
+        if registry.kind_revision(DocumentKind::Block)? == 0 || !consensus.is_in_touch() {
             return Ok(None);
         }
         // Another node may have stored it a moment ago.

@@ -165,7 +165,10 @@ impl Rebuild {
                 "The node will lose its log and state, but not its blobs. It is not a member of the cluster at --url, so images \
                  that only this node knows will be lost: run `flotilla export` on it first"
             }
-            false => "The node will lose its log and state, but not its blobs",
+            false => {
+                "The node will lose its log and state, but not its blobs. If a disk of this cluster was restored from a \
+                 snapshot, this node may have the only copy of some changes: keep a copy of its data directory"
+            }
         };
         self.start.request(StartRequest::Rebuild, consequence)?;
         if members.is_empty() {

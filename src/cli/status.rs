@@ -7,7 +7,7 @@ use super::api::{self, Failure, Query};
 use super::input::duration;
 use super::output::{complain, table};
 use crate::api::status::{ClusterStatus, Verdict};
-use crate::node::health::members::{NodeStatus, Role};
+use crate::node::health::members::{NodeFitness, NodeStatus, Role};
 use crate::node::health::of_members::{copies, of_members};
 use crate::node::health::tasks::{TaskStatus, has_just_started};
 use crate::process::problems::Problem;
@@ -172,6 +172,8 @@ fn state(node: &NodeStatus) -> String {
         _ if node.outdated_disk => "must be rebuilt".to_owned(),
         _ if node.has_left() => "surplus".to_owned(),
         _ if !node.reachable => "unreachable".to_owned(),
+        _ if node.fitness == Some(NodeFitness::Unfit) => "unfit".to_owned(),
+        _ if node.fitness == Some(NodeFitness::Slow) => "slow".to_owned(),
         (_, Some(blobs)) if node.draining && blobs.is_drained() => "drained".to_owned(),
         _ if node.draining => "draining".to_owned(),
         (Some(waits_for), _) => format!("no vote yet: {waits_for}"),

@@ -16,7 +16,7 @@ use actix_web::http::{ConnectionType, Method, StatusCode};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage as _, HttpRequest, HttpResponse, ResponseError as _, web};
 use bytes::Bytes;
-use flotilla_raft::{Consensus, RepositoryName, actor};
+use flotilla_raft::{Ailment, Consensus, RepositoryName, actor};
 use futures::{FutureExt as _, stream};
 use ipnet::IpNet;
 use tracing::Instrument as _;
@@ -314,10 +314,14 @@ impl Guard {
 
     fn check_readiness(&self, route: &Route) -> Result<(), HttpError> {
         let resource = route.resource();
+        if resource.is_probe() {
+            return Ok(());
+        }
+        // Every read of the state would hang as well.
+        if let Some(ailment @ Ailment::StorageHangs) = self.consensus.why_unfit() {
+            return Err(not_ready(&format!("this node is unfit, because {ailment}")));
+        }
         if resource.availability == Availability::Always {
-            if resource.is_probe() {
-                return Ok(());
-            }
             // Until the cluster exists, there is no state to show, and there are no accounts to log in with.
             self.check_membership()?;
             if self.access.cluster()?.is_nil() {
@@ -428,7 +432,9 @@ pub(crate) async fn guard(
     if let Some(seat) = seat {
         seat.set_asking(false);
     }
-    if guard.readiness.is_stopping() || seat.is_some_and(|seat| seat.must_close()) {
+    // A load balancer only chooses another node for new connections.
+    let has_withdrawn = guard.readiness.is_stopping() || guard.consensus.why_unfit().is_some();
+    if has_withdrawn || seat.is_some_and(|seat| seat.must_close()) {
         response.head_mut().set_connection_type(ConnectionType::Close);
     }
 

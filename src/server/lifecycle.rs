@@ -199,6 +199,7 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
         Err(error) => tracing::error!(reason = format!("{error:#}"), "cannot read the first policies"),
     }
     start_tasks(&node);
+    let _watchdog = AbortOnDropHandle::new(tokio::spawn(health::watchdog::run(consensus.clone())));
 
     let ended = wait(&consensus, stop_request).await.map_err(|error| with_remedy(error, &config));
     stop(&node, ports, ended.is_ok()).await;

@@ -28,6 +28,8 @@ pub enum Bug {
     RaiseLevelEarly,
     /// The leader accepts a node at a new address without checking whether it is a copy.
     TrustMoves,
+    /// Every node that runs counts as fit.
+    IgnoreSickness,
     /// The signature of a deleted image counts as one of the newest tags.
     CountOrphansAsReleases,
     /// An import pushes a cached index as if it had all its platforms.

@@ -100,9 +100,11 @@ pub(crate) async fn of_a_hanging_disk(
     tokio::try_join!(
         views.show(cluster, "node_behind", "log entries behind"),
         views.show(cluster, "copies_unchecked", "is checking which blobs it should have"),
+        views.show(cluster, "node_unfit", "because its storage hangs"),
         meanwhile(),
     )?;
     drop(disk);
+    views.lose(cluster, "node_unfit").await?;
     views.lose(cluster, "node_behind").await?;
     views.lose(cluster, "copies_unchecked").await
 }
@@ -184,6 +186,45 @@ fn settings_that_differ_are_warnings_and_a_node_with_another_secret_is_named() -
         cluster.node_mut(2).set_argument("--secret-file", &file.display().to_string());
         cluster.node(2).restart()?;
         until_ok(SOON, "the reason", async || views.show(cluster, "node_away", "it has another secret").await).await
+    })
+}
+
+#[test]
+fn a_push_is_confirmed_in_two_zones_or_the_status_says_that_it_is_not() -> Result<()> {
+    on(Options { zones: ["a", "a", "b"].map(str::to_owned).into(), ..Options::default() }, async |cluster, views| {
+        until_ok(SOON, "the zones are known", async || {
+            ensure!(views.run(&["status"]).await?.1.contains("the loss of zone a."), "not yet");
+            Ok(())
+        })
+        .await?;
+        let reaches_zone_b = async |cluster: &Cluster| {
+            let layer = random_bytes(&mut rand::rng(), 100_000);
+            views.client.push_blob("app", &layer, Way::Put).await?.expect(&[201])?;
+            anyhow::Ok(cluster.node(2).blob_file(&sha256(&layer)).exists())
+        };
+        for _ in 0..20 {
+            ensure!(reaches_zone_b(cluster).await?, "confirmed in one zone");
+        }
+        cluster.node(2).stop().await?;
+        cluster.node_mut(2).set_argument("--min-free", "1PiB");
+        cluster.node(2).restart()?;
+        cluster.wait_ready(SOON).await?;
+        ensure!(!reaches_zone_b(cluster).await?, "a full disk took a copy");
+        views.show(cluster, "pushes_in_one_zone", "only in zone a").await
+    })
+}
+
+#[test]
+fn a_drain_does_not_wait_for_blobs_that_were_confirmed_without_the_node() -> Result<()> {
+    on(Options { nodes: 4, ..Options::default() }, async |cluster, views| {
+        ensure!(views.run(&["node", "drain", "n1"]).await?.0 && views.run(&["status", "--wait", "1m"]).await?.0);
+        // Without n4, the drained node must keep its copies.
+        cluster.node(3).stop().await?;
+        let layer = random_bytes(&mut rand::rng(), 100_000);
+        views.client.push_blob("app", &layer, Way::Put).await?.expect(&[201])?;
+        views.show(cluster, "node_away", "n1 is drained.").await?;
+        ensure!(cluster.nodes()[..3].iter().all(|node| node.blob_file(&sha256(&layer)).exists()));
+        Ok(())
     })
 }
 

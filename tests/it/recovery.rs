@@ -264,9 +264,9 @@ async fn lose_a_row(cluster: &Cluster) -> Result<()> {
         Ok(())
     })
     .await?;
-    ensure!(node.log().contains("the state of this node is wrong"), "{}", node.log_tail());
+    ensure!(node.log().contains("the state of this node differs"), "{}", node.log_tail());
     for other in &cluster.nodes()[..2] {
-        ensure!(other.alive() && !other.log().contains("the state of this node is wrong"), "{}", other.log_tail());
+        ensure!(other.alive() && !other.log().contains("the state of this node differs"), "{}", other.log_tail());
     }
     // The others may have noticed the difference, too. Elsewhere, these messages mean that the test has failed.
     for node in cluster.nodes() {

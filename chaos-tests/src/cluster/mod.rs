@@ -406,7 +406,9 @@ impl Cluster {
 }
 
 fn tells_of_another_state(line: &str) -> bool {
-    ["the state of this node is wrong", "the nodes have different states"].iter().any(|message| line.contains(message))
+    ["the state of this node differs", "the state of this node is wrong", "the nodes have different states"]
+        .iter()
+        .any(|message| line.contains(message))
 }
 
 impl Drop for Cluster {

@@ -45,6 +45,8 @@ pub struct Member {
     pub waits_for: Option<String>,
     /// Whether it answers its peers.
     pub reachable: bool,
+    /// `fit`, `slow` or `unfit`, where known.
+    pub fitness: Option<String>,
     /// The last log index that it has applied, where known.
     pub applied_index: Option<u64>,
     /// How many entries it is behind, where known.

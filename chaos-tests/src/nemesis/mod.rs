@@ -5,6 +5,7 @@ mod full_disk;
 mod kill_all;
 mod network;
 mod pause;
+mod sickness;
 mod stop;
 mod syncs;
 
@@ -13,5 +14,6 @@ pub use full_disk::FullDisk;
 pub use kill_all::kill_all;
 pub use network::{Cut, Slow};
 pub use pause::Paused;
+pub use sickness::{Course, Sickness};
 pub use stop::stop;
 pub use syncs::Syncs;

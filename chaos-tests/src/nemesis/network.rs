@@ -26,6 +26,26 @@ impl Slow {
         }
         Ok(slow)
     }
+
+    /// The connections to one node's peer port share this many bits per second. Small packets do not queue behind large
+    /// ones, as with fq_codel.
+    pub fn link(node: &Node, bits_per_second: u32) -> anyhow::Result<Self> {
+        let slow = Self;
+        tc("qdisc add dev lo root handle 1: htb")?;
+        tc(&format!("class add dev lo parent 1: classid 1:1 htb rate {bits_per_second}bit quantum 65536"))?;
+        // Packets of class 1:0 are not queued. The largest ones have 0 as their length.
+        for length in [32, 64, 128, 256, 512, 1024] {
+            let mask = 0x10000 - length;
+            tc(&format!(
+                "filter add dev lo parent 1: protocol ip prio 1 u32 match u16 {length} {mask:#x} at 2 flowid 1:0"
+            ))?;
+        }
+        let port = port(node)?;
+        for end in ["sport", "dport"] {
+            tc(&format!("filter add dev lo parent 1: protocol ip prio 2 u32 match ip {end} {port} 0xffff flowid 1:1"))?;
+        }
+        Ok(slow)
+    }
 }
 
 impl Drop for Slow {

@@ -19,14 +19,22 @@ impl Syncs {
         Self::with(node, &format!("delay_enter={}", delay.as_micros()))
     }
 
+    /// No sync of the process with this id ends within an hour.
+    pub fn hanging(pid: u32) -> anyhow::Result<Self> {
+        Self::of_process(pid, "delay_enter=3600s")
+    }
+
     /// Each sync fails.
     pub fn failing(node: &Node) -> anyhow::Result<Self> {
         Self::with(node, "error=EIO")
     }
 
     fn with(node: &Node, effect: &str) -> anyhow::Result<Self> {
+        Self::of_process(node.pid().with_context(|| format!("{} does not run", node.name))?, effect)
+    }
+
+    fn of_process(pid: u32, effect: &str) -> anyhow::Result<Self> {
         tools::require(&["strace"])?;
-        let pid = node.pid().with_context(|| format!("{} does not run", node.name))?;
         let inject = format!("inject=fdatasync,fsync:{effect}");
         let mut command = Command::new("strace");
         command.args(["-f", "-qq", "-p", &pid.to_string(), "-e", "trace=fdatasync,fsync", "-e", &inject]);

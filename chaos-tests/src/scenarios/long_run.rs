@@ -17,14 +17,15 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::load::Load;
+use super::sick_node::all_fit;
 use super::{all, names};
 use crate::checkers::Outage;
 use crate::cluster::{Cluster, Node, Options, binary};
 use crate::disk::Disk;
 use crate::fixture::{self, flotilla, has_voters};
-use crate::history::Operation;
+use crate::history::{History, Operation};
 use crate::image::sha256;
-use crate::nemesis::{Cut, FullDisk, Paused, Slow, Syncs, kill_all};
+use crate::nemesis::{Cut, FullDisk, Paused, Sickness, Slow, Syncs, kill_all};
 use crate::tools;
 use crate::wait::until_ok;
 use crate::workload::{Tags, random, until_served};
@@ -62,6 +63,9 @@ const HEALED_WITHIN: Duration = Duration::from_secs(60);
 /// Pulls may still fail this long after a fault, because clients and nodes have connections that are broken.
 const AFTERMATH: Duration = Duration::from_secs(5);
 
+/// Sicknesses take long, so they take turns, and only one in this many faults is one.
+const SICK_EVERY: u32 = 12;
+
 /// A fault of the given node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
@@ -98,6 +102,8 @@ enum Fault {
     ClockJump,
     /// A member is drained, and is used again.
     Drain,
+    /// A node is half dead for half a minute, and the others must keep working.
+    Sick(Sickness),
 }
 
 impl Fault {
@@ -164,8 +170,18 @@ async fn rounds(machines: &Machines, duration: Duration, seed: u64) -> anyhow::R
     let began = Instant::now();
     let mut outages = Vec::new();
     let mut counts = BTreeMap::new();
-    while began.elapsed() < duration {
-        let fault = Fault::ALL[random.random_range(0..Fault::ALL.len())];
+    let mut sicknesses = Sickness::ALL.into_iter().cycle();
+    for round in (0_u32..).take_while(|_| began.elapsed() < duration) {
+        let fault = if round.is_multiple_of(SICK_EVERY) {
+            Fault::Sick(sicknesses.next().context("a sickness")?)
+        } else {
+            Fault::ALL[random.random_range(0..Fault::ALL.len())]
+        };
+        if matches!(fault, Fault::Sick(_)) {
+            // The previous release may not know how to cope.
+            outages.extend(return_to_current_release(machines, history).await?);
+            all_fit(cluster).await?;
+        }
         let node = cluster.node(random.random_range(0..cluster.nodes().len()));
         let lasts = Duration::from_millis(random.random_range(200..6_000));
         let from = history.now();
@@ -184,7 +200,17 @@ async fn rounds(machines: &Machines, duration: Duration, seed: u64) -> anyhow::R
         *counts.entry(fault).or_insert(0_u32) += 1;
     }
     println!("{} faults: {counts:?}", counts.values().sum::<u32>());
-    let [current, _] = &machines.programs;
+    outages.extend(return_to_current_release(machines, history).await?);
+    super::upgrade::complete(cluster).await?;
+    let pushed = load.pushed(Duration::ZERO, history.now());
+    upkeep.end().await?;
+    is_archived(&archive(cluster), &pushed)?;
+    load.end(cluster, &outages).await
+}
+
+/// Restarts one node after the other with the current release.
+async fn return_to_current_release(machines: &Machines, history: &History) -> anyhow::Result<Vec<Outage>> {
+    let Machines { cluster, programs: [current, _], .. } = machines;
     let from = history.now();
     for node in cluster.nodes() {
         node.stop().await?;
@@ -193,12 +219,7 @@ async fn rounds(machines: &Machines, duration: Duration, seed: u64) -> anyhow::R
         cluster.wait_ready(HEALED_WITHIN).await?;
     }
     let until = history.now() + AFTERMATH;
-    outages.extend(all(cluster).iter().map(|node| Outage { node: node.name.clone(), from, until }));
-    super::upgrade::complete(cluster).await?;
-    let pushed = load.pushed(Duration::ZERO, history.now());
-    upkeep.end().await?;
-    is_archived(&archive(cluster), &pushed)?;
-    load.end(cluster, &outages).await
+    Ok(cluster.nodes().iter().map(|node| Outage { node: node.name.clone(), from, until }).collect())
 }
 
 /// Causes the fault and ends it. Returns the node that was affected. `pushed` are the images that must survive.
@@ -278,6 +299,7 @@ async fn inject<'a>(
             sleep(lasts).await;
             drop(slow);
         }
+        Fault::Sick(sickness) => return Ok(sickness.hold(cluster).await?.0),
         Fault::LoseDisk => lose_disk(cluster, node).await?,
         Fault::FlipBits => flip_bits(cluster, node, pushed, random).await?,
         Fault::SlowSyncs => {

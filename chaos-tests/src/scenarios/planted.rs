@@ -14,14 +14,15 @@ const LIFE: &[&str] = &["life", "--minutes", "15", "--jobs", "3", "--shrink-seco
 const SITES: &[&str] = &["two-sites", "--minutes", "10", "--jobs", "4", "--shrink-seconds", "0"];
 
 /// Each bug, the scenario that finds it, and what that must complain about: one of these.
-const BUGS: [(&str, &[&str], &[&str]); 17] = [
+const BUGS: [(&str, &[&str], &[&str]); 18] = [
     ("AcknowledgeBeforeSync", &["crash", "--times", "3"], &["the end of the log is missing"]),
     ("ReadWithoutBarrier", &["run", "--minutes", "3"], &["stale read"]),
+    ("IgnoreSickness", &["run", "--minutes", "1"], &["the healthy nodes made no progress"]),
     ("ServeUnverified", &["damage"], &["wrong bytes"]),
     ("ForgetVote", &["run", "--minutes", "3"], &["catching up", "panicked", "inverted log order"]),
     ("CollectWithoutGrace", &["garbage"], &["too few nodes can be reached"]),
-    ("SkipRow", &["catch-up"], &["internal error", "tags, ", "the state of this node is wrong"]),
-    ("ApplyDifferently", &["upgrade"], &["the state of this node is wrong", "the nodes have different states"]),
+    ("SkipRow", &["catch-up"], &["internal error", "tags, ", "the state of this node"]),
+    ("ApplyDifferently", &["upgrade"], &["the state of this node", "the nodes have different states"]),
     ("CountOrphansAsReleases", LIFE, &["after `retain`: what is protected", "after `retain`: what is due"]),
     ("ImportPartialAsWhole", LIFE, &["a backup must restore everything"]),
     ("SkipConfigOfSignature", LIFE, &["all or a part of", "a backup must restore everything"]),

@@ -100,8 +100,16 @@ spec:
           annotations:
             summary: "A node of the registry does not check pods: {{ $problem }}."
             description: "`{{ $run }} status` says what is wrong, and what to do."
+        - alert: FlotillaNodeSick
+          expr: max by (member, cause) (flotilla_node_sick{{ $of }}) > 0
+          for: 2m
+          labels: {severity: warning, namespace: {{ .Release.Namespace }}}
+          annotations:
+            problem: "node_unfit"
+            summary: "The node {{ "{{ $labels.member }}" }} is slow or unfit: {{ "{{ $labels.cause }}" }}."
+            description: "The other nodes work around it if they can. `{{ $run }} status` says what is wrong, and what to do."
         - alert: FlotillaDegraded
-          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"node_away|disk_lost|move_waiting|node_behind|copies_unchecked|surplus_node_needed"}) > 0
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"node_away|disk_lost|move_waiting|node_behind|copies_unchecked|pushes_in_one_zone|surplus_node_needed"}) > 0
           for: 15m
           labels: {severity: warning, namespace: {{ .Release.Namespace }}}
           annotations:

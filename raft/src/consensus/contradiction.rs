@@ -1,5 +1,5 @@
-//! Stops a node whose state differs from that of the others although it has applied the same entries. Only a bug or a
-//! fault of the machine can cause this.
+//! Stops a node whose state differs from that of the others although it has applied the same entries. The cause is a
+//! bug, a fault of the machine, or an older disk that has voted. In the last case, this node is the one that is right.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// An applied log index at which another node has a different checksum than this node.
 #[derive(Debug, PartialEq, Eq)]
 enum Contradiction {
-    /// More than half of the voters agree on the other checksum, so this node's state is wrong.
+    /// More than half of the voters agree on the other checksum, so this node cannot go on with them.
     ByMajority { index: u64 },
     /// No checksum has a majority, so it is unknown whose state is wrong.
     WithoutMajority { index: u64 },
@@ -66,8 +66,9 @@ impl Consensus {
         let answers: Vec<Vec<(u64, u64)>> = join_all(asked).await.into_iter().flatten().collect();
         match contradiction(&self.checksums(), &answers, voters.count()) {
             Some(Contradiction::ByMajority { index }) => self.stop_because(format!(
-                "the state of this node is wrong: at revision {index}, most nodes have another one. Copy it from them: \
-                     flotilla node rebuild"
+                "the state of this node differs from that of most nodes at revision {index}. If the disk of another node was \
+                 restored from a snapshot, this node may have the only copy of some changes. Keep a copy of its data \
+                 directory, and see \"A node's state differs\" in the manual's page on recovery"
             )),
             Some(Contradiction::WithoutMajority { index }) => {
                 return Err(format!(

@@ -17,13 +17,13 @@ use parking_lot::Mutex;
 use reqwest::StatusCode;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use uuid::Uuid;
 
 use super::absence::FailedPing;
-use super::recognition;
+use super::{Consensus, recognition};
 use crate::machine::now_ms;
 use crate::member::{Member, NodeId};
 use crate::network::{Call, CallError, Confirmed, Pong, RaftClient};
-use crate::state_store::Progress;
 use crate::tasks::Task;
 
 /// The interval between pings to the same member.
@@ -31,7 +31,7 @@ const PING_EVERY: Duration = Duration::from_millis(250);
 
 /// A member that has not answered for this long counts as unreachable. Together with the ping interval, this leaves
 /// enough time to refuse a write within 2 s, and for a busy node to answer.
-const SILENCE_MAX: Duration = Duration::from_millis(1250);
+pub(super) const SILENCE_MAX: Duration = Duration::from_millis(1250);
 
 /// A member that has not answered for this long is late. That is noticed with the next pings, well before the member
 /// counts as unreachable.
@@ -62,6 +62,8 @@ struct LivenessState {
     confirmed: Confirmed,
     started: Instant,
     contacts: Mutex<BTreeMap<NodeId, Contact>>,
+    /// For each member, its last process that did not know [`Call::Vitals`].
+    old_processes: Mutex<BTreeMap<NodeId, Uuid>>,
     /// When the next pings are due. Only locked while `contacts` is locked.
     pings_due: Mutex<Instant>,
     quorum: watch::Sender<bool>,
@@ -133,6 +135,7 @@ impl Liveness {
                 confirmed,
                 started: Instant::now(),
                 contacts: Mutex::default(),
+                old_processes: Mutex::default(),
                 pings_due: Mutex::new(Instant::now()),
                 quorum: watch::channel(false).0,
                 quorum_at: Mutex::new(Instant::now()),
@@ -248,11 +251,16 @@ impl Liveness {
 
     /// Whether this node's clock is close to those of a majority of the voters.
     pub(crate) fn clock_agrees(&self, members: &[Member]) -> bool {
+        self.clock_of_agrees(self.shared.own_id, members)
+    }
+
+    /// Whether the clock of a member is close to those of a majority of the voters.
+    pub(super) fn clock_of_agrees(&self, id: NodeId, members: &[Member]) -> bool {
         let contacts = self.shared.contacts.lock();
-        let off_ms = |voter: &Member| contacts.get(&voter.id).and_then(Contact::clock_off_ms);
-        let agrees = |voter: &Member| {
-            voter.id == self.shared.own_id || off_ms(voter).is_some_and(|off_ms| off_ms <= CLOCK_MAX_MS)
-        };
+        let clock_ms =
+            |id: NodeId| if id == self.shared.own_id { Some(now_ms()) } else { contacts.get(&id)?.clock_ms() };
+        let Some(its_ms) = clock_ms(id) else { return false };
+        let agrees = |voter: &Member| clock_ms(voter.id).is_some_and(|ms| ms.abs_diff(its_ms) <= CLOCK_MAX_MS);
         let voters = members.iter().filter(|member| member.voter);
         let all = voters.clone().count();
         let close = voters.filter(|voter| agrees(voter)).count();
@@ -298,11 +306,37 @@ impl Liveness {
         if self.reachable(id) { Some(median) } else { None }
     }
 
+    /// Sends a ping. It carries vitals in both directions, unless the member runs a release before 0.17.
+    async fn exchange(&self, node: &Consensus, client: &RaftClient, member: &Member) -> Result<Pong, CallError> {
+        let address = &member.record.peer_address;
+        let own_id = self.shared.own_id;
+        let known_process = self.pong(member.id).map(|pong| pong.process);
+        let is_old =
+            known_process.is_some_and(|known| self.shared.old_processes.lock().get(&member.id) == Some(&known));
+        let plain = || client.call::<_, Pong>(address, Some(member.id), Call::Ping, &own_id, PING_TIMEOUT);
+        // A node that is held may be a copy, which must not speak for its original.
+        if is_old || member.id == own_id || node.is_held() {
+            return plain().await;
+        }
+        match client.call(address, Some(member.id), Call::Vitals, &(own_id, node.own_vitals()), PING_TIMEOUT).await {
+            Ok((pong, vitals)) => {
+                node.note_vitals(member.id, vitals);
+                Ok(pong)
+            }
+            Err(error) if error.is_unknown_call() => {
+                let pong = plain().await?;
+                self.shared.old_processes.lock().insert(member.id, pong.process);
+                Ok(pong)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Pings a member, and records how long that took or why it failed.
-    async fn ping(&self, client: &RaftClient, member: &Member) -> Result<Pong, CallError> {
+    async fn ping(&self, node: &Consensus, client: &RaftClient, member: &Member) -> Result<Pong, CallError> {
         let address = &member.record.peer_address;
         let began = Instant::now();
-        let answer = client.call(address, Some(member.id), Call::Ping, &self.shared.own_id, PING_TIMEOUT).await;
+        let answer = self.exchange(node, client, member).await;
         let failure = match &answer {
             Ok(_) => None,
             Err(error @ CallError::Refused { status, .. }) if *status == StatusCode::MISDIRECTED_REQUEST => {
@@ -347,7 +381,7 @@ impl Liveness {
                     self.shared.dismissed.send_replace(Some(format!(
                         "node {:012x} was removed from the cluster. After `flotilla node rebuild`, a restart lets it join \
                          again with its blobs. Keep its data directory until `flotilla status` on a member reports no missing \
-                         blobs",
+                         blobs. If nobody has removed it, the others may run on older disks: keep a copy of the directory",
                         self.shared.own_id
                     )));
                 }
@@ -398,14 +432,9 @@ impl Liveness {
         self.shared.all_answer.send_if_modified(|former| std::mem::replace(former, all_answer) != all_answer);
     }
 
-    /// Pings the members until the node stops, which closes `progress`. This node advertises `own_address`.
-    pub(crate) async fn run(
-        self,
-        client: RaftClient,
-        own_address: String,
-        progress: watch::Receiver<Progress>,
-        task: Task,
-    ) {
+    /// Pings the members until the node stops.
+    pub(crate) async fn run(self, node: Consensus, client: RaftClient, task: Task) {
+        let progress = node.inner.watches.progress.clone();
         let mut ticks = tokio::time::interval(PING_EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let in_flight: Arc<Mutex<BTreeSet<NodeId>>> = Arc::default();
@@ -417,7 +446,7 @@ impl Liveness {
             let members = progress.borrow().members.clone();
             for member in members.iter() {
                 // Only the leader checks what still answers at the old address of this node.
-                let is_old_address = member.id == own_id && member.record.peer_address != own_address;
+                let is_old_address = member.id == own_id && member.record.peer_address != node.record().peer_address;
                 if is_old_address {
                     continue;
                 }
@@ -427,6 +456,7 @@ impl Liveness {
                 }
 
                 let liveness = self.clone();
+                let node = node.clone();
                 let client = client.clone();
                 let member = member.clone();
                 let in_flight = in_flight.clone();
@@ -434,7 +464,7 @@ impl Liveness {
                 let progress = progress.clone();
                 tokio::spawn(async move {
                     let address = &member.record.peer_address;
-                    let answer = liveness.ping(&client, &member).await;
+                    let answer = liveness.ping(&node, &client, &member).await;
                     match answer.as_ref().ok().and_then(|pong| recognition::twin(own_id, address, pong)) {
                         Some(reason) => liveness.dismiss(reason),
                         None if member.id == own_id => {}

@@ -102,14 +102,9 @@ impl Consensus {
         })
     }
 
-    /// Whether this node reaches the leader, but gets no calls from it. The node's own pings cannot reveal that others
-    /// fail to reach it.
-    pub fn is_unreached(&self) -> bool {
-        let has_leader = self.leader().is_some_and(|leader| leader != self.node_id() && self.reachable(leader));
-        let own_move = self.inner.own_move.lock();
-        has_leader
-            && own_move.state == MoveState::Settled
-            && own_move.called.is_none_or(|at| at.elapsed() > FORGOTTEN_AFTER)
+    /// When a leader last called this node.
+    pub(super) fn last_called_by_leader(&self) -> Option<Instant> {
+        self.inner.own_move.lock().called
     }
 
     /// Why the cluster does not accept this node's changed name or URL.

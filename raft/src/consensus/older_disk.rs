@@ -39,8 +39,8 @@ async fn report(client: &RaftClient, others: &[(NodeId, String)], report: LogRep
 fn reason(last: u64, known: u64) -> String {
     format!(
         "the disk of this node is an older copy: its log ends at index {last}, but it had confirmed it up to index {known} \
-         to the other nodes. It must not vote any more. To copy what it lacks from them, run `flotilla node rebuild` with its configuration, and \
-         start it again"
+         to the other nodes. It must not vote any more. Keep a copy of its data directory. Then run \
+         `flotilla node rebuild` with its configuration, and start it again: it copies everything from the other nodes"
     )
 }
 
@@ -48,8 +48,8 @@ fn reason(last: u64, known: u64) -> String {
 pub(super) fn reason_elsewhere(address: &str) -> String {
     format!(
         "this data directory is older than the one used by the node at {address}. To move that node, stop it, and use its \
-         current directory. If that is lost, run `flotilla node rebuild` with this configuration, and start this node again. \
-         To add a node, set `data_dir` to a new directory"
+         current directory. If that is lost, keep a copy of this one, run `flotilla node rebuild` with this \
+         configuration, and start this node again. To add a node, set `data_dir` to a new directory"
     )
 }
 

@@ -12,9 +12,10 @@ impl Consensus {
     /// Returns once the local state contains everything that was committed before the call.
     ///
     /// # Errors
-    /// Returns [`ReadError::NoQuorum`] at once if there is no quorum, or after ten seconds without a leader.
+    /// Returns [`ReadError::NoQuorum`] at once if there is no quorum or this node is cut off from it, and after ten
+    /// seconds without a leader.
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
-        if !self.quorum_reachable() {
+        if !self.is_in_touch() {
             return Err(ReadError::NoQuorum);
         }
         if Bug::ReadWithoutBarrier.is_planted() {
@@ -29,7 +30,7 @@ impl Consensus {
         let began = Instant::now();
         let passed = tokio::select! {
             result = tokio::time::timeout(ELECTION_TIMEOUT, barrier) => result.unwrap_or(Err(ReadError::NoQuorum)),
-            () = self.inner.liveness.quorum_lost() => Err(ReadError::NoQuorum),
+            () = self.touch_lost() => Err(ReadError::NoQuorum),
         };
         self.inner.latencies.read_barrier.observe(began.elapsed());
         passed
@@ -38,7 +39,7 @@ impl Consensus {
     /// Gets a read index from the leader, which may be this node.
     pub(super) async fn read_index(&self) -> Result<u64, ReadError> {
         let attempts = async {
-            while self.quorum_reachable() {
+            while self.is_in_touch() {
                 if let Some(index) = self.ask_read_index().await {
                     return Ok(index);
                 }

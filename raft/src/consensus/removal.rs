@@ -9,6 +9,7 @@ use openraft::ChangeMembers;
 use serde::{Deserialize, Serialize};
 
 use crate::consensus::Consensus;
+use crate::fitness::Diagnosis;
 use crate::member::{Member, NodeId};
 use crate::network::{Call, Pong, RemoveReply};
 
@@ -114,7 +115,13 @@ impl Consensus {
         let _removing = self.removing().lock().await;
         let members = self.members();
         let Some(member) = members.iter().find(|member| member.id == id) else { return RemoveReply::Unknown };
-        let probed: Vec<ProbedMember> = join_all(members.iter().map(|member| self.probe(member))).await;
+        let mut probed: Vec<ProbedMember> = join_all(members.iter().map(|member| self.probe(member))).await;
+        for other in probed.iter_mut().filter(|probed| probed.member.id != id && probed.member.voter) {
+            // It answers pings, but neither its vote nor its copies can stand in for those of the member.
+            if self.diagnosis_of(other.member.id).is_some_and(Diagnosis::has_failed) {
+                other.pong = None;
+            }
+        }
         let min_copies = self.fewest_replicas().min(self.options().min_copies);
         let copies_min = self.copies_needed(self.options().replicas, min_copies);
         if let Some(refusal) = removal_refused(&probed, id, how, copies_min) {
@@ -226,7 +233,7 @@ fn removal_refused(members: &[ProbedMember<'_>], id: NodeId, how: Removal, copie
         let name = &probed.member.record.name;
         let Some(pong) = &probed.pong else {
             return Some(format!(
-                "{name} does not answer, and this member may hold the last copies of its blobs; wait, or use --force"
+                "{name} does not answer or is unfit, and this member may hold the last copies of its blobs; wait, or use --force"
             ));
         };
         let missing = pong.blobs.missing;

@@ -83,7 +83,17 @@ impl Consensus {
                 encode::<Vec<ProposeReply>>(&replies)
             }
             Call::ReadIndex => encode::<ReadIndexReply>(&self.read_index_here().await),
-            Call::Ping => encode(&self.pong(decode(body)?)),
+            Call::Ping => {
+                let caller = decode(body)?;
+                self.note_call(caller);
+                encode(&self.pong(caller))
+            }
+            Call::Vitals => {
+                let (caller, vitals) = decode(body)?;
+                self.note_call(caller);
+                self.note_vitals(caller, vitals);
+                encode(&(self.pong(caller), self.own_vitals()))
+            }
             Call::LogReport => encode(&self.log_reported(decode(body)?)),
             Call::Checksums => encode(&self.checksums()),
             Call::WaitApplied => {

@@ -23,9 +23,6 @@ const CHECKED_EVERY: Duration = Duration::from_secs(1);
 /// How long a learner must have kept up to become a voter.
 const KEPT_UP_FOR: Duration = Duration::from_secs(10);
 
-/// How often a leader that should not lead tries to hand over.
-const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
-
 /// An even number of voters is only reduced if it is higher than this: if two voters became one, an acknowledged write
 /// could be on a single disk.
 const VOTERS_KEPT: usize = 3;
@@ -37,6 +34,7 @@ struct MemberState {
     /// Empty if the member has no zone.
     zone: String,
     is_voter: bool,
+    /// The member answers, and does its work.
     reachable: bool,
     /// The member is being drained and will leave.
     is_draining: bool,
@@ -159,25 +157,7 @@ fn waits_for(pong: Option<&Pong>, target: LearnerTarget) -> Option<String> {
     None
 }
 
-/// Whether the last attempt to hand over leadership was long enough ago for another one.
-fn may_hand_over(last: Option<Instant>) -> bool {
-    last.is_none_or(|at| at.elapsed() > HAND_OVER_EVERY)
-}
-
 impl Consensus {
-    /// Why this node should not lead, if there is a reason.
-    fn should_not_lead(&self) -> Option<&'static str> {
-        if self.members().iter().any(|member| member.id == self.node_id() && member.seat.draining) {
-            return Some("this node is being drained");
-        }
-        let is_successor = |member: &Member| member.voter && !self.is_surplus(member.id) && self.reachable(member.id);
-        if self.is_surplus(self.node_id()) && self.members().iter().any(is_successor) {
-            return Some("the cluster should have fewer nodes");
-        }
-        // Timestamps from a wrong clock would advance the time of the state, and everything that depends on it.
-        (!self.clock_agrees()).then_some("this node's clock differs too much from the others")
-    }
-
     /// Why a member is not a voter, for operators; `None` if it is one.
     pub fn waits_for(&self, member: &Member) -> Option<String> {
         if member.voter {
@@ -198,7 +178,6 @@ impl Consensus {
     pub(crate) async fn keep_voters(self, task: Task) {
         let mut kept_up: BTreeMap<NodeId, Instant> = BTreeMap::new();
         let mut replacements = PendingReplacements::default();
-        let mut handed_over = None;
         let mut ticks = tokio::time::interval(CHECKED_EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -211,14 +190,6 @@ impl Consensus {
                 kept_up.clear();
                 replacements.clear();
                 task.succeeded();
-                continue;
-            }
-            if let Some(reason) = self.should_not_lead()
-                && may_hand_over(handed_over)
-            {
-                tracing::warn!("handing over leadership: {reason}");
-                handed_over = Some(Instant::now());
-                self.hand_over().await;
                 continue;
             }
 
@@ -267,13 +238,14 @@ impl Consensus {
             let is_surplus = self.is_surplus(member.id);
             // Only learners replace a lost node.
             let replaces = replacements.keys().any(|replacement| replacement.new == member.id);
-            let is_candidate = !member.voter && !member.seat.draining && !is_surplus && !replaces;
+            let is_candidate =
+                !member.voter && !member.seat.draining && !is_surplus && !replaces && self.is_working(member.id);
             let lag = self.pong_of(member.id).map(|pong| target.commit_index.saturating_sub(pong.applied_index));
             MemberState {
                 id: member.id,
                 zone: member.seat.zone.clone(),
                 is_voter: member.voter,
-                reachable: self.reachable(member.id),
+                reachable: self.is_working(member.id),
                 is_draining: member.seat.draining,
                 is_surplus,
                 may_vote: is_candidate && kept_up.get(&member.id).is_some_and(|since| now - *since >= KEPT_UP_FOR),

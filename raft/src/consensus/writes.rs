@@ -39,7 +39,7 @@ impl Consensus {
         let mut sent = false;
         let began = Instant::now();
         let attempts = async {
-            while self.quorum_reachable() {
+            while self.is_in_touch() {
                 if let Some(answer) = self.attempt(&proposal, &mut sent).await {
                     return Some(answer);
                 }
@@ -49,9 +49,14 @@ impl Consensus {
         };
         let answer = tokio::select! {
             answer = tokio::time::timeout(ELECTION_TIMEOUT, attempts) => answer.ok().flatten(),
-            () = self.inner.liveness.quorum_lost() => None,
+            () = self.touch_lost() => None,
         };
         self.inner.latencies.proposal.observe(began.elapsed());
+        if let Some(Answer { revision, result: Ok(_) }) = &answer
+            && let Command::PutManifest(put) = &proposal.command
+        {
+            self.wait_for_second_zone(&put.repository, *revision).await;
+        }
         answer.ok_or(if sent { ProposeError::OutcomeUnknown } else { ProposeError::NoQuorum })
     }
 

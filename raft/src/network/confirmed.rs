@@ -101,7 +101,7 @@ impl Confirmed {
                 node_id = format!("{id:012x}"),
                 log_index = known.index,
                 "a node lacks log entries that it had confirmed, because its disk is an older copy. It does not count \
-                 until it is rebuilt: flotilla node rebuild"
+                 until it is rebuilt: keep a copy of its data directory, and run `flotilla node rebuild` there"
             );
         }
         known.is_lost = is_lost;

@@ -101,10 +101,12 @@ pub enum Call {
     Announce,
     /// Passes on an operator's confirmation that the called node has moved. Since 0.14.0.
     ConfirmMove,
+    /// A [`Call::Ping`] with which both nodes also tell each other how fit they are. Since 0.17.0.
+    Vitals,
 }
 
 impl Call {
-    const ALL: [Self; 21] = [
+    const ALL: [Self; 22] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -126,6 +128,7 @@ impl Call {
         Self::Reach,
         Self::Announce,
         Self::ConfirmMove,
+        Self::Vitals,
     ];
 
     /// The last segment of the call's path.
@@ -152,6 +155,7 @@ impl Call {
             Self::Reach => "reach",
             Self::Announce => "announce",
             Self::ConfirmMove => "confirm-move",
+            Self::Vitals => "vitals",
         }
     }
 

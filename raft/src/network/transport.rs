@@ -1,9 +1,12 @@
 //! Implements openraft's network with calls to the peer port.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -25,6 +28,12 @@ use crate::wire::forms::{AppendForm, AppendedForm, ElectedForm, ElectionForm, Tr
 /// heartbeat interval: one slow sync would cause everything to be sent again.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How often a heartbeat without an answer is sent within the shortest election timeout.
+const HEARTBEAT_ATTEMPTS: u32 = 3;
+
+/// After how many of the shortest election timeouts a heartbeat is given up.
+const HEARTBEAT_TIMEOUT_FACTOR: u32 = 3;
+
 /// How long a request for a vote or a handover may take. A vote waits for one sync on the other node.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -37,6 +46,7 @@ pub(crate) struct Network {
     pub(crate) counters: Arc<Counters>,
     pub(crate) confirmed: Confirmed,
     pub(crate) routes: Routes,
+    pub(crate) election_min: Duration,
 }
 
 /// The connection to one node.
@@ -45,6 +55,7 @@ pub(crate) struct Connection {
     counters: Arc<Counters>,
     confirmed: Confirmed,
     routes: Routes,
+    election_min: Duration,
     target: NodeId,
     record: NodeRecord,
 }
@@ -58,6 +69,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             counters: self.counters.clone(),
             confirmed: self.confirmed.clone(),
             routes: self.routes.clone(),
+            election_min: self.election_min,
             target,
             record: node.clone(),
         }
@@ -78,6 +90,25 @@ impl Connection {
             return Err(RPCError::Unreachable(Unreachable::from_string("it has moved during the call")));
         }
         Ok(answer)
+    }
+
+    /// Sends a call without entries. openraft sends no other heartbeat meanwhile, so one on a dead connection would
+    /// cause an election. It is therefore repeated on other connections, but not cancelled: under load, its late answer
+    /// is still the first.
+    async fn heartbeat(&self, request: &AppendForm) -> Result<AppendedForm, RPCError<TypeConfig>> {
+        let send = || self.call(Call::Append, request, self.election_min * HEARTBEAT_TIMEOUT_FACTOR);
+        let mut first = pin!(send());
+        let mut repeated = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                biased;
+                answer = &mut first => return answer,
+                Some(answer) = repeated.next() => if let Ok(appended) = answer {
+                    return Ok(appended);
+                },
+                () = tokio::time::sleep(self.election_min / HEARTBEAT_ATTEMPTS) => repeated.push(send()),
+            }
+        }
     }
 
     fn address(&self) -> String {
@@ -133,7 +164,12 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let term = rpc.vote.leader_id.term;
         let confirmed = self.confirmed.expected(self.target, term);
-        let appended = self.call::<_, AppendedForm>(Call::Append, &AppendForm::from(&rpc), APPEND_TIMEOUT).await?;
+        let request = AppendForm::from(&rpc);
+        let appended = if rpc.entries.is_empty() {
+            self.heartbeat(&request).await?
+        } else {
+            self.call(Call::Append, &request, APPEND_TIMEOUT).await?
+        };
         let previous = rpc.prev_log_id.map_or(0, |previous| previous.index);
 
         // The range begins at 1, because 0 means that nothing is known about the node's log.

@@ -137,3 +137,25 @@ fn a_cluster_that_heals_late_or_never_is_found() {
     let late = [(0, Event::Healing), (WRITES_WITHIN_MS + 1, answered(1, Reply::Done { revision: 1 }))];
     assert_eq!(check(&late).unwrap_err().rule, "writes resume");
 }
+
+#[test]
+fn a_sick_node_must_withdraw_while_the_others_work() {
+    let rule = |serving: &[usize], more: &[(u64, Event)]| {
+        let fault = Fault { at_ms: 0, kind: Kind::HangDisk, target: Target::Node(3), for_ms: 30_000, amount: 0 };
+        let mut events = [&[(0, Event::Fault(fault))], more].concat();
+        for machine in 1..=3 {
+            let number = machine as Number;
+            let reply = if serving.contains(&machine) { Reply::Found(None) } else { Reply::NotDone };
+            events.push((20_000, Event::Asked { node: n(machine), number, request: Request::Read { tag: 'a' } }));
+            events.push((20_010, answered(number, reply)));
+        }
+        progress::check(&events).err().map(|violation| violation.rule).unwrap_or_default()
+    };
+    let withdraws = |at_ms| (at_ms, Event::Readiness { node: n(3), is_ready: false });
+    let leads = |at_ms, machine| (at_ms, Event::Leads { node: n(machine), term: 2, process: uuid::Uuid::nil() });
+    assert_eq!(rule(&[1, 2], &[withdraws(9000)]), "");
+    assert_eq!(rule(&[1], &[withdraws(9000)]), "two nodes keep working");
+    assert_eq!(rule(&[1, 2], &[withdraws(16_000)]), "a node that cannot serve withdraws");
+    assert_eq!(rule(&[1, 2], &[withdraws(9000), leads(18_000, 1)]), "leadership settles");
+    assert_eq!(rule(&[1, 2], &[leads(0, 3), withdraws(9000)]), "a leader with a sick disk hands over");
+}

@@ -1,6 +1,7 @@
 //! Stands in for `LogStore`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use flotilla_storage::planted::Bug;
 use flotilla_storage::{Done, Latency, Log, LogMeta, StorageError};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::{Disk, LogContent, LogWrite};
 use crate::power::Power;
@@ -19,23 +21,43 @@ pub(crate) struct OpenLog {
     /// With everything that is queued.
     content: Mutex<LogContent>,
     waiting: mpsc::UnboundedSender<Done>,
+    syncs: Arc<Mutex<SyncTimes>>,
+}
+
+#[derive(Default)]
+struct SyncTimes {
+    last: Duration,
+    running_since: Option<Instant>,
 }
 
 impl OpenLog {
-    /// `sync_time` says how long the next sync takes.
+    /// `sync_time` says how long the next sync takes, unless `sync_min_ms` is more.
     pub(crate) fn open(
         disk: Arc<Mutex<Disk>>,
         power: Power,
+        sync_min_ms: Arc<AtomicU64>,
         sync_time: impl Fn() -> Duration + Send + 'static,
     ) -> Self {
         let (waiting, mut queue) = mpsc::unbounded_channel::<Done>();
-        let log =
-            Self { content: Mutex::new(disk.lock().log.clone()), disk: disk.clone(), power: power.clone(), waiting };
+        let log = Self {
+            content: Mutex::new(disk.lock().log.clone()),
+            disk: disk.clone(),
+            power: power.clone(),
+            waiting,
+            syncs: Arc::default(),
+        };
+        let syncs = log.syncs.clone();
         tokio::spawn(async move {
             let mut batch = Vec::new();
             while queue.recv_many(&mut batch, usize::MAX).await > 0 {
                 let writes = disk.lock().unsynced_log.len();
+                let began = Instant::now();
+                syncs.lock().running_since = Some(began);
                 tokio::time::sleep(sync_time()).await;
+                while began.elapsed() < Duration::from_millis(sync_min_ms.load(Ordering::Relaxed)) {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                *syncs.lock() = SyncTimes { last: began.elapsed(), running_since: None };
                 if !power.step() {
                     return;
                 }
@@ -119,7 +141,11 @@ impl Log for OpenLog {
         Latency::default()
     }
 
+    fn current_sync_time(&self) -> Duration {
+        self.syncs.lock().last
+    }
+
     fn busy_for(&self) -> Result<Duration, StorageError> {
-        Ok(Duration::ZERO)
+        Ok(self.syncs.lock().running_since.map_or(Duration::ZERO, |since| since.elapsed()))
     }
 }

@@ -96,7 +96,7 @@ impl World {
         if !matches!(fault.kind, Kind::Jump | Kind::Drift | Kind::Repeat | Kind::Upgrade | Kind::OldDisk) {
             ongoing.disturbed_until_ms = ongoing.disturbed_until_ms.max(until_ms);
         }
-        if (Kind::Isolate..=Kind::Repeat).contains(&fault.kind) {
+        if (Kind::Isolate..=Kind::Repeat).contains(&fault.kind) || fault.kind == Kind::CutCalls {
             let machine = (named != Target::All).then_some(targets[0]);
             self.network.disturb(Disturbance { kind: fault.kind, machine, amount: fault.amount, until_ms });
             return true;
@@ -160,10 +160,14 @@ impl World {
                 process.into_iter().for_each(|process| process.controls.stop.notify_one());
                 machine.highest = fault.amount as u32;
             }
-            (Kind::SlowDisk | Kind::Jump | Kind::Drift, _) => {
+            (Kind::HangDisk, _) => {
+                set_hardware(machine, fault.kind, i64::MAX);
+                ongoing.hardware.push((fault, number));
+            }
+            (Kind::SlowDisk | Kind::ThrottleDisk | Kind::Jump | Kind::Drift, _) => {
                 set_hardware(machine, fault.kind, fault.amount);
                 ongoing.hardware.push((fault, number));
-                if fault.kind != Kind::SlowDisk {
+                if matches!(fault.kind, Kind::Jump | Kind::Drift) {
                     ongoing.wrong_clock = Some(number);
                 }
             }
@@ -306,6 +310,9 @@ pub(super) fn set_hardware(machine: &Machine, kind: Kind, amount: i64) {
     let hardware = &machine.hardware;
     if kind == Kind::SlowDisk {
         return hardware.slow_sync_ms.store(amount.unsigned_abs(), Relaxed);
+    }
+    if matches!(kind, Kind::ThrottleDisk | Kind::HangDisk) {
+        return hardware.sync_min_ms.store(amount.unsigned_abs(), Relaxed);
     }
     hardware.ahead_ms.store(if kind == Kind::Jump { amount.saturating_mul(1000) } else { 0 }, Relaxed);
     hardware.drift_percent.store(if kind == Kind::Drift { amount } else { 0 }, Relaxed);

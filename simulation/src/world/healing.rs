@@ -52,7 +52,7 @@ impl World {
         self.network.heal();
         self.dns.refresh();
         for machine in self.machines.values_mut() {
-            [Kind::SlowDisk, Kind::Jump].into_iter().for_each(|kind| set_hardware(machine, kind, 0));
+            [Kind::SlowDisk, Kind::HangDisk, Kind::Jump].into_iter().for_each(|kind| set_hardware(machine, kind, 0));
             let is_old = std::mem::replace(&mut machine.highest, NEWEST) < NEWEST;
             machine.down_until_ms = 0;
             let Some(process) = &mut machine.process else { continue };
@@ -107,6 +107,9 @@ impl World {
             }
             if self.addresses.get(&node) != Some(&consensus.record().peer_address) {
                 return Some(format!("the cluster lacks the address of {node}"));
+            }
+            if let Some(ailment) = consensus.why_unfit() {
+                return Some(format!("{node} is unfit, because {ailment}"));
             }
             if upgrades && consensus.level() < NEWEST {
                 return Some("the upgrade is not complete".into());

@@ -73,7 +73,7 @@ impl BlobDownload {
         if !progress.borrow().is_kept {
             return Ok(());
         }
-        if !fetcher.0.consensus.quorum_reachable() {
+        if !fetcher.0.consensus.is_in_touch() {
             return Err(RemoteError::unavailable("no quorum, so the blob was not kept"));
         }
         if size <= INLINE_BODY_MAX {
@@ -102,7 +102,10 @@ impl BlobDownload {
         blobs.local_blobs().stored(&digest);
         let replication = match own {
             Some(own) => own,
-            None if self.is_stored_by(peer).await? => return Ok(()),
+            None if self.is_stored_by(peer).await? => {
+                blobs.note_stored_elsewhere(&digest, blobs.redundancy(&cached.repository));
+                return Ok(());
+            }
             None => {
                 // Pin first, then look: the file is collected if a quota refused the blob, or if it was evicted meanwhile.
                 let replication = replication();

@@ -101,9 +101,9 @@ async fn stays(peers: &PeerClient, member: &Member) -> bool {
     }
 }
 
-/// The other voters that answer pings.
+/// The other voters that answer pings, and do their work.
 fn other_voters<'a>(consensus: &Consensus, members: &'a [Member]) -> impl Iterator<Item = &'a Member> {
-    members.iter().filter(|member| member.voter && member.id != consensus.node_id() && consensus.reachable(member.id))
+    members.iter().filter(|member| member.voter && member.id != consensus.node_id() && consensus.is_working(member.id))
 }
 
 /// Why so many remaining voters are too few; `None` if they are a quorum, or if there is no other member.

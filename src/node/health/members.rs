@@ -1,6 +1,6 @@
 //! The members of the cluster, as this node knows them from its pings.
 
-use flotilla_raft::{Absence, BlobCounts, Consensus, Member, NodeId};
+use flotilla_raft::{Absence, Ailment, BlobCounts, Consensus, Fitness, Member, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::node_id::node_id_text;
@@ -31,6 +31,15 @@ pub(crate) struct NodeStatus {
     /// Why it cannot be reached, and what to do about it. Clients find that in the problem.
     #[serde(skip)]
     pub(crate) absence: Option<Absence>,
+    /// How well it works. Missing if it is silent, or runs a release before 0.17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) fitness: Option<NodeFitness>,
+    /// Why it is not fit. Clients find that in the problem.
+    #[serde(skip)]
+    pub(crate) ailment: Option<Ailment>,
+    /// The ids of the members that it does not reach, although the node that responded does.
+    #[serde(skip)]
+    pub(crate) unreached: Vec<String>,
     /// Whether its disk is an older copy that lacks changes which the node had confirmed. It does not count until it is
     /// rebuilt.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -58,6 +67,29 @@ pub(crate) struct NodeStatus {
     /// A fingerprint of its cluster secret; missing while it is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) secret: Option<String>,
+}
+
+/// How well a node works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum NodeFitness {
+    /// Nothing is known to be wrong.
+    Fit,
+    /// It stays ready, but other nodes are preferred to it.
+    Slow,
+    /// It cannot do its work, and is not ready. A majority works without it.
+    Unfit,
+}
+
+impl From<Fitness> for NodeFitness {
+    fn from(fitness: Fitness) -> Self {
+        match fitness {
+            Fitness::Fit => Self::Fit,
+            Fitness::Slow => Self::Slow,
+            Fitness::Unfit => Self::Unfit,
+        }
+    }
 }
 
 /// The role of a node in Raft.
@@ -105,6 +137,16 @@ pub(crate) struct Blobs {
 }
 
 impl NodeStatus {
+    /// Whether it answers and does its work, if only slowly.
+    pub(crate) fn is_working(&self) -> bool {
+        self.reachable && self.ailment.is_none_or(Ailment::is_slowness)
+    }
+
+    /// Whether the cluster relies on its vote or its copies.
+    pub(crate) fn is_relied_on(&self) -> bool {
+        self.role != Role::Learner || !self.draining
+    }
+
     /// Whether it is surplus, has given up its vote and has stopped.
     pub(crate) fn has_left(&self) -> bool {
         self.is_surplus && self.role == Role::Learner && !self.reachable
@@ -155,13 +197,21 @@ pub(crate) fn voters_to_spare(nodes: &[NodeStatus]) -> Option<usize> {
     let voters = nodes.iter().filter(|node| node.role != Role::Learner);
     let majority = voters.clone().count() / 2 + 1;
     let has_leader = nodes.iter().any(|node| node.role == Role::Leader);
-    let reachable = voters.filter(|node| node.reachable).count();
-    if has_leader { reachable.checked_sub(majority) } else { None }
+    let working: Vec<&NodeStatus> = voters.filter(|node| node.is_working()).collect();
+    if !has_leader {
+        return None;
+    }
+    // Of two voters that do not reach each other, only one may be of use after the next failure.
+    let is_cut =
+        |one: &NodeStatus, other: &NodeStatus| one.unreached.contains(&other.id) || other.unreached.contains(&one.id);
+    let cut = working.iter().filter(|one| working.iter().any(|other| other.id < one.id && is_cut(one, other))).count();
+    Some(working.len().checked_sub(majority)?.saturating_sub(cut))
 }
 
 fn node_status(consensus: &Consensus, member: &Member, leader: Option<NodeId>, commit_index: u64) -> NodeStatus {
     let pong = consensus.pong_of(member.id);
     let absence = if pong.is_none() { consensus.absence_of(member) } else { None };
+    let diagnosis = consensus.diagnosis_of(member.id);
     let role = match member.voter {
         true if leader == Some(member.id) => Role::Leader,
         true => Role::Follower,
@@ -174,6 +224,9 @@ fn node_status(consensus: &Consensus, member: &Member, leader: Option<NodeId>, c
         peer_address: member.record.peer_address.clone(),
         unreachable_because: absence.as_ref().map(|absence| absence.reason.clone()),
         absence,
+        fitness: diagnosis.map(|diagnosis| diagnosis.fitness.into()),
+        ailment: diagnosis.and_then(|diagnosis| diagnosis.ailment),
+        unreached: consensus.unreached_by(member.id).into_iter().map(node_id_text).collect(),
         role,
         waits_for: consensus.waits_for(member),
         reachable: pong.is_some(),

@@ -11,11 +11,12 @@ mod of_state;
 mod of_storage;
 mod of_time;
 pub(crate) mod tasks;
+pub(crate) mod watchdog;
 
 use std::time::{Duration, Instant};
 
 use actix_web::web::Data;
-use flotilla_raft::Member;
+use flotilla_raft::{Ailment, Member};
 use flotilla_storage::StorageError;
 use futures::future::{join, join_all};
 use reqwest::StatusCode;
@@ -77,7 +78,8 @@ pub(crate) async fn of_cluster(node: &Data<Node>, nodes: &mut [NodeStatus]) -> R
     let has_quorum = members::voters_to_spare(nodes).is_some();
     let members = node.consensus.members();
     let this = node.consensus.node_id();
-    let is_reachable = |member: &&Member| nodes.iter().any(|one| one.reachable && one.id == node_id_text(member.id));
+    let can_report = |one: &NodeStatus| one.reachable && one.ailment != Some(Ailment::StorageHangs);
+    let is_reachable = |member: &&Member| nodes.iter().any(|one| can_report(one) && one.id == node_id_text(member.id));
     let others: Vec<_> = members.iter().filter(|member| member.id != this).filter(is_reachable).collect();
     let own = async { if has_quorum { own_blobs(node).await } else { None } };
     let (own, reports) = join(own, join_all(others.iter().map(|member| ask(node, member, has_quorum)))).await;
@@ -148,8 +150,10 @@ async fn ask(node: &Node, member: &Member, counts: bool) -> Health {
             let name = &member.record.name;
             let remedy = "Try again. If this persists, check its disk and its log";
             let message = format!("{name} did not report in time, so its problems are unknown");
-            let problem =
-                Problem { degrades: member.voter, ..Problem::new(ProblemKind::NodeAway, name, message, remedy) };
+            let problem = Problem {
+                degrades: member.is_relied_on(),
+                ..Problem::new(ProblemKind::NodeAway, name, message, remedy)
+            };
             Health { problems: vec![problem], ..Health::default() }
         }
     }

@@ -1,6 +1,8 @@
 //! Problems that every node can tell from its pings.
 
-use super::members::{Blobs, NodeStatus, Role, voters_to_spare};
+use flotilla_raft::Ailment;
+
+use super::members::{Blobs, NodeFitness, NodeStatus, Role, voters_to_spare};
 use crate::process::problems::{Problem, ProblemKind};
 
 /// A node that is more than this many log entries behind the leader counts as fallen behind.
@@ -10,23 +12,27 @@ pub(crate) const MAX_LAG_ENTRIES: u64 = 1_000;
 /// cannot join.
 pub(crate) const CLOCK_OFF_MS: u64 = 5_000;
 
+const CHECK_LINKS: &str = "Check that firewalls and network policies allow the peer port in both directions, and that `peer_advertise` leads to `peer_listen`";
+
 const WAIT: &str = "Run `flotilla status --wait 10m` before you stop a node";
 
 /// The problems of these members. A node that is in no cluster yet has none.
 pub(crate) fn of_members(nodes: &[NodeStatus]) -> Vec<Problem> {
     let mut found = Vec::new();
-    if !nodes.is_empty() && voters_to_spare(nodes).is_none() {
+    // A node is only unfit while a majority works, whatever this node sees of it.
+    let has_unfit = nodes.iter().any(|node| node.fitness == Some(NodeFitness::Unfit));
+    if !nodes.is_empty() && voters_to_spare(nodes).is_none() && !has_unfit {
         let message = "there is no leader with a majority of the voters, so nothing can be written";
         let remedy =
             "Bring back the unreachable nodes. Only if they are lost for good, see `flotilla cluster recover --help`";
         found.push(Problem::new(ProblemKind::NoQuorum, "", message, remedy).degrading());
     }
     for node in nodes.iter().filter(|node| !node.has_left()) {
-        // A learner that is away or catching up does not reduce the number of failures that are tolerated. But blobs
-        // that it lacks are copies that the cluster relies on.
         let name = &node.name;
         let votes = node.role != Role::Learner;
-        found.extend(absence(node, nodes).map(|problem| Problem { degrades: votes, ..problem }));
+        found.extend(sickness(node));
+        let absence = absence(node, nodes).or_else(|| partial_absence(node, nodes));
+        found.extend(absence.map(|problem| Problem { degrades: node.is_relied_on(), ..problem }));
         found.extend(node.blobs.and_then(|blobs| copies(name, blobs)));
         if let Some(lag) = node.lag.filter(|lag| votes && *lag > MAX_LAG_ENTRIES) {
             let remedy = format!("{WAIT}. If it does not catch up, check its disk and its network");
@@ -66,13 +72,55 @@ pub(super) fn advise_on_pods(problems: &mut [Problem], nodes: &[NodeStatus]) {
         if node.is_surplus {
             "It gives up its vote once the other voters are a quorum. If they do not return, raise `replicas` again"
                 .clone_into(&mut problem.remedy);
-        } else if !node.absence.as_ref().is_some_and(|absence| absence.is_running) {
+        } else if !node.reachable && !node.absence.as_ref().is_some_and(|absence| absence.is_running) {
             problem.remedy = format!(
                 "Check `replicas`, `kubectl describe pod {}` and its machine. Keep its volume: it may have the only copy of images",
                 node.name
             );
         }
     }
+}
+
+/// The problem of a node that is slow or unfit.
+fn sickness(node: &NodeStatus) -> Option<Problem> {
+    let name = &node.name;
+    let ailment = node.ailment?;
+    let (kind, remedy) = match ailment {
+        Ailment::SlowDisk => (ProblemKind::DiskSlow, "Check whether its volume is throttled, or has other load"),
+        Ailment::SlowLink => (ProblemKind::LinkSlow, "Check its network and its disk. Transfers avoid it meanwhile"),
+        Ailment::StorageHangs => (ProblemKind::NodeUnfit, "Check its volume and the kernel's log. Keep its data"),
+        Ailment::Stuck => (
+            ProblemKind::NodeUnfit,
+            "Wait if it is receiving a copy of the state. Otherwise, check its log, and the MTU of the network",
+        ),
+        Ailment::NotCalled | Ailment::NotCalledByLeader | Ailment::CannotCallLeader | Ailment::NoLeader => {
+            (ProblemKind::NodeUnfit, CHECK_LINKS)
+        }
+    };
+    let state = match node.fitness {
+        Some(NodeFitness::Unfit) => "is unfit and not ready",
+        _ if ailment.is_slowness() => "is slow",
+        _ => "cannot do its work",
+    };
+    let mut message = format!("{name} {state}, because {ailment}");
+    if matches!(ailment, Ailment::NotCalled | Ailment::NotCalledByLeader) {
+        message += &format!(" at {}", node.peer_address);
+    }
+    Some(Problem {
+        degrades: !ailment.is_slowness() && node.is_relied_on(),
+        ..Problem::new(kind, name, message, remedy)
+    })
+}
+
+/// The problem of a node that works, but that another working node does not reach.
+fn partial_absence(node: &NodeStatus, nodes: &[NodeStatus]) -> Option<Problem> {
+    let callers = nodes.iter().filter(|other| other.is_working() && other.unreached.contains(&node.id));
+    let callers: Vec<&str> = callers.map(|caller| caller.name.as_str()).collect();
+    if callers.is_empty() || !node.is_working() {
+        return None;
+    }
+    let message = format!("{} is unreachable at {} for {}", node.name, node.peer_address, callers.join(", "));
+    Some(Problem::new(ProblemKind::NodeAway, &node.name, message, CHECK_LINKS))
 }
 
 fn absence(node: &NodeStatus, nodes: &[NodeStatus]) -> Option<Problem> {
@@ -98,7 +146,9 @@ fn absence(node: &NodeStatus, nodes: &[NodeStatus]) -> Option<Problem> {
             remedy,
         ));
     } else if node.outdated_disk {
-        let remedy = "Run `flotilla node rebuild` on its machine, and restart it".to_owned();
+        let remedy =
+            "Keep a copy of its data directory. Then run `flotilla node rebuild` on its machine, and restart it"
+                .to_owned();
         (ProblemKind::DiskLost, "lost data, because its disk is an older copy", remedy)
     } else if !node.reachable {
         let first = node.absence.as_ref().map_or("Start it, or check the network", |absence| absence.remedy);

@@ -29,7 +29,7 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
             .into_iter()
             .flatten()
             .collect();
-    found.extend(unreached(node));
+    found.extend(one_zone(node));
     found.extend(too_few_nodes(node));
     found.extend(of_storage(node));
     found.extend(of_speed(node));
@@ -87,9 +87,11 @@ fn stopping(node: &Node) -> Option<Problem> {
     node.readiness.is_stopping().then(|| {
         let consensus = &node.consensus;
         let remedy = "Start it again before you stop another node";
-        let votes = consensus.members().iter().any(|member| member.id == consensus.node_id() && member.voter);
         Problem {
-            degrades: votes,
+            degrades: consensus
+                .members()
+                .iter()
+                .any(|member| member.id == consensus.node_id() && member.is_relied_on()),
             ..Problem::new(ProblemKind::NodeAway, &node.config.name, "the node is stopping", remedy)
         }
     })
@@ -106,27 +108,21 @@ fn moved(node: &Node) -> Option<Problem> {
     Some(Problem::new(ProblemKind::SettingIneffective, "name", message, "Correct that, and restart the node"))
 }
 
-fn unreached(node: &Node) -> Option<Problem> {
-    let consensus = &node.consensus;
-    let config = &node.config;
-    (consensus.is_unreached() && !node.readiness.is_stopping()).then(|| {
-        let message =
-            format!("the node reaches the leader, but the leader does not reach it at {}", config.peer_advertise);
-        let remedy = format!(
-            "Unless it has just started, compare that address with its `peer_listen`, {}, and check the firewall",
-            config.peer_listen
-        );
-        let votes = consensus.members().iter().any(|member| member.id == consensus.node_id() && member.voter);
-        Problem { degrades: votes, ..Problem::new(ProblemKind::NodeAway, &config.name, message, remedy) }
-    })
+fn one_zone(node: &Node) -> Option<Problem> {
+    if !node.consensus.is_in_touch() {
+        return None;
+    }
+    let zone = node.blobs.confining_zone()?;
+    let message = format!("pushes are confirmed with copies only in zone {zone}, because no other zone can take one");
+    let remedy = "Bring back the nodes of the other zones, or make room on their disks. They then copy what they lack";
+    Some(Problem::new(ProblemKind::PushesInOneZone, zone, message, remedy))
 }
 
 fn too_few_nodes(node: &Node) -> Option<Problem> {
     let consensus = &node.consensus;
     let config = &node.config;
     let needed = consensus.copies_needed(config.replicas, config.min_copies);
-    let present =
-        consensus.members().iter().filter(|member| !member.seat.draining && consensus.reachable(member.id)).count();
+    let present = consensus.members().iter().filter(|member| node.blobs.can_store(member)).count();
     (present < needed && consensus.quorum_reachable()).then(|| {
         let message = format!(
             "pushes are refused, because `min_copies` asks for {needed} nodes, and only {present} can store blobs"

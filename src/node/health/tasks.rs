@@ -56,7 +56,7 @@ pub(crate) fn has_just_started(tasks: &[TaskStatus], node: &str) -> bool {
 /// The tasks that keep failing or hang. Without a quorum many do, which tells nothing new.
 pub(super) fn failing(node: &Node) -> impl Iterator<Item = Problem> {
     records(node).filter_map(|(name, record)| {
-        if !node.consensus.quorum_reachable() {
+        if !node.consensus.is_in_touch() {
             return None;
         }
         if let Some(taken) = record.hangs_for() {

@@ -17,7 +17,7 @@ use crate::http::freshness::Freshness;
 use crate::http::last_hour::MINUTES;
 use crate::http::request::client;
 use crate::node::Node;
-use crate::node::health::members::{NodeStatus, Role, voters_to_spare};
+use crate::node::health::members::{NodeFitness, NodeStatus, Role, voters_to_spare};
 use crate::pages::ui::{self, Icon, Tone};
 use crate::peers::node_id::node_id_text;
 use crate::process::problems::{Problem, ProblemKind};
@@ -168,6 +168,8 @@ fn state(node: &NodeStatus) -> Markup {
     let (tone, words) = match node.role {
         _ if node.has_left() => (Tone::Neutral, "Surplus"),
         _ if !node.reachable => (Tone::Bad, "Unreachable"),
+        _ if node.fitness == Some(NodeFitness::Unfit) => (Tone::Bad, "Unfit"),
+        _ if node.fitness == Some(NodeFitness::Slow) => (Tone::Warning, "Slow"),
         _ if node.draining => (Tone::Info, "Being drained"),
         Role::Leader => (working, "Leader"),
         Role::Follower => (working, "Follower"),

@@ -26,6 +26,8 @@ kinds! {
     NoQuorum = "no_quorum",
     /// A node does not answer, or is stopping.
     NodeAway = "node_away",
+    /// A node answers, but cannot do its work: its storage hangs, or it is cut off from the leader.
+    NodeUnfit = "node_unfit",
     /// A node came back with an empty disk, or with an older copy of it.
     DiskLost = "disk_lost",
     /// The registry has no images and no accounts, although its cluster secret is more than a week old.
@@ -38,6 +40,8 @@ kinds! {
     CopiesMissing = "copies_missing",
     /// A node is catching up, or comparing its blobs after its start or a change of the members or the settings.
     CopiesUnchecked = "copies_unchecked",
+    /// No node of another zone can take a copy, so pushes are confirmed with copies in one zone.
+    PushesInOneZone = "pushes_in_one_zone",
     /// A node that `replicas` no longer includes has stopped, but has blobs that the others need.
     SurplusNodeNeeded = "surplus_node_needed",
     /// A node has less than `min_free` left, and refuses pushes.
@@ -62,9 +66,9 @@ kinds! {
     DiskFailing = "disk_failing",
     /// In the last day, blob files have disappeared that the node did not delete.
     FilesVanished = "files_vanished",
-    /// Syncs of the log take so long that elections may fail.
+    /// The syncs of a node take much longer than those of the others, or so long that elections may fail.
     DiskSlow = "disk_slow",
-    /// Another node takes longer to answer than the interval of heartbeats.
+    /// A node transfers blobs much more slowly than another, or takes longer to answer than the interval of heartbeats.
     LinkSlow = "link_slow",
     /// An upstream does not answer or refuses this registry, or its credentials cannot be read.
     UpstreamFailing = "upstream_failing",

@@ -106,7 +106,7 @@ impl Problems {
     pub(crate) fn update(&self, found: Vec<Problem>, now: Instant) {
         use ProblemKind::{ClockDiffers, FailoverSlow, PodCutOff, PodsUnchecked, SecretsDiffer, UpgradeWaiting};
         use ProblemKind::{CopiesMissing, CopiesUnchecked, LoginsRefused, NoQuorum, NodeAway, NodeBehind};
-        use ProblemKind::{DiskSlow, LinkSlow, MoveWaiting, SettingsDiffer, TooFewNodes};
+        use ProblemKind::{DiskSlow, LinkSlow, MoveWaiting, PushesInOneZone, SettingsDiffer, TooFewNodes};
         let passing = [
             NoQuorum,
             NodeAway,
@@ -121,6 +121,7 @@ impl Problems {
             SettingsDiffer,
             MoveWaiting,
             TooFewNodes,
+            PushesInOneZone,
             DiskSlow,
             LinkSlow,
             UpgradeWaiting,

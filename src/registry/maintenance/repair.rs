@@ -497,7 +497,9 @@ impl Maintenance {
             return Ok(true);
         }
         self.blobs.disk().require_within_limit(size)?;
-        for peer in self.blobs.holders_to_ask(&digest) {
+        let mut holders = self.blobs.holders_to_ask(&digest);
+        let mut left = HashSet::new();
+        while let Some(peer) = holders.pop_front() {
             let disk = self.blobs.disk().clone();
             let mut writer = StagingWriter::new(blocking(move || disk.stage()).await??);
             let asked = self.blobs.ask_holder(&peer, &digest, 0..size, Checks::IfPossible, Traffic::Repair).await;
@@ -507,6 +509,10 @@ impl Maintenance {
                 writer.write(chunk).await?;
             }
             if writer.len() != size {
+                // The faster nodes may not have the blob.
+                if response.is_too_slow() && left.insert(peer.id) {
+                    holders.push_back(peer);
+                }
                 continue;
             }
             match writer.seal(digest).await {

@@ -45,7 +45,7 @@ pub(crate) async fn start(
     // digest uses another algorithm.
     announced_algorithm(request)?;
     let digest = digest(request)?;
-    if !uploads.blobs().consensus().quorum_reachable() {
+    if !uploads.blobs().consensus().is_in_touch() {
         return Err(HttpError::unavailable(
             "no quorum: uploads cannot be finished until most nodes are running again; try again later",
         ));

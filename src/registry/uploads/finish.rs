@@ -80,7 +80,7 @@ impl SessionGuard {
                 if actual != digest {
                     return Err(UploadError::DigestMismatch { digest });
                 }
-                if !blobs.consensus().quorum_reachable() {
+                if !blobs.consensus().is_in_touch() {
                     return Err(UploadError::NoQuorum);
                 }
                 self.seal(&blobs, digest, sums, wanted).await?

@@ -378,8 +378,7 @@ impl SessionGuard {
         // copies. Once the digest is known, the copies move to the nodes where they belong.
         let (_, key) = self.session.id.as_bytes().split_at(PLACEMENT_KEY_START);
         let wanted = blobs.redundancy(&self.session.repository);
-        let mut peers = blobs.replication_targets(key, wanted.replicas);
-        peers.truncate(wanted.replicas.saturating_sub(1));
+        let peers = blobs.first_targets(key, wanted);
         let fanout = Fanout::begin(blobs, self.session.id, &peers, blobs.needed_others(wanted).max(1));
 
         let mut file = Box::new(OnDisk { writer: StagingWriter::new(staging), fanout });

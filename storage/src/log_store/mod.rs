@@ -7,6 +7,7 @@
 //! what a failed sync has left on disk.
 
 mod pending;
+mod probe;
 mod queue;
 mod rows;
 mod sentinel;
@@ -25,6 +26,7 @@ use crate::database::{Database, Options};
 use crate::error::StorageError;
 use crate::latency::Latency;
 use pending::Operation;
+use probe::DiskProbe;
 use queue::Shared;
 use sentinel::Sentinel;
 
@@ -103,7 +105,10 @@ pub trait Log: Send + Sync {
     /// How long the flushes take.
     fn sync_times(&self) -> Latency;
 
-    /// How long the writer thread has been busy with its current write; zero if it is idle. Never blocks.
+    /// How long the disk takes for a sync now, even if the log is idle. Never blocks.
+    fn current_sync_time(&self) -> Duration;
+
+    /// How long the current write to the disk has taken so far; zero if there is none. Never blocks.
     ///
     /// # Errors
     /// Returns the first error of any read or write. The store is then closed, and the node must stop.
@@ -121,6 +126,7 @@ struct Handle {
     shared: Arc<Shared>,
     writer: Option<JoinHandle<()>>,
     sentinel: Option<JoinHandle<()>>,
+    probe: Option<JoinHandle<()>>,
 }
 
 impl LogStore {
@@ -137,7 +143,7 @@ impl LogStore {
             rows::remove_torn(&database, torn)?;
         }
 
-        let shared = Arc::new(Shared::new(database, sentinel, contents));
+        let shared = Arc::new(Shared::new(database, sentinel, DiskProbe::new(dir), contents));
         let spawn = |name: &str, body: fn(&Shared)| {
             let shared = shared.clone();
             std::thread::Builder::new()
@@ -150,7 +156,8 @@ impl LogStore {
                 })
                 .map_err(|error| StorageError::io(dir, error))
         };
-        let mut handle = Handle { shared: shared.clone(), writer: None, sentinel: None };
+        let mut handle = Handle { shared: shared.clone(), writer: None, sentinel: None, probe: None };
+        handle.probe = Some(spawn("disk-probe", probe::run)?);
         handle.sentinel = Some(spawn("log-sentinel", writer::update_sentinel)?);
         handle.writer = Some(spawn("log-writer", writer::run)?);
         Ok(LogStore { handle: Arc::new(handle) })
@@ -215,16 +222,20 @@ impl Log for LogStore {
         self.shared().sync_times.clone()
     }
 
+    fn current_sync_time(&self) -> Duration {
+        self.shared().probe.median()
+    }
+
     fn busy_for(&self) -> Result<Duration, StorageError> {
         self.shared().database.failure()?;
-        Ok(self.shared().pulse.busy_for())
+        Ok(self.shared().pulse.busy_for().max(self.shared().probe.pulse.busy_for()))
     }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
         self.shared.close();
-        for thread in [self.writer.take(), self.sentinel.take()].into_iter().flatten() {
+        for thread in [self.writer.take(), self.sentinel.take(), self.probe.take()].into_iter().flatten() {
             // A `done` may hold the last clone, and a thread cannot wait for itself.
             let is_this_thread = thread.thread().id() == std::thread::current().id();
             if !is_this_thread && thread.join().is_err() {

@@ -11,6 +11,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::LogMeta;
 use super::pending::{Operation, Pending, Queued, Work, too_large};
+use super::probe::DiskProbe;
 use super::rows::{self, LoadedEntries, LogBounds, LogContents, MAX_META_BYTES};
 use super::sentinel::{Mark, Sentinel};
 use crate::database::Database;
@@ -38,19 +39,20 @@ pub(super) struct Shared {
     /// The id of the writer thread.
     pub(super) writer: OnceLock<ThreadId>,
     pub(super) pulse: Pulse,
+    pub(super) probe: DiskProbe,
     state: Mutex<Pending>,
     /// Wakes the writer thread.
     work_queued: Condvar,
     /// Wakes the callers that wait for room in the queue.
     room: Condvar,
-    /// Ends the pause of the sentinel's thread when the store closes.
+    /// Ends the pauses of the sentinel and the probe when the store closes.
     closing: Condvar,
     /// Wakes the sentinel's thread if it waits for a flush.
     flushed: Condvar,
 }
 
 impl Shared {
-    pub(super) fn new(database: Database, sentinel: Sentinel, contents: LogContents) -> Self {
+    pub(super) fn new(database: Database, sentinel: Sentinel, probe: DiskProbe, contents: LogContents) -> Self {
         Shared {
             database,
             sentinel,
@@ -61,6 +63,7 @@ impl Shared {
             initial_purge_floor: contents.has_unfinished_purge.then_some(contents.floor),
             writer: OnceLock::new(),
             pulse: Pulse::default(),
+            probe,
             state: Mutex::new(Pending::new(contents)),
             work_queued: Condvar::new(),
             room: Condvar::new(),
@@ -192,14 +195,21 @@ impl Shared {
     /// Waits for `pause`, and then until there has been a flush since the last call. Returns `true` as soon as the store
     /// is closing or closed.
     pub(super) fn wait_for_flush(&self, pause: Duration) -> bool {
+        self.closes_within(pause);
         let mut state = self.state.lock();
-        if !state.closing && !state.closed {
-            self.closing.wait_for(&mut state, pause);
-        }
         while !state.closing && !state.closed && !state.has_new_flush {
             self.flushed.wait(&mut state);
         }
         state.has_new_flush = false;
+        state.closing || state.closed
+    }
+
+    /// Waits for `pause`. Returns `true` as soon as the store is closing or closed.
+    pub(super) fn closes_within(&self, pause: Duration) -> bool {
+        let mut state = self.state.lock();
+        if !state.closing && !state.closed {
+            self.closing.wait_for(&mut state, pause);
+        }
         state.closing || state.closed
     }
 

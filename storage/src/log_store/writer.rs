@@ -103,6 +103,7 @@ impl Writer<'_> {
             self.shared.database.run("flushing the log", |db| db.flush())?;
         }
         self.shared.sync_times.observe(began.elapsed());
+        self.shared.probe.observe(began.elapsed());
         self.shared.sync_count.fetch_add(1, Ordering::Relaxed);
         self.shared.sentinel.advance(self.mark);
         self.shared.settle(last_sequence, self.mark.next_index);

@@ -20,6 +20,7 @@ mod restricted;
 mod robots;
 mod second_site;
 mod shrinking;
+mod sick_node;
 mod webhooks;
 mod zones;
 
@@ -56,6 +57,8 @@ enum Scenario {
     Short,
     /// Measures the installation, restarts, and for how long clients and the webhooks suffer from a dead machine.
     DeadMachine,
+    /// Pushes through the Service recover from one-way cuts between the pods, and from a disk that hangs.
+    SickNode,
     /// Machines in three zones pull from the node in their own zone, and from another one when that node fails.
     Zones,
     /// Upgrades from an earlier release under load, rolls back, and upgrades again.
@@ -126,6 +129,7 @@ async fn run(scenario: Scenario, on: &mut Installation, image: Option<PathBuf>, 
     match scenario {
         Scenario::Short => dead_machine::short(on).await,
         Scenario::DeadMachine => dead_machine::measure(on).await,
+        Scenario::SickNode => sick_node::sick_node(on).await,
         Scenario::Zones => zones::zones(on).await,
         Scenario::Upgrade => operations::upgrade(on, from).await,
         Scenario::Scaling => operations::scaling(on).await,

@@ -1,0 +1,145 @@
+//! What a half-dead node costs the clients of the others, and that overload alone makes no node unfit.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use futures::future::join_all;
+use reqwest::Method;
+
+use super::{MIB, all, median};
+use crate::client::Way;
+use crate::cluster::{Cluster, Node, Options};
+use crate::fixture::on_own_cluster;
+use crate::image::{Image, random_bytes, sha256};
+use crate::nemesis::{Sickness, Slow};
+use crate::wait::until_ok;
+
+/// How long the cluster may take to recover after a fault.
+const HEALED_WITHIN: Duration = Duration::from_secs(60);
+
+/// The size of a large push in bytes, and how many are measured.
+const LARGE_BYTES: usize = 36 * MIB as usize;
+const LARGE_PUSHES: usize = 6;
+
+/// What the first large push may lose to a slow link, and how many times as long later ones may take.
+const FIRST_LOSS_MAX: Duration = Duration::from_secs(3);
+const LATER_FACTOR_MAX: f64 = 1.5;
+
+/// How many clients overload the cluster.
+const OVERLOAD_CLIENTS: usize = 300;
+
+/// Measures each [`Sickness`]. Only for [`enclosed`](super::enclosed) processes.
+pub async fn sick_node() -> anyhow::Result<()> {
+    on_own_cluster(Options { groups: true, ..Options::default() }, async |cluster| {
+        for sickness in Sickness::ALL {
+            all_fit(cluster).await?;
+            let (_, course) = sickness.hold(cluster).await?;
+            println!("{sickness:?}: {course}");
+        }
+        all_fit(cluster).await?;
+        large_pushes_beside_a_slow_link(cluster).await?;
+        all_fit(cluster).await
+    })
+    .await?;
+    let zones = ["a", "a", "b"].map(str::to_owned).into();
+    on_own_cluster(Options { zones, ..Options::default() }, async |cluster| a_slow_zone_gets_its_copy(cluster).await)
+        .await
+}
+
+/// Waits until all nodes have recovered by themselves.
+pub(super) async fn all_fit(cluster: &Cluster) -> anyhow::Result<()> {
+    until_ok(HEALED_WITHIN, "all nodes are fit", async || {
+        let status = cluster.settled(&all(cluster), HEALED_WITHIN).await?;
+        ensure!(status.nodes.iter().all(|node| node.fitness.as_deref().is_none_or(|it| it == "fit")), "{status:?}");
+        Ok(())
+    })
+    .await
+}
+
+async fn large_pushes_beside_a_slow_link(cluster: &Cluster) -> anyhow::Result<()> {
+    let pushes = async || {
+        let mut times = Vec::new();
+        for number in 0..LARGE_PUSHES {
+            times.push(
+                timed_push(cluster, cluster.node(number % 2), random_bytes(&mut rand::rng(), LARGE_BYTES)).await?,
+            );
+        }
+        anyhow::Ok(times)
+    };
+    let usual = median(&pushes().await?);
+    let _slow = Slow::link(cluster.node(2), Sickness::SLOW_LINK)?;
+    let times = pushes().await?;
+    println!("a large push takes {usual:.2?}; beside a slow link: {times:.2?}");
+    let (first, later) = times.split_first().context("no push")?;
+    ensure!(*first <= usual + FIRST_LOSS_MAX, "the first push has lost too much time");
+    ensure!(median(later) <= usual.mul_f64(LATER_FACTOR_MAX), "later pushes wait for the slow node");
+    Ok(())
+}
+
+async fn a_slow_zone_gets_its_copy(cluster: &Cluster) -> anyhow::Result<()> {
+    all_fit(cluster).await?;
+    let far = cluster.node(2);
+    let _slow = Slow::link(far, Sickness::SLOW_LINK)?;
+    for size in [LARGE_BYTES / 2, LARGE_BYTES / 10, 20_000] {
+        let blob = random_bytes(&mut rand::rng(), size);
+        let file = far.blob_file(&sha256(&blob));
+        timed_push(cluster, cluster.node(0), blob).await?;
+        ensure!(file.exists(), "a push of {size} bytes was confirmed in one zone");
+    }
+    println!("pushes wait for the only node of another zone, although it is slow");
+    Ok(())
+}
+
+async fn timed_push(cluster: &Cluster, node: &Node, blob: Bytes) -> anyhow::Result<Duration> {
+    let path = format!("/v2/large/blobs/uploads/?digest={}", sha256(&blob));
+    let began = Instant::now();
+    cluster.client_of(node).send(Method::POST, &path, &[], blob).await?.expect(&[201])?;
+    Ok(began.elapsed())
+}
+
+/// Sends far more pushes and pulls than the nodes can serve. No node may withdraw or hand over.
+pub async fn overload(minutes: u64) -> anyhow::Result<()> {
+    on_own_cluster(Options::default(), async |cluster| {
+        let cluster = &*cluster;
+        all_fit(cluster).await?;
+        let term = async || cluster.metric(cluster.node(0), "flotilla_raft_term").await;
+        let first_term = term().await?;
+        let end = Instant::now() + Duration::from_secs(60 * minutes);
+        let (served, probes) = tokio::join!(
+            join_all((0..OVERLOAD_CLIENTS).map(|number| push_and_pull(cluster, number, end))),
+            join_all(cluster.nodes().iter().map(|node| stays_ready(cluster, node, end))),
+        );
+        let served = served.concat();
+        let failed = served.iter().filter(|is_served| !**is_served).count();
+        println!("{} pushes with a pull, {failed} failed; {} elections", served.len(), term().await? - first_term);
+        for node in cluster.nodes() {
+            let log = node.log();
+            ensure!(!log.contains("hands over leadership") && !log.contains("node_unfit"), "{}", node.log_tail());
+        }
+        probes.into_iter().collect()
+    })
+    .await
+}
+
+/// Returns for each round whether it succeeded. A client sends the same layer each time, so that the disks do not fill.
+async fn push_and_pull(cluster: &Cluster, number: usize, end: Instant) -> Vec<bool> {
+    let client = cluster.client().only(number % cluster.nodes().len());
+    let size = if number.is_multiple_of(30) { LARGE_BYTES / 2 } else { 50_000 };
+    let image = Image::random(&mut rand::rng(), &[size]);
+    let mut results = Vec::new();
+    while Instant::now() < end {
+        let repository = format!("overload/{number}-{}", results.len());
+        let round = async { client.verify(&client.push(&repository, "v1", &image, Way::Put).await?).await };
+        results.push(round.await.is_ok());
+    }
+    results
+}
+
+async fn stays_ready(cluster: &Cluster, node: &Node, end: Instant) -> anyhow::Result<()> {
+    while Instant::now() < end {
+        cluster.client_of(node).get("/readyz").await?.expect(&[200]).with_context(|| node.name.clone())?;
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,54 @@
+//! Gets the log entry of a push into two zones, even if the voters of one zone are enough to commit it.
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+
+use super::{Consensus, RETRY_EVERY};
+use crate::member::Member;
+use crate::names::RepositoryName;
+use crate::network::Call;
+
+/// How long a push waits for the other zones at most.
+const SECOND_ZONE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long one call waits, before the member is checked again.
+const CALL_WAIT: Duration = Duration::from_millis(500);
+
+/// The zone that has a majority of the votes, if there is one.
+fn crowded_zone(members: &[Member]) -> Option<&str> {
+    let zones = || members.iter().filter(|member| member.voter).map(|member| member.seat.zone.as_str());
+    zones().find(|zone| !zone.is_empty() && zones().filter(|other| other == zone).count() > zones().count() / 2)
+}
+
+impl Consensus {
+    /// Waits until a committed entry is in two zones, if the repository needs two copies and another zone works.
+    pub(super) async fn wait_for_second_zone(&self, repository: &RepositoryName, index: u64) {
+        let members = self.members();
+        let Some(crowded) = crowded_zone(&members) else { return };
+        let copies = self.rules().replicas(repository).unwrap_or(self.options().min_copies);
+        if self.copies_needed(copies, copies) < 2 {
+            return;
+        }
+        let elsewhere = members.iter().filter(|member| member.seat.zone != crowded);
+        let asked: FuturesUnordered<_> = elsewhere.map(|member| self.applies_while_working(member, index)).collect();
+        let _ = tokio::time::timeout(SECOND_ZONE_TIMEOUT, asked.any(std::future::ready)).await;
+    }
+
+    /// Waits until a member has applied an index. Returns `false` if it does not work, or is far behind.
+    async fn applies_while_working(&self, member: &Member, index: u64) -> bool {
+        if member.id == self.node_id() {
+            return self.wait_applied(index, SECOND_ZONE_TIMEOUT).await;
+        }
+        let address = &member.record.peer_address;
+        let request = (index, CALL_WAIT.as_millis() as u64);
+        while self.is_working(member.id) && self.may_promise(member.id) {
+            match self.client().call(address, Some(member.id), Call::WaitApplied, &request, 3 * CALL_WAIT).await {
+                Ok(true) => return true,
+                Ok(false) | Err(_) => tokio::time::sleep(RETRY_EVERY).await,
+            }
+        }
+        false
+    }
+}

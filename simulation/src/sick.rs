@@ -1,0 +1,58 @@
+//! Runs each way in which one of three nodes can be half dead. `checkers/progress.rs` says what must hold meanwhile.
+
+use anyhow::Result;
+
+use crate::plan::{Fault, Kind, NEWEST, Plan, Target};
+use crate::search;
+
+/// The calls among three nodes, as the caller and the called node. Each is one bit of a set, beginning with the lowest.
+pub(crate) const LINKS: [(usize, usize); 6] = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
+
+/// When the fault begins, and how long it lasts.
+const BEGINS_MS: u64 = 4000;
+const LASTS_MS: u64 = 30_000;
+
+/// Whether a set of [`LINKS`] includes the calls from one machine to another. The machine `first` is node 0.
+pub(crate) fn is_cut(links: i64, first: usize, from: usize, to: usize) -> bool {
+    let node = |machine: usize| (machine + 3 - first % 3) % 3;
+    LINKS.iter().position(|link| *link == (node(from), node(to))).is_some_and(|bit| links >> bit & 1 == 1)
+}
+
+/// Every set of cuts that leaves two nodes connected both ways, and each fault of a disk on each node.
+pub(crate) fn plans(seed: u64) -> Vec<Plan> {
+    let fault = |kind, target, amount| Fault { at_ms: BEGINS_MS, kind, target, for_ms: LASTS_MS, amount };
+    let leaves_a_pair = |links: &i64| {
+        [(1, 2), (1, 3), (2, 3)].into_iter().any(|(a, b)| !is_cut(*links, 1, a, b) && !is_cut(*links, 1, b, a))
+    };
+    let cuts = (1..1 << LINKS.len()).filter(leaves_a_pair);
+    let mut faults: Vec<Fault> = cuts.map(|links| fault(Kind::CutCalls, Target::Leader, links)).collect();
+    for node in (1..=3).map(Target::Node) {
+        faults.extend([fault(Kind::ThrottleDisk, node, 800), fault(Kind::HangDisk, node, 0)]);
+    }
+    let plan = |fault| Plan {
+        seed,
+        nodes: 3,
+        max_voters: 5,
+        level: NEWEST.into(),
+        upgrade_after: 0,
+        snapshot_every: 20_000,
+        keep: 20,
+        heal_at: BEGINS_MS + LASTS_MS,
+        faults: vec![fault],
+    };
+    faults.into_iter().map(plan).collect()
+}
+
+/// Returns whether all plans pass.
+pub(crate) fn run_all(seed: u64) -> Result<bool> {
+    let plans = plans(seed);
+    let mut passed = 0;
+    for plan in &plans {
+        match search::summary_of(plan)?.violation {
+            Some(violation) => println!("BROKEN: {}: {}\n{plan}", violation.rule, violation.detail),
+            None => passed += 1,
+        }
+    }
+    println!("{passed} of {} faults keep all promises.", plans.len());
+    Ok(passed == plans.len())
+}

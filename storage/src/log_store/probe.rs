@@ -1,0 +1,86 @@
+//! How fast the disk syncs now. While the log is idle, a thread syncs a file of its own, so that a disk that hangs or
+//! has recovered is noticed without a client.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::queue::Shared;
+use crate::pulse::Pulse;
+
+/// The name of the file, for the moment between its creation and its removal.
+const FILE: &str = "raft.probe";
+
+/// How long the log must be idle before the disk is probed.
+const PROBED_EVERY: Duration = Duration::from_secs(2);
+
+/// How many of the last syncs count for the median.
+const SAMPLES: usize = 5;
+
+/// The last syncs of the log and of the probe.
+pub(super) struct DiskProbe {
+    path: PathBuf,
+    pub(super) pulse: Pulse,
+    /// Newest first.
+    samples: Mutex<[Duration; SAMPLES]>,
+}
+
+impl DiskProbe {
+    pub(super) fn new(dir: &Path) -> Self {
+        Self { path: dir.join(FILE), pulse: Pulse::default(), samples: Mutex::default() }
+    }
+
+    /// Records how long a sync has taken.
+    pub(super) fn observe(&self, duration: Duration) {
+        let mut samples = self.samples.lock();
+        samples.rotate_right(1);
+        samples[0] = duration;
+    }
+
+    /// The median of the last syncs.
+    pub(super) fn median(&self) -> Duration {
+        let mut samples = *self.samples.lock();
+        samples.sort_unstable();
+        samples[SAMPLES / 2]
+    }
+
+    /// Overwrites one byte, and syncs it. Creates the file if there is none yet.
+    fn sync(&self, file: Option<File>) -> io::Result<File> {
+        let file = match file {
+            Some(file) => file,
+            None => {
+                let file = File::create(&self.path)?;
+                fs::remove_file(&self.path)?;
+                file
+            }
+        };
+        let began = Instant::now();
+        file.write_all_at(&[0], 0)?;
+        file.sync_data()?;
+        self.observe(began.elapsed());
+        Ok(file)
+    }
+}
+
+/// Probes the disk whenever the log is idle, until the store is closed.
+pub(super) fn run(shared: &Shared) {
+    let mut file = None;
+    loop {
+        let syncs_before = shared.sync_count.load(Ordering::Relaxed);
+        if shared.closes_within(PROBED_EVERY) {
+            return;
+        }
+        if shared.sync_count.load(Ordering::Relaxed) != syncs_before || !shared.pulse.busy_for().is_zero() {
+            continue;
+        }
+        shared.probe.pulse.begin();
+        // No data depends on this file, and a node with a full disk must go on serving pulls.
+        file = shared.probe.sync(file).inspect_err(|error| tracing::debug!(%error, "cannot probe the disk")).ok();
+        shared.probe.pulse.end();
+    }
+}
