@@ -1,7 +1,7 @@
 //! `GET /metrics`, in the OpenMetrics text form. Names are permanent: add, never reuse.
 
 use actix_web::{HttpResponse, get, web};
-use flotilla_raft::WholeState as _;
+use flotilla_raft::{Ailment, WholeState as _};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
@@ -62,15 +62,7 @@ fn page(node: &Node) -> String {
     counter("raft_snapshots_sent", "Snapshots sent to followers", raft.snapshots_sent);
     counter("raft_snapshots_installed", "Snapshots installed from a leader", raft.snapshots_installed);
     counter("panics", "Panics of this process, each of which is a bug", crate::process::log::panics());
-    let sick = Family::<[(&str, String); 2], Gauge>::default();
-    for member in members.iter() {
-        if let Some(ailment) = consensus.diagnosis_of(member.id).and_then(|diagnosis| diagnosis.ailment) {
-            // The library does not escape the values of labels.
-            let name = member.record.name.replace(['"', '\\', '\n'], "_");
-            sick.get_or_create(&[("member", name), ("cause", ailment.name().to_owned())]).set(1);
-        }
-    }
-    registry.register("node_sick", "1 for each member that is slow or unfit, with the cause", sick);
+    registry.register("node_sick", "1 for a member that is slow or unfit, with the cause; else 0", sick_members(node));
     let latencies = consensus.latencies();
     for (name, help, latency) in [
         ("raft_log_sync_duration", "Time to sync the log to the disk", &latencies.log_sync),
@@ -141,4 +133,17 @@ fn gauges_of_parts(node: &Node, mut gauge: impl FnMut(&str, &str, u64)) {
         let help = "The earliest expiry in the webhooks' certificate chain, in seconds since the Unix epoch";
         gauge("admission_certificate_ends_timestamp_seconds", help, certificate.chain_ends_at());
     }
+}
+
+/// Every node reports all members, because one whose storage hangs may serve no metrics.
+fn sick_members(node: &Node) -> Family<[(&'static str, String); 2], Gauge> {
+    let family = Family::<_, Gauge>::default();
+    for member in node.consensus.members().iter() {
+        let ailment = node.consensus.diagnosis_of(member.id).and_then(|diagnosis| diagnosis.ailment);
+        // The library does not escape the values of labels.
+        let name = member.record.name.replace(['"', '\\', '\n'], "_");
+        let cause = ailment.map_or("none", Ailment::name).to_owned();
+        family.get_or_create(&[("member", name), ("cause", cause)]).set(i64::from(ailment.is_some()));
+    }
+    family
 }

@@ -28,9 +28,11 @@ const BEHIND_MAX: Duration = Duration::from_millis(400);
 /// How many bytes a race moves with each node at most.
 const RACE_BYTES: u64 = 4 << 20;
 
-/// A node loses a race if it needs this many times as long as its rival, and longer than [`LOSER_TIME_MIN`].
-const LOSER_FACTOR: u32 = 4;
-const LOSER_TIME_MIN: Duration = Duration::from_millis(300);
+/// A node loses a race if it needs this many times as long as its rival.
+const LOSER_FACTOR: u32 = 3;
+
+/// The rival starts this much later. After a mere hiccup, it does not start at all, and no bytes cross zones.
+const HEAD_START: Duration = Duration::from_millis(200);
 
 /// How long a race may take.
 const RACE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -118,13 +120,16 @@ impl Blobs {
         let members = self.consensus().members();
         let Some(peer) = members.iter().find(|member| member.id == peer) else { return false };
         let Some(rival) = self.rival_of(peer.id, course) else { return false };
-        let began = Instant::now();
         let mut own_run = pin!(self.run_course(peer, course));
+        if timeout(HEAD_START, &mut own_run).await.is_ok() {
+            return false;
+        }
+        let began = Instant::now();
         let rival_run = tokio::select! {
             _ = &mut own_run => return false,
             rival_run = timeout(RACE_TIMEOUT, self.run_course(&rival, course)) => rival_run,
         };
-        let deadline = began + LOSER_TIME_MIN.max(began.elapsed() * LOSER_FACTOR);
+        let deadline = began + began.elapsed() * LOSER_FACTOR;
         // A node that is down is not slow, and must not count as such when it returns.
         rival_run == Ok(true) && tokio::time::timeout_at(deadline, own_run).await.is_err() && !self.is_silent(peer.id)
     }

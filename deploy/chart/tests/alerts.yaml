@@ -26,6 +26,16 @@ tests:
       - {eval_time: 499m, expr: *firing, exp_samples: [{labels: '{alertname="FlotillaCertificateExpires"}', value: 1}]}
       - {eval_time: 599m, expr: *firing, exp_samples: [{labels: '{alertname="FlotillaBlobsMissing"}', value: 1}]}
       - {eval_time: 699m, expr: *firing, exp_samples: [{labels: '{alertname="FlotillaAdmissionFailing"}', value: 1}]}
+  # Two nodes report a third. One alert names it, and the cause.
+  - interval: 1m
+    input_series:
+      - {series: 'flotilla_node_sick{namespace="flotilla", job="flotilla", pod="flotilla-0", member="flotilla-0", cause="none"}', values: 0x9}
+      - {series: 'flotilla_node_sick{namespace="flotilla", job="flotilla", pod="flotilla-0", member="flotilla-2", cause="cut_off"}', values: 1x9}
+      - {series: 'flotilla_node_sick{namespace="flotilla", job="flotilla", pod="flotilla-1", member="flotilla-2", cause="cut_off"}', values: 1x9}
+    promql_expr_test:
+      - eval_time: 3m
+        expr: 'count by (member, cause) (ALERTS{alertname="FlotillaNodeSick", alertstate="firing"})'
+        exp_samples: [{labels: '{member="flotilla-2", cause="cut_off"}', value: 1}]
   # Six problems last for 20 minutes. An upgrade may wait for longer.
   - interval: 1m
     input_series:

@@ -11,7 +11,7 @@ const PAGE: &str = "docs/metrics.md";
 
 /// Headings, with the first words of the metrics that belong under them.
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Health", &["problems", "panics", "peer", "tls"]),
+    ("Health", &["node", "problems", "panics", "peer", "tls"]),
     ("Requests", &["http", "upload", "watchers", "hook", "follow", "access"]),
     ("Raft", &["raft"]),
     ("Disks and copies", &["blob", "blobs", "cross", "disk", "passing", "repositories", "staging"]),
