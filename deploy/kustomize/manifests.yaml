@@ -482,7 +482,7 @@ spec:
               port: http
               scheme: HTTPS
             periodSeconds: 1
-            timeoutSeconds: 2
+            timeoutSeconds: 5
             failureThreshold: 2
           lifecycle:
             preStop:

@@ -152,6 +152,8 @@ struct ConsensusInner {
     watches: StateWatches,
     liveness: Liveness,
     checkups: Checkups,
+    /// The zone and the time of the last push, if its entry was only known to be in one of several zones.
+    entry_in_one_zone: parking_lot::Mutex<Option<(String, Instant)>>,
     /// The id in the state, once it has been read.
     cluster_id: OnceLock<Uuid>,
     confirmed: Confirmed,
@@ -282,6 +284,7 @@ impl Consensus {
             watches,
             liveness,
             checkups: Checkups::default(),
+            entry_in_one_zone: parking_lot::Mutex::default(),
             cluster_id: OnceLock::new(),
             confirmed,
             client,

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::member::NodeId;
 
 /// A write that takes this long hangs. A node that should apply entries, and applies none for this long, is stuck.
-const HANGS_AFTER: Duration = Duration::from_secs(8);
+pub(crate) const HANGS_AFTER: Duration = Duration::from_secs(8);
 
 /// After this long without progress, a node no longer counts towards the working majority. All nodes know that well
 /// before [`HANGS_AFTER`], so two nodes that fall ill together do not withdraw in favour of each other.
@@ -329,6 +329,9 @@ impl Judge {
         } else {
             lost_contact
         };
+        // One fault can turn into another, as for a leader that nobody can call, once it has handed over.
+        let was_unfit = self.last_unfit.is_some_and(|(at, _)| now - at < RECOVERED_AFTER);
+        let failure = if was_unfit { failure.or(broken_contact) } else { failure };
         if !is_dispensable {
             self.last_unfit = None;
         } else if let Some(ailment) = failure {

@@ -9,6 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use flotilla_storage::{Log, LogStore, Metadata, MetadataStore, StorageError};
 use futures::future::BoxFuture;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use uuid::Uuid;
@@ -87,6 +88,15 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
             work()
         }),
         None => tokio::task::spawn_blocking(work),
+    }
+}
+
+/// Runs a read that may have to wait for the disk. On a worker of the main runtime, its other tasks first move to another
+/// thread, so that a disk that hangs stops neither pings nor a handover.
+pub(crate) fn may_block<T>(read: impl FnOnce() -> T) -> T {
+    match Handle::try_current() {
+        Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => tokio::task::block_in_place(read),
+        _ => read(),
     }
 }
 

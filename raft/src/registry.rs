@@ -18,11 +18,11 @@ mod walks;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use flotilla_storage::{Digest, Keyspace, StorageError};
+use flotilla_storage::{Digest, Keyspace, PresentRows, StorageError};
 use uuid::Uuid;
 
 use crate::clock::ClockHistory;
-use crate::machine::StateRows;
+use crate::machine::{StateRows, may_block};
 use crate::member::SurplusRecords;
 use crate::names::{RepositoryName, Tag};
 use crate::records::{BlobRecord, LinkRecord, ManifestRecord, Referrer, TagRecord};
@@ -74,6 +74,19 @@ impl Registry {
         Ok(self.row(&keys::surplus())?.unwrap_or_default())
     }
 
+    fn stored(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        self.reading(|| self.store.get(key))
+    }
+
+    fn stored_rows(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<PresentRows, StorageError> {
+        self.reading(|| self.store.scan(prefix, after, limit))
+    }
+
+    /// sled makes all reads wait while it writes a batch, and that includes syncs.
+    fn reading<T>(&self, read: impl FnOnce() -> T) -> T {
+        if self.store.busy_for().is_ok_and(|busy| !busy.is_zero()) { may_block(read) } else { read() }
+    }
+
     /// Reads and decodes a row.
     ///
     /// The parts of a long row are read one after the other, so the row looks damaged if the state machine replaces it
@@ -94,8 +107,8 @@ impl Registry {
     }
 
     fn row_once<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
-        let Some(stored) = self.store.get(key)? else { return Ok(None) };
-        let whole = long_rows::join(key, stored, |part| self.store.get(part))?;
+        let Some(stored) = self.stored(key)? else { return Ok(None) };
+        let whole = long_rows::join(key, stored, |part| self.stored(part))?;
         wire::decode(Kind::Row, &whole).map(Some)
     }
 
@@ -136,7 +149,7 @@ impl Registry {
 
     /// Whether times are still being corrected after a reset of the clock.
     pub(crate) fn is_resetting_clock(&self) -> Result<bool, StorageError> {
-        Ok(self.store.get(&keys::redating())?.is_some())
+        Ok(self.stored(&keys::redating())?.is_some())
     }
 
     /// The record of a tag.
@@ -162,7 +175,7 @@ impl Registry {
         limit: usize,
     ) -> Result<Vec<Digest>, StorageError> {
         let prefix = keys::manifests(repository);
-        let rows = self.store.scan(&[&prefix, beginning].concat(), None, limit)?;
+        let rows = self.stored_rows(&[&prefix, beginning].concat(), None, limit)?;
         rows.iter().map(|(key, _)| digest_after(key, prefix.len(), "key of a manifest")).collect()
     }
 
@@ -179,7 +192,7 @@ impl Registry {
 
     /// Whether the repository holds anything.
     pub fn repository_exists(&self, repository: &RepositoryName) -> Result<bool, StorageError> {
-        Ok(self.store.get(&keys::repository(repository))?.is_some())
+        Ok(self.stored(&keys::repository(repository))?.is_some())
     }
 
     /// Whether any repository holds the blob.
@@ -207,7 +220,7 @@ impl Registry {
     ) -> Result<Vec<Tag>, StorageError> {
         let prefix = keys::tags(repository);
         let after = after.map(|tag| [&prefix, tag.as_bytes()].concat());
-        let rows = self.store.scan(&prefix, after.as_deref(), limit)?;
+        let rows = self.stored_rows(&prefix, after.as_deref(), limit)?;
         rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
     }
 
@@ -220,7 +233,7 @@ impl Registry {
     ) -> Result<Vec<(Tag, TagRecord)>, StorageError> {
         let prefix = keys::tags(repository);
         let after = after.map(|tag| keys::tag(repository, tag));
-        let rows = self.store.scan(&prefix, after.as_deref(), limit)?;
+        let rows = self.stored_rows(&prefix, after.as_deref(), limit)?;
         let mut tags = Vec::with_capacity(rows.len());
         for (key, stored) in &rows {
             let tag: Tag = keys::text_after(key, prefix.len())?;
@@ -240,7 +253,7 @@ impl Registry {
     ) -> Result<Vec<Tag>, StorageError> {
         let prefix = keys::tags_of(repository, digest);
         let after = after.map(|tag| keys::tag_of(repository, digest, tag));
-        let rows = self.store.scan(&prefix, after.as_deref(), limit)?;
+        let rows = self.stored_rows(&prefix, after.as_deref(), limit)?;
         rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
     }
 
@@ -256,7 +269,7 @@ impl Registry {
         let prefix = keys::referrers(repository, subject);
         let mut after = after.map(|after| keys::referrer(repository, subject, after));
         loop {
-            let rows = self.store.scan(&prefix, after.as_deref(), REFERRERS_PAGE)?;
+            let rows = self.stored_rows(&prefix, after.as_deref(), REFERRERS_PAGE)?;
             let is_last = rows.len() < REFERRERS_PAGE;
             for (key, stored) in &rows {
                 let digest = digest_after(key, prefix.len(), "key of a referrer")?;
@@ -277,7 +290,7 @@ impl Registry {
     pub fn repositories(&self, after: Option<&str>, limit: usize) -> Result<Vec<RepositoryName>, StorageError> {
         let prefix = [Keyspace::Repository.prefix()];
         let after = after.map(|name| [&prefix, name.as_bytes()].concat());
-        let rows = self.store.scan(&prefix, after.as_deref(), limit)?;
+        let rows = self.stored_rows(&prefix, after.as_deref(), limit)?;
         rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
     }
 
@@ -285,7 +298,7 @@ impl Registry {
     pub fn file_blobs(&self, after: Option<&Digest>, limit: usize) -> Result<FileBlobs, StorageError> {
         let prefix = keys::files();
         let after = after.map(keys::file);
-        let rows = self.store.scan(&prefix, after.as_deref(), limit)?;
+        let rows = self.stored_rows(&prefix, after.as_deref(), limit)?;
         let mut blobs = Vec::with_capacity(rows.len());
         for (key, stored) in &rows {
             let digest = digest_after(key, prefix.len(), "key of a file")?;

@@ -100,9 +100,7 @@ impl Admission {
                  admission.max_staleness allows",
                 lost.as_secs()
             )),
-            (WithoutQuorum::Local, Some(_))
-                if !self.readiness.has_caught_up() && !self.consensus.quorum_reachable() =>
-            {
+            (WithoutQuorum::Local, Some(_)) if !self.readiness.has_caught_up() && !self.consensus.is_in_touch() => {
                 Some(
                     "the registry has had no quorum since this node started, so its data may be older than \
                  admission.max_staleness allows"

@@ -276,7 +276,7 @@ fn critical_zones(nodes: &[NodeStatus], replicas: usize) -> Option<Vec<String>> 
 }
 
 fn may_lack_blobs(node: &NodeStatus) -> bool {
-    !node.is_working() || node.blobs.is_none_or(|blobs| blobs.missing > 0 || !blobs.compared)
+    !node.is_working() || node.has_missed_report || node.blobs.is_none_or(|blobs| blobs.missing > 0 || !blobs.compared)
 }
 
 /// How many nodes may fail at once without losing the last copy of a blob. Nodes that miss blobs or do not work
@@ -318,6 +318,7 @@ mod tests {
             peer_address: String::new(),
             unreachable_because: None,
             absence: None,
+            has_missed_report: false,
             fitness: None,
             ailment: None,
             unreached: Vec::new(),

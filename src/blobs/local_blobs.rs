@@ -45,7 +45,7 @@ struct LocalBlobsState {
     nowhere: HashSet<u64>,
     /// The blobs that are here, but belong on other nodes.
     surplus: HashSet<u64>,
-    /// Blobs that arrived during a drain, and were confirmed without this node's copy. They do not count as surplus.
+    /// Blobs that arrived during a drain, and were confirmed without this node's copy.
     spare: HashSet<u64>,
     held_bytes: u64,
     missing_bytes: u64,
@@ -126,7 +126,7 @@ impl LocalBlobs {
             missing_bytes: state.missing_bytes,
             nowhere: state.nowhere.len() as u64,
             nowhere_bytes,
-            surplus: (state.surplus.len() - state.spare.intersection(&state.surplus).count()) as u64,
+            surplus: state.surplus.len() as u64,
             repair_rate: 0,
         }
     }
@@ -193,6 +193,12 @@ impl LocalBlobs {
         let mut state = self.state.lock();
         state.forget(digest);
         state.spare.remove(&digest.hashed());
+    }
+
+    /// How many surplus blobs are not marked as spare.
+    pub(crate) fn surplus_without_spare(&self) -> u64 {
+        let state = self.state.lock();
+        (state.surplus.len() - state.spare.intersection(&state.surplus).count()) as u64
     }
 
     /// Records that nothing depends on this node's copy of a blob, as long as the members stay the same.

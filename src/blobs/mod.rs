@@ -153,7 +153,11 @@ impl Blobs {
 
     /// How many blobs are held, missing or surplus on this node.
     pub(crate) fn counts(&self) -> BlobCounts {
-        BlobCounts { repair_rate: self.config().repair_rate.as_u64(), ..self.local_blobs().counts() }
+        let mut counts = self.local_blobs().counts();
+        if counts.surplus > 0 && !self.may_lack_confirmed_copies() {
+            counts.surplus = self.local_blobs().surplus_without_spare();
+        }
+        BlobCounts { repair_rate: self.config().repair_rate.as_u64(), ..counts }
     }
 
     /// How many nodes should store a digest.

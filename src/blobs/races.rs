@@ -42,7 +42,7 @@ const REST_FACTOR: u32 = 10;
 const REST_MIN: Duration = Duration::from_secs(2);
 
 /// A slow node gets another chance after a quarter of the time for which it has been slow, within these limits.
-const RETRY_MIN: Duration = Duration::from_secs(5);
+const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
 /// The nodes that are in a race, or rest after one.

@@ -29,7 +29,8 @@ const TICK: Duration = Duration::from_millis(250);
 /// A copy is late if another one could have been sent in the meantime at this rate, which is about 1 Gbit/s.
 const SENT_BYTES_PER_MS: u64 = 128 * 1024;
 
-/// How many times a node of another zone is asked before a push does without it.
+/// How many times a node of another zone is asked before a push does without it. If the push before had to do so, it is
+/// asked once.
 const ZONE_ATTEMPTS: usize = 3;
 
 /// The smallest blob, in bytes, whose late copy suggests a slow link.
@@ -75,9 +76,8 @@ struct Attempts {
 }
 
 impl Attempts {
-    /// Whether a push still waits for this node to get into a second zone.
-    fn is_promising(&self) -> bool {
-        self.count - usize::from(self.is_running) < ZONE_ATTEMPTS
+    fn failures(&self) -> usize {
+        self.count - usize::from(self.is_running)
     }
 }
 
@@ -185,15 +185,25 @@ impl Blobs {
         }
     }
 
+    /// Whether so many nodes are away that they may have all copies with which a push was confirmed.
+    pub(super) fn may_lack_confirmed_copies(&self) -> bool {
+        let members = self.consensus().members();
+        let away = members.iter().filter(|member| !member.seat.draining && !self.consensus().is_working(member.id));
+        away.count() >= self.consensus().copies_needed(self.config().replicas, self.fewest_min_copies())
+    }
+
+    /// The lowest number of copies with which a push to any repository is confirmed.
+    fn fewest_min_copies(&self) -> usize {
+        let fewest = self.consensus().rules().fewest_replicas().map_or(usize::MAX, min_copies_for);
+        fewest.min(self.config().min_copies)
+    }
+
     /// Whether the blobs of `from` are acknowledged with at least as many copies as `repository` requires. If `from` is
     /// `None`, this must hold for every repository.
     pub(crate) fn has_copies_for(&self, from: Option<&RepositoryName>, repository: &RepositoryName) -> bool {
         let source_min_copies = match from {
             Some(from) => self.redundancy(from).min_copies,
-            None => {
-                let fewest = self.consensus().rules().fewest_replicas().map_or(usize::MAX, min_copies_for);
-                fewest.min(self.config().min_copies)
-            }
+            None => self.fewest_min_copies(),
         };
         source_min_copies >= self.redundancy(repository).min_copies
     }
@@ -349,6 +359,7 @@ impl Replication {
     /// are late, asks other nodes.
     async fn wait(&mut self) -> Result<(), BlobError> {
         let deadline = Instant::now() + COPY_TIMEOUT;
+        let failures_max = if self.blobs.only_zone_of_last_push().is_some() { 1 } else { ZONE_ATTEMPTS };
         let late_from = Instant::now() + TICK + Duration::from_millis(self.size / SENT_BYTES_PER_MS);
         loop {
             // Members may join, leave or be drained in the meantime.
@@ -356,7 +367,7 @@ impl Replication {
             let only_zone = self.blobs.only_zone(self.wanted, self.done.iter().map(|copy| copy.node));
             let elsewhere = self.able_nodes(|member| {
                 only_zone.as_ref().is_some_and(|zone| member.seat.zone != *zone)
-                    && self.asked.get(&member.id).is_none_or(Attempts::is_promising)
+                    && self.asked.get(&member.id).is_none_or(|attempts| attempts.failures() < failures_max)
             });
             if missing == 0 && elsewhere.is_empty() {
                 if self.blobs.needed(self.wanted) >= 2 {

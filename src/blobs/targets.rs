@@ -33,13 +33,19 @@ impl Blobs {
         let able: Vec<&Member> = members.iter().filter(|member| self.can_store(member)).collect();
         let config = self.config();
         let wanted = Redundancy { replicas: config.replicas, min_copies: config.min_copies };
-        let last_push = self.inner.confirmed_in_one_zone.lock().clone();
-        match last_push {
-            Some((zone, at)) if at.elapsed() < ONE_ZONE_REPORTED_FOR => Some(zone),
-            // Then pushes are refused, which is another problem.
-            _ if able.len() < self.needed(wanted) => None,
-            _ => self.only_zone(wanted, able.iter().map(|member| member.id)),
+        let last_push =
+            self.only_zone_of_last_push().or_else(|| self.consensus().only_zone_of_last_entry(ONE_ZONE_REPORTED_FOR));
+        // With too few nodes, pushes are refused, which is another problem.
+        if last_push.is_some() || able.len() < self.needed(wanted) {
+            return last_push;
         }
+        self.only_zone(wanted, able.iter().map(|member| member.id))
+    }
+
+    /// The zone of the last push, if that was a short while ago, and no other zone took a copy.
+    pub(super) fn only_zone_of_last_push(&self) -> Option<String> {
+        let (zone, at) = self.inner.confirmed_in_one_zone.lock().clone()?;
+        (at.elapsed() < ONE_ZONE_REPORTED_FOR).then_some(zone)
     }
 
     /// Records the only zone of a push that needs two copies, or that it has reached two zones.
@@ -69,9 +75,7 @@ impl Blobs {
     pub(crate) fn can_store(&self, member: &Member) -> bool {
         let consensus = self.consensus();
         let hangs = consensus.diagnosis_of(member.id).unwrap_or_default().ailment == Some(Ailment::StorageHangs);
-        // On a full link, some pings get no answer.
-        let lags = consensus.pong_of(member.id).is_some() && !consensus.may_promise(member.id);
-        !member.seat.draining && !self.is_silent(member.id) && !hangs && !lags
+        !member.seat.draining && !hangs && consensus.is_worth_waiting_for(member.id)
     }
 
     /// The zone that has all copies on this node and on `others`, if they should be in two: the blob needs two copies,

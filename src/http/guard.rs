@@ -204,6 +204,9 @@ impl Guard {
         if !self.access.is_required() && is_action(request.path()) {
             self.origins.check_without_cookie(request.headers())?;
         }
+        if !is_probe {
+            self.check_storage().await?;
+        }
         self.check_readiness(&route)?;
 
         let mut actor = Arc::default();
@@ -312,14 +315,18 @@ impl Guard {
         }
     }
 
+    /// Keeps a request from blocking its worker, which must also answer the probes.
+    async fn check_storage(&self) -> Result<(), HttpError> {
+        if self.consensus.why_unfit() == Some(Ailment::StorageHangs) || !self.consensus.wait_until_readable().await {
+            return Err(not_ready("the storage of this node hangs"));
+        }
+        Ok(())
+    }
+
     fn check_readiness(&self, route: &Route) -> Result<(), HttpError> {
         let resource = route.resource();
         if resource.is_probe() {
             return Ok(());
-        }
-        // Every read of the state would hang as well.
-        if let Some(ailment @ Ailment::StorageHangs) = self.consensus.why_unfit() {
-            return Err(not_ready(&format!("this node is unfit, because {ailment}")));
         }
         if resource.availability == Availability::Always {
             // Until the cluster exists, there is no state to show, and there are no accounts to log in with.

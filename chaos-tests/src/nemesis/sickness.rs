@@ -27,7 +27,7 @@ const WITHDRAWS_WITHIN: Duration = Duration::from_secs(15);
 const PROMPT: Duration = Duration::from_millis(1500);
 
 /// The time limit of a probe, as in the Helm chart.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause between two requests of one client.
 const PACE: Duration = Duration::from_millis(200);

@@ -193,7 +193,7 @@ spec:
               port: http
               scheme: {{ $scheme }}
             periodSeconds: 1
-            timeoutSeconds: 2
+            timeoutSeconds: 5
             failureThreshold: 2
           lifecycle:
             preStop:

@@ -12,11 +12,14 @@ use tokio::time::Instant;
 
 use super::Consensus;
 use super::liveness::SILENCE_MAX;
-use crate::fitness::{Ailment, Diagnosis, Fitness, Judge, OtherSigns, Signs, Vitals};
+use crate::fitness::{Ailment, Diagnosis, Fitness, HANGS_AFTER, Judge, OtherSigns, Signs, Vitals};
 use crate::member::NodeId;
 
 /// How long a judgement is used. Whoever needs a later one makes it, because a disk that hangs may block any task.
 const JUDGED_EVERY: Duration = Duration::from_millis(200);
+
+/// A write to the state that has taken this long is late.
+const WRITE_LATE_AFTER: Duration = Duration::from_millis(100);
 
 /// How long one member must have failed to reach another before that is reported.
 const LINK_BROKEN_AFTER: Duration = Duration::from_secs(5);
@@ -87,6 +90,17 @@ impl Consensus {
     /// Whether a request should wait for the leader: there is a quorum, and this node is not cut off from it.
     pub fn is_in_touch(&self) -> bool {
         self.quorum_reachable() && !*self.inner.checkups.is_cut_off.borrow()
+    }
+
+    /// Waits while a write to the state is so late that a read would block its thread. Returns `false` if it hangs.
+    pub async fn wait_until_readable(&self) -> bool {
+        loop {
+            let busy_for = self.inner.metadata.busy_for().unwrap_or_default();
+            if !(WRITE_LATE_AFTER..HANGS_AFTER).contains(&busy_for) {
+                return busy_for < HANGS_AFTER;
+            }
+            tokio::time::sleep(WRITE_LATE_AFTER / 4).await;
+        }
     }
 
     /// The median time of the last syncs of this node's disk.

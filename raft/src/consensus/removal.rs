@@ -116,7 +116,9 @@ impl Consensus {
         let members = self.members();
         let Some(member) = members.iter().find(|member| member.id == id) else { return RemoveReply::Unknown };
         let mut probed: Vec<ProbedMember> = join_all(members.iter().map(|member| self.probe(member))).await;
-        for other in probed.iter_mut().filter(|probed| probed.member.id != id && probed.member.voter) {
+        // A replacement applies nothing while it receives the state.
+        let is_exempt = |other: NodeId| other == id || how == Removal::Replaced { by: other };
+        for other in probed.iter_mut().filter(|probed| !is_exempt(probed.member.id)) {
             // It answers pings, but neither its vote nor its copies can stand in for those of the member.
             if self.diagnosis_of(other.member.id).is_some_and(Diagnosis::has_failed) {
                 other.pong = None;

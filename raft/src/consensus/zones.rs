@@ -4,14 +4,19 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use tokio::time::Instant;
 
 use super::{Consensus, RETRY_EVERY};
-use crate::member::Member;
+use crate::fitness::Diagnosis;
+use crate::member::{Member, NodeId};
 use crate::names::RepositoryName;
 use crate::network::Call;
 
 /// How long a push waits for the other zones at most.
 const SECOND_ZONE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A push does not wait for a member that has not answered a ping for this long.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long one call waits, before the member is checked again.
 const CALL_WAIT: Duration = Duration::from_millis(500);
@@ -33,7 +38,23 @@ impl Consensus {
         }
         let elsewhere = members.iter().filter(|member| member.seat.zone != crowded);
         let asked: FuturesUnordered<_> = elsewhere.map(|member| self.applies_while_working(member, index)).collect();
-        let _ = tokio::time::timeout(SECOND_ZONE_TIMEOUT, asked.any(std::future::ready)).await;
+        if asked.is_empty() {
+            return;
+        }
+        let has_arrived = tokio::time::timeout(SECOND_ZONE_TIMEOUT, asked.any(std::future::ready)).await == Ok(true);
+        *self.inner.entry_in_one_zone.lock() =
+            if has_arrived { None } else { Some((crowded.to_owned(), Instant::now())) };
+    }
+
+    /// The zone of the last push at this node, if that was within this time, and no other zone confirmed its entry.
+    pub fn only_zone_of_last_entry(&self, within: Duration) -> Option<String> {
+        let (zone, at) = self.inner.entry_in_one_zone.lock().clone()?;
+        (at.elapsed() < within).then_some(zone)
+    }
+
+    /// Whether a member is neither silent nor far behind. On a full link, it may miss some pings.
+    pub fn is_worth_waiting_for(&self, id: NodeId) -> bool {
+        self.answered_within(id, SILENCE_TIMEOUT) && (self.pong_of(id).is_none() || self.may_promise(id))
     }
 
     /// Waits until a member has applied an index. Returns `false` if it does not work, or is far behind.
@@ -43,7 +64,7 @@ impl Consensus {
         }
         let address = &member.record.peer_address;
         let request = (index, CALL_WAIT.as_millis() as u64);
-        while self.is_working(member.id) && self.may_promise(member.id) {
+        while self.is_worth_waiting_for(member.id) && !self.diagnosis_of(member.id).is_some_and(Diagnosis::has_failed) {
             match self.client().call(address, Some(member.id), Call::WaitApplied, &request, 3 * CALL_WAIT).await {
                 Ok(true) => return true,
                 Ok(false) | Err(_) => tokio::time::sleep(RETRY_EVERY).await,

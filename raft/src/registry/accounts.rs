@@ -12,7 +12,7 @@ use crate::state_machine::keys;
 impl Registry {
     /// Whether the rows about secrets are complete. Until they are, only the documents and their history are complete.
     pub fn has_adopted_accounts(&self) -> Result<bool, StorageError> {
-        Ok(self.store.get(&keys::accounts_adopted())?.is_some())
+        Ok(self.stored(&keys::accounts_adopted())?.is_some())
     }
 
     /// The record of the secrets and sessions that have ended for one account. The account is named as in
@@ -30,7 +30,7 @@ impl Registry {
     ) -> Result<(), StorageError> {
         let prefix = keys::ended_record("");
         let mut after = keys::ended_record(after);
-        while let Some((key, stored)) = self.store.scan(&prefix, Some(after.as_slice()), 1)?.pop() {
+        while let Some((key, stored)) = self.stored_rows(&prefix, Some(after.as_slice()), 1)?.pop() {
             if let Some(record) = self.scanned(&key, &stored)?
                 && !visit(keys::text_after(&key, prefix.len())?, record)
             {
@@ -65,10 +65,10 @@ impl SecretIndex for Registry {
 
     fn holders(&self, fingerprint: Fingerprint, limit: usize) -> Result<Vec<DocumentName>, StorageError> {
         let prefix = keys::secret_holders(fingerprint);
-        self.store.scan(&prefix, None, limit)?.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
+        self.stored_rows(&prefix, None, limit)?.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
     }
 
     fn is_recorded(&self, mark: Fingerprint) -> Result<bool, StorageError> {
-        Ok(!self.store.scan(&keys::ended_secret(mark), None, 1)?.is_empty())
+        Ok(!self.stored_rows(&keys::ended_secret(mark), None, 1)?.is_empty())
     }
 }

@@ -18,7 +18,7 @@ impl Registry {
     /// The deletions of a repository before its last one, newest first. An earlier deletion applies again once the
     /// later deletions are undone.
     pub fn earlier_deletions(&self, repository: &RepositoryName) -> Result<Vec<RepositoryDeletion>, StorageError> {
-        let rows = self.store.scan(&keys::earlier_deletions(repository), None, EARLIER_DELETIONS_MAX)?;
+        let rows = self.stored_rows(&keys::earlier_deletions(repository), None, EARLIER_DELETIONS_MAX)?;
         rows.iter().rev().map(|(_, stored)| self.decoded(stored)).collect()
     }
 
@@ -29,7 +29,7 @@ impl Registry {
         limit: usize,
     ) -> Result<Vec<(RepositoryName, RepositoryDeletion)>, StorageError> {
         let prefix = keys::all_deleted();
-        let rows = self.store.scan(&prefix, after.map(keys::deleted).as_deref(), limit)?;
+        let rows = self.stored_rows(&prefix, after.map(keys::deleted).as_deref(), limit)?;
         rows.iter().map(|(key, stored)| Ok((keys::text_after(key, prefix.len())?, self.decoded(stored)?))).collect()
     }
 
@@ -54,7 +54,7 @@ impl Registry {
 
     /// The size of a deleted blob that a repository keeps, in bytes; 0 if it keeps no such blob.
     pub fn shelved_bytes(&self, repository: &RepositoryName, digest: &Digest) -> Result<u64, StorageError> {
-        if self.store.get(&keys::shelved(repository, digest))?.is_none() {
+        if self.stored(&keys::shelved(repository, digest))?.is_none() {
             return Ok(0);
         }
         Ok(self.row::<BlobRecord>(&keys::blob(digest))?.map_or(0, |blob| blob.size))
@@ -80,7 +80,7 @@ impl Registry {
         digest: &Digest,
     ) -> Result<Option<Refusal>, StorageError> {
         let Some(former) = self.former_manifest(repository, digest)? else { return Ok(Some(Refusal::ManifestUnknown)) };
-        revival_refusal(rules, repository, digest, &former, |key| Ok(self.store.get(key)?.is_some()))
+        revival_refusal(rules, repository, digest, &former, |key| Ok(self.stored(key)?.is_some()))
     }
 
     /// The revision up to which deleted content belongs to a deleted repository, and is hidden; 0 if the repository has

@@ -49,7 +49,7 @@ impl Registry {
         let prefix = keys::documents();
         let mut names = Vec::new();
         let mut after = None;
-        while let Some((key, _)) = self.store.scan(range, after.as_deref(), 1)?.pop() {
+        while let Some((key, _)) = self.stored_rows(range, after.as_deref(), 1)?.pop() {
             let name: DocumentName = keys::name_of_version(&key, prefix.len())?;
             after = Some(keys::after_versions(&prefix, name.as_str()));
             names.push(name);
@@ -75,7 +75,7 @@ impl Registry {
         before: Option<u64>,
     ) -> Result<Option<(u64, DocumentVersion)>, StorageError> {
         let after = before.map(|before| keys::document_version(name, before));
-        let Some((key, _)) = self.store.scan(&keys::document(name), after.as_deref(), 1)?.pop() else {
+        let Some((key, _)) = self.stored_rows(&keys::document(name), after.as_deref(), 1)?.pop() else {
             return Ok(None);
         };
         let revision = keys::revision_of_version(&key)?;

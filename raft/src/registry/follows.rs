@@ -37,7 +37,7 @@ impl Registry {
             return Ok(None);
         };
         // A record of level 7 does not list the caches, but only caches have fetched manifests.
-        let is_cache = !record.knows_caches() && !self.store.scan(&keys::all_fetched(repository), None, 1)?.is_empty();
+        let is_cache = !record.knows_caches() && !self.stored_rows(&keys::all_fetched(repository), None, 1)?.is_empty();
         Ok(if is_cache { None } else { Some(record) })
     }
 
@@ -109,7 +109,7 @@ impl Registry {
 
     /// Whether the last report of the follower with this key may lack images that run there.
     pub fn is_follower_unsure(&self, key: &str) -> Result<bool, StorageError> {
-        Ok(self.store.get(&keys::follower_unsure(key))?.is_some())
+        Ok(self.stored(&keys::follower_unsure(key))?.is_some())
     }
 
     /// The images in the last report of the follower with this key.

@@ -60,7 +60,7 @@ impl Registry {
     pub fn garbage(&self, limit: usize) -> Result<Vec<(u64, Candidate)>, StorageError> {
         let mut found = Vec::new();
         for queue in [keys::Queue::Former, keys::Queue::Link, keys::Queue::Bytes] {
-            let rows = self.store.scan(&keys::garbage(queue), None, limit - found.len())?;
+            let rows = self.stored_rows(&keys::garbage(queue), None, limit - found.len())?;
             for (key, _) in rows {
                 found.push(keys::parse_candidate(&key)?);
             }
@@ -148,7 +148,7 @@ impl Registry {
         let is_tagged = !self.tags_of(repository, digest, None, 1)?.is_empty();
         let is_child = self.is_in_index(repository, digest)?;
         let subject_exists = match &record.subject {
-            Some(subject) => self.store.get(&keys::manifest(repository, subject))?.is_some(),
+            Some(subject) => self.stored(&keys::manifest(repository, subject))?.is_some(),
             None => false,
         };
         Ok(!is_tagged && !is_child && !subject_exists)
@@ -181,7 +181,7 @@ impl Registry {
             return Ok(true);
         }
         for (queue, age_ms) in keys::Queue::aged(rules) {
-            let Some((oldest_key, _)) = self.store.scan(&keys::garbage(queue), None, 1)?.pop() else { continue };
+            let Some((oldest_key, _)) = self.stored_rows(&keys::garbage(queue), None, 1)?.pop() else { continue };
             let (since_ms, _) = keys::parse_candidate(&oldest_key)?;
             if since_ms.saturating_add(age_ms) <= now_ms {
                 return Ok(true);
@@ -211,7 +211,7 @@ impl Registry {
                 manifest: manifest.is_some(),
                 untagged_since_ms,
                 former: self.former_manifest(&repository, digest)?,
-                is_shelved: self.store.get(&keys::shelved(&repository, digest))?.is_some(),
+                is_shelved: self.stored(&keys::shelved(&repository, digest))?.is_some(),
                 named_by: Vec::new(),
                 repository,
             };

@@ -28,7 +28,7 @@ impl Registry {
             return self.manifests_where(repository, limit, |record| record.children().contains(digest));
         }
         let prefix = keys::listings(repository, digest);
-        let rows = self.store.scan(&prefix, None, limit)?;
+        let rows = self.stored_rows(&prefix, None, limit)?;
         rows.iter().map(|(key, _)| digest_after(key, prefix.len(), "key of an index's entry")).collect()
     }
 

@@ -49,7 +49,7 @@ impl Registry {
     ) -> Result<Vec<(u64, TagVersion)>, StorageError> {
         let prefix = keys::history(repository, tag);
         let after = before.map(|before| keys::version(repository, tag, before));
-        let rows = self.store.scan(&prefix, after.as_deref(), limit)?;
+        let rows = self.stored_rows(&prefix, after.as_deref(), limit)?;
         let version = |(key, value): (Vec<u8>, Vec<u8>)| Ok((keys::revision_of_version(&key)?, self.decoded(&value)?));
         rows.into_iter().map(version).collect()
     }
@@ -79,7 +79,7 @@ impl Registry {
         limit: usize,
     ) -> Result<Vec<Tag>, StorageError> {
         let prefix = keys::pairs(repository, digest);
-        self.store.scan(&prefix, None, limit)?.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
+        self.stored_rows(&prefix, None, limit)?.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
     }
 
     /// The next `limit` tags of a repository after `after`, in byte order, each with the digest that it pointed at when
@@ -97,7 +97,7 @@ impl Registry {
         let mut tags = Vec::new();
         let mut after = after.map(|tag| keys::after_versions(&prefix, tag.as_str()));
         while tags.len() < limit
-            && let Some((key, _)) = self.store.scan(&prefix, after.as_deref(), 1)?.pop()
+            && let Some((key, _)) = self.stored_rows(&prefix, after.as_deref(), 1)?.pop()
         {
             let tag: Tag = keys::name_of_version(&key, prefix.len())?;
             after = Some(keys::after_versions(&prefix, tag.as_str()));
@@ -125,7 +125,7 @@ impl Registry {
         for prefix in [keys::manifests(repository), keys::formers(repository)] {
             let lists_deleted = prefix.starts_with(&[Keyspace::Former.prefix()]);
             let after = after.map(|after| [prefix.clone(), after.to_key()].concat());
-            for (key, stored) in self.store.scan(&prefix, after.as_deref(), limit)? {
+            for (key, stored) in self.stored_rows(&prefix, after.as_deref(), limit)? {
                 let digest = digest_after(&key, prefix.len(), "key of a manifest")?;
                 let record: Option<ManifestRecord> = if lists_deleted {
                     let former: Option<FormerManifest> = self.scanned(&key, &stored)?;
@@ -229,7 +229,7 @@ impl Registry {
         let mut changes = Vec::new();
         let mut row_before = CHANGES.before(after.revision);
         loop {
-            let rows = self.store.scan(&CHANGES.rows(), row_before.as_deref(), CHANGE_ROWS)?;
+            let rows = self.stored_rows(&CHANGES.rows(), row_before.as_deref(), CHANGE_ROWS)?;
             for envelope in rows.iter().flat_map(|(_, row)| envelopes(row)) {
                 let envelope = self.close_if_damaged(envelope)?;
                 let (place, change): (Place, Change) = self.decoded(envelope)?;

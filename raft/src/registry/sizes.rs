@@ -38,7 +38,7 @@ impl Registry {
     /// The repositories whose deletion has begun and not ended.
     pub fn deletions(&self) -> Result<Vec<RepositoryName>, StorageError> {
         let prefix = keys::deletions();
-        let rows = self.store.scan(&prefix, None, DELETIONS_PAGE)?;
+        let rows = self.stored_rows(&prefix, None, DELETIONS_PAGE)?;
         rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
     }
 
@@ -49,7 +49,7 @@ impl Registry {
         limit: usize,
     ) -> Result<Vec<(RepositoryName, RepositorySize)>, StorageError> {
         let prefix = [Keyspace::Repository.prefix()];
-        let rows = self.store.scan(&prefix, after.map(keys::repository).as_deref(), limit)?;
+        let rows = self.stored_rows(&prefix, after.map(keys::repository).as_deref(), limit)?;
         let mut sizes = Vec::with_capacity(rows.len());
         for (key, stored) in &rows {
             let record: Option<RepositoryRecord> = self.scanned(key, stored)?;
@@ -124,12 +124,12 @@ impl Registry {
 
     /// Whether a manifest came from another registry.
     pub fn is_fetched(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
-        Ok(self.store.get(&keys::fetched(repository, digest))?.is_some())
+        Ok(self.stored(&keys::fetched(repository, digest))?.is_some())
     }
 
     /// Whether a manifest of the repository names a blob that the repository does not have.
     pub fn lacks_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
-        Ok(self.store.get(&keys::uses(repository, digest))?.is_some())
+        Ok(self.stored(&keys::uses(repository, digest))?.is_some())
     }
 
     /// When the rules about space were last set, in milliseconds since the Unix epoch; 0 if never.
@@ -139,6 +139,6 @@ impl Registry {
 
     /// Whether the state has rules about space.
     pub fn has_space_rules(&self) -> Result<bool, StorageError> {
-        Ok(self.store.get(&keys::space_rules())?.is_some())
+        Ok(self.stored(&keys::space_rules())?.is_some())
     }
 }

@@ -14,7 +14,7 @@ impl Registry {
     /// The keys and values of all rows with a prefix.
     pub(super) fn walk_rows(&self, prefix: &[u8]) -> impl Iterator<Item = Result<(Vec<u8>, Vec<u8>), StorageError>> {
         paging::rows(|last: Option<&(Vec<u8>, Vec<u8>)>| {
-            self.store.scan(prefix, last.map(|(key, _)| key.as_slice()), WALK_PAGE)
+            self.stored_rows(prefix, last.map(|(key, _)| key.as_slice()), WALK_PAGE)
         })
     }
 

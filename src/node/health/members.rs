@@ -40,6 +40,9 @@ pub(crate) struct NodeStatus {
     /// The ids of the members that it does not reach, although the node that responded does.
     #[serde(skip)]
     pub(crate) unreached: Vec<String>,
+    /// Whether it did not answer in time when it was asked for this status.
+    #[serde(skip)]
+    pub(crate) has_missed_report: bool,
     /// Whether its disk is an older copy that lacks changes which the node had confirmed. It does not count until it is
     /// rebuilt.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -196,16 +199,18 @@ fn has_quorum(consensus: &Consensus, members: &[Member]) -> bool {
 pub(crate) fn voters_to_spare(nodes: &[NodeStatus]) -> Option<usize> {
     let voters = nodes.iter().filter(|node| node.role != Role::Learner);
     let majority = voters.clone().count() / 2 + 1;
-    let has_leader = nodes.iter().any(|node| node.role == Role::Leader);
+    let leader = nodes.iter().find(|node| node.role == Role::Leader)?;
     let working: Vec<&NodeStatus> = voters.filter(|node| node.is_working()).collect();
-    if !has_leader {
-        return None;
+    // It still commits the changes of its own clients.
+    if leader.ailment == Some(Ailment::NotCalled) {
+        return Some(0);
     }
     // Of two voters that do not reach each other, only one may be of use after the next failure.
     let is_cut =
         |one: &NodeStatus, other: &NodeStatus| one.unreached.contains(&other.id) || other.unreached.contains(&one.id);
     let cut = working.iter().filter(|one| working.iter().any(|other| other.id < one.id && is_cut(one, other))).count();
-    Some(working.len().checked_sub(majority)?.saturating_sub(cut))
+    let late = working.iter().filter(|node| node.has_missed_report).count();
+    Some(working.len().checked_sub(majority)?.saturating_sub(cut + late))
 }
 
 fn node_status(consensus: &Consensus, member: &Member, leader: Option<NodeId>, commit_index: u64) -> NodeStatus {
@@ -224,6 +229,7 @@ fn node_status(consensus: &Consensus, member: &Member, leader: Option<NodeId>, c
         peer_address: member.record.peer_address.clone(),
         unreachable_because: absence.as_ref().map(|absence| absence.reason.clone()),
         absence,
+        has_missed_report: false,
         fitness: diagnosis.map(|diagnosis| diagnosis.fitness.into()),
         ailment: diagnosis.and_then(|diagnosis| diagnosis.ailment),
         unreached: consensus.unreached_by(member.id).into_iter().map(node_id_text).collect(),

@@ -47,6 +47,9 @@ pub(crate) struct Health {
     /// The blobs of one node, counted for this request. Releases before 0.13 do not send this.
     #[serde(default)]
     pub(crate) blobs: Option<Blobs>,
+    /// Whether this stands in for a report that did not arrive in time.
+    #[serde(skip)]
+    is_missed: bool,
 }
 
 /// Starts the task that keeps the node's list of problems up to date.
@@ -66,7 +69,7 @@ pub(crate) async fn own(node: Data<Node>, counts: bool) -> Result<Health, Storag
         let mut problems = of_node::of_node(&node);
         // A caller of release 0.12.1 only reads the problems.
         problems.extend(blobs.and_then(|blobs| of_members::copies(&node.config.name, blobs)));
-        Health { problems: node.problems.dated(problems), tasks: tasks::statuses(&node), blobs }
+        Health { problems: node.problems.dated(problems), tasks: tasks::statuses(&node), blobs, is_missed: false }
     })
     .await
 }
@@ -91,6 +94,7 @@ pub(crate) async fn of_cluster(node: &Data<Node>, nodes: &mut [NodeStatus]) -> R
                 others.iter().zip(&reports).find(|(other, _)| status.id == node_id_text(other.id))
             {
                 status.blobs = report.blobs.or(status.blobs);
+                status.has_missed_report = report.is_missed;
                 if report.blobs.is_none() && tasks::has_just_started(&report.tasks, &status.name) {
                     status.distrust_counts();
                 }
@@ -117,7 +121,7 @@ pub(crate) async fn of_cluster(node: &Data<Node>, nodes: &mut [NodeStatus]) -> R
     // A move explains why the others do not answer.
     problems.sort_by_key(|problem| (!problem.is(ProblemKind::MoveWaiting), !problem.degrades));
     tasks.sort_by(|one, other| (&one.name, &one.node).cmp(&(&other.name, &other.node)));
-    Ok(Health { problems, tasks, blobs: None })
+    Ok(Health { problems, tasks, ..Health::default() })
 }
 
 /// `None` while this node is stopping, because it no longer counts them.
@@ -154,7 +158,7 @@ async fn ask(node: &Node, member: &Member, counts: bool) -> Health {
                 degrades: member.is_relied_on(),
                 ..Problem::new(ProblemKind::NodeAway, name, message, remedy)
             };
-            Health { problems: vec![problem], ..Health::default() }
+            Health { problems: vec![problem], is_missed: true, ..Health::default() }
         }
     }
 }

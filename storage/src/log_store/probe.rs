@@ -1,5 +1,5 @@
-//! How fast the disk syncs now. While the log is idle, a thread syncs a file of its own, so that a disk that hangs or
-//! has recovered is noticed without a client.
+//! How fast the disk syncs now. A thread syncs a file of its own, so that a disk that hangs or has recovered is noticed
+//! without a client.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,7 +16,10 @@ use crate::pulse::Pulse;
 /// The name of the file, for the moment between its creation and its removal.
 const FILE: &str = "raft.probe";
 
-/// How long the log must be idle before the disk is probed.
+/// A directory of the blob store.
+const BLOBS: &str = "blobs/sha256";
+
+/// The pause between two probes.
 const PROBED_EVERY: Duration = Duration::from_secs(2);
 
 /// How many of the last syncs count for the median.
@@ -24,7 +27,7 @@ const SAMPLES: usize = 5;
 
 /// The last syncs of the log and of the probe.
 pub(super) struct DiskProbe {
-    path: PathBuf,
+    dir: PathBuf,
     pub(super) pulse: Pulse,
     /// Newest first.
     samples: Mutex<[Duration; SAMPLES]>,
@@ -32,7 +35,7 @@ pub(super) struct DiskProbe {
 
 impl DiskProbe {
     pub(super) fn new(dir: &Path) -> Self {
-        Self { path: dir.join(FILE), pulse: Pulse::default(), samples: Mutex::default() }
+        Self { dir: dir.to_owned(), pulse: Pulse::default(), samples: Mutex::default() }
     }
 
     /// Records how long a sync has taken.
@@ -54,20 +57,18 @@ impl DiskProbe {
         let file = match file {
             Some(file) => file,
             None => {
-                let file = File::create(&self.path)?;
-                fs::remove_file(&self.path)?;
+                let file = File::create(self.dir.join(FILE))?;
+                fs::remove_file(self.dir.join(FILE))?;
                 file
             }
         };
-        let began = Instant::now();
         file.write_all_at(&[0], 0)?;
         file.sync_data()?;
-        self.observe(began.elapsed());
         Ok(file)
     }
 }
 
-/// Probes the disk whenever the log is idle, until the store is closed.
+/// Probes the disk until the store is closed.
 pub(super) fn run(shared: &Shared) {
     let mut file = None;
     loop {
@@ -75,12 +76,16 @@ pub(super) fn run(shared: &Shared) {
         if shared.closes_within(PROBED_EVERY) {
             return;
         }
-        if shared.sync_count.load(Ordering::Relaxed) != syncs_before || !shared.pulse.busy_for().is_zero() {
-            continue;
-        }
+        let is_idle = shared.sync_count.load(Ordering::Relaxed) == syncs_before && shared.pulse.busy_for().is_zero();
+        let began = Instant::now();
         shared.probe.pulse.begin();
         // No data depends on this file, and a node with a full disk must go on serving pulls.
         file = shared.probe.sync(file).inspect_err(|error| tracing::debug!(%error, "cannot probe the disk")).ok();
+        // The blobs may hang while the log works. Only the time that this takes matters.
+        let _ = File::open(shared.probe.dir.join(BLOBS));
         shared.probe.pulse.end();
+        if is_idle {
+            shared.probe.observe(began.elapsed());
+        }
     }
 }
