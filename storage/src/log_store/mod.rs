@@ -157,7 +157,7 @@ impl LogStore {
                 .map_err(|error| StorageError::io(dir, error))
         };
         let mut handle = Handle { shared: shared.clone(), writer: None, sentinel: None, probe: None };
-        handle.probe = Some(spawn("disk-probe", probe::run)?);
+        handle.probe = Some(spawn("disk-probe", writer::probe_disk)?);
         handle.sentinel = Some(spawn("log-sentinel", writer::update_sentinel)?);
         handle.writer = Some(spawn("log-writer", writer::run)?);
         Ok(LogStore { handle: Arc::new(handle) })

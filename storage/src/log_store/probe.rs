@@ -5,12 +5,10 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::queue::Shared;
 use crate::pulse::Pulse;
 
 /// The name of the file, for the moment between its creation and its removal.
@@ -20,7 +18,7 @@ const FILE: &str = "raft.probe";
 const BLOBS: &str = "blobs/sha256";
 
 /// The pause between two probes.
-const PROBED_EVERY: Duration = Duration::from_secs(2);
+pub(super) const PROBED_EVERY: Duration = Duration::from_secs(2);
 
 /// How many of the last syncs count for the median.
 const SAMPLES: usize = 5;
@@ -52,6 +50,18 @@ impl DiskProbe {
         samples[SAMPLES / 2]
     }
 
+    /// Probes the disk once, and returns how long that took. `file` stays open between the calls.
+    pub(super) fn run(&self, file: &mut Option<File>) -> Duration {
+        let began = Instant::now();
+        self.pulse.begin();
+        // No data depends on this file, and a node with a full disk must go on serving pulls.
+        *file = self.sync(file.take()).inspect_err(|error| tracing::debug!(%error, "cannot probe the disk")).ok();
+        // The blobs may hang while the log works. Only the time that this takes matters.
+        let _ = File::open(self.dir.join(BLOBS));
+        self.pulse.end();
+        began.elapsed()
+    }
+
     /// Overwrites one byte, and syncs it. Creates the file if there is none yet.
     fn sync(&self, file: Option<File>) -> io::Result<File> {
         let file = match file {
@@ -65,27 +75,5 @@ impl DiskProbe {
         file.write_all_at(&[0], 0)?;
         file.sync_data()?;
         Ok(file)
-    }
-}
-
-/// Probes the disk until the store is closed.
-pub(super) fn run(shared: &Shared) {
-    let mut file = None;
-    loop {
-        let syncs_before = shared.sync_count.load(Ordering::Relaxed);
-        if shared.closes_within(PROBED_EVERY) {
-            return;
-        }
-        let is_idle = shared.sync_count.load(Ordering::Relaxed) == syncs_before && shared.pulse.busy_for().is_zero();
-        let began = Instant::now();
-        shared.probe.pulse.begin();
-        // No data depends on this file, and a node with a full disk must go on serving pulls.
-        file = shared.probe.sync(file).inspect_err(|error| tracing::debug!(%error, "cannot probe the disk")).ok();
-        // The blobs may hang while the log works. Only the time that this takes matters.
-        let _ = File::open(shared.probe.dir.join(BLOBS));
-        shared.probe.pulse.end();
-        if is_idle {
-            shared.probe.observe(began.elapsed());
-        }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use super::Done;
 use super::LogMeta;
 use super::pending::{Queued, Work};
+use super::probe::PROBED_EVERY;
 use super::queue::Shared;
 use super::rows::{self, MetaRow};
 use super::sentinel::{self, Mark};
@@ -233,6 +234,22 @@ pub(super) fn update_sentinel(shared: &Shared) {
         }
         if closing {
             return;
+        }
+    }
+}
+
+/// The loop of the thread that probes the disk. While the log is in use, its own syncs show how fast the disk is.
+pub(super) fn probe_disk(shared: &Shared) {
+    let mut file = None;
+    loop {
+        let syncs_before = shared.sync_count.load(Ordering::Relaxed);
+        if shared.closes_within(PROBED_EVERY) {
+            return;
+        }
+        let is_idle = shared.sync_count.load(Ordering::Relaxed) == syncs_before && shared.pulse.busy_for().is_zero();
+        let duration = shared.probe.run(&mut file);
+        if is_idle {
+            shared.probe.observe(duration);
         }
     }
 }
