@@ -28,8 +28,8 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 /// How long a node that finds nothing wrong with its links waits for a leader, in addition to the time of an election.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(10);
 
-/// How long a leader goes on although no majority calls it.
-const UNCALLED_AFTER: Duration = Duration::from_millis(1500);
+/// How long a leader goes on once the calls of a majority count as missing. That is two seconds after the last one.
+const UNCALLED_AFTER: Duration = Duration::from_millis(750);
 
 /// A disk is slow if its syncs take longer than this, and [`SLOW_FACTOR`] times as long as those of a majority.
 const SLOW_SYNC: Duration = Duration::from_millis(200);

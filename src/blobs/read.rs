@@ -114,7 +114,7 @@ impl Blobs {
 
     /// Counts a blob as vanished if this node held it and something else has deleted its file. Does blocking I/O.
     pub(crate) fn note_if_vanished(&self, digest: &Digest) -> Result<(), StorageError> {
-        let is_gone = self.local_blobs().is_held(digest) && matches!(self.disk().size(digest), Ok(None));
+        let is_gone = self.local_blobs().is_held(digest) && self.disk().has_no_file(digest);
         // If the state no longer has the blob, garbage collection has just deleted the file.
         if is_gone && self.consensus().registry().file_blob(digest)?.is_some() {
             self.local_blobs().note_vanished();

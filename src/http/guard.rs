@@ -318,7 +318,7 @@ impl Guard {
     /// Keeps a request from blocking its worker, which must also answer the probes.
     async fn check_storage(&self) -> Result<(), HttpError> {
         if self.consensus.why_unfit() == Some(Ailment::StorageHangs) || !self.consensus.wait_until_readable().await {
-            return Err(not_ready("the storage of this node hangs"));
+            return Err(not_ready("the storage of this node hangs: ask another node"));
         }
         Ok(())
     }

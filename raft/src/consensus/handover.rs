@@ -52,7 +52,8 @@ impl Consensus {
         while !self.has_ended() {
             ticks.tick().await;
             task.succeeded();
-            if self.leader() != Some(self.node_id()) || !self.quorum_reachable() {
+            // An unfit node has been replaced already, although it may not be able to record that.
+            if self.leader() != Some(self.node_id()) || !self.quorum_reachable() || self.why_unfit().is_some() {
                 continue;
             }
             let own = self.suitability(self.node_id());
@@ -136,7 +137,10 @@ impl Consensus {
             let matched = |id: &NodeId| replication.get(id).copied().flatten().map(|log_id| log_id.index);
             let voters: Vec<NodeId> = metrics.membership_config.membership().voter_ids().collect();
             let others = voters.into_iter().filter(|id| *id != self.node_id() && self.reachable(*id));
-            best = others.max_by_key(|id| (self.suitability(*id), Reverse(self.fitness_of(*id)), matched(id)));
+            // Under a leader that sends no vitals, a sick node could not withdraw.
+            best = others.max_by_key(|id| {
+                (self.suitability(*id), self.vitals_of(*id).is_some(), Reverse(self.fitness_of(*id)), matched(id))
+            });
             if best.as_ref().is_none_or(|best| matched(best) == metrics.last_log_index) {
                 break;
             }

@@ -234,6 +234,11 @@ impl BlobStore {
         if self.is_unsynced(digest) { Ok(None) } else { Ok(Some(size)) }
     }
 
+    /// Whether it is certain that a blob has no file, not even one that is still being synced.
+    pub fn has_no_file(&self, digest: &Digest) -> bool {
+        matches!(self.size_on_disk(digest), Ok(None))
+    }
+
     /// Whether the last attempt to read a blob's file failed. Such a file does not count as a copy.
     pub fn is_unreadable(&self, digest: &Digest) -> bool {
         self.inner.unreadable.lock().contains(digest)
