@@ -60,6 +60,7 @@ fn condition(expression: &str, kinds: &str) -> Result<String> {
 /// An annotation with placeholders instead of Prometheus's templates.
 fn filled(annotation: &str) -> String {
     let annotation = annotation.replace(": {{ $labels.name }}", "").replace("{{ $labels.pod }}", "POD");
+    let annotation = annotation.replace("{{ $labels.member }}", "NODE").replace("{{ $labels.cause }}", "CAUSE");
     let annotation = annotation.replace("{{ $value | humanize1024 }}B", "N bytes");
     annotation.replace("{{ $value | humanizeDuration }}", "N days").replace("{{ $value }}", "N")
 }
