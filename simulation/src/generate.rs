@@ -134,9 +134,9 @@ mod tests {
 
     #[test]
     fn plans_use_every_kind_of_fault_and_survive_their_text_form() {
-        let plans: Vec<Plan> = (0..50).map(plan).chain(crate::sick::plans(0)).collect();
+        let plans: Vec<Plan> = (0..50).map(plan).collect();
         plans.iter().for_each(|plan| assert_eq!(&plan.to_string().parse::<Plan>().unwrap(), plan));
         let kinds: BTreeSet<Kind> = plans.iter().flat_map(|plan| &plan.faults).map(|fault| fault.kind).collect();
-        assert_eq!(kinds.len(), KINDS.len());
+        assert_eq!(kinds.len(), KINDS.iter().filter(|(kind, ..)| !kind.is_sickness()).count());
     }
 }

@@ -11,8 +11,7 @@ use rand::rngs::SmallRng;
 use tokio::sync::oneshot;
 
 use crate::history::History;
-use crate::plan::Kind;
-use crate::sick;
+use crate::plan::{Kind, is_cut};
 
 /// The encoded answer to a call.
 pub(crate) type Response = Result<Vec<u8>, CallError>;
@@ -159,7 +158,7 @@ impl Disturbance {
             && match self.kind {
                 Kind::Split => (is_target(from) || is_other(from)) != (is_target(to) || is_other(to)),
                 Kind::Cut => (is_target(from) && is_other(to)) || (is_other(from) && is_target(to)),
-                Kind::CutCalls => is_request && sick::is_cut(self.amount, self.machine.unwrap_or(1), from, to),
+                Kind::CutCalls => is_request && is_cut(self.amount, self.machine.unwrap_or(1), from, to),
                 Kind::Mute => is_target(from),
                 Kind::BlockOutgoing => is_request && is_target(from),
                 Kind::BlockIncoming => is_request && is_target(to),

@@ -107,7 +107,7 @@ pub(crate) enum Kind {
     Upgrade,
     /// So many changes at once that the log is purged, and nodes that lack it need a copy of the state.
     Burst,
-    /// Some calls among three nodes are lost. The amount is a set of [`crate::sick::LINKS`], with the target as node 0.
+    /// Some calls among three nodes are lost. The amount is a set of [`LINKS`], with the target as node 0.
     CutCalls,
     /// Every sync takes this long.
     ThrottleDisk,
@@ -120,6 +120,15 @@ impl Kind {
     pub(crate) fn is_sickness(self) -> bool {
         matches!(self, Self::CutCalls | Self::ThrottleDisk | Self::HangDisk)
     }
+}
+
+/// The calls among three nodes, as the caller and the called node. Each is one bit of a set, beginning with the lowest.
+pub(crate) const LINKS: [(usize, usize); 6] = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
+
+/// Whether a set of [`LINKS`] includes the calls from one machine to another. The machine `first` is node 0.
+pub(crate) fn is_cut(links: i64, first: usize, from: usize, to: usize) -> bool {
+    let node = |machine: usize| (machine + 3 - first % 3) % 3;
+    LINKS.iter().position(|link| *link == (node(from), node(to))).is_some_and(|bit| links >> bit & 1 == 1)
 }
 
 /// Each kind with its name and the unit of its amount.

@@ -2,21 +2,12 @@
 
 use anyhow::Result;
 
-use crate::plan::{Fault, Kind, NEWEST, Plan, Target};
+use crate::plan::{Fault, Kind, LINKS, NEWEST, Plan, Target, is_cut};
 use crate::search;
-
-/// The calls among three nodes, as the caller and the called node. Each is one bit of a set, beginning with the lowest.
-pub(crate) const LINKS: [(usize, usize); 6] = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
 
 /// When the fault begins, and how long it lasts.
 const BEGINS_MS: u64 = 4000;
 const LASTS_MS: u64 = 30_000;
-
-/// Whether a set of [`LINKS`] includes the calls from one machine to another. The machine `first` is node 0.
-pub(crate) fn is_cut(links: i64, first: usize, from: usize, to: usize) -> bool {
-    let node = |machine: usize| (machine + 3 - first % 3) % 3;
-    LINKS.iter().position(|link| *link == (node(from), node(to))).is_some_and(|bit| links >> bit & 1 == 1)
-}
 
 /// Every set of cuts that leaves two nodes connected both ways, and each fault of a disk on each node.
 pub(crate) fn plans(seed: u64) -> Vec<Plan> {

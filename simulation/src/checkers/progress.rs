@@ -5,8 +5,7 @@ use std::ops::Range;
 
 use super::{Violation, broken};
 use crate::history::{Event, Events, Number, Reply};
-use crate::plan::{Fault, Kind, Target};
-use crate::sick::is_cut;
+use crate::plan::{Fault, Kind, Target, is_cut};
 
 /// How soon after a cut the healthy nodes work again.
 const WORKS_WITHIN_MS: u64 = 5000;
