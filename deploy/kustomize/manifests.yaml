@@ -386,7 +386,7 @@ spec:
         app.kubernetes.io/version: 0.17.0
       annotations:
         # A changed setting restarts the pods one by one.
-        checksum/settings: c210a4dfa93c690d3eabf24ef2ad7607d69ac25d7337a6c701e3cc20c20c9ac1
+        checksum/settings: 23bbff34773c73641e7ce9373bfe159cb754d1edac4734f7adb9483089b1b544
     spec:
       serviceAccountName: flotilla
       automountServiceAccountToken: true
