@@ -33,8 +33,9 @@ test: export TEST_TIMES := $(shell realpath -m '$(TARGET_DIR)/test-times$(if $(O
 test: ## Run the tests that need only Flotilla, or some of them (ONLY=tags::). Installs nothing, needs no root and edits no files
 # This also builds the program that the tests start.
 	$(call timed,build the tests,cargo test $(WORKSPACE) --no-run)
-	@rm -f "$$TEST_TIMES"
-	$(call timed,tests without tools,cargo test $(WORKSPACE) --no-fail-fast -- $(ONLY))
+	@rm -f "$$TEST_TIMES" "$$TEST_TIMES.failures"
+# Failures are repeated at the end, where a shortened log still has them.
+	$(call timed,tests without tools,cargo test $(WORKSPACE) --no-fail-fast -- $(ONLY)) || { cat "$$TEST_TIMES.failures"; exit 1; }
 	@test -s "$$TEST_TIMES" || { echo "No test has run. For an ignored one, use: tests/tools/run-ignored 'REASON' $(ONLY)" >&2; exit 1; }
 	@sort -rn -o "$$TEST_TIMES" "$$TEST_TIMES"
 	@echo "Tests passed: $$(wc -l <"$$TEST_TIMES"). The slowest, in seconds (all are in $$TEST_TIMES):"
