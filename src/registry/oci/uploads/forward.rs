@@ -29,6 +29,9 @@ const QUEUED_PIECES: usize = 2;
 /// How often to check that the other node is still reachable.
 const REACHABILITY_EVERY: Duration = Duration::from_millis(200);
 
+/// A node that has just started may open a session before it has answered a ping of this one.
+const FIRST_PING_WITHIN: Duration = Duration::from_millis(500);
+
 /// The largest response body that is relayed, in bytes. The owner's responses are empty or contain an error.
 const RESPONSE_MAX: u64 = 64 * 1024;
 
@@ -66,12 +69,12 @@ pub(super) async fn forward(
 ) -> Result<Forwarded, HttpError> {
     let consensus = uploads.blobs().consensus();
     let members = consensus.members();
-    let owner = members.iter().find(|member| member.id == owner && consensus.reachable(owner));
+    let owner = members.iter().find(|member| member.id == owner);
     let Some(owner) = owner else { return Ok(Forwarded::Unreachable) };
     let target = UploadTarget { repository, upload, query: request.query_string() };
     let response = tokio::select! {
         response = exchange(uploads, request, &target, owner, payload) => response?,
-        () = until_unreachable(uploads, owner.id) => return Ok(Forwarded::Interrupted),
+        outcome = until_unreachable(uploads, owner.id) => return Ok(outcome),
     };
     match response {
         Ok(response) => relay(response).await.map(Forwarded::Answered),
@@ -146,10 +149,18 @@ where
 }
 
 /// Returns when the node is no longer reachable.
-async fn until_unreachable(uploads: &Uploads, node: NodeId) {
-    while uploads.blobs().consensus().reachable(node) {
+async fn until_unreachable(uploads: &Uploads, node: NodeId) -> Forwarded {
+    let consensus = uploads.blobs().consensus();
+    if !consensus.reachable(node) {
+        sleep(FIRST_PING_WITHIN).await;
+        if !consensus.reachable(node) {
+            return Forwarded::Unreachable;
+        }
+    }
+    while consensus.reachable(node) {
         sleep(REACHABILITY_EVERY).await;
     }
+    Forwarded::Interrupted
 }
 
 /// Turns the owner's response into the response for the client.
