@@ -103,9 +103,9 @@ impl fmt::Display for Ailment {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
             Self::StorageHangs => "its storage hangs",
-            Self::NotCalled => "the other nodes do not reach it",
-            Self::CannotCallLeader => "it does not reach the leader",
-            Self::NotCalledByLeader => "the leader does not reach it",
+            Self::NotCalled => "the other nodes cannot reach it",
+            Self::CannotCallLeader => "it cannot reach the leader",
+            Self::NotCalledByLeader => "the leader cannot reach it",
             Self::NoLeader => "it has no contact with a leader",
             Self::Stuck => "it does not apply new log entries",
             Self::SlowDisk => "its disk syncs much more slowly than those of the other nodes",

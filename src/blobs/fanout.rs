@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use uuid::Uuid;
 
-use super::races::{Course, LOOK_EVERY, WaitBudget};
+use super::races::{LOOK_EVERY, RaceKind, WaitBudget};
 use super::{Blobs, Traffic};
 use crate::peers::client::Seal;
 use crate::process::request_id;
@@ -96,7 +96,7 @@ impl Chain {
         let (seal, sealed) = oneshot::channel();
         let max_wait = FULL_QUEUE_WAIT + WAIT_PER_HOP * u32::try_from(next.len()).unwrap_or(0);
         let first_id = first.id;
-        let budget = WaitBudget::new(blobs, first_id, Course::Send);
+        let budget = WaitBudget::new(blobs, first_id, RaceKind::Send);
         let blobs = blobs.clone();
         let sealed = sealed.shared();
 

@@ -12,15 +12,11 @@ use parking_lot::Mutex;
 use reqwest::Response;
 use tokio::time::timeout;
 
-use super::races::{Course, LOOK_EVERY, WaitBudget};
+use super::races::{LOOK_EVERY, RaceKind, WaitBudget};
 use super::traffic::{Meter, Traffic};
 use super::{Blobs, placement};
 use crate::peers::client::{CHECKSUMS_HEADER, Checks, PeerError, STALL_TIMEOUT};
 use crate::peers::order::{ReaderPlace, nearest_first};
-
-/// A node is passed over if it has not answered a ping for this long. That is longer than it takes to count as
-/// unreachable, because pings share a link that a rollout fills.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a request waits for a silent node.
 const REPLACED_AFTER: Duration = Duration::from_secs(1);
@@ -67,21 +63,18 @@ impl Blobs {
     pub(crate) fn holders_to_ask(&self, digest: &Digest) -> VecDeque<Member> {
         let mut ordered = reading_order(digest, &self.consensus().members(), self.copies_of(digest), self.node_id());
         // The sort is stable, so each group stays in order.
-        ordered.sort_by_cached_key(|member| (self.is_silent(member.id), self.consensus().fitness_of(member.id)));
+        ordered.sort_by_cached_key(|member| {
+            (self.consensus().is_silent(member.id), self.consensus().fitness_of(member.id))
+        });
         ordered.into()
-    }
-
-    /// Whether another node is probably down, and not just busy.
-    pub(super) fn is_silent(&self, node: NodeId) -> bool {
-        !self.consensus().answered_within(node, SILENCE_TIMEOUT)
     }
 
     /// Whether a node is silent and has sent nothing for a while, and another holder of a blob answers.
     fn is_replaceable(&self, node: NodeId, digest: &Digest, waiting_since: Instant) -> bool {
         let placed = || placement::placed(digest, &self.consensus().members(), self.copies_of(digest));
         waiting_since.elapsed() >= REPLACED_AFTER
-            && self.is_silent(node)
-            && placed().into_iter().any(|other| other != self.node_id() && !self.is_silent(other))
+            && self.consensus().is_silent(node)
+            && placed().into_iter().any(|other| other != self.node_id() && !self.consensus().is_silent(other))
     }
 
     /// Asks a node for a range of a blob.
@@ -95,8 +88,8 @@ impl Blobs {
     ) -> Result<HolderResponse, PeerError> {
         let length = range.end - range.start;
         // On a full link, a connection may take seconds. That is no reason to turn to another zone while pings arrive.
-        let is_patient = !self.is_silent(holder.id);
-        let mut budget = WaitBudget::new(self, holder.id, Course::Read(*digest, range.clone()));
+        let is_patient = !self.consensus().is_silent(holder.id);
+        let mut budget = WaitBudget::new(self, holder.id, RaceKind::Read(*digest, range.clone()));
         let began = Instant::now();
         let mut asking = pin!(self.peers().get(holder, digest, range, checks, is_patient));
         let asked = loop {

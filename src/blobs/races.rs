@@ -51,7 +51,7 @@ pub(super) struct Races(Mutex<HashSet<NodeId>>);
 
 /// What a race moves. A link or a disk may be slow in only one direction.
 #[derive(Clone)]
-pub(super) enum Course {
+pub(super) enum RaceKind {
     /// Both nodes receive and write bytes.
     Send,
     /// Both nodes provide the beginning of this range of a blob.
@@ -62,16 +62,16 @@ pub(super) enum Course {
 pub(super) struct WaitBudget {
     blobs: Blobs,
     peer: NodeId,
-    course: Course,
+    kind: RaceKind,
     /// A node that was chosen although it was not fit is the best that there is.
     fitness_at_start: Fitness,
     behind: Duration,
 }
 
 impl WaitBudget {
-    pub(super) fn new(blobs: &Blobs, peer: NodeId, course: Course) -> Self {
+    pub(super) fn new(blobs: &Blobs, peer: NodeId, kind: RaceKind) -> Self {
         let fitness_at_start = blobs.consensus().fitness_of(peer);
-        Self { blobs: blobs.clone(), peer, course, fitness_at_start, behind: Duration::ZERO }
+        Self { blobs: blobs.clone(), peer, kind, fitness_at_start, behind: Duration::ZERO }
     }
 
     /// Records how many bytes a wait has brought. Starts a race if the transfer is held up.
@@ -79,7 +79,7 @@ impl WaitBudget {
         let earned = Duration::from_secs_f64(bytes as f64 / EXPECTED_RATE);
         self.behind = (self.behind + waited).saturating_sub(earned).min(2 * BEHIND_MAX);
         if self.behind >= BEHIND_MAX {
-            self.blobs.challenge(self.peer, self.course.clone());
+            self.blobs.challenge(self.peer, self.kind.clone());
         }
     }
 
@@ -91,7 +91,7 @@ impl WaitBudget {
 
 impl Blobs {
     /// Races a node in the background, unless that has just been done. It counts as slow for as long as it loses.
-    pub(super) fn challenge(&self, peer: NodeId, course: Course) {
+    pub(super) fn challenge(&self, peer: NodeId, kind: RaceKind) {
         if !self.inner.races.0.lock().insert(peer) {
             return;
         }
@@ -99,11 +99,11 @@ impl Blobs {
         tokio::spawn(async move {
             let began = Instant::now();
             // One race may be lost by chance.
-            if blobs.loses(peer, &course).await && blobs.loses(peer, &course).await {
+            if blobs.loses(peer, &kind).await && blobs.loses(peer, &kind).await {
                 blobs.consensus().set_slow_link(peer, true);
                 loop {
                     sleep((began.elapsed() / 4).clamp(RETRY_MIN, RETRY_MAX)).await;
-                    if !blobs.loses(peer, &course).await && !blobs.loses(peer, &course).await {
+                    if !blobs.loses(peer, &kind).await && !blobs.loses(peer, &kind).await {
                         break;
                     }
                 }
@@ -116,32 +116,34 @@ impl Blobs {
     }
 
     /// Runs one race. Nobody loses it if there is no rival, or if one of the two fails.
-    async fn loses(&self, peer: NodeId, course: &Course) -> bool {
+    async fn loses(&self, peer: NodeId, kind: &RaceKind) -> bool {
         let members = self.consensus().members();
         let Some(peer) = members.iter().find(|member| member.id == peer) else { return false };
-        let Some(rival) = self.rival_of(peer.id, course) else { return false };
-        let mut own_run = pin!(self.run_course(peer, course));
+        let Some(rival) = self.rival_of(peer.id, kind) else { return false };
+        let mut own_run = pin!(self.move_race_bytes(peer, kind));
         if timeout(HEAD_START, &mut own_run).await.is_ok() {
             return false;
         }
         let began = Instant::now();
         let rival_run = tokio::select! {
             _ = &mut own_run => return false,
-            rival_run = timeout(RACE_TIMEOUT, self.run_course(&rival, course)) => rival_run,
+            rival_run = timeout(RACE_TIMEOUT, self.move_race_bytes(&rival, kind)) => rival_run,
         };
         let deadline = began + began.elapsed() * LOSER_FACTOR;
         // A node that is down is not slow, and must not count as such when it returns.
-        rival_run == Ok(true) && tokio::time::timeout_at(deadline, own_run).await.is_err() && !self.is_silent(peer.id)
+        rival_run == Ok(true)
+            && tokio::time::timeout_at(deadline, own_run).await.is_err()
+            && !self.consensus().is_silent(peer.id)
     }
 
     /// The node that would take the place of another one.
-    fn rival_of(&self, peer: NodeId, course: &Course) -> Option<Member> {
-        match course {
-            Course::Send => {
+    fn rival_of(&self, peer: NodeId, kind: &RaceKind) -> Option<Member> {
+        match kind {
+            RaceKind::Send => {
                 let key: [u8; 8] = rand::random();
                 self.replication_targets(&key, self.config().replicas).into_iter().find(|other| other.id != peer)
             }
-            Course::Read(digest, _) => {
+            RaceKind::Read(digest, _) => {
                 let placed = placement::placed(digest, &self.consensus().members(), self.copies_of(digest));
                 self.holders_to_ask(digest).into_iter().find(|other| other.id != peer && placed.contains(&other.id))
             }
@@ -149,9 +151,9 @@ impl Blobs {
     }
 
     /// Returns whether all bytes were moved.
-    async fn run_course(&self, peer: &Member, course: &Course) -> bool {
-        match course {
-            Course::Send => {
+    async fn move_race_bytes(&self, peer: &Member, kind: &RaceKind) -> bool {
+        match kind {
+            RaceKind::Send => {
                 // The bytes do not match the digest, so every release writes them and then discards them.
                 let digest = Digest::of(Algorithm::Sha256, b"a race");
                 let bytes = Bytes::from(vec![0; RACE_BYTES as usize]);
@@ -159,7 +161,7 @@ impl Blobs {
                 let sent = self.peers().put(peer, &digest, RACE_BYTES, futures::stream::iter([Ok(bytes)])).await;
                 matches!(sent, Err(PeerError::Refused { status: StatusCode::UNPROCESSABLE_ENTITY, .. }))
             }
-            Course::Read(digest, range) => {
+            RaceKind::Read(digest, range) => {
                 let range = range.start..range.end.min(range.start + RACE_BYTES);
                 let asked = self.peers().get(peer, digest, range, Checks::IfPossible, true).await;
                 let Ok(mut response) = asked else { return false };

@@ -1,6 +1,7 @@
 //! Makes bytes durable on enough nodes before their name may be committed (invariant I3).
 
 use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,13 +9,13 @@ use flotilla_raft::{Answer, Body, Member, NodeId, Pin, Refusal, RepositoryName};
 use flotilla_storage::{Digest, SealError, StorageError};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt, TryStreamExt as _, stream};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout_at};
 
 use super::copies::CopyError;
 use super::file::local_file;
-use super::races::Course;
+use super::races::RaceKind;
 use super::{BlobError, Blobs, Traffic};
 use crate::peers::client::PeerError;
 use crate::process::blocking::blocking;
@@ -324,7 +325,8 @@ impl Replication {
     fn track(&mut self, node: NodeId, promise: BoxFuture<'static, Option<u64>>) {
         let count = self.attempts_at(node) + 1;
         self.asked.insert(node, Attempts { count, began: Instant::now(), is_running: true });
-        self.running.spawn(async move { (node, promise.await) });
+        // After a panic, the node must not count as receiving for ever.
+        self.running.spawn(async move { (node, AssertUnwindSafe(promise).catch_unwind().await.ok().flatten()) });
     }
 
     fn attempts_at(&self, node: NodeId) -> usize {
@@ -405,7 +407,7 @@ impl Replication {
     fn challenge_late_nodes(&self) {
         for (node, attempts) in &self.asked {
             if self.size >= CHALLENGED_FROM_BYTES && attempts.is_running && attempts.began.elapsed() >= TICK {
-                self.blobs.challenge(*node, Course::Send);
+                self.blobs.challenge(*node, RaceKind::Send);
             }
         }
     }

@@ -240,7 +240,7 @@ fn a_node_that_nobody_reaches_knows_it_and_too_few_nodes_are_named() -> Result<(
         views.show(cluster, "too_few_nodes", "`min_copies` asks for 3 nodes, and only 2").await?;
         until_ok(SOON, "the node itself reports it", async || {
             let (is_healthy, said) = flotilla(&["status", "--url", &cluster.node(2).url]).await?;
-            ensure!(!is_healthy && said.contains("the leader does not reach it at"), "{said}");
+            ensure!(!is_healthy && said.contains("the leader cannot reach it at"), "{said}");
             Ok(())
         })
         .await

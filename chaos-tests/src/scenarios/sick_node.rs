@@ -111,7 +111,11 @@ pub async fn overload(minutes: u64) -> anyhow::Result<()> {
             join_all(cluster.nodes().iter().map(|node| stays_ready(cluster, node, end))),
         );
         let served = served.concat();
-        let failed = served.iter().filter(|is_served| !**is_served).count();
+        let failures = Vec::from_iter(served.iter().filter_map(|round| round.as_ref().err()));
+        let failed = failures.len();
+        for failure in failures.iter().step_by(failed / 10 + 1) {
+            println!("for example: {failure:.300}");
+        }
         println!("{} pushes with a pull, {failed} failed; {} elections", served.len(), term().await? - first_term);
         for node in cluster.nodes() {
             let log = node.log();
@@ -122,8 +126,8 @@ pub async fn overload(minutes: u64) -> anyhow::Result<()> {
     .await
 }
 
-/// Returns for each round whether it succeeded. A client sends the same layer each time, so that the disks do not fill.
-async fn push_and_pull(cluster: &Cluster, number: usize, end: Instant) -> Vec<bool> {
+/// Returns the result of each round. A client sends the same layer each time, so that the disks do not fill.
+async fn push_and_pull(cluster: &Cluster, number: usize, end: Instant) -> Vec<Result<(), String>> {
     let client = cluster.client().only(number % cluster.nodes().len());
     let size = if number.is_multiple_of(30) { LARGE_BYTES / 2 } else { 50_000 };
     let image = Image::random(&mut rand::rng(), &[size]);
@@ -131,7 +135,7 @@ async fn push_and_pull(cluster: &Cluster, number: usize, end: Instant) -> Vec<bo
     while Instant::now() < end {
         let repository = format!("overload/{number}-{}", results.len());
         let round = async { client.verify(&client.push(&repository, "v1", &image, Way::Put).await?).await };
-        results.push(round.await.is_ok());
+        results.push(round.await.map(drop).map_err(|error| format!("{error:#}")));
     }
     results
 }

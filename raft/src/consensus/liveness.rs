@@ -443,6 +443,8 @@ impl Liveness {
             ticks.tick().await;
             task.succeeded();
             self.record_pings_sent();
+            // Only pings with vitals would do this, and releases before 0.17 get none.
+            node.own_diagnosis();
             let members = progress.borrow().members.clone();
             for member in members.iter() {
                 // Only the leader checks what still answers at the old address of this node.

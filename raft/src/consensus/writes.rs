@@ -53,9 +53,9 @@ impl Consensus {
         };
         self.inner.latencies.proposal.observe(began.elapsed());
         if let Some(Answer { revision, result: Ok(_) }) = &answer
-            && let Command::PutManifest(put) = &proposal.command
+            && !self.wait_for_second_zone(&proposal.command, *revision).await
         {
-            self.wait_for_second_zone(&put.repository, *revision).await;
+            return Err(ProposeError::OutcomeUnknown);
         }
         answer.ok_or(if sent { ProposeError::OutcomeUnknown } else { ProposeError::NoQuorum })
     }

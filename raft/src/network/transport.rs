@@ -100,13 +100,15 @@ impl Connection {
         let mut first = pin!(send());
         let mut repeated = FuturesUnordered::new();
         loop {
+            // Each repetition may open a connection, which an overloaded node can least afford.
+            let may_repeat = repeated.len() + 1 < HEARTBEAT_ATTEMPTS as usize;
             tokio::select! {
                 biased;
                 answer = &mut first => return answer,
                 Some(answer) = repeated.next() => if let Ok(appended) = answer {
                     return Ok(appended);
                 },
-                () = tokio::time::sleep(self.election_min / HEARTBEAT_ATTEMPTS) => repeated.push(send()),
+                () = tokio::time::sleep(self.election_min / HEARTBEAT_ATTEMPTS), if may_repeat => repeated.push(send()),
             }
         }
     }
