@@ -230,4 +230,13 @@ pub enum Refusal {
     /// The repository does not meet a [`crate::UnchangedRepository`] condition. From level 9 on.
     #[error("the repository may have changed in the meantime: review it, and try again")]
     RepositoryChanged,
+    /// The change has to wait for a restore. From level 10 on.
+    #[error("{0} is being restored from a backup: try again later; `flotilla status` shows the progress")]
+    Restoring(String),
+    /// The command does not fit the state of the restore. From level 10 on.
+    #[error("{0}")]
+    RestoreConflict(String),
+    /// Only a new cluster is restored without being asked to. From level 10 on.
+    #[error("the registry is not new")]
+    NotNew,
 }

@@ -120,7 +120,7 @@ impl ClockHistory {
     }
 
     /// The latest time from which the clock was set back; 0 if it never was.
-    pub(crate) fn highest_ms(&self) -> u64 {
+    pub fn highest_ms(&self) -> u64 {
         self.resets.iter().map(|reset| reset.from_ms).max().unwrap_or(0)
     }
 

@@ -4,6 +4,7 @@
 
 mod accounts;
 mod following;
+mod restoring;
 
 use std::fmt;
 
@@ -14,6 +15,7 @@ use uuid::Uuid;
 
 pub use self::accounts::{AccountsChange, DocumentBatch, OwnerChange};
 pub use self::following::{FirstRole, FollowAction, FollowCommand, FollowStart};
+pub use self::restoring::{ImportedTag, RestoreAction, RestoreStart, RestoreStep};
 use crate::clock::ClockAction;
 use crate::cursor::Cursor;
 use crate::level;
@@ -297,6 +299,10 @@ pub enum Command {
     /// Takes back the last deletion of some tags of one repository: all or none. Unlike `RollBackTag`, it returns each
     /// tag to its earlier place in the order of pushes. From level 9 on.
     RestoreTags(Vec<TagRollback>),
+    /// Restores the cluster from a backup. From level 10 on.
+    Restore(Box<RestoreAction>),
+    /// Does the same as `MoveTags`, but each tag keeps its place in the order of pushes. From level 10 on.
+    ImportTags(Vec<ImportedTag>),
 }
 
 /// The condition that no tag or manifest of a repository has changed after a revision. It also fails if that cannot be
@@ -506,6 +512,8 @@ impl Command {
             Self::UndoIfUnchanged(..) => "undo-if-unchanged",
             Self::UndoAsOwner(_) => "undo-as-owner",
             Self::RestoreTags(_) => "restore-tags",
+            Self::Restore(_) => "restore",
+            Self::ImportTags(_) => "import-tags",
         }
     }
 
@@ -545,6 +553,7 @@ impl Command {
             Self::SetSurplus(_) => level::SURPLUS_NODES,
             Self::RecordDeclared(_) => level::DECLARED_DOCUMENTS,
             Self::ChangeClock(_) => level::CLOCKS,
+            Self::Restore(_) | Self::ImportTags(_) => level::RESTORES,
             Self::ChangeAsOwner(_) | Self::UndoAsOwner(_) => level::TEAMS,
             Self::CountPulls(_) => level::PULL_COUNTS,
             Self::ShelveIfUnchanged(_) | Self::UndoIfUnchanged(..) | Self::RestoreTags(_) => level::PAGE_ACTIONS,
@@ -577,6 +586,8 @@ impl Command {
                 FollowersAction::Forget(_) | FollowersAction::Ask | FollowersAction::SetUnsure { .. } => 0,
             },
             Self::MoveTags(changes) => changes.len() * TAG_CHANGE_BYTES,
+            Self::ImportTags(tags) => tags.len() * TAG_CHANGE_BYTES,
+            Self::Restore(action) => action.bulk_bytes(),
             Self::RollBackTag(rollback) => rollback.bulk_bytes(),
             Self::RestoreTags(tags) => tags.iter().map(|rollback| TAG_CHANGE_BYTES + rollback.bulk_bytes()).sum(),
             Self::ChangeDocuments { changes, .. }
@@ -631,6 +642,10 @@ impl Command {
             Self::PutManifest(put) | Self::FetchManifest(put) | Self::RestorePartialManifest { put, .. } => {
                 Some(Content { repository: &put.repository, digest: put.digest, size: put.size, body: &put.body })
             }
+            Self::Restore(action) => {
+                let RestoreAction::Manifest { put, .. } = &**action else { return None };
+                Some(Content { repository: &put.repository, digest: put.digest, size: put.size, body: &put.body })
+            }
             Self::Follow(command) => {
                 let put = command.action.manifest()?;
                 Some(Content { repository: &put.repository, digest: put.digest, size: put.size, body: &put.body })
@@ -664,6 +679,7 @@ impl Command {
             | Self::ResumeDeletion { .. }
             | Self::RollBackTag(_)
             | Self::RestoreTags(_)
+            | Self::ImportTags(_)
             | Self::DeleteUnneededManifest { .. }
             | Self::Undo(_)
             | Self::UndoIfUnchanged(..)

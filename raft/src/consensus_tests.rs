@@ -34,6 +34,7 @@ async fn start_with(dir: &Path, levels: Levels) -> Result<Consensus, StartError>
         peers: Vec::new(),
         cluster_id: None,
         former_cluster: None,
+        awaits_restore: false,
         voters_max: 5,
         replicas: 3,
         min_copies: 2,

@@ -156,6 +156,12 @@ pub const PAGE_ACTIONS: u32 = 9;
 /// An undo or a rollback does not count as a push to its repository. What returns counts with the time that it had.
 pub const RESTORED_PUSH_TIMES: u32 = 9;
 
+/// A restore is a state of the cluster, and imported tags keep their place in the order of pushes.
+pub const RESTORES: u32 = 10;
+
+/// The retention documents of teams are copied to a second site.
+pub const COPIED_RETENTION: u32 = 10;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {
@@ -173,7 +179,7 @@ impl Default for Levels {
 
 impl Levels {
     /// The levels that this release supports.
-    pub const SUPPORTED: Self = Self { lowest: FIRST, highest: LEARNT_ZONES };
+    pub const SUPPORTED: Self = Self { lowest: FIRST, highest: RESTORES };
 
     /// Returns an `Incompatible` error if a state of this level is not supported. Its text says what to do.
     pub(crate) fn check(self, level: u32) -> Result<(), StorageError> {

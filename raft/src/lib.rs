@@ -37,6 +37,7 @@ mod records;
 pub mod recovery;
 mod referrer;
 pub mod registry;
+pub mod restore;
 mod row_cache;
 pub mod rules;
 pub mod second_site;

@@ -15,8 +15,8 @@ pub enum Provenance {
     Copied(OriginalChange),
     /// A follower made the change after comparing itself with its source, which has not reported the original change.
     Compared,
-    /// A follower made the change in its first comparison with the source, when it began to copy these repositories. So
-    /// the change does not stand for a recent push.
+    /// A follower made the change in its first comparison with the source, when it began to copy these repositories, or
+    /// a restore made it. So the change does not stand for a recent push.
     FirstComparison,
 }
 

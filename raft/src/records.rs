@@ -29,6 +29,10 @@ pub struct TagRecord {
     /// the clock stood still.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub restored_from: Option<u64>,
+    /// When an import other than a restore set the tag, in milliseconds since the Unix epoch; otherwise 0. It is only set
+    /// together with `restored_from`, whose place in the row it would take otherwise.
+    #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
+    pub imported_ms: u64,
 }
 
 impl TagRecord {

@@ -11,6 +11,7 @@ mod other_clusters;
 mod past;
 mod pulls;
 mod replicas;
+mod restores;
 mod sizes;
 mod verify;
 mod walks;

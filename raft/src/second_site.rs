@@ -184,6 +184,11 @@ impl FollowRecord {
         self.role.copies() && self.standing.copies_accounts
     }
 
+    /// Whether this site follows, and has been equal to its source. A restore leaves these repositories to the follower.
+    pub fn has_copy(&self) -> bool {
+        self.role == FollowRole::Following && self.position.is_some()
+    }
+
     /// Whether another site has taken over, and this one will get its accounts from there once it follows.
     pub fn awaits_accounts(&self) -> bool {
         matches!(self.role, FollowRole::Superseded { .. }) && self.standing.copies_accounts

@@ -19,6 +19,7 @@ use crate::command::{
     Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange, UndoAction,
     UndoStep,
 };
+use crate::command::{ImportedTag, RestoreAction, RestoreStart, RestoreStep};
 use crate::cursor::Place;
 use crate::fitness::{Ailment, Diagnosis, Fitness, Vitals, WorkingMajority};
 use crate::level::Levels;
@@ -35,6 +36,7 @@ use crate::records::{
     Parents, Referrer, Remains, RepositoryDeletion, RepositoryRecord, RepositorySize, RulesRecord, ShelvedBlob,
     SpaceRecord, TagRecord, TagVersion, TotalSize,
 };
+use crate::restore::{BackupId, RestoreRecord, RestoreStage};
 use crate::rules::{Quota, Retained, RuleSet, SpaceRules};
 use crate::second_site::{
     CopiedChange, Era, FollowLag, FollowRecord, FollowRole, FollowScope, FollowerIdentity, FollowerRecord,
@@ -301,7 +303,14 @@ fn report_change() -> ReportChange {
 
 #[test]
 fn rows_for_undoing_and_for_reports_keep_their_form() {
-    let tag = TagRecord { digest: digest("m"), revision: 9, time_ms: 5, actor: "alice".into(), restored_from: Some(4) };
+    let tag = TagRecord {
+        digest: digest("m"),
+        revision: 9,
+        time_ms: 5,
+        actor: "alice".into(),
+        restored_from: Some(4),
+        imported_ms: 0,
+    };
     golden("row-tag-restored", Kind::Row, &tag);
     let lineage = Lineage { push: Some(tag.push()), repeats: Some(4), provenance: Provenance::Own };
     golden(
@@ -550,6 +559,75 @@ fn a_restoration_of_tags_keeps_its_form() {
     golden("command-restore-tags", Kind::Entry, &restore_tags());
 }
 
+pub(crate) fn restore_commands() -> Vec<Command> {
+    let is_put = |(_, command)| if let Command::PutManifest(put) = command { Some(put) } else { None };
+    let put = commands().into_iter().find_map(is_put).expect("a manifest");
+    let repository = put.repository.clone();
+    let change = TagChange {
+        repository: repository.clone(),
+        tag: "v1".parse().expect("a tag"),
+        digest: Some(put.digest),
+        condition: None,
+    };
+    let tags = vec![ImportedTag { change, pushed_ms: 5, rank: 6 }];
+    let backup = BackupId { branch: "old".into(), revision: 7 };
+    let mut actions = vec![
+        RestoreAction::Found { cluster_id: Uuid::from_u128(9), awaits: true },
+        RestoreAction::Begin(RestoreStart {
+            backup,
+            made_ms: 8,
+            key: digest("k"),
+            is_forced: true,
+            is_rehearsal: false,
+        }),
+        RestoreAction::Documents { change: Box::default(), made_ms: 3 },
+        RestoreAction::Manifest { put, time_ms: 4, is_fetched: false, is_partial: true },
+        RestoreAction::Tags(tags.clone()),
+    ];
+    let steps = [
+        RestoreStep::Expect(vec![repository.clone()]),
+        RestoreStep::Open { has_documents: true },
+        RestoreStep::Complete(vec![repository]),
+        RestoreStep::Finish { is_incomplete: true },
+        RestoreStep::NoBackup,
+        RestoreStep::Abandon,
+    ];
+    actions.extend(steps.map(|step| RestoreAction::Step { run: 0, step }));
+    actions.into_iter().map(|action| Command::Restore(Box::new(action))).chain([Command::ImportTags(tags)]).collect()
+}
+
+#[test]
+fn restores_keep_their_form() {
+    golden("commands-restore", Kind::Entry, &restore_commands());
+    let record = RestoreRecord {
+        stage: RestoreStage::Images,
+        founded_ms: 1,
+        was_awaited: true,
+        backup: Some(BackupId { branch: "old".into(), revision: 2 }),
+        is_rehearsal: false,
+        began: 3,
+        has_documents: true,
+        is_listed: true,
+        run: 5,
+        by: "alice".into(),
+        key: Some(digest("k")),
+        time_ms: 6,
+        complete: 7,
+        pending: 8,
+        is_incomplete: true,
+    };
+    golden("row-restore", Kind::Row, &record);
+    let tag = TagRecord {
+        digest: digest("m"),
+        revision: 9,
+        time_ms: 5,
+        actor: "alice".into(),
+        restored_from: Some(4),
+        imported_ms: 6,
+    };
+    golden("row-tag-imported", Kind::Row, &tag);
+}
+
 pub(crate) fn clock_commands() -> Vec<Command> {
     let gaps = vec![ClockGap { from_ms: 5, until_ms: 100_000_000 }];
     [ClockAction::RecordGaps(gaps), ClockAction::Reset, ClockAction::Resume].map(Command::ChangeClock).into()
@@ -705,7 +783,14 @@ fn rows_of_state_keep_their_form() {
     golden(
         "row-tag",
         Kind::Row,
-        &TagRecord { digest: digest("m"), revision: 9, time_ms: 5, actor: "alice".into(), restored_from: None },
+        &TagRecord {
+            digest: digest("m"),
+            revision: 9,
+            time_ms: 5,
+            actor: "alice".into(),
+            restored_from: None,
+            imported_ms: 0,
+        },
     );
     let link = LinkRecord { size: 5, inline: true, revision: 3, uses: 2, unused_since_ms: 6, former_uses: 0 };
     golden("row-cursor", Kind::Row, &cursor());

@@ -189,6 +189,7 @@ impl World {
             peers,
             cluster_id: machine.disk.lock().cluster_id,
             former_cluster: None,
+            awaits_restore: false,
             snapshot_every: plan.snapshot_every,
             keep: plan.keep,
             heartbeat: Duration::from_millis(100),

@@ -29,6 +29,8 @@ pub(crate) enum Login {
     PersonalToken,
     /// It has the cluster secret.
     Secret,
+    /// It is the import that restores the cluster.
+    RestoreKey,
 }
 
 impl Login {
@@ -44,6 +46,7 @@ impl Login {
             Self::Session => "session",
             Self::PersonalToken => "personal token",
             Self::Secret => "cluster secret",
+            Self::RestoreKey => "restore key",
         })
     }
 }

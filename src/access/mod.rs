@@ -22,6 +22,7 @@ mod password_hints;
 pub(crate) mod passwords;
 mod person;
 mod refusals;
+mod restoring;
 mod robots;
 mod sign_on;
 pub(crate) mod token;
@@ -62,6 +63,7 @@ pub(crate) use login_report::{ExplainedLogin, LoginReport, MissedCondition};
 pub(crate) use passes::SESSION_LIFETIME;
 use passwords::Passwords;
 use refusals::LoginRefusals;
+pub(crate) use restoring::RESTORE_KEY_PREFIX;
 pub(crate) use sign_on::{Callback, SIGN_ON_TIMEOUT};
 use token::{Claims, LIFETIME_MS, SKEW_MS, Scopes};
 use token_refusal::TokenRefusal;
@@ -117,6 +119,12 @@ pub(crate) enum LoginError {
          `flotilla cluster upgrade`"
     )]
     NotUpgraded,
+    #[error(
+        "the registry is being restored, and only the cluster secret logs in until it knows which tokens are revoked; try again later"
+    )]
+    Restoring,
+    #[error("the restore has ended, or another import has taken it over")]
+    RestoreEnded,
     #[error("the access token is invalid or has expired")]
     InvalidToken,
     #[error("this is not an access token: send it as the password of Basic authentication, with any name")]
@@ -327,6 +335,9 @@ impl Access {
         if name.is_empty() && password.is_empty() {
             return Ok(Client::named("", Login::None, accounts).into());
         }
+        if password.starts_with(RESTORE_KEY_PREFIX) {
+            return Box::pin(self.log_in_restore(&password)).await;
+        }
         Box::pin(self.log_in(&name, &password, address)).await
     }
 
@@ -345,6 +356,7 @@ impl Access {
     }
 
     async fn check_password(&self, name: &str, password: &str, address: IpAddr) -> Result<Arc<Client>, LoginError> {
+        self.check_not_locked()?;
         let accounts = self.accounts().await?;
         let passwords = &self.0.passwords;
         let failed = |error| Err(passwords.refuse_token(address, name, password, error));
@@ -417,7 +429,7 @@ impl Access {
     /// # Errors
     /// Damaged data, or the client itself used an access token, which cannot be extended.
     pub(crate) fn issue(&self, client: &Client, scopes: Scopes) -> Result<(String, u64), LoginError> {
-        if matches!(client.login, Login::AccessToken | Login::Secret) {
+        if matches!(client.login, Login::AccessToken | Login::Secret | Login::RestoreKey) {
             return Err(LoginError::InvalidToken);
         }
         let Identity { name, groups, .. } = &*client.identity;

@@ -61,6 +61,7 @@ impl Access {
 
     /// The person whose session this is, or an anonymous client if it has ended.
     pub(crate) async fn resume_session(&self, cookie: &str, address: IpAddr) -> Result<Arc<Client>, LoginError> {
+        self.check_not_locked()?;
         let anonymous = self.identify(None, address).await?;
         let resumed = anonymous.accounts.clone().and_then(|accounts| {
             let pass = self.0.secret.get().unseal(KeyPurpose::Sessions, accounts.cluster, cookie)?;

@@ -209,6 +209,9 @@ impl Facts for AsOf<'_> {
     }
 
     fn why_blocks_are_unchecked(&self, image: &Known) -> Option<String> {
+        if self.registry.restore().is_ok_and(|restore| restore.is_locked()) {
+            return Some("the registry has not restored its blocks yet".to_owned());
+        }
         if self.documents.blocks.all.is_empty() {
             return None;
         }

@@ -124,6 +124,7 @@ pub(super) async fn add_revocations(
             "this needs the upgrade to be complete: upgrade all nodes, run `flotilla cluster upgrade`, and try again",
         ));
     }
+    node.consensus.read_barrier().await?;
     let command = account_changes::addition(&node.consensus, records, disabled).await.map_err(unavailable)?;
     let revision = change(&node, command).await?;
     Ok(at_revision(revision, Freshness::Current, &AccountChanged { revision, unconfirmed: Vec::new() }))

@@ -128,6 +128,10 @@ async fn resume_following(
 #[cfg_attr(test, utoipa::path(responses((status = 200, body = SiteRoles))))]
 #[get("/api/v1/follow-roles")]
 async fn list_roles(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+    // This stops the backups of releases that do not ask for the lineage.
+    if let Some(reason) = super::restore::why_no_backups(&node)? {
+        return Err(HttpError::conflict(reason));
+    }
     let freshness = node.catch_up().await?;
     let site = node.second_sites.clone();
     let roles = blocking_http(move || site.roles()).await?;

@@ -196,6 +196,7 @@ impl From<CollectError> for HttpError {
         match error {
             CollectError::Propose(error) => error.into(),
             CollectError::Storage(error) => error.into(),
+            CollectError::Restoring => Self::conflict(error.to_string()),
             CollectError::Kubernetes(_)
             | CollectError::Pulls(_)
             | CollectError::Document(_)

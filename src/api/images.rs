@@ -86,6 +86,9 @@ pub(crate) struct ImageManifest {
     /// Whether it came from an upstream, so that it may be evicted. Releases before 0.13 do not say it.
     #[serde(default)]
     pub(crate) fetched: Option<bool>,
+    /// When the repository got it, in RFC 3339 format. Releases before 0.17 do not say it.
+    #[serde(default)]
+    pub(crate) pushed: Option<String>,
 }
 
 /// A blob and its size.
@@ -152,6 +155,7 @@ struct FoundManifest {
     grant: Grant,
     blobs: Vec<(Digest, u64)>,
     fetched: bool,
+    time_ms: u64,
 }
 
 /// What a client wants to have listed.
@@ -236,7 +240,7 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
         blocks: rows.blocks.into_values().collect(),
         withheld: rows.withheld,
     };
-    for FoundManifest { repository, grant, blobs, fetched } in rows.manifests {
+    for FoundManifest { repository, grant, blobs, fetched, time_ms } in rows.manifests {
         let content = match content::read(&node.oci, &grant).await {
             Ok(bytes) => Some(STANDARD.encode(bytes)),
             // The other images can still be exported.
@@ -252,6 +256,7 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
             content,
             blobs,
             fetched: Some(fetched),
+            pushed: Some(rfc3339(time_ms)),
         });
     }
     let mut response = answer(revision, freshness);
@@ -344,7 +349,13 @@ fn read(
                     let blobs = repository.blobs_at(&record, revision)?;
                     let fetched = repository.is_fetched(&digest)?;
                     bytes += record.size + view.add_blocks(&digest, &mut rows.blocks)?;
-                    rows.manifests.push(FoundManifest { repository: repository.name().clone(), grant, blobs, fetched });
+                    rows.manifests.push(FoundManifest {
+                        repository: repository.name().clone(),
+                        grant,
+                        blobs,
+                        fetched,
+                        time_ms: record.time_ms,
+                    });
                     if bytes >= PAGE_BYTES {
                         within = Within::Manifests(Some(digest));
                         break;

@@ -97,6 +97,15 @@ async fn check_request(node: &Node, request: &HttpRequest) -> Result<FollowerReq
             "its upgrade to 0.14 is not complete: run `flotilla cluster upgrade` there",
         ));
     }
+    let restore = registry.restore()?;
+    if restore.is_rehearsal {
+        return Err(HttpError::unavailable("it is the rehearsal of a restore, so no site may follow it"));
+    }
+    // Roles, blocks and ended secrets are right at every stage. With anything else, a follower would lose what is missing.
+    let is_safe = ["/site", "/documents", "/ended"].iter().any(|route| request.path().ends_with(route));
+    if restore.is_locked() || (restore.is_running() && !is_safe) {
+        return Err(HttpError::unavailable("it is being restored from a backup"));
+    }
     let offer = Offer {
         registry,
         upstreams: node.documents.upstreams(),
@@ -165,7 +174,7 @@ async fn check_current_request(node: &Node, request: &HttpRequest) -> Result<Fol
 
 /// Reads and parses a JSON body of up to `limit` bytes. The second value reserves the memory for the parsed body until
 /// it is dropped.
-async fn json_body<T: DeserializeOwned + Send + 'static>(
+pub(super) async fn json_body<T: DeserializeOwned + Send + 'static>(
     node: &Node,
     request: &HttpRequest,
     payload: web::Payload,
@@ -366,6 +375,7 @@ fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
     if offer.has_current_rules() {
         found.sources = offer.sources()?;
         found.origins = offer.origins()?;
+        found.retention = offer.retention_digests()?;
         found.ended = offer.registry.kind_revision(DocumentKind::Revocations)?;
     }
     Ok(found)
@@ -375,6 +385,10 @@ fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
 fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<SourceDocuments, StorageError> {
     let mut found = SourceDocuments::default();
     for name in names {
+        if let Some(text) = offer.retention_text(&name)? {
+            found.texts.insert(name, text);
+            continue;
+        }
         let Some(text) = offer.text(&name)? else { continue };
         if offer.has_current_rules() {
             found.digests.insert(name.clone(), content_digest(&name, &text));

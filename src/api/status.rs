@@ -204,6 +204,11 @@ impl ClusterStatus {
             (Verdict::Degraded, _) if causes().all(|problem| problem.is(ProblemKind::CopiesUnchecked)) => {
                 "Checking the copies after a change; `flotilla status --wait 10m` waits for the result.".to_owned()
             }
+            (Verdict::Degraded, _)
+                if causes().all(|cause| cause.is(ProblemKind::Restoring) || cause.is(ProblemKind::RestoreStalled)) =>
+            {
+                "Degraded: the nodes work, but the restore is not complete.".to_owned()
+            }
             (Verdict::Healthy, 0) if self.nodes.len() == 1 => "Healthy, but there is only one node.".to_owned(),
             (Verdict::Healthy, 0) => "Healthy, but the cluster cannot survive the loss of a node.".to_owned(),
             (_, 0) => format!("{state}: the cluster cannot survive the loss of another node."),

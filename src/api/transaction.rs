@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, post, web};
+use flotilla_raft::command::{ImportedTag, RestoreAction};
 use flotilla_raft::json::{Object, objects};
 use flotilla_raft::{Command, Condition, Refusal, TagChange, actor};
 use flotilla_storage::Digest;
@@ -56,6 +57,20 @@ pub(crate) struct Change {
     pub(crate) digest: Option<String>,
     pub(crate) if_match: Option<String>,
     pub(crate) if_none_match: Option<String>,
+    /// For imports: the place of the tag in the order of pushes. Either all changes have it, or none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) original: Option<OriginalPush>,
+}
+
+/// The push of a tag in the registry that it is imported from.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub(crate) struct OriginalPush {
+    /// In milliseconds since the Unix epoch. A time in the future counts as now.
+    pub(crate) time_ms: u64,
+    /// Orders the tags that have the same time.
+    pub(crate) rank: u64,
 }
 
 /// The result of a transaction.
@@ -76,6 +91,7 @@ pub(crate) struct TagsChanged {
             description = "For administrators: the tags come from a backup, and may belong to an upstream"),
         ("fetched" = Option<bool>, Query,
             description = "With `restore`: the tags came from an upstream, so their images may be evicted"),
+        ("time_ms" = Option<u64>, Query, description = "With `restore`: the cluster is being restored from a backup of this time"),
     ),
     request_body = Transaction,
     responses(
@@ -96,7 +112,12 @@ pub(super) async fn transact(
     let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(transaction): Object<Transaction> =
         serde_json::from_slice(&body).map_err(|error| refused(error.to_string()))?;
-    let changed = change_tags(&node, &request, checked(transaction.changes)?, transaction.dry_run).await?;
+    let Transaction { changes, dry_run } = transaction;
+    let originals = Vec::from_iter(changes.iter().filter_map(|change| change.original));
+    if !originals.is_empty() && changes.iter().any(|change| change.original.is_none() || change.digest.is_none()) {
+        return Err(refused("if one change has `original`, all need it, and a digest".to_owned()));
+    }
+    let changed = change_in_order(&node, &request, checked(changes)?, originals, dry_run).await?;
     Ok(at_revision(changed.revision, Freshness::Current, &changed))
 }
 
@@ -105,6 +126,17 @@ pub(crate) async fn change_tags(
     node: &web::Data<Node>,
     request: &HttpRequest,
     changes: Vec<TagChange>,
+    is_dry_run: bool,
+) -> Result<TagsChanged, HttpError> {
+    change_in_order(node, request, changes, Vec::new(), is_dry_run).await
+}
+
+/// The same as [`change_tags`]. `originals` is empty, or has an entry for each change.
+async fn change_in_order(
+    node: &web::Data<Node>,
+    request: &HttpRequest,
+    changes: Vec<TagChange>,
+    originals: Vec<OriginalPush>,
     is_dry_run: bool,
 ) -> Result<TagsChanged, HttpError> {
     let also = changes.iter().map(|TagChange { repository, tag, .. }| format!("{repository}:{tag}")).collect();
@@ -143,8 +175,23 @@ pub(crate) async fn change_tags(
     }
     let is_fetched = restore.is_some_and(|restore| restore.is_fetched);
     let actor = if is_fetched { RESTORING_ACTOR.into() } else { actor::current() };
-    let revision = actor::on_behalf_of(actor, propose(node, Command::MoveTags(changes))).await?;
+    let revision = actor::on_behalf_of(actor, propose(node, command(changes, originals, restore))).await?;
     Ok(TagsChanged { revision, dry_run: false })
+}
+
+fn command(changes: Vec<TagChange>, originals: Vec<OriginalPush>, restore: Option<Restore>) -> Command {
+    if originals.is_empty() {
+        return Command::MoveTags(changes);
+    }
+    let mut tags = Vec::new();
+    for (change, OriginalPush { time_ms, rank }) in changes.into_iter().zip(originals) {
+        tags.push(ImportedTag { change, pushed_ms: time_ms, rank });
+    }
+    if restore.is_some_and(|restore| restore.time_ms.is_some()) {
+        Command::Restore(Box::new(RestoreAction::Tags(tags)))
+    } else {
+        Command::ImportTags(tags)
+    }
 }
 
 /// A change as the audit log records it.

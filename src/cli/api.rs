@@ -169,6 +169,11 @@ impl Node {
         Some(Self { urls: vec![url.parse().ok()?], learned: Arc::default(), ..self.clone() })
     }
 
+    /// The same nodes, with the key of a restore in place of the login.
+    pub(super) fn with_restore_key(&self, key: &str) -> Self {
+        Self { urls: self.urls().to_vec(), user: Some(UserOption::new("restore", key)), ..self.clone() }
+    }
+
     /// Another site. The same user logs in there, but it has a cluster secret and a certificate authority of its own.
     pub(super) fn other_site(&self, urls: Vec<Url>, ca: Option<String>, secret_file: Option<PathBuf>) -> Self {
         let user = if secret_file.is_some() { None } else { self.user.clone() };

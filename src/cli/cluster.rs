@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use reqwest::Method;
 
 use super::api::{self, Node, Query};
-use super::confirm::NoQuestion;
+use super::confirm::{Consent, NoQuestion};
 use super::data_dir::AtNextStart;
 use super::node::Decommission;
 use super::output::say;
@@ -55,6 +55,19 @@ pub(super) enum Cluster {
         query: Query,
     },
     ResetTime(ResetTime),
+    /// Give up a restore that cannot be continued.
+    ///
+    /// What has arrived stays. The other images count as not existing, and can be pushed again. If the accounts were not
+    /// loaded yet, tokens from Git work even if the backup knows them as revoked.
+    ///
+    /// Example: `flotilla cluster abandon-restore`
+    AbandonRestore {
+        #[command(flatten)]
+        consent: Consent,
+
+        #[command(flatten)]
+        node: Node,
+    },
     Recover(Recover),
 }
 
@@ -64,6 +77,10 @@ impl Cluster {
             Self::Status(status) => status.run(),
             Self::Resize(resize) => {
                 api::run(resize.run())?;
+                Ok(ExitCode::SUCCESS)
+            }
+            Self::AbandonRestore { node, consent } => {
+                api::run(super::backup::abandon_restore(&node, consent))?;
                 Ok(ExitCode::SUCCESS)
             }
             Self::Upgrade { node, .. } => {

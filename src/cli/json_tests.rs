@@ -8,7 +8,16 @@ const WITHOUT_JSON: [(&str, &[&str]); 4] = [
     ("It prints a format that another program defines", &["secret new", "ca", "completions", "credential-provider"]),
     (
         "It only confirms what it was told to do",
-        &["login", "logout", "registry use", "dev node", "node drain", "node replace", "cluster upgrade"],
+        &[
+            "login",
+            "logout",
+            "registry use",
+            "dev node",
+            "node drain",
+            "node replace",
+            "cluster upgrade",
+            "cluster abandon-restore",
+        ],
     ),
     (
         "It guides a person through several steps",

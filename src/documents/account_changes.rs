@@ -2,9 +2,13 @@
 
 use anyhow::{Context as _, ensure};
 use flotilla_raft::command::{AccountsChange, DocumentBatch};
-use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, HeldSecrets, SecretTerms, affects_secrets};
+use flotilla_raft::restore::RestoreStage;
+use flotilla_raft::secrets::{
+    AccountOrigin, EndedRecord, EndedRecords, Fingerprint, HeldSecrets, SecretTerms, affects_secrets,
+};
 use flotilla_raft::{Command, Consensus, DocumentChange, DocumentKind, Registry, WholeState as _, level};
 use flotilla_storage::StorageError;
+use flotilla_storage::planted::Bug;
 use tokio::sync::Mutex;
 use uuid::Uuid;
 
@@ -99,7 +103,12 @@ pub(crate) async fn addition(
     disabled: Vec<Fingerprint>,
 ) -> anyhow::Result<Command> {
     adopt(consensus).await?;
-    Ok(Command::ChangeAccounts(Box::new(AccountsChange { ended, disabled, ..AccountsChange::default() })))
+    // With this origin, a secret stops working as soon as its end is known, even if Git has given it to an account.
+    let is_final =
+        consensus.registry().restore()?.stage == RestoreStage::Documents && !Bug::RestoreTrustsGit.is_planted();
+    let origin = if is_final { AccountOrigin::Mirrored } else { AccountOrigin::Applied };
+    let terms = SecretTerms { origin, revives: false };
+    Ok(Command::ChangeAccounts(Box::new(AccountsChange { terms, ended, disabled, ..AccountsChange::default() })))
 }
 
 /// The next part of the records, after an account; empty at the end.

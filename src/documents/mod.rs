@@ -46,7 +46,9 @@ mod protection;
 pub(crate) mod readable;
 pub(crate) mod references;
 pub(crate) mod removals;
+pub(crate) mod restoring;
 pub(crate) mod retention;
+pub(crate) mod retention_copy;
 pub(crate) mod revocations;
 #[cfg(test)]
 pub(crate) mod schema;

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use flotilla_raft::rules::{GlobMatcher, QUOTA_DEPTH, Quota, Retained, SpaceRules};
+use flotilla_raft::second_site::FollowScope;
 use flotilla_raft::{RepositoryName, Tag, level};
 use serde::Deserialize;
 
 use super::delegation::{self, Delegation, Part};
+use super::retention_copy::scope_of;
 #[cfg(test)]
 use super::stand_ins;
 use super::teams::{Paths, Teams};
@@ -119,6 +121,12 @@ pub(crate) struct RetentionRules {
     within: Option<Paths>,
     /// The paths in which nothing is looked at.
     except: Paths,
+    /// If the document is a copy from another site: the repositories for which it counts.
+    copied_for: Option<FollowScope>,
+    /// The rules of copies that reach beyond these repositories. They only decide about tags.
+    narrowed: Vec<(FollowScope, Rule)>,
+    /// Tags that were imported after this time, in milliseconds since the Unix epoch, are left alone.
+    imports_until_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone)]
@@ -136,6 +144,8 @@ pub(crate) struct Kept<'a> {
     pub(crate) newest: usize,
     /// Tags whose manifest was pulled within this time.
     pub(crate) pulled: Option<Duration>,
+    /// Tags that were imported after this time, in milliseconds since the Unix epoch, stay and displace no other.
+    pub(crate) imports_until_ms: Option<u64>,
     rules: Vec<&'a Rule>,
 }
 
@@ -188,7 +198,7 @@ impl RetentionRules {
         };
         let scans = scans.map(|scans| scans.into_iter().enumerate().map(scan_rule).collect()).transpose()?;
         let space = SpaceRules { retained, quotas: quotas.collect::<Result<_, _>>()? };
-        Ok(Self { rules, scans, space, part, ..Self::default() })
+        Ok(Self { rules, scans, space, part, copied_for: scope_of(text), ..Self::default() })
     }
 
     /// The rules of the default document, and then those of the others within their paths. `teams` are those of the
@@ -199,19 +209,29 @@ impl RetentionRules {
         let listed = std::mem::take(&mut merged.part).teams;
         let teams = delegation::of_retention(&listed, teams);
         let mut marks = Vec::new();
-        for Self { rules, scans, space, part, .. } in documents {
+        for Self { rules, scans, space, part, copied_for, .. } in documents {
             let Some(team) = part.name.as_deref().and_then(|name| teams.get(name)) else { continue };
-            let scans = scans.iter().flatten().filter(|(pattern, _)| team.paths.covers(pattern.as_str()));
+            let is_followed = |pattern: &str| copied_for.as_ref().is_none_or(|scope| scope.covers(pattern));
+            let counts = |pattern: &str| team.paths.covers(pattern) && is_followed(pattern);
+            let scans = scans.iter().flatten().filter(|(pattern, _)| counts(pattern.as_str()));
             merged.scans.get_or_insert_default().extend(scans.cloned());
             for (rule, retained) in rules.iter().zip(&space.retained) {
                 if !team.paths.covers(&retained.repositories) {
+                    continue;
+                }
+                if let Some(scope) = copied_for
+                    && !is_followed(&retained.repositories)
+                {
+                    merged.narrowed.push((scope.clone(), rule.clone()));
                     continue;
                 }
                 merged.rules.push(rule.clone());
                 // The longest history counts, so an owner's rule would override what an administrator has written. A
                 // document that counted before its team had owners keeps its say, or that step would erase images.
                 let without_say = Retained { history_ms: Some(Retained::NO_SAY), ..retained.clone() };
-                let has_say = retained.history_ms.is_some() || listed.get(&team.name).is_some();
+                // A copy has none, or the other site could erase the history of this one.
+                let has_say =
+                    copied_for.is_none() && (retained.history_ms.is_some() || listed.get(&team.name).is_some());
                 merged.space.retained.push(if has_say { retained.clone() } else { without_say.clone() });
                 if has_say && team.owners.is_some() {
                     marks.push(without_say);
@@ -233,9 +253,14 @@ impl RetentionRules {
         Self { within: Some(paths), ..self }
     }
 
-    /// The same rules, for a run that leaves some paths alone.
-    pub(crate) fn except(self, paths: Paths) -> Self {
-        Self { except: paths, ..self }
+    /// The same rules, for a run that leaves some paths alone, and the tags that were imported after a time.
+    pub(crate) fn except(self, paths: Paths, imports_until_ms: u64) -> Self {
+        Self { except: paths, imports_until_ms: Some(imports_until_ms), ..self }
+    }
+
+    /// Whether any rule decides about tags.
+    pub(crate) fn limits_tags(&self) -> bool {
+        !self.rules.is_empty() || !self.narrowed.is_empty()
     }
 
     /// Whether a plan or a run with these rules looks at a repository, or at all that a pattern matches.
@@ -291,10 +316,12 @@ impl RetentionRules {
 
     /// What is kept in a repository; `None` if no rule covers it, so that everything stays.
     pub(crate) fn kept(&self, repository: &RepositoryName) -> Option<Kept<'_>> {
-        let rules: Vec<_> = self.rules.iter().filter(|rule| rule.repositories.is_match(repository.as_str())).collect();
+        let narrowed = self.narrowed.iter().filter(|(scope, _)| scope.covers(repository.as_str()));
+        let all = self.rules.iter().chain(narrowed.map(|(_, rule)| rule));
+        let rules: Vec<_> = all.filter(|rule| rule.repositories.is_match(repository.as_str())).collect();
         let newest = rules.iter().map(|rule| rule.newest).max()?;
         let pulled = rules.iter().filter_map(|rule| rule.keep_pulled).max();
-        Some(Kept { newest, pulled, rules })
+        Some(Kept { newest, pulled, imports_until_ms: self.imports_until_ms, rules })
     }
 }
 

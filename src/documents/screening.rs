@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_raft::restore::RestoreStage;
 use flotilla_raft::secrets::{
     AccountOrigin, AccountSecret, Fingerprint, HeldSecrets, SecretIndex, SecretObjection, SecretTerms, UNKNOWN_ACCOUNT,
     has_tokens, objections,
@@ -140,9 +141,13 @@ impl Screened {
                 self.warn(&account, format!("a {} that had ended works again", noun(&account)));
             }
         }
+        // A restore ends no secret by itself.
+        let is_restore =
+            terms.origin == AccountOrigin::Restored && registry.restore()?.stage == RestoreStage::Documents;
         for HeldSecrets { account, secrets } in held {
             let is_outdated = terms.origin == AccountOrigin::Restored || self.rewritten.contains(account);
             if is_outdated
+                && !is_restore
                 && index.held_by(account)?.iter().any(|secret| !secrets.contains(secret))
                 && let Some((revision, _)) = registry.document_version(account, None)?
             {
@@ -186,7 +191,7 @@ fn reason(SecretObjection { account, owner, .. }: &SecretObjection, exists: bool
 }
 
 /// An account without some secrets. If none is left, it keeps those of its current text; `None` if there is no such text.
-fn without(declared: &Document, refused: &[AccountSecret], current: Option<&str>) -> Option<Document> {
+pub(super) fn without(declared: &Document, refused: &[AccountSecret], current: Option<&str>) -> Option<Document> {
     let text = if has_tokens(&declared.name) {
         let mut robot = Robot::parse(&declared.text).ok()?;
         let is_refused = |hash: [u8; 32]| refused.contains(&account_secret(declared.name.name(), &hash));

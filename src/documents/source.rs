@@ -154,29 +154,6 @@ pub(crate) fn declaring(registry: &Registry, documents: &[Document]) -> Result<O
     Ok(known.unwrap_or_default().text_declaring(&fingerprints)?.map(|text| Document::parse(1, &text)).transpose()?)
 }
 
-/// Takes those accounts out of a backup that would end a valid secret which a source declares. The source is newer, and could
-/// never bring it back. Does blocking I/O.
-pub(crate) fn keep_declared_secrets(
-    registry: &Registry,
-    restored: &mut Vec<Document>,
-) -> Result<Vec<SyncWarning>, StorageError> {
-    let ended = registry.disabled_secrets()?;
-    let mut kept = Vec::new();
-    for Document { name, text, .. } in restored.iter() {
-        let Some(secrets) = secrets_in(name, text) else { continue };
-        let current = text_in_force(registry, name)?.unwrap_or_default();
-        let Some(source) = source_in(name, &current) else { continue };
-        let declared = secrets_in(name, &current).unwrap_or_default();
-        if declared.iter().any(|secret| !secrets.contains(secret) && !ended.contains(&secret.named)) {
-            let reason =
-                format!("it stays as the source {source} declares it, because the backup lacks its current secret");
-            kept.push(SyncWarning { document: name.clone(), reason });
-        }
-    }
-    restored.retain(|document| kept.iter().all(|warning| warning.document != document.name));
-    Ok(kept)
-}
-
 /// The declared accounts that take a password or token over from one that is deleted. Does blocking I/O.
 fn renamed(registry: &Registry, plan: &SyncPlan) -> Result<BTreeSet<DocumentName>, StorageError> {
     let mut freed = BTreeSet::new();

@@ -301,6 +301,7 @@ impl From<LoginError> for HttpError {
             | LoginError::PersonalTokenExpired(_)
             | LoginError::Revoked
             | LoginError::Ended
+            | LoginError::RestoreEnded
             | LoginError::InvalidToken
             | LoginError::Malformed => Self::unauthorized(message),
             LoginError::SignOn(_) | LoginError::NoSession => Self::new(StatusCode::FORBIDDEN, Code::Denied, message),
@@ -309,7 +310,9 @@ impl From<LoginError> for HttpError {
                     .header(RETRY_AFTER, decimal(wait.as_secs()))
             }
             LoginError::Busy => Self::busy(message),
-            LoginError::Unavailable(_) | LoginError::Issuer(_) | LoginError::NotUpgraded => Self::unavailable(message),
+            LoginError::Unavailable(_) | LoginError::Issuer(_) | LoginError::NotUpgraded | LoginError::Restoring => {
+                Self::unavailable(message)
+            }
             LoginError::Storage(error) => error.into(),
         }
     }
@@ -330,7 +333,7 @@ impl From<Refusal> for HttpError {
             | Refusal::Blocked { .. } => Self::new(StatusCode::FORBIDDEN, Code::Denied, message),
             Refusal::MediaTypeDiffers { .. } => Self::bad_request(Code::ManifestInvalid, message),
             Refusal::DocumentUnknown { .. } => Self::not_found(Code::Unsupported, message),
-            Refusal::DocumentChanged { .. } | Refusal::RepositoryChanged => {
+            Refusal::DocumentChanged { .. } | Refusal::RepositoryChanged | Refusal::NotNew => {
                 Self::new(StatusCode::PRECONDITION_FAILED, Code::Denied, message)
             }
             Refusal::DocumentsFull { .. } | Refusal::BlocksFull { .. } => {
@@ -341,6 +344,7 @@ impl From<Refusal> for HttpError {
             Refusal::OtherDraining { .. }
             | Refusal::NobodyRemains
             | Refusal::FollowConflict(_)
+            | Refusal::RestoreConflict(_)
             | Refusal::ManifestNeeded
             | Refusal::ReferrerNotKept
             | Refusal::SecretsChanged => Self::conflict(message),
@@ -363,9 +367,11 @@ impl From<Refusal> for HttpError {
                 let detail = json!({ "quota": repositories, "limit_bytes": limit_bytes, "used_bytes": used_bytes });
                 Self::new(StatusCode::FORBIDDEN, Code::Denied, message).detail(detail)
             }
-            Refusal::HoldersGone | Refusal::PromiseExpired | Refusal::RepositoryDeleting | Refusal::HandingOver => {
-                Self::unavailable(message)
-            }
+            Refusal::HoldersGone
+            | Refusal::PromiseExpired
+            | Refusal::RepositoryDeleting
+            | Refusal::HandingOver
+            | Refusal::Restoring(_) => Self::unavailable(message),
             Refusal::RequestExpired => outcome_unknown(),
         }
     }

@@ -154,6 +154,9 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/follows/{name}/hand-over", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/follows/{name}/resume", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/follow-roles", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN)]),
+        Resource::new("/api/v1/restore", CaughtUp, &[("GET", AUDIT), ("POST", ADMIN), ("DELETE", ADMIN)]),
+        Resource::new("/api/v1/restore/steps", CaughtUp, &[("POST", ADMIN)]),
+        Resource::new("/api/v1/lineage", CaughtUp, &[("GET", PULL)]),
         Resource::new("/api/v1/secret-files", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/source/site", CaughtUp, &[("GET", FOLLOW)]),
         Resource::new("/api/v1/source/changes", CaughtUp, &[("GET", FOLLOW)]),
@@ -169,6 +172,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/resolve", CaughtUp, &[("GET", PULL)]),
         Resource::new("/api/v1/promotions", CaughtUp, &[("POST", PUSH)]),
         Resource::new("/api/v1/images", CaughtUp, &[("GET", PULL)]),
+        Resource::new("/api/v1/images/deleted", CaughtUp, &[("POST", PULL)]).search(),
         Resource::new("/api/v1/transactions", CaughtUp, &[("POST", PUSH)]),
         Resource::new("/api/v1/watch", CaughtUp, &[("GET", PULL)]),
     ]

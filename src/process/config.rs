@@ -81,6 +81,11 @@ pub(crate) struct Config {
     #[arg(long, value_name = "NODES", value_parser = voters)]
     pub(crate) initial_cluster_size: usize,
 
+    /// Whether a new cluster waits for `flotilla import --everything`, and only lets the cluster secret log in until
+    /// then; ignored once the cluster exists
+    #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, default_value = "false")]
+    pub(crate) await_restore: bool,
+
     /// Number of copies of each blob, 1 to 7, but at most one per node
     #[arg(long, value_name = "COPIES", default_value = "3", value_parser = voters)]
     pub(crate) replicas: usize,

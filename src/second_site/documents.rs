@@ -2,6 +2,8 @@
 //!
 //! A document is only deleted here if the other site had exactly this version, so this site's own documents stay.
 
+mod retention;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
@@ -247,6 +249,8 @@ impl CopyRound<'_> {
             let differences = DocumentDifferences::of(self.link, &self.here, &listed).await?;
             deleted.extend(differences.deleted);
             copies.extend(differences.outdated);
+        } else {
+            deleted.extend(self.restored_but_deleted(&own, &listed).await?);
         }
 
         // Accounts are deleted first, to make room. Blocks are deleted last, because a block may have been replaced by
@@ -254,8 +258,9 @@ impl CopyRound<'_> {
         let (deleted_blocks, deleted_accounts) =
             deleted.into_iter().partition(|name| name.kind() == DocumentKind::Block);
         self.delete(deleted_accounts, &listed).await?;
-        let uncopied = self.put_all(&wanted, &listed, &copies, Selection::Everything).await?;
+        let mut uncopied = self.put_all(&wanted, &listed, &copies, Selection::Everything).await?;
         self.delete(deleted_blocks, &listed).await?;
+        self.copy_retention(&listed, &mut uncopied).await?;
 
         // The next round would replace or delete whatever is recorded as a copy, and nobody here could change it.
         let mut copied = listed.digests;
@@ -268,6 +273,22 @@ impl CopyRound<'_> {
             self.site.act(&self.record, FollowAction::Copied(copied)).await?;
         }
         Ok(uncopied)
+    }
+
+    /// The documents that a restore has brought back here, and that the other site has deleted since the backup.
+    async fn restored_but_deleted(
+        &self,
+        own: &BTreeMap<DocumentName, Digest>,
+        listed: &SourceDocuments,
+    ) -> Result<Vec<DocumentName>, FollowError> {
+        let here = self.here.clone();
+        let unlisted = own.keys().filter(|name| !listed.digests.contains_key(name)).cloned().collect();
+        let mut restored = blocking(move || here.restored_among(unlisted)).await??;
+        if !restored.is_empty() {
+            let deleted = DocumentDifferences::of(self.link, &self.here, listed).await?.deleted;
+            restored.retain(|name| deleted.contains(name));
+        }
+        Ok(restored)
     }
 
     /// The documents here that were copied, and that nobody has changed since. `own` has the current digests, and

@@ -49,6 +49,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use flotilla_raft::command::{FollowAction, FollowCommand};
+use flotilla_raft::restore::RestoreRecord;
 use flotilla_raft::second_site::{FollowRecord, FollowRole, FollowScope};
 use flotilla_raft::{Answer, Command, Consensus, DocumentName, Tasks, WholeState as _, level};
 use flotilla_storage::StorageError;
@@ -101,6 +102,13 @@ struct Declared {
 }
 
 impl Declared {
+    /// Whether a restore keeps the work from running. A site that is being restored still asks who leads.
+    fn is_paused_by(&self, restore: &RestoreRecord) -> bool {
+        let has_to_compare =
+            self.in_effect().is_some_and(|record| record.role == FollowRole::Following && !record.has_copy());
+        restore.is_rehearsal || restore.is_locked() || (restore.is_running() && has_to_compare)
+    }
+
     /// The record of the document, if it reflects the current version of the document and the current caches.
     fn in_effect(&self) -> Option<&FollowRecord> {
         let record = self.record.as_ref()?;
@@ -124,7 +132,9 @@ impl SecondSites {
     pub(crate) fn start(&self, tasks: &Tasks) {
         let this = self.clone();
         self.supervisor.start(tasks, "other sites", move || {
-            let documents = this.declared()?;
+            let restore = this.consensus.registry().restore()?;
+            let mut documents = this.declared()?;
+            documents.retain(|declared| !declared.is_paused_by(&restore));
             Ok(documents.into_iter().map(|declared| SiteWorker { site: this.clone(), declared }).collect())
         });
         tasks.every("contacts with other sites", REFRESH_EVERY, self, |this| async move {
@@ -160,6 +170,9 @@ impl SecondSites {
 
     /// Creates a client for the other site of a document.
     async fn link(&self, follow: Arc<Follow>) -> Result<SiteLink, FollowError> {
+        if self.consensus.registry().restore()?.is_rehearsal {
+            return Err(FollowError::Denied("the rehearsal of a restore does not contact other sites".to_owned()));
+        }
         let own = self.consensus.registry().cluster_id()?.context("the cluster has no id yet")?;
         Ok(SiteLink::new(follow, own, self.consensus.level(), &self.blobs.config().secrets_dir).await?)
     }

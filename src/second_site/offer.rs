@@ -232,7 +232,30 @@ impl Offer {
             reached: exact.and_then(|record| record.position).map(|position| position.revision),
             took_over_at,
             terms: self.terms(&records, asked, revision)?,
+            is_restored: self.is_restored()?,
+            leads_unused: self.leads_unused()?,
         })
+    }
+
+    /// Whether this site was restored from a backup, or is being restored.
+    pub(super) fn is_restored(&self) -> Read<bool> {
+        Ok(self.registry.restore()?.backup.is_some())
+    }
+
+    /// Whether this site has never had an image, and leads without a switch or a backup that says so.
+    pub(super) fn leads_unused(&self) -> Read<bool> {
+        let mut records = self.registry.follows()?;
+        records.retain(|record| record.scope.overlaps(&self.scope));
+        let leads_from_start = |record: &FollowRecord| record.role == FollowRole::Leading && !record.has_taken_over();
+        if records.is_empty() || !records.iter().all(leads_from_start) || self.is_restored()? {
+            return Ok(false);
+        }
+        for repository in self.registry.walk_repositories_with_deleted() {
+            if self.includes(&repository?)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// What this site says about itself at an applied revision; `None` by the rules of release 0.14. `all` has the

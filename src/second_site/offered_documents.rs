@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _};
-use flotilla_raft::{Actor, DocumentKind, DocumentName, Place, actor, level};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, Place, Provenance, actor, level};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
 use super::offer::Offer;
 use super::protocol::{EndedByOwners, SourceEnded, SourceOrigin};
 use crate::documents::account::team_in;
 use crate::documents::block::Block;
-use crate::documents::readable;
 use crate::documents::revocations::{revocations_name, shown_text};
 use crate::documents::source::{for_another_site, keeping_source, original_source_in, without_source};
+use crate::documents::{readable, retention_copy};
 
 /// The kinds of documents that are copied, the most urgent first. Only blocks are copied without `accounts`.
 const KINDS: [DocumentKind; 6] = [
@@ -44,7 +44,53 @@ impl Offer {
         let ended = if self.has_accounts { self.registry.kind_revision(DocumentKind::Revocations)? } else { 0 };
         let blocks = self.registry.kind_revision(DocumentKind::Block)?;
         let accounts = self.accounts_revision()?;
-        Ok(blocks.max(ended).max(accounts))
+        let retention =
+            if self.offers_retention() { self.registry.kind_revision(DocumentKind::Retention)? } else { 0 };
+        Ok(blocks.max(ended).max(accounts).max(retention))
+    }
+
+    fn offers_retention(&self) -> bool {
+        self.has_accounts && self.level >= level::COPIED_RETENTION
+    }
+
+    /// Whether a document is the retention document of a team, and these are copied.
+    pub(super) fn offers_retention_of(&self, name: &DocumentName) -> bool {
+        self.offers_retention() && name.kind() == DocumentKind::Retention && !name.is_default()
+    }
+
+    /// The text of a team's retention document for the other site; `None` for any other document.
+    pub(crate) fn retention_text(&self, name: &DocumentName) -> Result<Option<String>, StorageError> {
+        if !self.offers_retention_of(name) {
+            return Ok(None);
+        }
+        Ok(self.stored_text(name)?.map(|text| retention_copy::bare(&text)))
+    }
+
+    /// The digests of the retention documents of teams; `None` if these are not offered.
+    pub(crate) fn retention_digests(&self) -> Result<Option<BTreeMap<DocumentName, Digest>>, StorageError> {
+        let mut digests = BTreeMap::new();
+        for name in self.registry.document_names_of(DocumentKind::Retention)? {
+            if let Some(text) = self.retention_text(&name)? {
+                digests.insert(name, text_digest(&text));
+            }
+        }
+        Ok(self.offers_retention().then_some(digests))
+    }
+
+    /// Those of some documents that are still as a restore has loaded them.
+    pub(super) fn restored_among(&self, names: Vec<DocumentName>) -> Result<Vec<DocumentName>, StorageError> {
+        let began = self.registry.restore()?.began;
+        let mut restored = Vec::new();
+        for name in names {
+            if let Some((revision, version)) = self.registry.document_version(&name, None)?
+                && began > 0
+                && revision > began
+                && version.provenance == Provenance::FirstComparison
+            {
+                restored.push(name);
+            }
+        }
+        Ok(restored)
     }
 
     /// The revision at which a copied account or access rule last changed.

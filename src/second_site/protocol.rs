@@ -95,9 +95,20 @@ pub(crate) struct SiteInfo {
     /// Missing by the rules of release 0.14.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) terms: Option<SiteTerms>,
+    /// Whether it was restored from a backup, or is being restored.
+    #[serde(default)]
+    pub(crate) is_restored: bool,
+    /// Whether it has no images, and only leads because it started first.
+    #[serde(default)]
+    pub(crate) leads_unused: bool,
 }
 
 impl SiteInfo {
+    /// Whether a site that has no images, and only leads because it started first, must follow the described one.
+    pub(super) fn takes_over_from_unused(&self) -> bool {
+        self.is_restored && self.claims().iter().any(|claim| claim.role == ClaimedRole::Leads)
+    }
+
     /// Whether the described site follows the asking cluster `own`, or is that cluster itself. Following it would form
     /// a circle.
     pub(super) fn follows_or_is(&self, own: Uuid) -> bool {
@@ -489,6 +500,10 @@ pub(crate) struct SourceDocuments {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(test, schema(value_type = BTreeMap<String, SourceOrigin>))]
     pub(crate) origins: BTreeMap<DocumentName, SourceOrigin>,
+    /// The digests of the retention documents of teams, if these are offered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = Option<BTreeMap<String, String>>))]
+    pub(crate) retention: Option<BTreeMap<DocumentName, Digest>>,
     /// The revision at which a secret last ended.
     #[serde(default)]
     pub(crate) ended: u64,

@@ -93,6 +93,13 @@ impl RoleCheck {
     /// The action that an answer of the other site calls for, if any.
     fn action_for(&self, other: &SiteInfo) -> Result<Option<FollowAction>, FollowError> {
         let records = self.here.registry.follows()?;
+        if self.record.role == FollowRole::Leading && other.takes_over_from_unused() && self.here.leads_unused()? {
+            return Ok(Some(other.begin(FollowStart::Comparing)));
+        }
+        // That site gives way to this one, by the rule above.
+        if self.record.role == FollowRole::Leading && other.leads_unused && self.here.is_restored()? {
+            return Ok(None);
+        }
         let change = OwnRoles { cluster: self.link.own, records: &records }.change(&self.record, other);
         Ok(match change {
             None => None,
@@ -160,7 +167,7 @@ impl RoleCheck {
             // The sender lives as long as this task.
             let _ = answers.changed().await;
             let Some(other) = answers.borrow_and_update().clone() else { continue };
-            if obstacle_to_joining(&other).is_some() {
+            if obstacle_to_joining(&other).is_some() || self.here.registry.restore()?.is_running() {
                 continue;
             }
             match first_loss(&self.link, &self.here, &other).await {

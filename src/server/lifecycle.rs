@@ -416,6 +416,7 @@ fn options(config: &Config, node_id: NodeId, clusters: ClusterIds) -> Options {
         peers: config.peers.clone(),
         cluster_id: clusters.current,
         former_cluster: clusters.former,
+        awaits_restore: config.await_restore,
         snapshot_every: config.raft.snapshot_every,
         keep: config.raft.keep,
         heartbeat: config.raft.heartbeat,

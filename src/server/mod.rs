@@ -8,3 +8,4 @@ pub(crate) mod incompatible;
 pub(crate) mod lifecycle;
 pub(crate) mod peer_api;
 pub(crate) mod ports;
+mod restoring;

@@ -19,6 +19,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
 use tokio_rustls::TlsAcceptor;
 
+use super::restoring;
 use crate::access::fairness::pace::end_when_stalled;
 use crate::admission::serve as webhooks;
 use crate::http::certificate::PortCertificate;
@@ -266,6 +267,9 @@ async fn distribution(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let route = request.extensions_mut().remove::<Route>().ok_or_else(HttpError::no_such_endpoint)?;
+    if let Some(repository) = restoring::pending(&node, &route)? {
+        return Box::pin(restoring::serve(&node, &request, repository, route, payload)).await;
+    }
     let followed = node.second_sites.check_request(&route, request.method())?;
     let served = cache::serve(&node.fetcher, &request, route, payload).await;
     match followed {

@@ -50,6 +50,12 @@ pub enum Bug {
     QuotaStopsCopies,
     /// Retention does not spare what is in use at a follower.
     IgnoreFollowerReports,
+    /// A restore keeps the secrets from Git, although the backup says that they have ended.
+    RestoreTrustsGit,
+    /// Imported tags count as the newest.
+    ImportTagsAsNew,
+    /// Restored blocks count as made by the restore.
+    RestoreBlocksAsNew,
 }
 
 impl Bug {

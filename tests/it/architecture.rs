@@ -231,7 +231,7 @@ fn each_folder_says_what_it_never_does_and_the_manual_has_their_order() -> Resul
 /// Invariant I35. Without the trait, a handler that reads repositories past the client's view does not compile.
 #[test]
 fn handlers_and_pages_cannot_read_the_whole_state() -> Result<()> {
-    // These read documents, totals and rows that belong to no repository. Only the status for auditors names repositories.
+    // These read documents, totals and rows that belong to no repository. Only the statuses for auditors name repositories.
     let accepted = [
         "api/cluster",
         "api/documents",
@@ -245,6 +245,7 @@ fn handlers_and_pages_cannot_read_the_whole_state() -> Result<()> {
         "api/ended",
         "api/legacy",
         "api/metrics",
+        "api/restore",
         "registry/oci/shared_rows",
     ];
     let modules = modules("src")?;

@@ -244,7 +244,7 @@ fn a_damaged_archive_is_refused() -> Result<()> {
         ensure!(!done && said.contains("1 damaged, 1 missing"), "{said}");
         // A backup of older data must not replace a newer one.
         let newer = String::from_utf8(index)?.replace("\"flotilla.revision\":\"", "\"flotilla.revision\":\"9");
-        std::fs::write(Path::new(archive).join("index.json"), newer)?;
+        std::fs::write(Path::new(archive).join("index.json"), newer.replace("flotilla.checksum", "edited"))?;
         let (done, said) = flotilla(&["export", archive, "--url", &source.node(0).url]).await?;
         ensure!(!done && said.contains("has an export of revision 9"), "{said}");
         // The backup of one cluster must not replace that of another.

@@ -115,7 +115,9 @@ impl Cache<'_> {
         let exports = std::fs::read_dir(Path::new(self.archive).join("exports"))?.flatten().map(|file| file.path());
         for file in exports.chain([Path::new(self.archive).join("index.json")]) {
             let mut index: Value = serde_json::from_slice(&std::fs::read(&file)?)?;
-            index["annotations"].as_object_mut().context("annotations")?.remove("flotilla.lost");
+            for name in ["flotilla.lost", "flotilla.checksum"] {
+                index["annotations"].as_object_mut().context("annotations")?.remove(name);
+            }
             for entry in index["manifests"].as_array_mut().context("manifests")? {
                 if let Some(annotations) = entry.get_mut("annotations").and_then(Value::as_object_mut) {
                     annotations.retain(|name, _| !["flotilla.absent", "flotilla.fetched"].contains(&name.as_str()));

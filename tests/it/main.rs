@@ -76,6 +76,7 @@ mod refused_lists;
 mod releases;
 mod reporters;
 mod restarts;
+mod restores;
 mod retention;
 mod rollouts;
 mod running;

@@ -368,6 +368,7 @@ pub(crate) async fn propose_unchecked(cluster: &Cluster, command: flotilla_raft:
         peers: Vec::new(),
         cluster_id: None,
         former_cluster: None,
+        awaits_restore: false,
         snapshot_every: 1000,
         keep: 1000,
         heartbeat: Duration::from_millis(50),

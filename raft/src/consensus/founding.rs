@@ -15,8 +15,9 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::command::Command;
+use crate::command::{Command, RestoreAction};
 use crate::consensus::{Consensus, ProposeError};
+use crate::level;
 use crate::member::{NodeId, NodeRecord};
 use crate::network::{Call, CallError, Identity, JoinReply, JoinRequest, Pong};
 
@@ -193,7 +194,17 @@ impl Consensus {
         let is_old = self.options().former_cluster.is_some_and(|former| former.get_version_num() != MARKED_VERSION);
         let random = Uuid::new_v4();
         let cluster_id = if is_old { random } else { Uuid::new_v8(random.into_bytes()) };
-        self.propose(Uuid::new_v4(), Command::Found { cluster_id }).await.map(drop)
+        let is_new = self.options().former_cluster.is_none();
+        let awaits = is_new && self.options().awaits_restore;
+        let command = if is_new && self.level() >= level::RESTORES {
+            Command::Restore(Box::new(RestoreAction::Found { cluster_id, awaits }))
+        } else if awaits {
+            // At this level, the cluster would be open to the tokens that its backup knows as revoked.
+            return Err(ProposeError::NoQuorum);
+        } else {
+            Command::Found { cluster_id }
+        };
+        self.propose(Uuid::new_v4(), command).await.map(drop)
     }
 
     /// Whether release 0.13 or a later one created this cluster. Only such clusters get the defaults that would

@@ -35,6 +35,8 @@ pub struct Options {
     pub cluster_id: Option<Uuid>,
     /// The cluster from which this one was recovered. Nodes that still belong to it are ignored.
     pub former_cluster: Option<Uuid>,
+    /// Whether a cluster that this node founds waits for a restore.
+    pub awaits_restore: bool,
     /// A snapshot is built after this many entries.
     pub snapshot_every: u64,
     /// How many entries stay in the log after a snapshot.

@@ -37,6 +37,7 @@ fn pushed_repositories(command: &Command) -> Vec<&RepositoryName> {
         Command::MoveTags(changes) => {
             changes.iter().filter(|change| change.digest.is_some()).map(|change| &change.repository).collect()
         }
+        Command::ImportTags(tags) => tags.iter().map(|tag| &tag.change.repository).collect(),
         _ => Vec::new(),
     }
 }

@@ -135,7 +135,8 @@ impl Registry {
         digest: &Digest,
         record: &ManifestRecord,
     ) -> Result<u64, StorageError> {
-        Ok(self.row(&keys::untagged(repository, digest))?.unwrap_or(record.time_ms))
+        let since_ms: u64 = self.row(&keys::untagged(repository, digest))?.unwrap_or(record.time_ms);
+        Ok(since_ms.max(self.restore()?.restored_ms()))
     }
 
     /// Whether the manifest has no tag, is not in an index, and has no existing subject.

@@ -86,8 +86,8 @@ impl Registry {
     ) -> Result<Option<Refusal>, StorageError> {
         let may_be_signature = false;
         let refusal = exceeded(rules, repository, size, may_be_signature, |key| self.row(key), |key| self.row(key))?;
-        // A blob that the repository already holds needs no more room.
-        if refusal.is_some() && self.link(repository, digest)?.is_some() {
+        // A blob that the repository already holds needs no more room, and a restore meets no quota.
+        if refusal.is_some() && (self.link(repository, digest)?.is_some() || self.is_pending(repository)?) {
             return Ok(None);
         }
         Ok(refusal)

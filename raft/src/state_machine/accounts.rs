@@ -10,6 +10,7 @@ use crate::answer::{Outcome, Refusal};
 use crate::command::{AccountsChange, DocumentChange};
 use crate::document_kind::DocumentKind;
 use crate::names::DocumentName;
+use crate::provenance::Provenance;
 use crate::secrets::{
     AccountOrigin, AccountSecret, ENDED_MAX, EndedRecord, EndedRecords, Fingerprint, HeldSecrets, SecretIndex,
     UNKNOWN_ACCOUNT, has_tokens, objections,
@@ -150,6 +151,10 @@ fn replace_secrets(
     // For mirrored accounts, the other site says which secrets have ended. A copied account may lose a token in one
     // entry, and the token may return under another name in the next entry.
     if change.terms.origin == AccountOrigin::Mirrored {
+        return Ok(());
+    }
+    // The site that leads may still use a secret that the backup does not know, and would copy its end.
+    if state.notes().provenance == Provenance::FirstComparison && change.terms.origin == AccountOrigin::Restored {
         return Ok(());
     }
     for (account, secret) in lost {

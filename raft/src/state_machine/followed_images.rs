@@ -179,6 +179,7 @@ fn set_tag(
         time_ms,
         actor,
         restored_from: Some(revision),
+        imported_ms: 0,
     });
     match (&current, &record) {
         (None, None) => Ok(()),

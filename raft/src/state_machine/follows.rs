@@ -8,6 +8,7 @@ use super::{Applied, State, accounts, documents, followed_images, keys, reposito
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentChange, FirstRole, FollowAction, FollowCommand, FollowStart};
 use crate::document_kind::DocumentKind;
+use crate::level;
 use crate::names::DocumentName;
 use crate::records::DocumentVersion;
 use crate::second_site::{FollowLag, FollowRecord, FollowRole, FollowScope, Lead, SavedRole, SourcePosition, Standing};
@@ -45,6 +46,10 @@ pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied 
         return conflict(format!("there can be {FOLLOWS_MAX} documents of the kind follow"));
     }
 
+    if state.restore()?.is_running() && needs_whole_site(&record, action) {
+        return Ok(Err(Refusal::Restoring("this site".to_owned())));
+    }
+
     let outcome = match apply_action(state, &mut record, &mut others, action)? {
         Ok(outcome) => outcome,
         Err(refusal) => return Ok(Err(refusal)),
@@ -59,7 +64,8 @@ pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied 
         record.since = state.index();
         record.since_ms = state.time_ms();
     }
-    if is_resumed {
+    let is_restored = matches!(action, FollowAction::Restore(_)) && state.restore()?.is_running() && !record.has_copy();
+    if is_resumed || is_restored {
         forget_source(state, name)?;
     }
 
@@ -69,6 +75,15 @@ pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied 
         state.replace(keys::follows(), &FollowRecords(others))?;
     }
     Ok(Ok(outcome))
+}
+
+/// Whether an action relies on a comparison of the sites, which means nothing while this one is half restored.
+fn needs_whole_site(record: &FollowRecord, action: &FollowAction) -> bool {
+    match action {
+        FollowAction::Begin { .. } | FollowAction::HandOver(_) => true,
+        FollowAction::Repeat { .. } | FollowAction::StoreCopy { .. } => !record.has_copy(),
+        _ => false,
+    }
 }
 
 /// Creates the record of a new document. It inherits the lead of a deleted or renamed document for the same
@@ -146,11 +161,15 @@ fn apply_action(
         FollowAction::Define { document, scope, caches, copies_accounts, .. } => {
             return define(state, record, *document, scope, caches, *copies_accounts);
         }
-        FollowAction::Restore(saved) => restore(state, record, saved),
+        FollowAction::Restore(saved) => restore(state, record, saved)?,
         FollowAction::Lead => start_leading(state, record)?,
         FollowAction::TakeOver { above } => take_over(state, record, others, *above)?,
         FollowAction::KeepLeading => {
             record.role = FollowRole::Leading;
+            // Otherwise, chance would decide between this site and one that is restored with an equal lead.
+            if state.level()? >= level::RESTORES && record.standing.lead.site.is_nil() {
+                record.standing.lead.site = state.get(&keys::cluster_id())?.unwrap_or_default();
+            }
             forget_source(state, &name)?;
         }
         FollowAction::Yield { scope, to } => {
@@ -370,14 +389,25 @@ fn add_source_caches(record: &mut FollowRecord, caches: &FollowScope) {
 }
 
 /// Takes the role from a backup, unless this site already knows of a later one.
-fn restore(state: &State<'_>, record: &mut FollowRecord, saved: &SavedRole) {
-    let is_undecided = matches!(record.role, FollowRole::Joining(_)) && !record.lead().is_after(&saved.lead);
-    let is_backup_later = saved.lead.is_after(&record.lead());
-    if !is_undecided && !is_backup_later {
-        return;
+fn restore(state: &State<'_>, record: &mut FollowRecord, saved: &SavedRole) -> Result<(), StorageError> {
+    let is_restoring = state.restore()?.is_running();
+    // Two sites that were installed again have only got their roles from the order in which they started.
+    let follows_same_source =
+        record.role == FollowRole::Following && record.source.is_some() && record.source == saved.source;
+    let is_by_chance = is_restoring && !follows_same_source && !matches!(record.role, FollowRole::Superseded { .. });
+    let is_undecided = is_by_chance || matches!(record.role, FollowRole::Joining(_));
+    if !saved.lead.is_after(&record.lead()) && (!is_undecided || record.lead().is_after(&saved.lead)) {
+        return Ok(());
+    }
+    // The source may have been restored before this site, and has a new id then.
+    let keeps_source = is_restoring && record.has_copy() && saved.role == FollowRole::Following;
+    if !keeps_source {
+        record.source = saved.source;
+    }
+    if is_restoring {
+        record.since = state.index();
     }
     record.role = saved.role.clone();
-    record.source = saved.source;
     record.position = None;
     record.is_exact = false;
     record.may_delete = false;
@@ -386,6 +416,7 @@ fn restore(state: &State<'_>, record: &mut FollowRecord, saved: &SavedRole) {
     let caches = record.standing.caches.take().or(Some(FollowScope::default()));
     record.standing =
         Standing { lead: saved.lead.clone(), clusters: saved.clusters.clone(), caches, ..Standing::default() };
+    Ok(())
 }
 
 /// Puts the version of the document at the revision `document` into effect, unless it has been replaced or deleted.

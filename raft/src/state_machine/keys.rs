@@ -92,6 +92,16 @@ pub(crate) fn declared() -> Vec<u8> {
     key(Keyspace::Meta, &[b"declared"])
 }
 
+/// The row with the last restore.
+pub(crate) fn restore() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"restore"])
+}
+
+/// The row that exists while a repository waits for its restore. Without a name, the prefix of all such rows.
+pub(crate) fn pending(repository: &str) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"pending/", repository.as_bytes()])
+}
+
 /// The prefix of the rows of [`kind_revision`].
 pub(crate) fn kind_revisions() -> Vec<u8> {
     key(Keyspace::Meta, &[KIND_REVISIONS])

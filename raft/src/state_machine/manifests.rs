@@ -370,7 +370,7 @@ pub(super) fn collect_untagged(state: &mut State<'_>, repository: &RepositoryNam
         }
 
         let since_ms = state.get(&keys::untagged(repository, digest))?.unwrap_or(record.time_ms);
-        let due_ms = state.rules().untagged_due_ms(repository, since_ms);
+        let due_ms = state.rules().untagged_due_ms(repository, state.restore()?.restored_ms().max(since_ms));
         let is_due = due_ms.is_some_and(|due_ms| due_ms <= now_ms);
         let has_subject = match &record.subject {
             Some(subject) => state.exists(&keys::manifest(repository, subject))?,

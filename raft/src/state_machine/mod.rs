@@ -33,6 +33,8 @@ mod reader;
 pub(crate) mod redating;
 mod repositories;
 mod requests;
+mod restored_content;
+mod restoring;
 mod rollback;
 mod seats;
 mod shelf;
@@ -86,6 +88,8 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
     }
     match &proposal.command {
         Command::Follow(command) => follows::change(state, command),
+        Command::Restore(action) => restoring::change(state, action),
+        Command::ImportTags(imported) => tags::import_all(state, imported),
         Command::ChangeFollowers(action) => followers::change(state, action),
         Command::Found { cluster_id } => {
             if !state.exists(&keys::cluster_id())? {

@@ -1,4 +1,5 @@
-//! Refuses changes by clients to repositories and accounts that are copies of another site (invariant I40).
+//! Refuses changes by clients to repositories and accounts that are copies of another site (invariant I40), or
+//! that wait for a restore (invariant I53).
 
 use flotilla_storage::{Digest, StorageError};
 
@@ -68,7 +69,18 @@ pub(super) fn forget_source(state: &mut State<'_>, name: &DocumentName) -> Resul
 
 /// Refuses a command that would change a copy; `None` if the command may be applied.
 pub(super) fn refusal(state: &State<'_>, command: &Command) -> Result<Option<Refusal>, StorageError> {
+    let restore = state.restore()?;
     let repositories = match command {
+        Command::Collect { .. }
+        | Command::CollectUntagged { .. }
+        | Command::DeleteUnneededManifest { .. }
+        | Command::ReleaseBlobs(_)
+            if restore.is_running() =>
+        {
+            return Ok(Some(Refusal::Restoring("the registry".to_owned())));
+        }
+        Command::EvictManifest { repository, .. } if state.is_pending(repository)? => vec![repository],
+        Command::ImportTags(tags) => tags.iter().map(|tag| &tag.change.repository).collect(),
         Command::PutManifest(put) | Command::RestorePartialManifest { put, is_fetched: false } => vec![&put.repository],
         Command::DeleteTag { repository, .. }
         | Command::DeleteManifest { repository, .. }
@@ -98,6 +110,11 @@ pub(super) fn refusal(state: &State<'_>, command: &Command) -> Result<Option<Ref
         Command::ChangeAsOwner(owners) => return document_refusal(state, &owners.change.documents.changes),
         _ => return Ok(None),
     };
+    for repository in &repositories {
+        if restore.is_running() && (restore.is_locked() || state.is_pending(repository)?) {
+            return Ok(Some(Refusal::Restoring(repository.to_string())));
+        }
+    }
     for record in records(state)? {
         for repository in &repositories {
             // A record of level 7 does not list the caches, but only caches have fetched manifests.
@@ -119,7 +136,7 @@ fn cache_refusal(state: &State<'_>, repository: &RepositoryName) -> Result<Optio
 }
 
 /// Refuses a change to an account or access rule that is copied from another site.
-fn document_refusal(state: &State<'_>, changes: &[DocumentChange]) -> Result<Option<Refusal>, StorageError> {
+pub(super) fn document_refusal(state: &State<'_>, changes: &[DocumentChange]) -> Result<Option<Refusal>, StorageError> {
     if state.level()? < level::SITES {
         return Ok(None);
     }

@@ -21,6 +21,7 @@ use crate::records::{
     BlobRecord, Candidate, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, RepositoryDeletion,
     RepositoryRecord, RulesRecord, SpaceRecord, TagRecord, TagVersion,
 };
+use crate::restore::RestoreRecord;
 use crate::rules::LaterPatterns;
 use crate::second_site::{FollowLag, FollowerRecord};
 use crate::second_site_records::FollowRecords;
@@ -182,6 +183,10 @@ fn begin(state: &mut State<'_>, from_ms: u64, right_until_ms: u64) -> Result<(),
     edit(state, &keys::space_rules(), |record: &mut SpaceRecord| limit(&mut record.time_ms))?;
     edit(state, &keys::later_patterns(), |patterns: &mut LaterPatterns| patterns.values_mut().for_each(limit))?;
     documents::put_rules_in_force(state)?;
+    edit(state, &keys::restore(), |record: &mut RestoreRecord| {
+        limit(&mut record.founded_ms);
+        limit(&mut record.time_ms);
+    })?;
     edit(state, &keys::pulls_recorded(), limit)?;
     edit(state, &keys::pulls_counted(), limit)?;
     edit(state, &keys::surplus(), |records: &mut SurplusRecords| {
@@ -234,7 +239,10 @@ fn correct(state: &mut State<'_>, redating: &Redating, table: DatedTable, key: &
             edit(state, key, |deletion: &mut RepositoryDeletion| limit(&mut deletion.time_ms))
         }
         DatedTable::Documents => edit(state, key, |version: &mut DocumentVersion| limit(&mut version.time_ms)),
-        DatedTable::Tags => correct_tag(state, redating, key),
+        DatedTable::Tags => {
+            edit(state, key, |record: &mut TagRecord| limit(&mut record.imported_ms))?;
+            correct_tag(state, redating, key)
+        }
         DatedTable::TagVersions => correct_tag_version(state, redating, key),
         DatedTable::Manifests => edit(state, key, |record: &mut ManifestRecord| limit(&mut record.time_ms)),
         DatedTable::Untagged | DatedTable::Pulled => edit(state, key, limit),

@@ -239,6 +239,9 @@ pub(super) fn over_quota(
 ) -> Result<Option<Refusal>, StorageError> {
     let refusal =
         exceeded(state.rules(), repository, bytes, may_be_signature, |key| state.get(key), |key| state.get(key))?;
+    if refusal.is_some() && state.is_pending(repository)? {
+        return Ok(None);
+    }
     if refusal.is_some() && read_only::is_copy(state, repository)? && !Bug::QuotaStopsCopies.is_planted() {
         return Ok(None);
     }

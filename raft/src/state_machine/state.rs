@@ -20,8 +20,9 @@ use crate::linked_file::LinkedFile;
 use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName};
 use crate::paging;
-use crate::provenance::{ChangeNotes, CopyOrigin};
+use crate::provenance::{ChangeNotes, CopyOrigin, Provenance};
 use crate::records::{BlobRecord, Parents, RepositoryRecord};
+use crate::restore::RestoreRecord;
 use crate::rules::Rules;
 use crate::wire::{self, Kind};
 
@@ -222,6 +223,21 @@ impl<'a> State<'a> {
             None => follower,
         };
         self.notes = origin.notes;
+    }
+
+    /// Records the remaining changes of this entry as restored from a backup, so that they cause no events.
+    pub(super) fn note_as_restored(&mut self) {
+        self.notes.provenance = Provenance::FirstComparison;
+    }
+
+    /// The last restore.
+    pub(super) fn restore(&self) -> Result<RestoreRecord, StorageError> {
+        Ok(self.get(&keys::restore())?.unwrap_or_default())
+    }
+
+    /// Whether the running restore has named a repository, and has not completed it.
+    pub(super) fn is_pending(&self, repository: &RepositoryName) -> Result<bool, StorageError> {
+        Ok(self.exists(&keys::pending(repository.as_str()))? && self.restore()?.is_running())
     }
 
     /// Records the remaining changes of this entry as parts of the repository deletion with this number.

@@ -1,10 +1,11 @@
 //! Tags: put, delete, and change several at once.
 
+use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
 
 use super::{Applied, State, clock, history, keys};
 use crate::answer::{Outcome, Refusal};
-use crate::command::{Condition, TagChange};
+use crate::command::{Condition, ImportedTag, TagChange};
 use crate::level;
 use crate::names::{RepositoryName, Tag};
 use crate::records::{Lineage, TagRecord};
@@ -76,6 +77,7 @@ pub(super) fn put(
         time_ms: state.time_ms(),
         actor: state.actor().to_owned(),
         restored_from: None,
+        imported_ms: 0,
     };
     replace(state, repository, tag, former.as_ref(), Some(&record), Lineage::default())
 }
@@ -210,8 +212,41 @@ pub(super) fn change_all(state: &mut State<'_>, changes: &[TagChange]) -> Applie
     Ok(Ok(Outcome::Done))
 }
 
+/// Sets the tags of an import other than a restore: all of them or none.
+pub(super) fn import_all(state: &mut State<'_>, tags: &[ImportedTag]) -> Applied {
+    for (number, tag) in (0..).zip(tags) {
+        if let Some(refusal) = refusal_of(state, &tag.change)? {
+            return Ok(Err(Refusal::InChange { number, refusal: Box::new(refusal) }));
+        }
+    }
+    for tag in tags {
+        import(state, tag, state.time_ms())?;
+    }
+    Ok(Ok(Outcome::Done))
+}
+
+/// Points a tag at a manifest as of its original push, unless it points there already.
+pub(super) fn import(state: &mut State<'_>, imported: &ImportedTag, imported_ms: u64) -> Result<(), StorageError> {
+    let TagChange { repository, tag, digest: Some(digest), .. } = &imported.change else { return Ok(()) };
+    let former = state.get::<TagRecord>(&keys::tag(repository, tag))?;
+    if former.as_ref().is_some_and(|former| former.digest == *digest) {
+        return Ok(());
+    }
+    let pushed_ms = if Bug::ImportTagsAsNew.is_planted() { u64::MAX } else { imported.pushed_ms };
+    let record = TagRecord {
+        digest: *digest,
+        revision: state.index(),
+        time_ms: pushed_ms.min(state.time_ms().saturating_sub(1)),
+        actor: state.actor().to_owned(),
+        restored_from: Some(imported.rank),
+        imported_ms,
+    };
+    let lineage = Lineage { push: Some(record.push()), ..Lineage::default() };
+    replace(state, repository, tag, former.as_ref(), Some(&record), lineage)
+}
+
 /// The refusal of one change, if the change is not possible.
-fn refusal_of(state: &State<'_>, change: &TagChange) -> Result<Option<Refusal>, StorageError> {
+pub(super) fn refusal_of(state: &State<'_>, change: &TagChange) -> Result<Option<Refusal>, StorageError> {
     let TagChange { repository, tag, digest, condition } = change;
     if digest.is_some()
         && let Some(refusal) = state.being_deleted(repository)?

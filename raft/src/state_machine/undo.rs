@@ -197,7 +197,14 @@ pub(super) fn revert(
         && let Some(digest) = version.digest
     {
         let TagPush { time_ms, revision, actor } = version.push(to);
-        Some(TagRecord { digest, revision: state.index(), time_ms, actor, restored_from: Some(revision) })
+        Some(TagRecord {
+            digest,
+            revision: state.index(),
+            time_ms,
+            actor,
+            restored_from: Some(revision),
+            imported_ms: 0,
+        })
     } else {
         None
     };

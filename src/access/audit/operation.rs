@@ -161,6 +161,10 @@ pub(crate) enum AuditVerb {
     HandOver,
     ResumeFollowing,
     RestoreRoles,
+    BeginRestore,
+    ReportRestore,
+    AbandonRestore,
+    CompareImport,
     ReportCluster,
     ReportSite,
     CompareSites,
@@ -206,6 +210,8 @@ impl AuditVerb {
                 | Self::ReportCluster
                 | Self::ReportSite
                 | Self::CompareSites
+                | Self::ReportRestore
+                | Self::CompareImport
                 | Self::ListRepositories
                 | Self::SearchAuditLog
                 | Self::ExportAuditLog

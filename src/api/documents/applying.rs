@@ -5,7 +5,7 @@ use std::path::Path;
 
 use actix_web::ResponseError as _;
 use actix_web::http::StatusCode;
-use flotilla_raft::command::DocumentBatch;
+use flotilla_raft::command::{DocumentBatch, RestoreAction};
 use flotilla_raft::second_site::FollowRole;
 use flotilla_raft::secrets::{AccountOrigin, EndedRecords, SecretIndex as _, SecretTerms};
 use flotilla_raft::{
@@ -22,10 +22,12 @@ use crate::documents::follow::Follow;
 use crate::documents::in_force::{DocumentError, InForce};
 use crate::documents::issuer::redirect_note_for;
 use crate::documents::ownership::Ownership;
+use crate::documents::restoring::{beneath_git, keep_declared_secrets};
 use crate::documents::retention::RetentionRules;
+use crate::documents::retention_copy;
 use crate::documents::revocations::Revocations;
 use crate::documents::screening::Screened;
-use crate::documents::source::{SyncWarning, keep_declared_secrets};
+use crate::documents::source::SyncWarning;
 use crate::documents::team_review::{TeamReview, keep_teams};
 use crate::documents::teams::Teams;
 use crate::documents::{self, Document, SpaceChange, account_changes};
@@ -78,9 +80,15 @@ pub(super) async fn commit(
     put: Vec<Document>,
     deleted: Vec<DocumentName>,
     condition: Option<DocumentCondition>,
-    secrets: SecretTerms,
+    terms: Terms,
 ) -> Result<u64, HttpError> {
+    let secrets = terms.secrets();
     let propose_batch = |batch: DocumentBatch| async move {
+        if let Some(made_ms) = terms.restored_ms {
+            let accounts = account_changes::change(&node.consensus, batch, secrets).await.map_err(unavailable)?;
+            let action = RestoreAction::Documents { change: Box::new(accounts), made_ms };
+            return change(node, Command::Restore(Box::new(action))).await;
+        }
         change(node, account_changes::command(&node.consensus, batch, secrets).await.map_err(unavailable)?).await
     };
     let bears_on_retention = |name: &DocumentName| is_retention(name) || has_teams(name);
@@ -169,6 +177,8 @@ pub(crate) struct Terms {
     pub(super) unchanged_since: Option<u64>,
     /// Whether they come from a backup.
     pub(super) is_restored: bool,
+    /// If they are part of a restore of the cluster: their original time, in milliseconds since the Unix epoch.
+    pub(super) restored_ms: Option<u64>,
     /// Whether an administrator wants ended passwords and tokens back.
     pub(super) revives_secrets: bool,
     pub(super) is_dry_run: bool,
@@ -239,9 +249,16 @@ pub(super) async fn plan(
     let applied = node.consensus.applied_index();
     blocking_http(move || {
         let mut documents = documents;
-        let mut kept = if terms.is_restored { keep_teams(&registry, &mut documents)? } else { Vec::new() };
-        if terms.is_restored && !terms.revives_secrets {
-            kept.extend(keep_declared_secrets(&registry, &mut documents)?);
+        let mut kept = Vec::new();
+        if let Some(made_ms) = terms.restored_ms {
+            kept = beneath_git(&registry, &mut documents, made_ms)?;
+        } else if !terms.is_restored {
+            retention_copy::adopt(&mut documents);
+        } else if !terms.revives_secrets {
+            kept = keep_declared_secrets(&registry, &mut documents)?;
+        }
+        if terms.is_restored {
+            kept.extend(keep_teams(&registry, &mut documents)?);
         }
         let teams = TeamReview::of(&registry, &in_force, &documents, &gone)?;
         if let Some(contradiction) = teams.contradiction()
@@ -312,6 +329,7 @@ pub(super) async fn plan(
             if document.name.kind() == DocumentKind::Retention && !change.warnings.is_empty() {
                 change.notes.push(WIDER_RETENTION.to_owned());
             }
+            change.warnings.extend(retention_copy::replacement_warning(&registry, &document)?);
             change.warnings.extend(about_secrets(&document.name));
             change.notes.extend(redirect_note_for(document.name.kind(), &document.text, &members));
             if terms.is_dry_run && rewritten.contains(&document.name) {
@@ -344,9 +362,10 @@ async fn put_once(
     terms: Terms,
 ) -> Result<Vec<ChangedDocument>, HttpError> {
     node.consensus.read_barrier().await?;
-    // Revocations are merged with those in force, so apply must refuse them if another one comes in between.
+    // Revocations and restores are merged with what is in force, so apply must refuse them if that changes in between.
     let applied = node.consensus.applied_index();
-    let merged_at = documents.iter().any(|it| it.name.kind() == DocumentKind::Revocations).then_some(applied);
+    let is_merged = documents.iter().any(|it| it.name.kind() == DocumentKind::Revocations);
+    let merged_at = (is_merged || terms.restored_ms.is_some()).then_some(applied);
     let terms = Terms { unchanged_since: terms.unchanged_since.or(merged_at), ..terms };
     let (mut changes, differing) = plan(node, documents, deleted.clone(), terms, None).await?;
     if terms.is_dry_run || (differing.is_empty() && deleted.is_empty()) {
@@ -364,7 +383,7 @@ async fn put_once(
         }
         _ => None,
     };
-    let revision = commit(node, differing, deleted, condition, terms.secrets()).await?;
+    let revision = commit(node, differing, deleted, condition, terms).await?;
     for change in made {
         change.revision = revision;
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, post, web};
+use flotilla_raft::restore::RestoreStage;
 use flotilla_raft::{Command, DocumentName, Registry, WholeState as _, actor, level};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
@@ -38,6 +39,10 @@ pub(crate) fn start(node: &web::Data<Node>) {
         return;
     }
     node.tasks.every("declared documents", LOOK_EVERY, node, |node| async move {
+        // The restore has a problem of its own if it stays at this stage.
+        if node.consensus.registry().restore().is_ok_and(|restore| restore.stage == RestoreStage::Documents) {
+            return Ok(());
+        }
         match follow(&node, false).await {
             Err(error) if !is_mistake(&error) => Err(error.message()),
             _ => Ok(()),

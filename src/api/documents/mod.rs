@@ -15,7 +15,6 @@ use std::time::Duration;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, delete, get, post, put, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::secrets::SecretTerms;
 use flotilla_raft::{DocumentCondition, DocumentKind, DocumentName, DocumentVersion, WholeState as _, level};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
@@ -35,6 +34,7 @@ use crate::http::request::{client, query};
 use crate::http::revision::{self, answer, at_revision};
 use crate::node::Node;
 use crate::registry::oci::past;
+use crate::registry::oci::restore::Restore;
 use crate::registry::other_clusters::followers::FollowerStatus;
 use crate::values::text;
 use crate::values::timestamp::rfc3339;
@@ -208,6 +208,8 @@ async fn list_documents(node: web::Data<Node>, request: HttpRequest) -> Result<H
         ("if-none-match" = Option<String>, Header, description = "`*`: only if none of the documents exists"),
         ("restore" = Option<bool>, Query,
             description = "The documents come from a backup: accept whatever an earlier release accepted"),
+        ("time_ms" = Option<u64>, Query,
+            description = "With `restore`: the cluster is being restored, and the blocks among them were made at this time"),
         ("revive_secrets" = Option<bool>, Query, description = "Also apply passwords and tokens that have ended"),
         ("unchanged_since" = Option<u64>, Query,
             description = "Only change the documents if none was applied or deleted after this revision"),
@@ -231,8 +233,15 @@ async fn put_documents(
     let expected = revision::expected(&request)?;
     let is_restored = query(&request, "restore").is_some_and(|value| value == "true");
     let unchanged_since = unchanged_since(&request)?;
-    let terms =
-        Terms { expected, unchanged_since, is_restored, revives_secrets: revives(&request), ..Terms::default() };
+    let restored_ms = Restore::of(&request)?.and_then(|restore| restore.time_ms);
+    let terms = Terms {
+        expected,
+        unchanged_since,
+        is_restored,
+        restored_ms,
+        revives_secrets: revives(&request),
+        ..Terms::default()
+    };
     let documents = documents_in(&node, &request, payload).await?;
     Ok(respond(&editing::apply(&node, &request, documents, Vec::new(), terms).await?))
 }
@@ -376,7 +385,7 @@ async fn delete_document(
     })
     .await?;
     let condition = expected.map(DocumentCondition::At);
-    let delete = || commit(&node, Vec::new(), vec![document.clone()], condition, SecretTerms::default());
+    let delete = || commit(&node, Vec::new(), vec![document.clone()], condition, Terms::default());
     let revision = replanning(delete).await?;
     let deletion = ChangedDocument { warnings, ..ChangedDocument::new(document, revision, DocumentResult::Deleted) };
     Ok(removed(&node, &request, vec![deletion]).await)

@@ -2,8 +2,8 @@
 
 use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, post, web};
-use flotilla_raft::level;
-use flotilla_raft::{DocumentKind, DocumentName, WholeState as _};
+use flotilla_raft::restore::RestoreStage;
+use flotilla_raft::{DocumentKind, DocumentName, Refusal, WholeState as _, level};
 
 #[cfg(test)]
 use super::DocumentChanges;
@@ -98,6 +98,9 @@ pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms
     let SyncTerms { source, pipeline, since, is_dry_run, postpones, is_forced, can_force } = terms;
     node.consensus.read_barrier().await?;
     let registry = node.consensus.registry().clone();
+    if registry.restore()?.stage == RestoreStage::Documents {
+        return Err(Refusal::Restoring("the configuration".to_owned()).into());
+    }
     let applied = node.consensus.applied_index();
     let follows = node.second_sites.clone();
     let in_force = node.documents.clone();

@@ -3,26 +3,30 @@
 mod blobs;
 mod images;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use bytesize::ByteSize;
 use flotilla_raft::rules::glob;
+use flotilla_raft::{DocumentKind, RepositoryName};
 use flotilla_storage::{Algorithm, Digest};
 use futures::{future, stream};
 use reqwest::{Method, StatusCode};
 
+use super::catalog::{Catalog, file_name};
 use super::layout::{
-    BLOB, BLOCKED_TAGS, BLOCKS, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE, ENDED, EXPORTS, INDEX, Index, LOST,
-    LOST_MANIFESTS, OCI_INDEX, PART, REVISION, ROLES,
+    ANCESTORS, BLOB, BLOCK_TIMES, BLOCKED_TAGS, BLOCKS, BRANCH, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE,
+    ENDED, EVERYTHING, INDEX, Index, LOST, LOST_MANIFESTS, MARK, OCI_INDEX, PART, REVISION, ROLES,
 };
+use super::lineage::{self, Branch};
 use super::list::ListExports;
 use super::prune::{Prune, prune};
 use super::store::Archive;
 use super::verify::Verify;
 use crate::api::blocks::BlockedTags;
+use crate::api::documents::DocumentVersions;
 use crate::api::status::ClusterStatus;
 use crate::cli::api::{self, Failure, Node};
 use crate::cli::documents;
@@ -99,7 +103,7 @@ enum ExportCommand {
 #[derive(Default)]
 struct Previous {
     revision: u64,
-    has_images: bool,
+    repositories: BTreeSet<RepositoryName>,
 }
 
 /// An export whose contents are in the archive, but not yet its index.
@@ -109,6 +113,8 @@ struct UnindexedExport {
     lost_blobs: HashSet<Digest>,
     /// The size of the blobs that were copied.
     size_bytes: u64,
+    /// A point in the history of the cluster that is no earlier than the listing.
+    mark: String,
 }
 
 impl Export {
@@ -130,7 +136,10 @@ impl Export {
         }
         let archive = Archive::create(self.archive.as_deref().context("name an archive")?)?;
         let cluster = self.cluster().await?;
-        let previous = self.previous(&archive, &cluster).await?;
+        let catalog = Catalog::of(&archive).await?;
+        check_catalog(&archive, &catalog)?;
+        let branch = Branch::of(&self.node, &cluster, &archive, &catalog).await?;
+        let previous = self.previous(&archive, &catalog, &branch).await?;
         archive.put("oci-layout", &serde_json::json!({ "imageLayoutVersion": "1.0.0" })).await?;
         let earlier = match self.since {
             Some(since) => Some(Listing::read(&self.node, &self.repository, Some(since), None).await?),
@@ -138,7 +147,7 @@ impl Export {
         };
         for _ in 0..ATTEMPTS {
             match self.write(&archive, &previous, earlier.as_ref()).await? {
-                Some(written) => return self.finish(&archive, written, earlier, &cluster).await,
+                Some(written) => return self.finish(&archive, written, earlier, &cluster, &branch).await,
                 None => complain("some images were deleted during the export; continuing with a later revision"),
             }
         }
@@ -155,25 +164,15 @@ impl Export {
         Ok(answer.json::<ClusterStatus>().await?.cluster_id)
     }
 
-    /// Reads the newest export of the archive, and checks that this one may follow it.
-    async fn previous(&self, archive: &Archive, cluster: &str) -> anyhow::Result<Previous> {
-        let Some(index) = newest_export(archive).await? else { return Ok(Previous::default()) };
-        let revision = index
-            .revision()
-            .with_context(|| format!("{archive} has images that are not from an export: choose another directory"))?;
+    /// Reads the export before this one, and checks that this one may follow it.
+    async fn previous(&self, archive: &Archive, catalog: &Catalog, branch: &Branch) -> anyhow::Result<Previous> {
+        let Some(export) = &branch.previous else { return Ok(Previous::default()) };
+        let index = archive.index(&export.path).await?;
+        let is_same_branch = index.branch().is_none_or(|name| name == branch.name);
+        let revision = if is_same_branch { export.id.revision } else { 0 };
         // An import uses the newest export, which must not lack what earlier ones have.
-        match index.annotations.get(CLUSTER) {
-            Some(other) if other == cluster => {}
-            Some(other) if other.is_empty() || cluster.is_empty() => bail!(
-                "{archive} has exports by a user who may see more or less than this one: log in as that user, or choose \
-                 another directory"
-            ),
-            Some(other) => bail!("{archive} has exports of another cluster ({other}): choose another directory"),
-            // Releases before 0.8 did not record it.
-            None => {}
-        }
         ensure!(
-            self.since.is_none() || has_images_elsewhere(archive).await?,
+            self.since.is_none() || catalog.has_images_elsewhere,
             "{archive} has exports already: run this without --after; it still writes only what is new"
         );
         let part = index.annotations.get(PART).filter(|part| ![ELSEWHERE, &self.repository].contains(&part.as_str()));
@@ -184,7 +183,7 @@ impl Export {
             self.everything || index.manifests.iter().all(|entry| entry.media_type != DOCUMENTS),
             "{archive} has exports with --everything: use it again, or choose another directory"
         );
-        Ok(Previous { revision, has_images: index.manifests.iter().any(Descriptor::is_manifest) })
+        Ok(Previous { revision, repositories: index.manifests.iter().filter_map(Descriptor::repository).collect() })
     }
 
     /// Writes what the archive lacks of the current revision, except the images in `earlier`. `None` if images were deleted
@@ -209,6 +208,11 @@ impl Export {
         if listing.is_torn {
             return Ok(None);
         }
+        // Only administrators can export everything.
+        if !self.everything {
+            warn_of_unseen(previous, &listing);
+        }
+        let mark = lineage::ask_for_backup(&self.node).await?.mark;
         let is_needed = |blob: (Digest, u64)| !known.contains(&blob) && !elsewhere.contains(&blob);
         let needed: Vec<_> = listing.blobs.iter().filter(|(digest, (_, size))| is_needed((**digest, *size))).collect();
         let needed_bytes = needed.iter().map(|(_, (_, size))| size).sum();
@@ -225,7 +229,7 @@ impl Export {
             |one: (Digest, u64)| !present.contains(&one) && !elsewhere.contains(&one) && !lost_blobs.contains(&one.0);
         ensure!(!listing.contents().any(is_gone), "blobs were deleted from {archive} during the export: run it again");
         let size_bytes = needed_bytes - lost_blobs.iter().map(|blob| listing.blobs[blob].1).sum::<u64>();
-        Ok(Some(UnindexedExport { listing, lost_blobs, size_bytes }))
+        Ok(Some(UnindexedExport { listing, lost_blobs, size_bytes, mark }))
     }
 
     /// Writes the documents of a revision, and notes the passwords and tokens that have ended, and the roles of the site.
@@ -276,6 +280,14 @@ impl Export {
         blocks.retain(|name, _| names.contains(name));
         blocks.values_mut().for_each(|tags| tags.retain(|tag| wanted.is_match(tag.repository.as_str())));
         annotations.insert(BLOCKED_TAGS.into(), serde_json::to_string(&blocks)?);
+        // Without the times, the blocks count as made by this export.
+        if let Ok((DocumentVersions { mut versions, .. }, _)) = self.node.get("/api/v1/documents").await {
+            versions.retain(|version| {
+                version.document.kind() == DocumentKind::Block && names.contains(version.document.name())
+            });
+            let times = BTreeMap::from_iter(versions.iter().map(|version| (version.document.name(), &version.time)));
+            annotations.insert(BLOCK_TIMES.into(), serde_json::to_string(&times)?);
+        }
         Ok(entry)
     }
 
@@ -300,7 +312,7 @@ impl Export {
         );
         ensure!(!listing.manifests.is_empty() || self.repository == ALL, "no image matches {}", self.repository);
         ensure!(
-            !listing.manifests.is_empty() || !previous.has_images,
+            !listing.manifests.is_empty() || previous.repositories.is_empty(),
             "there are no images, but {archive} has some: check --url, or choose another directory"
         );
         Ok(())
@@ -310,25 +322,35 @@ impl Export {
     async fn finish(
         &self,
         archive: &Archive,
-        UnindexedExport { listing, lost_blobs, size_bytes }: UnindexedExport,
+        UnindexedExport { listing, lost_blobs, size_bytes, mark }: UnindexedExport,
         earlier: Option<Listing>,
         cluster: &str,
+        branch: &Branch,
     ) -> anyhow::Result<ExitCode> {
+        let mut origin = BTreeMap::from([
+            (CLUSTER.to_owned(), cluster.to_owned()),
+            (BRANCH.to_owned(), branch.name.clone()),
+            (ANCESTORS.to_owned(), serde_json::to_string(&branch.ancestors)?),
+            (MARK.to_owned(), mark),
+        ]);
+        if self.everything {
+            origin.insert(EVERYTHING.to_owned(), "true".to_owned());
+        }
         let revision = listing.revision;
         let blobs = listing.blobs.len() - lost_blobs.len();
         let lost = listing.lost.iter().map(|(_, digest)| *digest).chain(lost_blobs).collect::<HashSet<_>>().len();
         // An import changes a tag only if it points at an image of an earlier export.
         if let Some(earlier) = earlier {
-            put_index(archive, earlier, ELSEWHERE, cluster, 0).await?;
+            put_index(archive, earlier, ELSEWHERE, origin.clone(), 0).await?;
         }
-        put_index(archive, listing, &self.repository, cluster, lost).await?;
+        put_index(archive, listing, &self.repository, origin, lost).await?;
         say(format_args!(
             "Exported revision {revision} with {}; wrote {}.",
             counted(blobs, "blob"),
             ByteSize(size_bytes)
         ));
         let pruned = match self.keep {
-            Some(keep) => Some(prune(archive, keep, false).await?),
+            Some(keep) => Some(prune(archive, Some(&branch.name), keep, false).await?),
             None => None,
         };
         self.format.report(&serde_json::json!({
@@ -347,16 +369,21 @@ impl Export {
 }
 
 /// Writes the index of an export. `lost` is the number of blobs and manifests that could not be read.
-async fn put_index(archive: &Archive, listing: Listing, part: &str, cluster: &str, lost: usize) -> anyhow::Result<()> {
+async fn put_index(
+    archive: &Archive,
+    listing: Listing,
+    part: &str,
+    mut annotations: BTreeMap<String, String>,
+    lost: usize,
+) -> anyhow::Result<()> {
     let time = rfc3339(now().as_millis() as u64);
     // Both may be written within a millisecond.
     let suffix = if part == ELSEWHERE { "-elsewhere" } else { "" };
-    let file = format!("{EXPORTS}/{}{suffix}.json", time.replace(['-', ':'], ""));
-    let mut annotations = BTreeMap::from([
+    let file = file_name(&time, suffix);
+    annotations.extend([
         (CREATED.into(), time),
         (REVISION.into(), listing.revision.to_string()),
         (PART.into(), part.to_owned()),
-        (CLUSTER.into(), cluster.to_owned()),
         (LOST.into(), lost.to_string()),
     ]);
     if !listing.lost.is_empty() {
@@ -373,13 +400,15 @@ async fn put_index(archive: &Archive, listing: Listing, part: &str, cluster: &st
             annotations: BTreeMap::new(),
         }));
     }
-    let index = Index { schema_version: 2, media_type: OCI_INDEX.into(), manifests, annotations };
+    let mut index = Index { schema_version: 2, media_type: OCI_INDEX.into(), manifests, annotations };
+    index.renew_checksum()?;
     if part == ELSEWHERE {
         return archive.put(&file, &index).await;
     }
     // Another export may have finished in the meantime.
-    if archive.has(INDEX).await? {
-        let newest: Index = archive.get(INDEX).await?;
+    if let Ok(newest) = archive.index(INDEX).await
+        && newest.branch() == index.branch()
+    {
         let newest = newest.revision().unwrap_or(0);
         ensure!(
             newest <= listing.revision,
@@ -392,31 +421,29 @@ async fn put_index(archive: &Archive, listing: Listing, part: &str, cluster: &st
     archive.put(INDEX, &index).await
 }
 
-/// The index of the archive or, if that is missing, of the export with the highest revision; `None` for a new archive.
-async fn newest_export(archive: &Archive) -> anyhow::Result<Option<Index>> {
-    if archive.has(INDEX).await? {
-        return Ok(Some(archive.get(INDEX).await?));
+/// Refuses an archive whose owner is not known.
+fn check_catalog(archive: &Archive, catalog: &Catalog) -> anyhow::Result<()> {
+    ensure!(!catalog.is_foreign, "{archive} has images that are not from an export: choose another directory");
+    if let Some(path) = catalog.damaged.keys().next() {
+        ensure!(
+            !catalog.exports.is_empty(),
+            "{archive}/{path} is damaged, and no other index is left: choose another directory"
+        );
     }
-    let mut newest: Option<Index> = None;
-    for export in archive.list(EXPORTS).await? {
-        let index: Index = archive.get(export.location.as_ref()).await?;
-        let is_newer = newest.as_ref().is_none_or(|newest| index.revision() > newest.revision());
-        if is_newer && !index.is_elsewhere() {
-            newest = Some(index);
-        }
-    }
-    Ok(newest)
+    Ok(())
 }
 
-/// Whether the archive was begun with --after, so that it only lists some images.
-async fn has_images_elsewhere(archive: &Archive) -> anyhow::Result<bool> {
-    for export in archive.list(EXPORTS).await? {
-        let index: Index = archive.get(export.location.as_ref()).await?;
-        if index.is_elsewhere() {
-            return Ok(true);
-        }
+/// Names the repositories that a user with limited rights no longer sees, because nothing else would reveal a lost right.
+fn warn_of_unseen(previous: &Previous, listing: &Listing) {
+    let seen = BTreeSet::from_iter(listing.manifests.iter().filter_map(Descriptor::repository));
+    let unseen = &previous.repositories - &seen;
+    if let Some(first) = unseen.first() {
+        complain(format_args!(
+            "warning: this export lacks {} of the repositories of the one before, such as {first}. Unless they were deleted, \
+             this account may no longer pull them",
+            unseen.len()
+        ));
     }
-    Ok(false)
 }
 
 /// Writes documents as one blob; `None` if there are none.

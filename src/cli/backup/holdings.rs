@@ -8,7 +8,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::inventory::{ImageKey, Inventory, Parts};
 use super::layout::{EXPORTS, Index, LOST};
-use super::store::Archive;
+use super::store::{Archive, DamagedIndex};
 
 /// How many manifests are read at a time.
 const READS: usize = 32;
@@ -106,7 +106,10 @@ impl<'a> Holdings<'a> {
 pub(super) async fn elsewhere(archive: &Archive) -> anyhow::Result<HashSet<Digest>> {
     let mut elsewhere = HashSet::new();
     for export in archive.list(EXPORTS).await? {
-        let index: Index = archive.get(export.location.as_ref()).await?;
+        let index = match archive.index(export.location.as_ref()).await {
+            Err(error) if error.is::<DamagedIndex>() => continue,
+            index => index?,
+        };
         if index.is_elsewhere() {
             elsewhere.extend(index.manifests.into_iter().map(|entry| entry.digest));
         }

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use flotilla_raft::{RepositoryName, Tag};
-use flotilla_storage::Digest;
+use flotilla_storage::{Algorithm, Digest};
 use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::values::timestamp;
 
 /// The folder with one index for each export, named by the time.
 pub(super) const EXPORTS: &str = "exports";
@@ -19,7 +21,7 @@ pub(super) const REFERENCE: &str = "org.opencontainers.image.ref.name";
 pub(super) const CREATED: &str = "org.opencontainers.image.created";
 
 /// The annotation with the time at which a tag was last pushed or moved. Tags with the same time are listed in the order
-/// in which they moved. Exports of releases before 0.12 do not have it.
+/// in which they moved. Exports of releases before 0.12 do not have it. Since 0.17, manifests have it, too.
 pub(super) const PUSHED: &str = "flotilla.pushed";
 
 /// The annotation with the revision of an export.
@@ -33,6 +35,25 @@ pub(super) const ELSEWHERE: &str = "";
 
 /// The annotation with the id of the exported cluster. Empty if the user could not see it, and perhaps not all images.
 pub(super) const CLUSTER: &str = "flotilla.cluster";
+
+/// The annotation with the branch of an export: a series of exports of one cluster, each of which knows all that the one
+/// before knew. Exports of releases before 0.17 have neither this one nor the next four.
+pub(super) const BRANCH: &str = "flotilla.branch";
+
+/// The annotation with the exports that the cluster and its predecessors were restored from, in JSON.
+pub(super) const ANCESTORS: &str = "flotilla.ancestors";
+
+/// The annotation by which the cluster recognizes that an export is part of its history.
+pub(super) const MARK: &str = "flotilla.mark";
+
+/// The annotation with the digest of the index without this annotation.
+pub(super) const CHECKSUM: &str = "flotilla.checksum";
+
+/// The annotation of an export with `--everything`, which may still have no documents.
+pub(super) const EVERYTHING: &str = "flotilla.everything";
+
+/// The annotation of an entry with documents or blocks: when each block was made, in JSON.
+pub(super) const BLOCK_TIMES: &str = "flotilla.block-times";
 
 /// The annotation with the number of blobs and manifests that the registry had lost. Exports of releases before 0.13 have
 /// neither this one nor the next three.
@@ -92,6 +113,25 @@ impl Index {
         self.annotations.get(REVISION)?.parse().ok()
     }
 
+    /// The branch of the export; `None` for releases before 0.8, which did not record their cluster.
+    pub(super) fn branch(&self) -> Option<&str> {
+        self.annotations.get(BRANCH).or(self.annotations.get(CLUSTER)).map(String::as_str)
+    }
+
+    /// When the export was made, in milliseconds since the Unix epoch.
+    pub(super) fn created_ms(&self) -> Option<u64> {
+        time_ms(self.annotations.get(CREATED)?)
+    }
+
+    /// Replaces the checksum with the right one. Returns whether the former one, if any, was right as well.
+    pub(super) fn renew_checksum(&mut self) -> serde_json::Result<bool> {
+        let former = self.annotations.remove(CHECKSUM);
+        let checksum = Digest::of(Algorithm::Sha256, &serde_json::to_vec(self)?).to_string();
+        let was_right = former.is_none_or(|former| former == checksum);
+        self.annotations.insert(CHECKSUM.to_owned(), checksum);
+        Ok(was_right)
+    }
+
     /// Whether it only lists the images that a site has already.
     pub(super) fn is_elsewhere(&self) -> bool {
         self.annotations.get(PART).is_some_and(|part| part == ELSEWHERE)
@@ -117,6 +157,11 @@ pub(super) struct Descriptor {
     pub(super) annotations: BTreeMap<String, String>,
 }
 
+/// Parses a time in RFC 3339 format, to milliseconds since the Unix epoch.
+pub(super) fn time_ms(text: &str) -> Option<u64> {
+    Some(timestamp::parse(text)?.as_millis() as u64)
+}
+
 /// Some tools write null instead of nothing.
 fn annotations<'de, D: Deserializer<'de>>(value: D) -> Result<BTreeMap<String, String>, D::Error> {
     Ok(Option::deserialize(value)?.unwrap_or_default())
@@ -126,6 +171,11 @@ impl Descriptor {
     /// Its name in the archive, if it has one.
     pub(super) fn reference(&self) -> Option<&str> {
         self.annotations.get(REFERENCE).map(String::as_str)
+    }
+
+    /// When it was pushed, in milliseconds since the Unix epoch.
+    pub(super) fn pushed_ms(&self) -> Option<u64> {
+        time_ms(self.annotations.get(PUSHED)?)
     }
 
     /// The repository in its name.

@@ -1,5 +1,7 @@
 //! `flotilla export list`: the exports that an archive has.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::layout::{CREATED, DOCUMENTS, Destination, EXPORTS, Index, LOST, PART};
@@ -34,6 +36,8 @@ struct ListedExport {
     everything: bool,
     /// How many blobs and manifests the registry had lost. Exports of releases before 0.13 do not say.
     lost: Option<u64>,
+    /// The exports of one cluster, as long as it does not go back in time.
+    branch: String,
 }
 
 impl ListExports {
@@ -41,17 +45,26 @@ impl ListExports {
         let archive = Archive::open(&self.archive)?;
         let mut exports = Vec::new();
         for file in archive.list(EXPORTS).await? {
-            exports.extend(ListedExport::of(&archive.get(file.location.as_ref()).await?));
+            exports.extend(ListedExport::of(&archive.index(file.location.as_ref()).await?));
         }
         if exports.is_empty() {
             let reason = format!("{archive} has no exports: name exactly the place that `flotilla export` was given");
             return say_empty(&ListedExports { exports }, self.format.is_json(), reason);
         }
-        exports.sort_by(|one, other| other.revision.cmp(&one.revision).then_with(|| other.time.cmp(&one.time)));
+        exports.sort_by(|one, other| one.time.cmp(&other.time));
+        let last_times = BTreeMap::from_iter(exports.iter().map(|export| (export.branch.clone(), export.time.clone())));
+        exports.sort_by_key(|export| (last_times.get(&export.branch), export.revision));
+        exports.reverse();
         self.format.show(&ListedExports { exports }, |ListedExports { exports }| {
-            let mut table = table(["time", "revision", "repositories", "tags", "everything", "lost blobs"]);
-            table.add_rows(exports.iter().map(ListedExport::row));
-            table.trim_fmt()
+            let of_branch = |exports: &[ListedExport]| {
+                let mut table = table(["time", "revision", "repositories", "tags", "everything", "lost blobs"]);
+                table.add_rows(exports.iter().map(ListedExport::row));
+                match exports.first() {
+                    Some(first) if last_times.len() > 1 => format!("Branch {}\n{}", first.branch, table.trim_fmt()),
+                    _ => table.trim_fmt(),
+                }
+            };
+            Vec::from_iter(exports.chunk_by(|one, other| one.branch == other.branch).map(of_branch)).join("\n\n")
         })
     }
 }
@@ -64,6 +77,7 @@ impl ListedExport {
         }
         let names = index.manifests.iter().filter_map(|entry| Destination::parse(entry.reference()?));
         Some(Self {
+            branch: index.branch().unwrap_or_default().to_owned(),
             time: index.annotations.get(CREATED).cloned().unwrap_or_default(),
             revision: index.revision()?,
             repositories: index.annotations.get(PART).map_or("**", String::as_str).to_owned(),

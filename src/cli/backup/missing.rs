@@ -76,6 +76,11 @@ impl Missing {
         self.0.lock().end.as_ref().map_or(Ok(()), |reason| Err(anyhow!("{reason}").context(GaveUp::AtOnce)))
     }
 
+    /// Whether something was left out because the source or the registry was away.
+    pub(super) fn has_given_up(&self) -> bool {
+        self.0.lock().left.is_some()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         let noted = self.0.lock();
         noted.lines.is_empty() && noted.unknown.is_empty() && noted.incomplete.is_empty() && noted.left.is_none()

@@ -1,14 +1,16 @@
 //! `flotilla export` and `flotilla import`: backups, and copies for sites without a network.
 //!
 //! An archive is an OCI image layout. Its `index.json` names every tag and manifest as `repository:tag` and
-//! `repository@digest`. `exports/` has one such index for each export.
+//! `repository@digest`. `exports/` has one such index for each export, and `index.json` is a copy of the last one.
 
+mod catalog;
 mod ended;
 mod export;
 mod holdings;
 mod import;
 mod inventory;
 mod layout;
+mod lineage;
 mod list;
 mod listing;
 mod missing;
@@ -19,4 +21,4 @@ mod store;
 mod verify;
 
 pub(super) use export::Export;
-pub(super) use import::Import;
+pub(super) use import::{Import, abandon_restore};

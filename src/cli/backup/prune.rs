@@ -1,6 +1,5 @@
 //! `flotilla export prune`: deletes old exports.
 
-use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -8,8 +7,9 @@ use anyhow::ensure;
 use bytesize::ByteSize;
 use object_store::ObjectMeta;
 
+use super::catalog::Catalog;
 use super::holdings::Holdings;
-use super::layout::{CLUSTER, EXPORTS, INDEX, Index, PART};
+use super::layout::{ANCESTORS, EXPORTS, INDEX, PART};
 use super::store::Archive;
 use crate::cli::confirm::NoQuestion;
 use crate::cli::output::{Format, counted, say};
@@ -30,7 +30,12 @@ pub(super) struct Prune {
 
     /// How many of the newest exports to keep. Exports made with different --repository options are counted separately
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
-    keep: u32,
+    #[arg(required_unless_present = "delete_branch")]
+    keep: Option<u32>,
+
+    /// Delete all exports of an earlier cluster or history instead. `flotilla export list` prints the branches
+    #[arg(long, value_name = "BRANCH", conflicts_with = "keep")]
+    delete_branch: Option<String>,
 
     /// Only show what would be deleted
     #[arg(long)]
@@ -62,7 +67,12 @@ struct Newer {
 
 impl Prune {
     pub(super) async fn run(&self) -> anyhow::Result<()> {
-        self.format.report(&prune(&Archive::open(&self.archive)?, self.keep, self.dry_run).await?)
+        let archive = Archive::open(&self.archive)?;
+        let branch = self.delete_branch.as_deref();
+        if branch.is_some() {
+            Catalog::of(&archive).await?.choose(&archive, branch, None)?;
+        }
+        self.format.report(&prune(&archive, branch, self.keep.unwrap_or(0), self.dry_run).await?)
     }
 }
 
@@ -70,36 +80,32 @@ impl Prune {
 async fn newest_first(archive: &Archive) -> anyhow::Result<Vec<ObjectMeta>> {
     let mut files = archive.list(EXPORTS).await?;
     ensure!(!files.is_empty(), "{archive} has no exports, so nothing was deleted");
-    let newest: Index = archive.get(INDEX).await?;
     files.sort_by(|one, other| other.location.cmp(&one.location));
     let mut exports = Vec::new();
     let mut rank = None;
     for file in files {
-        let index: Index = archive.get(file.location.as_ref()).await?;
+        let index = archive.index(file.location.as_ref()).await?;
         // What `--after` has left out stays beside the export that was written next.
         if !index.is_elsewhere() || rank.is_none() {
-            // If the index was ever lost, the archive may have exports of an earlier cluster, with higher revisions.
-            rank = Some((index.annotations.get(CLUSTER) == newest.annotations.get(CLUSTER), index.revision()));
+            rank = Some((index.branch().map(str::to_owned), index.revision()));
         }
-        exports.push((rank, file));
+        exports.push((rank.clone(), file));
     }
-    exports.sort_by_key(|(rank, _)| Reverse(*rank));
+    exports.sort_by(|(one, _), (other, _)| other.cmp(one));
     Ok(exports.into_iter().map(|(_, export)| export).collect())
 }
 
-/// Releases before 0.16 let another cluster write to an archive that had lost its index. Those before 0.8 did not
-/// record the cluster.
-fn is_of_another_cluster(export: &Index, newest: &Index) -> bool {
-    let cluster = export.annotations.get(CLUSTER);
-    cluster.is_some() && cluster != newest.annotations.get(CLUSTER)
-}
-
-/// Deletes all but the newest `keep` exports, and says so. A dry run only says it.
-pub(super) async fn prune(archive: &Archive, keep: u32, dry_run: bool) -> anyhow::Result<Pruned> {
+/// Deletes all but the newest `keep` exports of a branch, by default that of the last export, and says so. A dry run only
+/// says it.
+pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dry_run: bool) -> anyhow::Result<Pruned> {
     let exports = newest_first(archive).await?;
     let present = archive.blobs().await?;
     let mut holdings = Holdings::of(archive, present.keys().copied().collect()).await?;
-    let newest: Index = archive.get(INDEX).await?;
+    let newest = archive.index(INDEX).await?;
+    let branch = branch.or(newest.branch());
+    ensure!(keep > 0 || branch != newest.branch(), "this branch has the last export, so nothing was deleted");
+    // Releases before 0.8 did not record their cluster. Only one that was never restored can be the same.
+    let owns_unmarked = keep > 0 && newest.annotations.get(ANCESTORS).is_none_or(|ancestors| ancestors == "[]");
     let mut used = holdings.used_by(&newest).await?;
     let mut parts = HashMap::<_, Newer>::new();
     let mut old = Vec::new();
@@ -107,8 +113,8 @@ pub(super) async fn prune(archive: &Archive, keep: u32, dry_run: bool) -> anyhow
     let mut foreign = 0_usize;
     let mut is_next_kept = false;
     for export in exports {
-        let index: Index = archive.get(export.location.as_ref()).await?;
-        if is_of_another_cluster(&index, &newest) {
+        let index = archive.index(export.location.as_ref()).await?;
+        if index.branch().map_or(!owns_unmarked, |other| Some(other) != branch) {
             foreign += 1;
             used.extend(holdings.used_by(&index).await?);
             continue;
@@ -161,9 +167,11 @@ pub(super) async fn prune(archive: &Archive, keep: u32, dry_run: bool) -> anyhow
         say(format_args!("Deleted {exports} and {blobs}; freed {}.", ByteSize(bytes)));
     }
     let kept = if dry_run { "It would keep" } else { "Kept" };
-    if foreign > 0 {
+    if foreign > 0 && keep > 0 {
         let exports = counted(foreign, "export");
-        say(format_args!("{kept} {exports} of another cluster. Write new backups to another directory."));
+        say(format_args!(
+            "{kept} {exports} of another cluster or history. `flotilla export prune --delete-branch` deletes them."
+        ));
     }
     if spared > 0 {
         say(format_args!("{kept} {}, because newer ones are incomplete.", counted(spared, "older export")));

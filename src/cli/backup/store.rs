@@ -23,10 +23,9 @@ use object_store::{
     ClientConfigKey, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutPayload, RetryConfig,
 };
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::io::AsyncWriteExt as _;
 
-use super::layout::{EXPORTS, INDEX, REVISION};
+use super::layout::{CHECKSUM, INDEX, Index};
 use crate::cli::api::Failure;
 use crate::process::outgoing;
 use crate::values::url;
@@ -49,6 +48,11 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The maximum size of a manifest or an index, in bytes.
 const DOCUMENT_MAX: u64 = 1 << 30;
+
+/// The context of an error if an index was read, but is not what was written.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct DamagedIndex(String);
 
 /// An archive.
 #[derive(Debug)]
@@ -219,15 +223,21 @@ impl Archive {
         Ok(bytes)
     }
 
-    /// Reads a JSON document.
-    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+    /// Reads an index. Its checksum is filled in if it has none.
+    ///
+    /// # Errors
+    /// It cannot be read, or is a [`DamagedIndex`].
+    pub(super) async fn index(&self, path: &str) -> anyhow::Result<Index> {
         let bytes = self.read(&Path::from(path)).await?;
-        serde_json::from_slice(&bytes).with_context(|| match path {
-            INDEX => format!(
-                "{self}/{path} is damaged: replace it with the file in {self}/{EXPORTS} whose annotation {REVISION} is the highest"
-            ),
-            _ => format!("{self}/{path} is damaged: move it out of the archive"),
-        })
+        let remedy = if path == INDEX { "the next export replaces it" } else { "move it out of the archive" };
+        let damaged = || DamagedIndex(format!("{self}/{path} is damaged: {remedy}"));
+        let mut index: Index = serde_json::from_slice(&bytes).with_context(damaged)?;
+        if !index.renew_checksum()? {
+            let reason =
+                anyhow!("its checksum is wrong; if it was edited on purpose, remove its annotation {CHECKSUM}");
+            return Err(reason.context(damaged()));
+        }
+        Ok(index)
     }
 
     async fn read(&self, path: &Path) -> anyhow::Result<Bytes> {

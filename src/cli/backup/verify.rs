@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use flotilla_storage::{Digest, Hasher};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
 
+use super::catalog::{Catalog, choices};
 use super::holdings::Holdings;
-use super::layout::{EXPORTS, INDEX, Index};
+use super::layout::INDEX;
 use super::store::Archive;
 use crate::cli::output::{Format, complain, counted, say};
 use crate::cli::progress::{Amount, ProgressBar};
@@ -20,7 +21,7 @@ const READS: usize = 4;
 /// How many missing blobs are named.
 const NAMED_MAX: usize = 20;
 
-/// Compare all blobs in an archive with their digests, and find missing ones.
+/// Compare all blobs and indexes in an archive with their digests, and find missing ones.
 ///
 /// Exit status: 0 if everything is intact, 1 if something is damaged or missing.
 ///
@@ -65,20 +66,32 @@ impl Verify {
         drop(found);
         drop(progress);
 
-        let exports = archive.list(EXPORTS).await?;
+        let catalog = Catalog::of(archive).await?;
+        ensure!(
+            !catalog.is_empty(),
+            "{archive} has no {INDEX}: name exactly the place that `flotilla export` was given"
+        );
+        let bad_indexes = check_indexes(archive, &catalog);
+        let mut paths = Vec::from_iter(catalog.exports.iter().map(|export| export.path.as_str()));
+        if catalog.is_foreign {
+            paths.push(INDEX);
+        }
         let mut holdings = Holdings::of(archive, blobs.into_keys().collect()).await?;
         let mut missing = BTreeSet::new();
         let mut doubtful = BTreeSet::new();
-        for path in exports.iter().map(|export| export.location.as_ref()).chain([INDEX]) {
-            let index: Index = archive.get(path).await?;
-            if !index.is_elsewhere() {
-                let shortfall = holdings.shortfall(&index).await?;
-                missing.extend(shortfall.missing);
-                doubtful.extend(shortfall.doubtful);
-            }
+        for path in paths {
+            let shortfall = holdings.shortfall(&archive.index(path).await?).await?;
+            missing.extend(shortfall.missing);
+            doubtful.extend(shortfall.doubtful);
         }
         missing.retain(|digest| !damaged.contains(digest) && !unreadable.contains(digest));
-        let result = json!({ "blobs": count, "damaged": damaged, "missing": missing, "unreadable": unreadable });
+        let result = json!({
+            "blobs": count,
+            "damaged": damaged,
+            "missing": missing,
+            "unreadable": unreadable,
+            "bad_indexes": bad_indexes,
+        });
         self.format.report(&result)?;
         let missing_count = missing.len();
         let damaged = damaged.len();
@@ -102,8 +115,27 @@ impl Verify {
                 "{blobs} could not be read: run this again. If it still fails, move them out of the archive, and export again"
             ));
         }
-        Ok(if damaged + missing_count + unreadable == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(if damaged + missing_count + unreadable + bad_indexes.len() == 0 {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        })
     }
+}
+
+/// Reports the indexes that are damaged or outdated, and returns their files.
+fn check_indexes<'a>(archive: &Archive, catalog: &'a Catalog) -> Vec<&'a str> {
+    catalog.damaged.values().for_each(|error| complain(format_args!("{error:#}")));
+    let mut bad = Vec::from_iter(catalog.damaged.keys().map(String::as_str));
+    if catalog.has_outdated_copy() {
+        complain(format_args!("{archive}/{INDEX} is missing or outdated, which misleads other tools: export again"));
+        bad.push(INDEX);
+    }
+    let tips = catalog.tips();
+    if tips.len() > 1 {
+        complain(format_args!("warning: the history has forked, so a restore will need {}", choices(&tips)));
+    }
+    bad
 }
 
 async fn is_intact(archive: &Archive, digest: &Digest, progress: &ProgressBar) -> anyhow::Result<bool> {

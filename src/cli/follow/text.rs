@@ -160,7 +160,7 @@ fn rescue_commands(images: &[&str]) -> String {
         // An archive only takes exports with the same pattern.
         let archive = if index == 0 { "rescued".to_owned() } else { format!("rescued-{}", index + 1) };
         lines.push(format!("  here:   flotilla export --repository {pattern} {archive}"));
-        lines.push(format!("  there:  flotilla import --keep-tags {archive}"));
+        lines.push(format!("  there:  flotilla import --keep-tags --skip-deleted {archive}"));
     }
     lines.join("\n")
 }

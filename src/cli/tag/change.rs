@@ -102,6 +102,7 @@ pub(super) async fn change_all(node: &Node, changes: &[Change], dry_run: bool, f
         let name = change.tag.resolve_to_change(node).await.context("No tag was changed")?;
         let digest = change.digest(node, &name).await.context("No tag was changed")?;
         body.changes.push(TagChange {
+            original: None,
             repository: name.repository.to_string(),
             tag: name.tag.to_string(),
             digest: digest.map(|digest| digest.to_string()),

@@ -32,6 +32,7 @@ pub(super) async fn check_move(
     expected: Option<Digest>,
 ) -> anyhow::Result<bool> {
     let change = TagChange {
+        original: None,
         repository: name.repository.to_string(),
         tag: name.tag.to_string(),
         digest: Some(digest.to_owned()),

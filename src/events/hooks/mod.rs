@@ -83,6 +83,11 @@ impl Hooks {
     pub(crate) fn start(&self, tasks: &Tasks) {
         let this = self.clone();
         self.supervisor.start(tasks, "hooks", move || {
+            // Until its import has begun, a cluster does not know whether it is a rehearsal.
+            let restore = this.consensus.registry().restore()?;
+            if restore.is_rehearsal || restore.is_locked() {
+                return Ok(Vec::new());
+            }
             let hooks = this.documents.hooks(this.consensus.registry())?;
             Ok(hooks.into_iter().map(|(name, hook)| Delivery::new(this.clone(), name, hook)).collect())
         });

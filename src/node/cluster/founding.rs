@@ -73,7 +73,7 @@ async fn attempt(consensus: &Consensus, config: &Config, installation: Option<&I
             Ok(Some(cluster)) => {
                 return Err(format!(
                     "the disks of all nodes are empty, but this installation had a cluster before ({cluster}): restore \
-                     the volumes, or delete the ConfigMap whose name ends with -cluster to begin with an empty registry"
+                     the volumes, or delete the ConfigMap whose name ends with -cluster to begin with an empty registry, or with a backup"
                 ));
             }
             Err(error) => return Err(format!("waiting for the API server of Kubernetes: {error:#}")),

@@ -6,6 +6,7 @@ pub(crate) mod of_emptiness;
 pub(crate) mod of_files;
 pub(crate) mod of_members;
 pub(crate) mod of_node;
+mod of_restore;
 mod of_speed;
 mod of_state;
 mod of_storage;

@@ -6,6 +6,7 @@ use flotilla_storage::StorageError;
 
 use super::EXPIRES_SOON;
 use super::of_accounts::reused_secrets;
+use super::of_restore::of_restore;
 use super::of_time::of_time;
 use crate::node::Node;
 use crate::node::cluster::surplus;
@@ -18,9 +19,16 @@ const EXCEPTIONS_MAX: usize = 10;
 /// The problems of the state. Does blocking I/O.
 pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     let mut found = quotas(node)?;
-    found.extend(node.hooks.problems()?);
+    let restore = node.consensus.registry().restore()?;
+    found.extend(of_restore(&restore, node.consensus.now_ms(), node.config.kubernetes_release.as_deref()));
+    let is_isolated = restore.is_rehearsal || restore.is_locked();
+    if !is_isolated {
+        found.extend(node.hooks.problems()?);
+    }
     found.extend(node.maintenance.reporters().problems()?);
-    found.extend(node.second_sites.problems()?);
+    if !is_isolated {
+        found.extend(node.second_sites.problems()?);
+    }
     found.extend(node.declared.problems());
     found.extend(node.maintenance.running_images_unknown()?);
     found.extend(of_time(&node.consensus)?);

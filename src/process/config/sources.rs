@@ -26,7 +26,8 @@ const OTHER_VARIABLES: [&str; 6] =
 const LISTS: [&str; 5] = ["peers", "cors_origins", "trusted_proxies", "tls.names", "admission.callers"];
 
 /// The settings that are true or false.
-const BOOLEANS: [&str; 5] = [
+const BOOLEANS: [&str; 6] = [
+    "await_restore",
     "audit.stdout",
     "tls.enabled",
     "kubernetes.role_optional",

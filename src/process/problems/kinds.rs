@@ -32,6 +32,14 @@ kinds! {
     DiskLost = "disk_lost",
     /// The registry has no images and no accounts, although its cluster secret is more than a week old.
     RegistryEmpty = "registry_empty",
+    /// The registry is being restored from a backup.
+    Restoring = "restoring",
+    /// A restore is not complete, and no import works on it.
+    RestoreStalled = "restore_stalled",
+    /// In the last week, a restore has ended without some of its backup. Or, in the last day, it has found none.
+    RestoreIncomplete = "restore_incomplete",
+    /// The registry is the rehearsal of a restore, so backups, hooks and following are off.
+    Rehearsal = "rehearsal",
     /// A node has a new `peer_advertise`, and waits for the leader or for an operator.
     MoveWaiting = "move_waiting",
     /// A voter is more than 1,000 log entries behind.

@@ -44,6 +44,7 @@ pub(crate) struct CollectionRun {
 impl Maintenance {
     /// Collects everything that is due, and the unknown files of all reachable nodes.
     pub(crate) async fn collect(&self) -> Result<CollectionRun, CollectError> {
+        self.check_not_restoring()?;
         let own = self.blobs.node_id();
         let members = self.consensus.members();
         let others = members.iter().filter(|member| member.id != own && self.consensus.reachable(member.id));
@@ -174,7 +175,7 @@ impl Maintenance {
                     tracing::info!(?collected, "collected unused data");
                 }
                 let is_walk_due = next_walk <= Instant::now() && self.consensus.quorum_reachable();
-                if is_walk_due && self.consensus.timeline()?.allows_deletions() {
+                if is_walk_due && self.may_continue(RunBy::Leader)? {
                     let orphans = self.collect_orphans().await?;
                     if self.may_collect()? {
                         self.forget_deletions().await?;
@@ -236,9 +237,9 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Whether this node deletes what is due by itself: it leads, and the time has not jumped.
+    /// Whether this node deletes what is due by itself: it leads, the time has not jumped, and no restore runs.
     fn may_collect(&self) -> Result<bool, StorageError> {
-        Ok(self.leads() && self.consensus.timeline()?.allows_deletions())
+        Ok(self.leads() && self.may_continue(RunBy::Leader)?)
     }
 
     /// Whether this node is the leader, and its clock agrees with the others.

@@ -26,6 +26,9 @@ pub(crate) enum CollectError {
     /// It is not known which images were pulled recently, so no image was deleted.
     #[error("cannot record which images were pulled: {0:#}")]
     Pulls(anyhow::Error),
+    /// Images may still lack their tags, and rules may be missing.
+    #[error("nothing is deleted while the registry is being restored: see `flotilla status`")]
+    Restoring,
     /// It is not known what the rules keep, so nothing was deleted.
     #[error(transparent)]
     Document(#[from] DocumentError),

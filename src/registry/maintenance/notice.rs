@@ -62,14 +62,15 @@ impl Maintenance {
             return Ok(None);
         }
         let new = changes.named.iter().filter(|(_, since_ms)| is_new(*since_ms)).flat_map(|(paths, _)| paths.iter());
-        let content = Arc::new(Arc::unwrap_or_clone(rules.content).except(new.collect()));
+        let imports_until_ms = now_ms.saturating_sub(time.as_millis() as u64);
+        let content = Arc::new(Arc::unwrap_or_clone(rules.content).except(new.collect(), imports_until_ms));
         Ok(Some(Versioned { content, ..rules }))
     }
 
-    /// When this site last stopped being a copy of another one; 0 if it never has. Neither settings nor retention
-    /// documents are copied, so that has changed the rules for its repositories. Does blocking I/O.
+    /// When this site was last restored, or stopped being a copy of another one; 0 if neither has happened. Its rules
+    /// have not applied to these images before. Does blocking I/O.
     pub(super) fn last_switch_ms(&self) -> Result<u64, StorageError> {
-        let mut last_ms = 0;
+        let mut last_ms = self.consensus.registry().restore()?.restored_ms();
         for record in self.consensus.registry().follows()? {
             last_ms = last_ms.max(self.taken_over_ms(&record)?.unwrap_or(0));
             last_ms = last_ms.max(self.narrowed_ms(&record)?.unwrap_or(0));

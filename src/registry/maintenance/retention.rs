@@ -79,6 +79,8 @@ pub(crate) struct ExpiredTag {
     pub(crate) digest: Digest,
     /// When the tag last moved, in milliseconds since the Unix epoch.
     pub(crate) moved_ms: u64,
+    /// When an import set the tag, in milliseconds since the Unix epoch; otherwise 0.
+    imported_ms: u64,
     /// The revision at which the tag last moved to another manifest.
     revision: u64,
     /// Why no rule keeps the tag.
@@ -111,7 +113,9 @@ impl Maintenance {
         }
         let last_end_ms = changes.last_notice_ends_ms(|paths| paths.iter().any(|path| rules.looks_at(path)));
         let expired = self.expired_if(Arc::new(rules), limit, false).await?;
-        let first_end_ms = expired.tags.iter().map(|tag| changes.notice_ends_ms(&tag.repository)).min();
+        let notice_ends_ms =
+            |tag: &ExpiredTag| changes.notice_ends_ms(&tag.repository).max(tag.imported_ms + NOTICE.as_millis() as u64);
+        let first_end_ms = expired.tags.iter().map(notice_ends_ms).min();
         let end_ms = first_end_ms.unwrap_or(last_end_ms);
         let is_new = end_ms > self.consensus.agreed_now_ms();
         Ok(Expired { notice_ends_ms: is_new.then_some(end_ms), ..expired })
@@ -181,6 +185,7 @@ impl Maintenance {
     /// Fails without a quorum, or if this node's disk fails. Tags that were deleted before the failure stay deleted.
     pub(crate) async fn delete_expired_tags(&self) -> Result<u64, CollectError> {
         self.report_pulls().await?;
+        self.check_not_restoring()?;
         let in_force = self.current_rules().await?;
         self.delete_expired_by(in_force, RunBy::Person).await
     }
@@ -286,13 +291,19 @@ impl Maintenance {
 
     /// Whether a run may delete what it has found. Finding it may take minutes, in which the time may have jumped.
     pub(super) fn may_continue(&self, by: RunBy) -> Result<bool, StorageError> {
-        Ok(by == RunBy::Person || self.consensus.timeline()?.allows_deletions())
+        let is_restoring = self.consensus.registry().restore()?.is_running();
+        Ok(!is_restoring && (by == RunBy::Person || self.consensus.timeline()?.allows_deletions()))
+    }
+
+    /// Refuses to begin a run during a restore.
+    pub(super) fn check_not_restoring(&self) -> Result<(), CollectError> {
+        if self.consensus.registry().restore()?.is_running() { Err(CollectError::Restoring) } else { Ok(()) }
     }
 
     /// Deletes expired tags if the rules have been in force for long enough. Returns how many tags were deleted.
     pub(super) async fn retain(&self) -> Result<u64, CollectError> {
         let Some(in_force) = self.noticed_rules().await? else { return Ok(0) };
-        if in_force.content.space.retained.is_empty() {
+        if !in_force.content.limits_tags() {
             return Ok(0);
         }
         self.report_pulls().await?;
@@ -334,11 +345,14 @@ impl Maintenance {
         let role = |tag: &ExpiredTag| self.role_of(repository, &tag.tag, &tag.digest, in_use);
         // A tag from the future would push out those that are pushed after it. It stays, and takes no place.
         let future_ms = self.consensus.agreed_now_ms().saturating_add(AHEAD_MAX_MS);
+        // The same gives an import its notice, without holding up the rest of its repository.
+        let imports_until_ms = kept.and_then(|kept| kept.imports_until_ms).unwrap_or(u64::MAX);
+        let is_left_alone = |tag: &ExpiredTag| tag.moved_ms > future_ms || tag.imported_ms > imports_until_ms;
         // For each role, the oldest of the newest tags is on top.
         let mut newest = BTreeMap::<TagRole, BinaryHeap<_>>::new();
         self.each_tag(repository, planned, |tag| {
             let newest = newest.entry(role(&tag)?).or_default();
-            if tag.moved_ms <= future_ms {
+            if !is_left_alone(&tag) {
                 newest.push(Reverse(position(&tag)));
             }
             if newest.len() > kept.map_or(0, |kept| kept.newest) {
@@ -356,9 +370,9 @@ impl Maintenance {
         };
         self.each_tag(repository, planned, |tag| {
             let reason = match role(&tag)? {
-                _ if tag.moved_ms > future_ms => None,
+                _ if is_left_alone(&tag) => None,
                 TagRole::Companion => None,
-                TagRole::Orphan if !self.has_waited(repository, tag.moved_ms) => None,
+                TagRole::Orphan if !self.has_waited(repository, self.arrived_ms(&tag)?) => None,
                 TagRole::Orphan if has_images => Some(ORPHANED.into()),
                 // A repository with nothing but signatures may hold the signatures of another registry, so only a rule
                 // deletes them.
@@ -371,17 +385,25 @@ impl Maintenance {
         })
     }
 
+    /// The time from which the age of a tag counts. Copies and backups of an imported tag only have its original time,
+    /// but its manifest says when it arrived.
+    fn arrived_ms(&self, tag: &ExpiredTag) -> Result<u64, StorageError> {
+        let manifest = self.consensus.registry().manifest(&tag.repository, &tag.digest)?;
+        Ok(tag.moved_ms.max(tag.imported_ms).max(manifest.map_or(0, |manifest| manifest.time_ms)))
+    }
+
     /// Whether a tag is kept for any reason other than its place among the newest tags.
     fn is_kept(&self, tag: &ExpiredTag, kept: Option<&Kept<'_>>, in_use: &InUse) -> Result<bool, StorageError> {
-        let ExpiredTag { repository, tag, digest, moved_ms, .. } = tag;
+        let arrived_ms = self.arrived_ms(tag)?;
+        let ExpiredTag { repository, tag, digest, .. } = tag;
         let runs = in_use.has_tag(repository, tag) || in_use.has_digest(repository, digest);
         let is_evidence = ImageGraph::new(self.consensus.registry(), repository).has_blocked(*digest)?;
         if runs || is_evidence || self.consensus.rules().immutable(repository, tag).is_some() {
             return Ok(true);
         }
         let Some(kept) = kept else { return Ok(false) };
-        let age = Duration::from_millis(self.consensus.agreed_now_ms().saturating_sub(*moved_ms));
-        Ok(kept.includes(tag, age) || self.was_pulled(repository, kept, digest, *moved_ms)?)
+        let age = Duration::from_millis(self.consensus.agreed_now_ms().saturating_sub(arrived_ms));
+        Ok(kept.includes(tag, age) || self.was_pulled(repository, kept, digest, arrived_ms)?)
     }
 
     /// Whether a rule keeps a manifest because it, or one of the manifests below it, was pulled recently. Putting or
@@ -399,7 +421,7 @@ impl Maintenance {
         let timeline = self.consensus.timeline()?;
         let is_recent = |time_ms, within| Duration::from_millis(timeline.running_since_ms(time_ms)) < within;
         // Until pulls have been recorded for that long, the last pull may be unknown.
-        if is_recent(used_ms, within)
+        if is_recent(used_ms.max(registry.restore()?.restored_ms()), within)
             || registry.pulls_recorded_since_ms()?.is_none_or(|since| is_recent(since, within))
         {
             return Ok(true);
@@ -490,6 +512,7 @@ impl Maintenance {
                 tag,
                 digest: record.digest,
                 moved_ms: record.time_ms,
+                imported_ms: record.imported_ms,
                 revision,
                 reason: Arc::default(),
             })
@@ -559,7 +582,15 @@ mod tests {
             let repository = "app".parse().unwrap();
             let tag = tag.parse().unwrap();
             let digest = Digest::of(flotilla_storage::Algorithm::Sha256, b"");
-            position(&ExpiredTag { repository, tag, digest, moved_ms, revision, reason: Arc::default() })
+            position(&ExpiredTag {
+                repository,
+                tag,
+                digest,
+                moved_ms,
+                imported_ms: 0,
+                revision,
+                reason: Arc::default(),
+            })
         };
         assert!(position("1.9.0", 5, 7) < position("1.10.0", 5, 8));
         assert!(position("1.10.0", 5, 8) < position("1.8.0", 6, 7), "it was pushed again");

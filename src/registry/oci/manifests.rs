@@ -6,7 +6,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::Bytes;
-use flotilla_raft::command::INLINE_BODY_MAX;
+use flotilla_raft::command::{INLINE_BODY_MAX, RestoreAction};
 use flotilla_raft::{
     Answer, Body, Command, Condition, ManifestPut, ManifestRecord, Referrer, RepositoryName, Tag, level,
 };
@@ -160,12 +160,12 @@ pub(crate) async fn put(
     let warning = blocked::warning(oci, &digest, &put.manifests).await?;
     oci.blobs.make_room(&repository, &digest, put.size).await?;
 
-    let Restore { is_fetched, is_partial } = restore.unwrap_or_default();
+    let restore = restore.unwrap_or_default();
     let target = Repository::of(request)?;
     let is_known = target.manifest(&digest)?.is_some();
     let read_before = counting::read_for_push(&target, &put)?;
     let requester = counting::requester(request)?;
-    let stored = propose(oci, put, &bytes, |put| store_command(oci, put, is_fetched, is_partial)).await?;
+    let stored = propose(oci, put, &bytes, |put| store_command(oci, put, restore)).await?;
     stored.result.map_err(|refusal| HttpError::from(refusal).revision(stored.revision))?;
     oci.body_cache.put(digest, bytes);
     oci.pulls.tally().take_back(&repository, &read_before, &requester);
@@ -253,9 +253,8 @@ pub(crate) async fn store(
         put.condition = Some(condition);
     }
 
-    let is_fetched = origin == ManifestOrigin::Upstream;
-    let is_partial = false;
-    let stored = propose(oci, put, &bytes, |put| store_command(oci, put, is_fetched, is_partial)).await?;
+    let restore = Restore { is_fetched: origin == ManifestOrigin::Upstream, ..Restore::default() };
+    let stored = propose(oci, put, &bytes, |put| store_command(oci, put, restore)).await?;
     // Until the manifest is applied here, the next client would make this node fetch it again.
     oci.consensus.wait_applied(stored.revision, APPLY_TIMEOUT).await;
     stored.result.map(drop).map_err(|refusal| HttpError::from(refusal).revision(stored.revision))
@@ -353,9 +352,14 @@ fn invalid(reason: impl std::fmt::Display) -> HttpError {
 
 /// Chooses the command that stores a manifest. If the cluster's level cannot record that the manifest is fetched or
 /// partial, the manifest counts as pushed.
-fn store_command(oci: &Oci, put: Box<ManifestPut>, is_fetched: bool, is_partial: bool) -> Command {
+fn store_command(oci: &Oci, put: Box<ManifestPut>, restore: Restore) -> Command {
+    let Restore { is_fetched, is_partial, time_ms } = restore;
     let level = oci.consensus.level();
-    if is_partial && level >= level::PARTIAL_RESTORE {
+    if let Some(time_ms) = time_ms
+        && level >= level::RESTORES
+    {
+        Command::Restore(Box::new(RestoreAction::Manifest { put, time_ms, is_fetched, is_partial }))
+    } else if is_partial && level >= level::PARTIAL_RESTORE {
         Command::RestorePartialManifest { put, is_fetched }
     } else if is_fetched && level >= level::EVICTION {
         Command::FetchManifest(put)

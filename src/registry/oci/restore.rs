@@ -13,6 +13,8 @@ pub(crate) struct Restore {
     pub(crate) is_fetched: bool,
     /// `partial=true`: the exported repository did not hold everything that the manifest names.
     pub(crate) is_partial: bool,
+    /// `time_ms=…`: the request is part of a restore of the cluster, and this is the original time of its content.
+    pub(crate) time_ms: Option<u64>,
 }
 
 impl Restore {
@@ -26,7 +28,8 @@ impl Restore {
         if !is_set("restore") || !client(request)?.may(Permission::Admin, None) {
             return Ok(None);
         }
-        Ok(Some(Self { is_fetched: is_set("fetched"), is_partial: is_set("partial") }))
+        let time_ms = query(request, "time_ms").and_then(|text| text.parse().ok());
+        Ok(Some(Self { is_fetched: is_set("fetched"), is_partial: is_set("partial"), time_ms }))
     }
 
     /// Appends the restore parameters to the query of a path.
@@ -34,6 +37,7 @@ impl Restore {
         let separator = if path.contains('?') { '&' } else { '?' };
         let fetched = if self.is_fetched { "&fetched=true" } else { "" };
         let partial = if self.is_partial { "&partial=true" } else { "" };
-        format!("{path}{separator}restore=true{fetched}{partial}")
+        let time = self.time_ms.map(|time_ms| format!("&time_ms={time_ms}")).unwrap_or_default();
+        format!("{path}{separator}restore=true{fetched}{partial}{time}")
     }
 }

@@ -497,5 +497,12 @@ impl UndoPlanner<'_> {
 
 /// The value of a tag that got the manifest `digest` with this push.
 fn tag_record(digest: Digest, push: TagPush) -> TagRecord {
-    TagRecord { digest, revision: push.revision, time_ms: push.time_ms, actor: push.actor, restored_from: None }
+    TagRecord {
+        digest,
+        revision: push.revision,
+        time_ms: push.time_ms,
+        actor: push.actor,
+        restored_from: None,
+        imported_ms: 0,
+    }
 }

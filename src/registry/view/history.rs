@@ -1,8 +1,10 @@
 //! The history of a repository, without anything that was deleted together with the whole repository (invariant I42).
 //! The name of a deleted repository may be in use again, by people who have nothing to do with the earlier images.
 
+use flotilla_raft::restore::BackupId;
 use flotilla_raft::{FormerManifest, ManifestRecord, Tag, TagVersion};
 use flotilla_storage::Digest;
+use uuid::Uuid;
 
 use super::repository::{Read, Repository};
 
@@ -69,6 +71,38 @@ impl Repository {
     /// A deleted manifest that is kept for history, unless the whole repository was deleted since.
     pub(crate) fn former_manifest(&self, digest: &Digest) -> Read<Option<FormerManifest>> {
         self.registry.readable_former(self.name(), digest)
+    }
+
+    /// Whether the history has the deletion of a manifest, or that of a tag which has pointed at it. A manifest
+    /// that was pushed again elsewhere after its deletion, at `pushed_ms`, does not count.
+    pub(crate) fn has_deleted(&self, tag: Option<&Tag>, digest: Option<&Digest>, pushed_ms: Option<u64>) -> Read<bool> {
+        if let Some(digest) = digest
+            && let Some(former) = self.registry.former_manifest(self.name(), digest)?
+        {
+            let is_visible = self.may_know_deleted() || self.former_manifest(digest)?.is_some();
+            return Ok(is_visible && pushed_ms <= Some(former.deleted_ms));
+        }
+        let Some(tag) = tag else { return Ok(false) };
+        let is_deleted = self.tag_history(tag, None, 1)?.pop().is_some_and(|(_, version)| version.digest.is_none());
+        match digest {
+            Some(digest) if is_deleted || self.history_hidden_until()? == 0 => {
+                self.registry.tag_was(self.name(), tag, digest, u64::MAX)
+            }
+            _ => Ok(is_deleted),
+        }
+    }
+
+    /// Whether a restore has brought everything here that a backup has of this repository.
+    pub(crate) fn was_restored(&self, backup: Option<&BackupId>) -> Read<bool> {
+        backup.map_or(Ok(false), |backup| self.registry.was_restored(self.name(), backup))
+    }
+
+    /// The time up to which all changes that another cluster has made to this repository were copied here, in milliseconds
+    /// since the Unix epoch; `None` if it was never followed.
+    pub(crate) fn copied_until_ms(&self, cluster: Option<Uuid>) -> Read<Option<u64>> {
+        let mut follows = self.registry.follows()?;
+        follows.retain(|follow| follow.is_exact && follow.source == cluster && follow.covers(self.name()));
+        Ok(follows.iter().filter_map(|follow| Some(follow.position?.changed_ms)).max())
     }
 
     /// A manifest that had been deleted by a revision, and that a block keeps as evidence.

@@ -46,7 +46,8 @@ const UNSTEADY_HEADERS: [&str; 6] =
     ["date", "x-request-id", "flotilla-revision", "flotilla-cluster", "docker-upload-uuid", "content-length"];
 
 /// What precedes a revision, a time or an id, and the characters that may end it.
-const UNSTEADY: [(&str, &str); 21] = [
+const UNSTEADY: [(&str, &str); 22] = [
+    ("\"mark\":", ",}"),
     ("\"deletes_from\":", ",}"),
     ("\"restorable_until\":", ",}"),
     ("\"deleted_at\":", ",}"),

@@ -12,7 +12,7 @@ use crate::surface::read;
 const PAGE: &str = "docs/api-reference.md";
 
 /// Headings, with the segments of paths that belong under them.
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: [(&str, &[&str]); 9] = [
     (
         "Tags and repositories",
         &[
@@ -34,6 +34,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Admission and blocks", &["admission", "blocks", "running", "clusters"]),
     ("Retention and garbage collection", &["retention", "gc"]),
     ("Cluster and nodes", &["cluster", "nodes", "scrub"]),
+    ("Backups and restores", &["restore", "lineage"]),
     ("Other sites", &["follows", "follow-roles", "secret-files", "source"]),
     ("Probes and metrics", &["startupz", "healthz", "readyz", "metrics"]),
 ];

@@ -40,6 +40,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("apply, edit, user, robot, import --everything", "PUT /api/v1/documents"),
     ("delete, unblock", "DELETE /api/v1/documents/{kind}/{name}"),
     ("rollback", "POST /api/v1/documents/{kind}/{name}/rollback"),
+    ("cluster abandon-restore", "DELETE /api/v1/restore"),
     ("gc plan", "GET /api/v1/gc/plan"),
     ("gc explain", "GET /api/v1/gc/blobs/{digest}"),
     ("gc run", "POST /api/v1/gc/run"),

@@ -98,6 +98,43 @@ fn the_robots_of_teams_leave_the_followers_own_robots_and_rules_alone() -> Resul
 }
 
 #[test]
+fn a_teams_retention_is_copied_for_the_followed_repositories_unless_the_site_has_its_own() -> Result<()> {
+    on_sites(async |a, b| {
+        let there = a.client();
+        let here = b.client();
+        let retention = |team: &str, count: u8| {
+            format!("{{kind: retention, name: {team}, rules: [{{repositories: '{team}/**', keep_newest: {count}}}]}}")
+        };
+        for tag in ["v1", "v2"] {
+            push_small(a, "pay/prod/app", tag).await?;
+            push_small(b, "pay/local", tag).await?;
+        }
+        for document in [TEAMS.to_owned(), retention("pay", 1), retention("web", 1)] {
+            there.apply(&document).await?;
+        }
+        follow(b, a, "repositories: [pay/prod/**, web/**]\naccounts: true").await?;
+        catch_up(b, &there).await?;
+        document_when(&here, "retention/web", 200).await?;
+
+        here.apply(&retention("web", 7)).await?;
+        there.apply(&retention("web", 2)).await?;
+        there.delete("/api/v1/documents/retention/pay").await?.expect(&[200])?;
+        document_when(&here, "retention/pay", 404).await?;
+        there.apply(&retention("pay", 1)).await?;
+        document_when(&here, "retention/pay", 200).await?;
+        ensure!(document_when(&here, "retention/web", 200).await?.trim() == retention("web", 7));
+
+        succeeds(b, &["retention", "run"]).await?;
+        ensure!(tags_of(&here, "pay/prod/app").await? == ["v1", "v2"]);
+        succeeds(b, &["follow", "take-over", "--yes"]).await?;
+        succeeds(b, &["retention", "run"]).await?;
+        ensure!(tags_of(&here, "pay/prod/app").await? == ["v2"]);
+        ensure!(tags_of(&here, "pay/local").await? == ["v1", "v2"]);
+        Ok(())
+    })
+}
+
+#[test]
 fn a_robot_that_is_deleted_while_it_is_copied_leaves_the_followers_own_robot_alone() -> Result<()> {
     on_sites(async |a, b| {
         let there = a.client();

@@ -113,7 +113,7 @@ impl Listing {
         manifest: ImageManifest,
         target: Option<&ManifestTarget<'_>>,
     ) -> anyhow::Result<Option<Bytes>> {
-        let ImageManifest { repository, digest, media_type, bytes, content, blobs, fetched } = manifest;
+        let ImageManifest { repository, digest, media_type, bytes, content, blobs, fetched, pushed } = manifest;
         let name = format!("{repository}@{digest}");
         let key = (repository, digest);
         let archived = target.filter(|target| target.known.contains(&(digest, bytes)));
@@ -140,6 +140,7 @@ impl Listing {
             self.blobs.entry(blob.digest).or_insert_with(|| (key.0.clone(), blob.bytes));
         }
         let mut annotations = BTreeMap::from([(REFERENCE.into(), name)]);
+        annotations.extend(pushed.map(|pushed| (PUSHED.into(), pushed)));
         let fetched_annotation = match fetched {
             Some(true) => Some("true"),
             Some(false) => None,

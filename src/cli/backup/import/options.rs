@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use flotilla_raft::RepositoryName;
 
 use crate::cli::api::Node;
-use crate::cli::confirm::NoQuestion;
+use crate::cli::confirm::Consent;
 use crate::cli::output::Format;
 use crate::cli::{image_names, input};
 use crate::documents::image_reference::without_scheme;
@@ -15,10 +15,11 @@ use crate::registry::image::ImageName;
 ///
 /// Only what is missing is pushed, so an interrupted import continues. A tag that exists is only changed if it points
 /// at an image from an earlier export in the archive. All others are reported as conflicts, and the exit status is 1.
-/// Nothing is deleted.
+/// Nothing is deleted. Before it brings back deleted images or replaces access rules, it names them, and asks in a terminal.
 ///
 /// Example: `flotilla import /mnt/backup`
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("documents").multiple(true))]
 pub(in crate::cli) struct Import {
     /// A directory, s3://BUCKET/PREFIX, or the URL of a registry
     #[arg(value_name = "SOURCE", value_parser = source)]
@@ -36,6 +37,10 @@ pub(in crate::cli) struct Import {
     #[arg(long, value_name = "REVISION")]
     pub(super) revision: Option<u64>,
 
+    /// If the history of the archive has forked: import from this branch, as `flotilla export list` prints it
+    #[arg(long, value_name = "BRANCH")]
+    pub(super) branch: Option<String>,
+
     /// Import into this repository. Required if the names in the archive are only tags
     #[arg(id = "into", long = "into", value_name = "REPOSITORY", value_parser = image_names::whole_repository)]
     pub(super) into_name: Option<ImageName>,
@@ -48,16 +53,41 @@ pub(in crate::cli) struct Import {
     #[arg(long)]
     pub(super) overwrite: bool,
 
-    /// Do not change any tag that exists, for example to bring back lost blobs
+    /// Do not change any tag that exists
     #[arg(long, conflicts_with = "overwrite")]
     pub(super) keep_tags: bool,
 
-    /// Also apply the users, access rules, policies and settings in the archive
+    /// Leave out the images, blocks and documents that were deleted in this registry
     #[arg(long)]
+    pub(super) skip_deleted: bool,
+
+    /// Only bring back the bytes of blobs and manifests that the registry lists, but has lost
+    #[arg(long, conflicts_with_all = ["documents", "overwrite", "into", "revision", "branch"])]
+    pub(super) repair: bool,
+
+    /// Also apply the users, access rules, policies and settings in the archive. In a new cluster, this begins a restore
+    #[arg(long, group = "documents")]
     pub(super) everything: bool,
 
+    /// Restore everything, although the cluster is not new. Until a repository is complete, it takes no pushes
+    #[arg(long, group = "documents", conflicts_with_all = ["repository", "into"])]
+    pub(super) restore: bool,
+
+    /// Restore a new cluster, and leave its backups, hooks and following off
+    #[arg(long, group = "documents", conflicts_with_all = ["repository", "into"])]
+    pub(super) rehearsal: bool,
+
+    /// Restore a cluster that was founded with `await_restore`, and do nothing to any other. An empty archive means a new
+    /// registry
+    #[arg(long, group = "documents", conflicts_with_all = ["repository", "into", "dry_run", "restore"])]
+    pub(super) if_awaited: bool,
+
+    /// In a restore, begin with the repositories that match this glob. Can be repeated
+    #[arg(long, value_name = "GLOB", requires = "documents", value_parser = input::repositories)]
+    pub(super) first: Vec<String>,
+
     /// Also apply passwords and tokens that have ended. Without this, they are left out with a warning
-    #[arg(long, requires = "everything")]
+    #[arg(long, requires = "documents")]
     pub(super) revive_secrets: bool,
 
     /// Only show what would be imported, and which tags would change. This reads no layers, and checks no permission or rule
@@ -65,13 +95,20 @@ pub(in crate::cli) struct Import {
     pub(super) dry_run: bool,
 
     #[command(flatten)]
-    _yes: NoQuestion,
+    pub(super) consent: Consent,
 
     #[command(flatten)]
     pub(super) format: Format,
 
     #[command(flatten)]
     pub(super) node: Node,
+}
+
+impl Import {
+    /// Whether an ordinary import would not be what was asked for.
+    pub(super) fn must_restore(&self) -> bool {
+        self.restore || self.rehearsal || self.if_awaited
+    }
 }
 
 fn source(text: &str) -> Result<String, &'static str> {

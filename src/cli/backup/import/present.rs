@@ -17,6 +17,7 @@ use crate::api::images::{ImageManifest, SizedBlob};
 use crate::api::status::ClusterStatus;
 use crate::cli::api;
 use crate::cli::backup::inventory::ImageKey;
+use crate::cli::backup::layout::Destination;
 use crate::cli::backup::listing::list_images;
 use crate::node::health::members::Blobs;
 use crate::registry::image::is_index;
@@ -34,10 +35,16 @@ pub(super) struct Present {
     pub(super) imported: Mutex<HashSet<ImageKey>>,
     /// The manifests that came from an upstream.
     pub(super) fetched: Mutex<HashSet<ImageKey>>,
-    pub(super) tags: HashSet<(RepositoryName, Tag)>,
+    pub(super) tags: HashMap<(RepositoryName, Tag), Digest>,
 }
 
 impl Present {
+    /// Whether an import has nothing to do for a tag or manifest.
+    pub(super) fn has(&self, to: &Destination, digest: Digest) -> bool {
+        let has_tag = |tag: &Tag| self.tags.get(&(to.repository.clone(), tag.clone())) == Some(&digest);
+        self.manifests.lock().contains(&(to.repository.clone(), digest)) && to.tag.as_ref().is_none_or(has_tag)
+    }
+
     /// Whether the registry lists a manifest, in whatever condition.
     pub(super) fn lists(&self, key: &ImageKey) -> bool {
         self.manifests.lock().contains(key) || self.suspect.contains(key) || self.unreadable.contains(key)
@@ -45,15 +52,19 @@ impl Present {
 }
 
 impl Import {
+    /// Later requests are repeated for a minute, which would be in vain with a mistyped URL.
+    pub(super) async fn check_url(&self) -> anyhow::Result<()> {
+        self.node.open(Method::GET, "/startupz", |request| request.timeout(api::RETRY_TIMEOUT)).await.map(drop)
+    }
+
     /// What the registry here has. For an import from another registry, also the contents of its indexes.
     pub(super) async fn present(&self, provider: &Provider) -> anyhow::Result<(Present, HashMap<Digest, Bytes>)> {
-        // Later requests are repeated for a minute, which would be in vain with a mistyped URL.
-        self.node.open(Method::GET, "/startupz", |request| request.timeout(api::RETRY_TIMEOUT)).await?;
+        self.check_url().await?;
         let mut registry = Present::default();
         let mut indexes = HashMap::new();
         let pattern = self.into.as_ref().map_or("**", RepositoryName::as_str);
         list_images(&self.node, None, pattern, ListedContent::Images, async |page| {
-            registry.tags.extend(page.tags.into_iter().map(|tag| (tag.repository, tag.tag)));
+            registry.tags.extend(page.tags.into_iter().map(|tag| ((tag.repository, tag.tag), tag.digest)));
             for ImageManifest { repository, digest, media_type, content, blobs, fetched, .. } in page.manifests {
                 let key = (repository, digest);
                 if fetched == Some(true) {

@@ -7,9 +7,9 @@ mod retention;
 mod robots;
 
 use anyhow::{Result, ensure};
-use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::cluster::{Cluster, Options};
+use chaos_tests::fixture::robot_token;
 use chaos_tests::image::Image;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -22,16 +22,13 @@ delegations:
   - {name: web, path: web, owners: ['robot:rival']}
 ";
 
-/// The token of a robot. `flotilla robot add` would take a process for each.
+/// The token of a robot.
 #[derive(Clone, Debug)]
 struct Token(String);
 
 impl Token {
     fn random() -> Self {
-        let secret: [u8; 32] = rand::random();
-        let mut bytes = secret.to_vec();
-        bytes.extend_from_slice(&Sha256::digest(secret)[..4]);
-        Self(format!("flotilla-robot-{}", BASE64_URL_SAFE_NO_PAD.encode(bytes)))
+        Self(robot_token())
     }
 
     fn hash(&self) -> String {

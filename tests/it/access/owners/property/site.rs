@@ -112,8 +112,10 @@ impl<'a> Site<'a> {
         let plan = self.read("retention/plan").await?;
         add("expired tag", rows(&plan, "tags")?, &["tag", "reason"]);
         add("untagged image", rows(&plan, "untagged")?, &["digest", "due_at"]);
-        // The default document lets a tag expire, and no notice ends before its own.
-        facts.insert(format!("retention deletes from {}", plan["deletes_from"]));
+        // The default document lets a tag expire, and no notice ends before its own. Nothing expires at a follower.
+        if !rows(&plan, "tags")?.is_empty() {
+            facts.insert(format!("retention deletes from {}", plan["deletes_from"]));
+        }
         Ok(facts)
     }
 

@@ -1,0 +1,110 @@
+//! Decides which branch of an archive a cluster continues (docs/adr/0037).
+
+use std::collections::BTreeSet;
+
+use anyhow::bail;
+use flotilla_raft::restore::BackupId;
+use reqwest::{Method, RequestBuilder, StatusCode};
+
+use super::catalog::{Catalog, ExportSummary};
+use super::layout::{CLUSTER, MARK};
+use super::store::Archive;
+use crate::api::restore::ClusterLineage;
+use crate::cli::api::{self, Failure, Node};
+use crate::cli::output::complain;
+
+/// Where the next export belongs.
+pub(super) struct Branch {
+    pub(super) name: String,
+    pub(super) ancestors: BTreeSet<BackupId>,
+    /// The last export of this branch or, if it is new, of the one that it comes from.
+    pub(super) previous: Option<ExportSummary>,
+}
+
+/// Asks the cluster about its history, and whether that has a mark. Releases before 0.17 know nothing.
+pub(super) async fn ask(node: &Node, mark: Option<&str>) -> anyhow::Result<ClusterLineage> {
+    let fill = |request: RequestBuilder| request.query(&[("mark", mark)]).timeout(api::RETRY_TIMEOUT);
+    api::with_retries(async || {
+        let response = node.open(Method::GET, "/api/v1/lineage", fill).await.map_err(Failure::Temporary)?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return Ok(ClusterLineage::default());
+        }
+        api::succeeded(response).await?.json().await.map_err(|error| Failure::Temporary(error.into()))
+    })
+    .await
+}
+
+/// The same, but fails if the cluster must not be backed up now.
+pub(super) async fn ask_for_backup(node: &Node) -> anyhow::Result<ClusterLineage> {
+    let lineage = ask(node, None).await?;
+    match lineage.no_backups {
+        Some(reason) => bail!(reason),
+        None => Ok(lineage),
+    }
+}
+
+impl Branch {
+    /// Finds the branch of a cluster. `cluster` is its id, or empty if this user may not see it.
+    ///
+    /// # Errors
+    /// The archive belongs to an unrelated cluster.
+    pub(super) async fn of(node: &Node, cluster: &str, archive: &Archive, catalog: &Catalog) -> anyhow::Result<Self> {
+        let ClusterLineage { restored_from, is_incomplete, .. } = ask_for_backup(node).await?;
+        let parent = catalog.newest(|id| Some(id) == restored_from.as_ref()).pop();
+        let mut ancestors = parent.map(ExportSummary::ancestors).unwrap_or_default();
+        if let Some(ExportSummary { id, .. }) = parent {
+            // No export has revision 0, so the parent still counts as knowing more.
+            let revision = if is_incomplete { 0 } else { id.revision };
+            ancestors.insert(BackupId { revision, ..id.clone() });
+            if is_incomplete {
+                complain(format_args!(
+                    "warning: only the branch {} has what the last restore has left out. Until `flotilla import --restore` \
+                     completes that, the history stays forked",
+                    id.branch
+                ));
+            }
+        }
+
+        let newest = catalog.newest(|_| true);
+        let mut forgotten = None;
+        for &export in newest.iter().filter(|export| export.annotation(CLUSTER).is_none_or(|other| other == cluster)) {
+            let is_known = export.annotation(CLUSTER).is_some_and(|cluster| !cluster.is_empty());
+            match ask(node, export.annotation(MARK)).await?.has_mark {
+                Some(false) if is_known => forgotten = Some(export),
+                Some(false) => {}
+                None if !is_known && parent.is_some_and(|parent| parent.id.branch == export.id.branch) => {}
+                _ => {
+                    ancestors.extend(export.ancestors());
+                    let name = if export.id.branch.is_empty() { cluster } else { &export.id.branch };
+                    return Ok(Self { name: name.to_owned(), ancestors, previous: Some(export.clone()) });
+                }
+            }
+        }
+
+        let previous = parent.or(forgotten);
+        if let Some(other) = previous.or(newest.first().copied()).and_then(|export| export.annotation(CLUSTER)) {
+            if other.is_empty() != cluster.is_empty() {
+                bail!(
+                    "{archive} has exports by a user who may see more or less than this one: log in as that user, or choose \
+                     another directory"
+                );
+            }
+            if previous.is_none() {
+                let other = if other.is_empty() { "or of newer disks" } else { other };
+                bail!(
+                    "{archive} has exports of another cluster ({other}): restore this one from there, or choose another directory"
+                );
+            }
+        }
+        if let Some(ExportSummary { id, .. }) = forgotten.filter(|export| !ancestors.contains(&export.id)) {
+            complain(format_args!(
+                "warning: this cluster has gone back in time: it lacks changes that its export of revision {} has. Those exports \
+                 stay, and `flotilla import --restore --branch={} {archive}` brings their images back",
+                id.revision, id.branch
+            ));
+        }
+        let is_taken = newest.iter().any(|export| export.id.branch == cluster);
+        let name = if is_taken { format!("{cluster}-{:08x}", rand::random::<u32>()) } else { cluster.to_owned() };
+        Ok(Self { name, ancestors, previous: previous.cloned() })
+    }
+}

@@ -1,0 +1,285 @@
+//! Restores as a state of the cluster, repairs, and the branches of an archive. `chaos-tests restores` mixes them with Git and CI.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use chaos_tests::client::Way;
+use chaos_tests::cluster::{Cluster, Options};
+use chaos_tests::fixture::{add, on_own_cluster};
+use chaos_tests::image::{Image, sha256};
+use serde_json::{Value, json};
+
+use crate::fixture::{SOON, block_on, flotilla, push_small, tags_of};
+
+/// One node with the image `app:v1`, and an archive with its backup.
+struct Disaster<'a> {
+    cluster: &'a mut Cluster,
+    folder: PathBuf,
+    image: Image,
+}
+
+fn with_backup(test: impl AsyncFnOnce(&mut Disaster<'_>) -> Result<()>) -> Result<()> {
+    let options = Options { nodes: 1, ..Options::with_args(["--await-restore", "false"]) };
+    block_on(on_own_cluster(options, async |cluster| {
+        let folder = tempfile::tempdir()?;
+        let image = Image::random(&mut rand::rng(), &[50_000]);
+        cluster.client().push("app", "v1", &image, Way::Put).await?;
+        let mut disaster = Disaster { cluster, folder: folder.path().to_owned(), image };
+        disaster.succeeds("export --everything @archive", "").await?;
+        test(&mut disaster).await
+    }))
+}
+
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    ensure!(std::process::Command::new("cp").arg("-a").arg(from.join(".")).arg(to).status()?.success());
+    Ok(())
+}
+
+impl Disaster<'_> {
+    /// Runs a command in which `@` stands for the folder, and checks its success and its output.
+    async fn run(&self, words: &str, succeeds: bool, wanted: &str) -> Result<String> {
+        let mut line = words.replace('@', &format!("{}/", self.folder.display()));
+        if !["export verify", "export list", "export prune"].iter().any(|local| words.starts_with(local)) {
+            line +=
+                &format!(" --url {} --secret-file {}", self.cluster.node(0).url, self.cluster.secret_file().display());
+        }
+        let (is_done, said) = flotilla(&Vec::from_iter(line.split(' '))).await?;
+        ensure!(is_done == succeeds && said.contains(wanted), "flotilla {words}: {said}");
+        Ok(said)
+    }
+
+    async fn succeeds(&self, words: &str, wanted: &str) -> Result<()> {
+        self.run(words, true, wanted).await.map(drop)
+    }
+
+    async fn fails(&self, words: &str, wanted: &str) -> Result<()> {
+        self.run(words, false, wanted).await.map(drop)
+    }
+
+    async fn restart(&self, meanwhile: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+        self.cluster.node(0).kill();
+        meanwhile(&self.cluster.node(0).data_dir)?;
+        self.cluster.node(0).restart()?;
+        self.cluster.wait_ready(SOON).await
+    }
+
+    async fn reinstall(&self) -> Result<()> {
+        self.restart(|_| self.cluster.node(0).wipe()).await
+    }
+
+    async fn tags(&self) -> Result<String> {
+        Ok(Vec::from_iter(tags_of(&self.cluster.client(), "app").await?).join(" "))
+    }
+
+    /// When each tag and manifest was pushed.
+    async fn times(&self) -> Result<Value> {
+        let images = self.cluster.client().get("/api/v1/images").await?.expect(&[200])?.json();
+        Ok(json!([images["tags"][0]["pushed"].as_str().context("a time")?, images["manifests"][0]["pushed"]]))
+    }
+
+    async fn branches(&self) -> Result<Vec<String>> {
+        let listed: Value = serde_json::from_str(&self.run("export list @archive --json", true, "").await?)?;
+        let exports = listed["exports"].as_array().context("a list")?;
+        Ok(exports.iter().filter_map(|export| Some(export["branch"].as_str()?.to_owned())).collect())
+    }
+}
+
+#[test]
+fn a_restore_keeps_times_meets_no_quota_and_its_backups_continue_beside_the_old_ones() -> Result<()> {
+    with_backup(async |it| {
+        let before = it.times().await?;
+        it.reinstall().await?;
+        it.cluster.client().apply("{kind: retention, quotas: [{repositories: app, limit: 1KB}]}").await?;
+        it.fails("export --everything @archive", "another cluster").await?;
+        it.succeeds("import --everything @archive", "The restore is complete").await?;
+        ensure!(it.times().await? == before);
+
+        push_small(it.cluster, "new", "v1").await?;
+        for _ in 0..2 {
+            it.succeeds("export --everything --keep 1 @archive", "Kept 1 export of another cluster").await?;
+        }
+        it.succeeds("export verify @archive", "0 damaged").await?;
+        it.reinstall().await?;
+        it.succeeds("import --everything @archive", "changed 2 tags").await
+    })
+}
+
+#[test]
+fn a_cluster_that_awaits_its_restore_only_opens_for_a_backup_or_an_empty_archive() -> Result<()> {
+    with_backup(async |it| {
+        it.cluster.node_mut(0).set_argument("--await-restore", "true");
+        it.cluster.node_mut(0).set_argument("--auth", "required");
+        it.restart(|_| Ok(())).await?;
+        it.succeeds("import --if-awaited @archive", "not waiting").await?;
+        it.succeeds("export @images", "").await?;
+        fs::create_dir(it.folder.join("empty"))?;
+
+        for (archive, status, said) in [("@archive", 200, "Healthy"), ("@empty", 404, "may be mistyped")] {
+            it.reinstall().await?;
+            let token = add(it.cluster, &["robot", "add", "ci", "--group", "admins"]).await?;
+            let client = it.cluster.client().logged_in("ci", &token);
+            it.fails("import --if-awaited @unreadable", "no directory").await?;
+            it.fails("import --if-awaited @images", "made without --everything").await?;
+            it.fails("import @archive", "waiting for its restore").await?;
+            client.get("/v2/").await?.expect(&[503])?;
+            it.fails("status", "no import has begun").await?;
+            it.fails("export @other", "being restored").await?;
+            it.fails("gc run", "being restored").await?;
+
+            it.succeeds(&format!("import --if-awaited {archive}"), "").await?;
+            client.manifest("app", "v1").await?.expect(&[status])?;
+            it.succeeds("status --wait 30s", said).await?;
+        }
+        it.reinstall().await?;
+        it.succeeds("cluster abandon-restore", "abandoned").await?;
+        it.fails("cluster abandon-restore", "not being restored").await
+    })
+}
+
+#[test]
+fn an_import_finishes_although_the_backup_replaces_its_account() -> Result<()> {
+    with_backup(async |it| {
+        it.cluster.node_mut(0).set_argument("--auth", "required");
+        let old = add(it.cluster, &["user", "add", "root", "--admin"]).await?;
+        it.succeeds("export --everything @archive", "").await?;
+        it.reinstall().await?;
+        let new = add(it.cluster, &["user", "add", "root", "--admin"]).await?;
+        it.succeeds(&format!("import --everything @archive --user root:{new}"), "The restore is complete").await?;
+        for (password, status) in [(old.as_str(), 200), (new.as_str(), 401), ("flotilla-restore-0", 401)] {
+            it.cluster.client().logged_in("root", password).manifest("app", "v1").await?.expect(&[status])?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_restore_that_has_tried_everything_ends_and_can_be_completed_later() -> Result<()> {
+    with_backup(async |it| {
+        let layer = it.folder.join("archive/blobs").join(sha256(&it.image.blobs[1]).replace(':', "/"));
+        push_small(it.cluster, "leak", "v1").await?;
+        it.succeeds("export --everything @archive", "").await?;
+        fs::write(&layer, "damaged")?;
+        it.reinstall().await?;
+        it.fails("import --everything @archive", "app:v1").await?;
+        it.succeeds("status --wait 30s", "without a part of the backup").await?;
+        push_small(it.cluster, "app", "v2").await?;
+        it.succeeds("repository delete leak --erase --yes", "").await?;
+        it.succeeds("import --dry-run @archive", "--skip-deleted: leak:v1\n").await?;
+        it.succeeds("export --everything @archive", "stays forked").await?;
+        it.fails("import @archive", "has forked").await?;
+
+        fs::write(&layer, &it.image.blobs[1])?;
+        it.succeeds("import --restore @archive", "The restore is complete").await?;
+        ensure!(it.tags().await? == "v1 v2");
+        it.cluster.client().manifest("leak", "v1").await?.expect(&[404])?;
+        it.succeeds("export --everything @archive", "").await?;
+        it.succeeds("import @archive", "").await
+    })
+}
+
+#[test]
+fn a_rehearsal_needs_a_new_cluster_and_makes_no_backups() -> Result<()> {
+    with_backup(async |it| {
+        it.succeeds("block app:v1 --reason bad --yes", "").await?;
+        it.succeeds("export --everything @archive", "").await?;
+        it.fails("import --rehearsal --restore @archive", "not new").await?;
+        it.reinstall().await?;
+        it.succeeds("import --rehearsal @archive", "changed 1 tag").await?;
+        it.fails("export --everything @archive", "rehearsal").await?;
+        it.succeeds("status --wait 30s", "rehearsal").await?;
+        it.succeeds("unblock app:v1", "").await?;
+        it.succeeds("import --restore @archive", "").await?;
+        it.cluster.client().manifest("app", "v1").await?.expect(&[403])?;
+        it.succeeds("export --everything @archive", "").await
+    })
+}
+
+#[test]
+fn a_repair_brings_back_only_bytes_and_an_import_names_or_skips_what_was_deleted() -> Result<()> {
+    with_backup(async |it| {
+        let client = it.cluster.client();
+        let (withdrawn, _) = push_small(it.cluster, "app", "v2").await?;
+        it.succeeds("export --everything @archive", "").await?;
+        client.delete(&format!("/v2/app/manifests/{}", withdrawn.digest)).await?.expect(&[202])?;
+        let layer = sha256(&it.image.blobs[1]);
+        it.restart(|_| Ok(fs::remove_file(it.cluster.node(0).blob_file(&layer))?)).await?;
+
+        it.succeeds("import --repair @archive", "Repaired 1 blob").await?;
+        client.pull_blob("app", &layer).await?;
+        it.succeeds("import --skip-deleted @archive", "deleted here: app:v2").await?;
+        ensure!(it.tags().await? == "v1");
+
+        push_small(it.cluster, "app", "hotfix").await?;
+        it.succeeds("import @archive", "--skip-deleted: app:v2").await?;
+        client.apply("{kind: retention, rules: [{repositories: app, keep_newest: 1}]}").await?;
+        it.succeeds("retention run", "").await?;
+        ensure!(it.tags().await? == "hotfix");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_cluster_on_an_older_disk_keeps_the_backups_that_know_more_and_a_restore_has_to_choose() -> Result<()> {
+    with_backup(async |it| {
+        let snapshot = it.folder.join("snapshot");
+        it.restart(|disk| copy(disk, &snapshot)).await?;
+        push_small(it.cluster, "app", "lost").await?;
+        it.succeeds("export --everything --keep 1 @archive", "").await?;
+        it.restart(|disk| it.cluster.node(0).wipe().and_then(|()| copy(&snapshot, disk))).await?;
+        for (tag, said) in [("a", "gone back in time"), ("b", "Deleted 1 export")] {
+            push_small(it.cluster, "app", tag).await?;
+            it.succeeds("export --everything --keep 1 @archive", said).await?;
+        }
+
+        it.reinstall().await?;
+        let branches = it.branches().await?;
+        it.fails("import --everything @archive", "has forked").await?;
+        it.succeeds(&format!("import --everything @archive --branch {}", branches[1]), "").await?;
+        ensure!(it.tags().await? == "lost v1");
+        it.fails(&format!("export prune @archive --delete-branch {}", branches[0]), "the last export").await?;
+        it.succeeds(&format!("export prune @archive --delete-branch {}", branches[1]), "Deleted 1 export").await
+    })
+}
+
+#[test]
+fn on_an_older_disk_the_backup_wins_over_what_git_had_applied_before() -> Result<()> {
+    with_backup(async |it| {
+        let apply = async |count: u32| {
+            let text = format!("{{kind: retention, rules: [{{repositories: app, keep_newest: {count}}}]}}");
+            fs::write(it.folder.join("git.yaml"), text)?;
+            it.succeeds("apply -f @git.yaml --prune --source git --yes", "").await
+        };
+        let snapshot = it.folder.join("snapshot");
+        apply(1).await?;
+        it.restart(|disk| copy(disk, &snapshot)).await?;
+        apply(2).await?;
+        it.succeeds("export --everything @archive", "").await?;
+        it.restart(|disk| it.cluster.node(0).wipe().and_then(|()| copy(&snapshot, disk))).await?;
+        for count in [2, 3] {
+            it.succeeds("import --restore @archive", "").await?;
+            it.succeeds("get retention/default", &format!("keep_newest: {count}")).await?;
+            apply(3).await?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_damaged_or_outdated_index_is_found_and_does_not_mislead_an_import() -> Result<()> {
+    with_backup(async |it| {
+        let index = it.folder.join("archive/index.json");
+        let outdated = fs::read_to_string(&index)?;
+        push_small(it.cluster, "app", "v2").await?;
+        it.succeeds("export --everything @archive", "").await?;
+        let damaged = fs::read_to_string(&index)?.replace("app:v2", "app:v3");
+        for (text, said) in [(outdated, "outdated"), (damaged, "its checksum is wrong")] {
+            fs::write(&index, text)?;
+            it.fails("export verify @archive", said).await?;
+            it.reinstall().await?;
+            it.succeeds("import --everything @archive", "").await?;
+            ensure!(it.tags().await? == "v1 v2");
+        }
+        Ok(())
+    })
+}
