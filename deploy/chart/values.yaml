@@ -222,6 +222,14 @@ backup:
   claim: ""
   # How many backups to keep
   keep: 14
+  # When to read the whole archive to find damage, in the same format as `schedule`. Empty: never
+  verifySchedule: ""
+  # Whether a newly founded cluster restores itself from the archive. It does nothing to one that exists. See docs/restore.md
+  restore: false
+  # The same for a test, which leaves backups, hooks and following off
+  rehearsal: false
+  # Further options of `flotilla import`, such as [--first=prod/**, --revision=48211]
+  restoreOptions: []
   # Where to reach the registry. Required with a `certificate` of your own
   url: ""
   podLabels: {}

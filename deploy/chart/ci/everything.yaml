@@ -10,7 +10,7 @@ monitoring: {enabled: true, labels: {release: prometheus}}
 admission: {enabled: true, excludedNamespaces: [cert-manager, longhorn-system]}
 upstreams: {credentials: hub}
 secretFiles: {issuers: issuers, hooks: hooks, follow: follow}
-backup: {enabled: true, bucket: "s3://backups/registry", credentials: backup, url: "https://registry.example.com"}
+backup: {enabled: true, restore: true, restoreOptions: ["--first=prod/**"], verifySchedule: "0 12 * * 0", bucket: "s3://backups/registry", credentials: backup, url: "https://registry.example.com"}
 nodeSelector: {kubernetes.io/os: linux}
 tolerations: [{key: storage, operator: Exists}]
 priorityClassName: system-cluster-critical

@@ -3,6 +3,7 @@
 {{- $of := printf "{namespace=%q, job=%q}" .Release.Namespace $name -}}
 {{- $run := printf "kubectl exec -n %s %s-0 -- /flotilla" .Release.Namespace $name -}}
 {{- $pod := "{{ $labels.pod }}" -}}
+{{- $cronjob := "{{ $labels.cronjob }}" -}}
 {{- $problem := "{{ $labels.name }}" -}}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -116,7 +117,7 @@ spec:
             summary: "The registry has less redundancy than it should: {{ $problem }}."
             description: "`{{ $run }} status` says what is wrong, and what to do."
         - alert: FlotillaNeedsAttention
-          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"damage_found|disk_failing|files_vanished|disk_slow|link_slow|upstream_failing|upstream_limiting|hook_failing|hook_gap|follow_behind|follow_stopped|logins_refused|client_over_share|robot_expiring|secret_reused|attestation_expiring|exception_ending|exception_unused|root_outdated|certificate_name|quota_nearly_full|documents_nearly_full|document_ineffective|file_unusable|registry_empty|documents_refused|document_differs|setting_ineffective|running_images_unprotected|running_images_unknown|cluster_silent|failover_slow|pod_cut_off|name_outdated|clock_differs|deletions_paused|time_ahead|secrets_differ|settings_differ|zones_waiting|panicked|task_failing"}) > 0
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"damage_found|disk_failing|files_vanished|disk_slow|link_slow|upstream_failing|upstream_limiting|hook_failing|hook_gap|follow_behind|follow_stopped|logins_refused|client_over_share|robot_expiring|secret_reused|attestation_expiring|exception_ending|exception_unused|root_outdated|certificate_name|quota_nearly_full|documents_nearly_full|document_ineffective|file_unusable|registry_empty|restoring|restore_stalled|restore_incomplete|rehearsal|documents_refused|document_differs|setting_ineffective|running_images_unprotected|running_images_unknown|cluster_silent|failover_slow|pod_cut_off|name_outdated|clock_differs|deletions_paused|time_ahead|secrets_differ|settings_differ|zones_waiting|panicked|task_failing"}) > 0
           for: 15m
           labels: {severity: warning, namespace: {{ .Release.Namespace }}}
           annotations:
@@ -136,8 +137,8 @@ spec:
           annotations:
             summary: "A restart of a node would free disk space: {{ $problem }}."
             description: "`{{ $run }} status` says which node, and how much."
-        {{- if .Values.backup.enabled }}
-        {{- $job := printf "{namespace=%q, cronjob=%q}" .Release.Namespace (printf "%s-backup" $name) }}
+        {{- if or .Values.backup.enabled .Values.backup.verifySchedule }}
+        {{- $job := printf "{namespace=%q, cronjob=~%q}" .Release.Namespace (printf "%s-(backup|verify)" $name) }}
         - alert: FlotillaBackupFailing
           # From kube-state-metrics. The second part also covers a backup that has never succeeded.
           expr: >-
@@ -146,10 +147,10 @@ spec:
           for: 6h
           labels: {severity: warning}
           annotations:
-            summary: The last backup of the registry did not succeed.
+            summary: The last backup of the registry, or the last check of its archive, did not succeed.
             description: >-
-              `kubectl logs -n {{ .Release.Namespace }} -l app.kubernetes.io/name={{ $name }}-backup --all-containers`
-              says why. Run it again with `kubectl create job -n {{ .Release.Namespace }} --from=cronjob/{{ $name }}-backup backup-now`.
+              `kubectl logs -n {{ .Release.Namespace }} -l app.kubernetes.io/name={{ $cronjob }} --all-containers`
+              says why. Run it again with `kubectl create job -n {{ .Release.Namespace }} --from=cronjob/{{ $cronjob }} again`.
         {{- end }}
         {{- if .Values.admission.enabled }}
         - alert: FlotillaAdmissionFailing

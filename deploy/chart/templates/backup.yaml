@@ -1,10 +1,45 @@
-{{- if .Values.backup.enabled -}}
+{{- $backup := .Values.backup -}}
+{{- $restores := or $backup.restore $backup.rehearsal -}}
+{{- if or $backup.enabled $backup.verifySchedule $restores -}}
 {{- $name := include "flotilla.name" . -}}
-{{- if eq (empty .Values.backup.bucket) (empty .Values.backup.claim) }}{{ fail "backup: set either bucket or claim" }}{{ end -}}
-{{- $archive := .Values.backup.bucket | default "/backup" -}}
-{{- $url := .Values.backup.url | default (include "flotilla.url" .) -}}
-{{- if and (include "flotilla.certificate" .) (not .Values.backup.url) }}{{ fail "backup: set url to one that the certificate is valid for" }}{{ end -}}
-# Exports all images, users, rules and settings. docs/backup.md says how to restore them.
+{{- if eq (empty $backup.bucket) (empty $backup.claim) }}{{ fail "backup: set either bucket or claim" }}{{ end -}}
+{{- if and (include "flotilla.certificate" .) (not $backup.url) }}{{ fail "backup: set url to one that the certificate is valid for" }}{{ end -}}
+{{- $import := concat (list "import") ($backup.restoreOptions | default list) -}}
+{{- if $backup.rehearsal }}{{ $import = append $import "--rehearsal" }}{{ end -}}
+# Never runs by itself. docs/restore.md says how to start a restore from it.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ trunc 44 $name }}-restore
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "flotilla.labels" . | nindent 4 }}
+spec:
+  suspend: true
+  # There is no such day, so it also stays idle if somebody resumes all CronJobs.
+  schedule: "0 0 31 2 *"
+  jobTemplate:
+    spec:
+      backoffLimit: 0
+      {{- include "flotilla.archivePod" (list . "restore" (append $import "--restore")) | nindent 6 }}
+{{- if $restores }}
+{{- $pod := include "flotilla.archivePod" (list . "restore" (append $import "--if-awaited")) }}
+---
+# Restores a cluster that has just been founded, and does nothing to any other. A Job cannot be changed, so its name depends on its pod.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-restore-{{ sha256sum $pod | trunc 8 }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "flotilla.labels" . | nindent 4 }}
+spec:
+  backoffLimit: 20
+  {{- $pod | nindent 2 }}
+{{- end }}
+{{- if $backup.enabled }}
+---
+# Exports all images, users, rules and settings.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -27,68 +62,25 @@ spec:
             onExitCodes:
               operator: In
               values: [3]
-      template:
-        metadata:
-          labels:
-            {{- include "flotilla.labelsWith" (list . (printf "%s-backup" $name) .Values.backup.podLabels) | nindent 12 }}
-          {{- with .Values.backup.podAnnotations }}
-          annotations:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
-        spec:
-          restartPolicy: Never
-          automountServiceAccountToken: false
-          enableServiceLinks: false
-          {{- with .Values.image.pullSecrets }}
-          imagePullSecrets:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
-          securityContext:
-            {{- include "flotilla.podSecurityContext" . | nindent 12 }}
-          containers:
-            - name: export
-              {{- include "flotilla.image" . | nindent 14 }}
-              args: {{ list "export" "--everything" (printf "--keep=%d" (int .Values.backup.keep)) $archive | toJson }}
-              env:
-                - name: FLOTILLA_URL
-                  value: {{ $url }}
-                - name: FLOTILLA_SECRET_FILE
-                  value: /etc/flotilla/secret/cluster.secret
-                {{- with include "flotilla.outgoing" (list . (urlParse $url).hostname) }}
-                {{- trim . | nindent 16 }}
-                {{- end }}
-              {{- with .Values.backup.credentials }}
-              envFrom:
-                - secretRef:
-                    name: {{ . }}
-              {{- end }}
-              securityContext:
-                {{- include "flotilla.securityContext" . | nindent 16 }}
-              volumeMounts:
-                - name: secret
-                  mountPath: /etc/flotilla/secret
-                  readOnly: true
-                {{- if .Values.backup.claim }}
-                - name: backup
-                  mountPath: /backup
-                {{- end }}
-                {{- if include "flotilla.caBundle" . }}
-                - name: ca-bundle
-                  mountPath: /etc/flotilla/ca-bundle
-                  readOnly: true
-                {{- end }}
-          volumes:
-            - name: secret
-              secret:
-                secretName: {{ include "flotilla.secret" . }}
-                defaultMode: 288
-            {{- with include "flotilla.caBundle" . }}
-            - name: ca-bundle
-              {{ . }}
-            {{- end }}
-            {{- with .Values.backup.claim }}
-            - name: backup
-              persistentVolumeClaim:
-                claimName: {{ . }}
-            {{- end }}
+      {{- include "flotilla.archivePod" (list . "backup" (list "export" "--everything" (printf "--keep=%d" (int $backup.keep)))) | nindent 6 }}
+{{- end }}
+{{- if $backup.verifySchedule }}
+---
+# Reads the whole archive, and fails if something is damaged or missing.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $name }}-verify
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "flotilla.labels" . | nindent 4 }}
+spec:
+  schedule: {{ $backup.verifySchedule | quote }}
+  concurrencyPolicy: Forbid
+  startingDeadlineSeconds: 3600
+  jobTemplate:
+    spec:
+      backoffLimit: 1
+      {{- include "flotilla.archivePod" (list . "verify" (list "export" "verify")) | nindent 6 }}
+{{- end }}
 {{- end }}

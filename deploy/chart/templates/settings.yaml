@@ -43,6 +43,9 @@ data:
   {{- if eq (toString (.Values.rbac).reviewAccess) "false" }}
   FLOTILLA_KUBERNETES_ACCESS_REVIEWS: "false"
   {{- end }}
+  {{- if or .Values.backup.restore .Values.backup.rehearsal }}
+  FLOTILLA_AWAIT_RESTORE: "true"
+  {{- end }}
   {{- with (.Values.retention).reporter }}
   FLOTILLA_KUBERNETES_REPORTER: {{ quote . }}
   {{- end }}
