@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use sha2::{Digest as _, Sha256};
 
 use crate::client::{Client, Pushed, Way};
 use crate::cluster::{Cluster, Options, binary};
@@ -31,6 +33,15 @@ pub async fn flotilla(arguments: &[&str]) -> Result<(bool, String)> {
     let output = tokio::process::Command::new(binary()?).args(arguments).output().await?;
     let said = [output.stdout, output.stderr].concat();
     Ok((output.status.success(), String::from_utf8_lossy(&said).into_owned()))
+}
+
+/// A new token for the document of a robot. `flotilla robot add` would take a process for each.
+#[must_use]
+pub fn robot_token() -> String {
+    let secret: [u8; 32] = rand::random();
+    let mut bytes = secret.to_vec();
+    bytes.extend_from_slice(&Sha256::digest(secret)[..4]);
+    format!("flotilla-robot-{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
 }
 
 /// A client of each node.

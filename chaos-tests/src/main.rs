@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use chaos_tests::life::{LifeOptions, TwoSitesOptions, life, two_sites};
+use chaos_tests::life::{LifeOptions, TwoSitesOptions, life, restores, two_sites};
 use chaos_tests::scenarios::{
     self, AdmissionSize, CatchUp, KubernetesChoice, PagesOptions, PlantedPart, RolloutOptions,
 };
@@ -33,6 +33,8 @@ enum Scenario {
     Life(LifeOptions),
     /// Generates bad weeks of two sites, with switches, restores, changes of accounts, full disks and cut links: no rule is broken.
     TwoSites(TwoSitesOptions),
+    /// Generates restores of one site, or of one of two, while Git, CI and owners go on: the result is that of a quiet restore.
+    Restores(TwoSitesOptions),
     /// Kills the leader during pushes: they continue within 5 s, and no acknowledged push is lost.
     KillLeader {
         #[arg(long, default_value_t = 20)]
@@ -297,6 +299,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Run { minutes } => scenarios::long_run(minutes, seed).await,
         Scenario::Life(options) => life(&options, seed).await,
         Scenario::TwoSites(options) => two_sites(&options, seed).await,
+        Scenario::Restores(options) => restores(&options, seed).await,
         Scenario::KillLeader { times } => scenarios::kill_leader(times, seed).await,
         Scenario::Handover { times } => scenarios::handover(times, seed).await,
         Scenario::Grow => scenarios::grow(seed).await,

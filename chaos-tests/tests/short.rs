@@ -140,6 +140,21 @@ async fn images_keep_their_promises_while_no_time_passes() -> anyhow::Result<()>
     chaos_tests::life::seeds_in_real_time(&[7, 8, 9]).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_among_other_changes_equals_a_quiet_one() -> anyhow::Result<()> {
+    let _turn = ONE_AT_A_TIME.lock().await;
+    let jobs = 4.try_into()?;
+    let options = chaos_tests::life::TwoSitesOptions {
+        minutes: 0,
+        seeds: Some(4),
+        skip: Vec::new(),
+        jobs,
+        replay: None,
+        shrink_seconds: 0,
+    };
+    chaos_tests::life::restores(&options, 0).await
+}
+
 /// The seeds are fixed, so that a change only fails for its own faults. Each release has new ones in `make gate`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs test tools"]

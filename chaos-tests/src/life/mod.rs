@@ -35,7 +35,7 @@ use futures::{StreamExt as _, stream};
 use observed::Life;
 use operation::Operation;
 use rules::Rule;
-pub use sites::{TwoSitesOptions, two_sites};
+pub use sites::{TwoSitesOptions, restores, two_sites};
 
 /// What to run.
 #[derive(Clone, Debug, clap::Args)]

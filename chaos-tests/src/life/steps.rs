@@ -1,7 +1,5 @@
 //! Performs each operation, tells the model about it, and applies the rules.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, Result, ensure};
 use reqwest::Method;
 use serde_json::json;
@@ -326,8 +324,6 @@ impl Life {
     async fn import(&mut self) -> Result<()> {
         let Some((archive, backup)) = self.backup.clone() else { return Ok(()) };
         let before = self.model.held.clone();
-        // An import may wait until the newest tags are a minute old.
-        self.world.pass(Duration::from_secs(61)).await?;
         let ended = self.world.registry.command(&["import", "--everything", &archive], "").await?;
         self.model.documents = self.model.documents.after_import(&backup.documents);
         self.model.past.rules_changed = self.model.now;

@@ -13,8 +13,11 @@ const LIFE: &[&str] = &["life", "--minutes", "15", "--jobs", "3", "--shrink-seco
 /// The same for two sites.
 const SITES: &[&str] = &["two-sites", "--minutes", "10", "--jobs", "4", "--shrink-seconds", "0"];
 
+/// The same for restores.
+const RESTORES: &[&str] = &["restores", "--minutes", "5", "--jobs", "4", "--shrink-seconds", "0"];
+
 /// Each bug, the scenario that finds it, and what that must complain about: one of these.
-const BUGS: [(&str, &[&str], &[&str]); 18] = [
+const BUGS: [(&str, &[&str], &[&str]); 21] = [
     ("AcknowledgeBeforeSync", &["crash", "--times", "3"], &["the end of the log is missing"]),
     ("ReadWithoutBarrier", &["run", "--minutes", "3"], &["stale read"]),
     ("IgnoreSickness", &["run", "--minutes", "1"], &["the healthy nodes made no progress"]),
@@ -33,6 +36,9 @@ const BUGS: [(&str, &[&str], &[&str]); 18] = [
     ("ServeDeletedLayers", SITES, &["what the source has deleted must not be served"]),
     ("QuotaStopsCopies", SITES, &["quota"]),
     ("IgnoreFollowerReports", SITES, &["retention must spare what runs at a follower"]),
+    ("RestoreTrustsGit", RESTORES, &["a restore must equal a quiet one"]),
+    ("ImportTagsAsNew", RESTORES, &["a restore must equal a quiet one"]),
+    ("RestoreBlocksAsNew", RESTORES, &["a restore must change nothing at the site that leads"]),
 ];
 
 /// A part of the bugs, by the scenarios that find them.
@@ -42,7 +48,7 @@ pub enum PlantedPart {
     Faults,
     /// Those that the life of images finds.
     Life,
-    /// Those that the life of two sites finds.
+    /// Those that the life of two sites and the restores find.
     Sites,
 }
 
@@ -52,7 +58,7 @@ pub async fn planted(program: &Path, only: Option<PlantedPart>, seed: u64) -> an
     for (bug, scenario, complaints) in BUGS {
         let part = match scenario {
             LIFE => PlantedPart::Life,
-            SITES => PlantedPart::Sites,
+            SITES | RESTORES => PlantedPart::Sites,
             _ => PlantedPart::Faults,
         };
         if only.is_some_and(|only| only != part) {

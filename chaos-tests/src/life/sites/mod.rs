@@ -6,17 +6,21 @@
 mod actions;
 mod link;
 mod pair;
+mod restore_step;
+mod restores;
 mod rules;
 mod settle;
 mod site;
 mod step;
 
+use std::fmt::Display;
 use std::fs;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Error, Result, anyhow};
 use futures::{StreamExt as _, stream};
 
 use super::{Failure, shrink};
@@ -52,7 +56,25 @@ pub struct TwoSitesOptions {
 /// # Errors
 /// A rule is broken. The error contains the shrunk sequence.
 pub async fn two_sites(options: &TwoSitesOptions, seed: u64) -> Result<()> {
-    let runs = stream::iter(sequences(options, seed)?).map(|(name, steps)| async move {
+    search("two-sites", options, sequences(options, seed, step::generate)?, &run).await
+}
+
+/// The same for sequences in which a site is lost and restored. Odd seeds have a second site.
+///
+/// # Errors
+/// A rule is broken. The error contains the shrunk sequence.
+pub async fn restores(options: &TwoSitesOptions, seed: u64) -> Result<()> {
+    search("restores", options, sequences(options, seed, restore_step::generate)?, &restores::run).await
+}
+
+/// Runs sequences until one fails, and shrinks that.
+async fn search<Step: Clone + Display>(
+    command: &str,
+    options: &TwoSitesOptions,
+    sequences: Sequences<'_, Step>,
+    run: &impl AsyncFn(&[Step], bool) -> Result<(), Failure>,
+) -> Result<()> {
+    let runs = stream::iter(sequences).map(|(name, steps)| async move {
         let began = Instant::now();
         let result = run(&steps, true).await;
         println!("{name}: {} after {:.1?}", if result.is_ok() { "passed" } else { "failed" }, began.elapsed());
@@ -73,14 +95,18 @@ pub async fn two_sites(options: &TwoSitesOptions, seed: u64) -> Result<()> {
     });
     let text = String::from_iter(shrunk.await.iter().map(|step| format!("{step}\n")));
     Err(anyhow!(
-        "{name}: {error:#}\nTo repeat it, save these steps in a file for `chaos-tests two-sites --replay`:\n\n{text}"
+        "{name}: {error:#}\nTo repeat it, save these steps in a file for `chaos-tests {command} --replay`:\n\n{text}"
     ))
 }
 
-/// A sequence with its name.
-type NamedSteps = (String, Vec<SiteStep>);
+/// Sequences with their names.
+type Sequences<'a, Step> = Box<dyn Iterator<Item = (String, Vec<Step>)> + 'a>;
 
-fn sequences(options: &TwoSitesOptions, seed: u64) -> Result<Box<dyn Iterator<Item = NamedSteps> + '_>> {
+fn sequences<Step: FromStr<Err = Error> + 'static>(
+    options: &TwoSitesOptions,
+    seed: u64,
+    generate: fn(u64) -> Vec<Step>,
+) -> Result<Sequences<'_, Step>> {
     if let Some(file) = &options.replay {
         let name = file.display().to_string();
         let text = fs::read_to_string(file).with_context(|| name.clone())?;
@@ -91,7 +117,7 @@ fn sequences(options: &TwoSitesOptions, seed: u64) -> Result<Box<dyn Iterator<It
     let count = options.seeds.unwrap_or(1);
     let offsets = (0..).take_while(move |offset| *offset < count || Instant::now() < end);
     let seeds = offsets.map(move |offset| seed.wrapping_add(offset)).filter(|seed| !options.skip.contains(seed));
-    Ok(Box::new(seeds.map(|seed| (format!("seed {seed}"), step::generate(seed)))))
+    Ok(Box::new(seeds.map(move |seed| (format!("seed {seed}"), generate(seed)))))
 }
 
 /// Runs a sequence on two new sites.

@@ -26,6 +26,9 @@ pub(super) enum SiteRule {
     Withdrawn,
     Spared,
     CaughtUp,
+    Restored,
+    HalfRestored,
+    Untouched,
 }
 
 impl fmt::Display for SiteRule {
@@ -40,6 +43,9 @@ impl fmt::Display for SiteRule {
             Self::Withdrawn => "what the source has deleted must not be served",
             Self::Spared => "retention must spare what runs at a follower",
             Self::CaughtUp => "without faults, a follower must catch up or name a step that helps",
+            Self::Restored => "a restore must equal a quiet one, followed by Git and the acknowledged changes",
+            Self::HalfRestored => "a half-restored site must not pass for a whole one",
+            Self::Untouched => "a restore must change nothing at the site that leads",
         })
     }
 }

@@ -178,7 +178,7 @@ fn push(random: &mut impl Rng) -> SiteStep {
     SiteStep::Tag(TagAction::Push, pick(random, Release::ALL))
 }
 
-fn pick<T: Copy>(random: &mut impl Rng, all: &[T]) -> T {
+pub(super) fn pick<T: Copy>(random: &mut impl Rng, all: &[T]) -> T {
     *all.choose(random).expect("there is a choice")
 }
 
