@@ -381,6 +381,7 @@ impl Node {
                     is_listening |= ConnectionFailure::of(&error).is_from_a_server();
                     // Changes are only sent again if they did not reach a node.
                     if !is_read && !error.is_connect() && ConnectionFailure::of(&error) != ConnectionFailure::NotHttp {
+                        self.learned.answered.store((number + 1) % self.urls().len(), Ordering::Relaxed);
                         unready = None;
                         break;
                     }

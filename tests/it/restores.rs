@@ -179,6 +179,31 @@ fn a_restore_that_has_tried_everything_ends_and_can_be_completed_later() -> Resu
 }
 
 #[test]
+fn only_the_missing_part_of_the_same_backup_completes_a_restore() -> Result<()> {
+    with_backup(async |it| {
+        it.succeeds("export --everything @older", "").await?;
+        it.cluster.client().apply("{kind: settings, missing_content: [{repositories: app, mode: all}]}").await?;
+        push_small(it.cluster, "team", "v1").await?;
+        it.succeeds("export --everything @archive", "").await?;
+        it.succeeds("export --everything --repository team @team", "").await?;
+        let digest = sha256(&it.image.blobs[1]);
+        let layer = it.folder.join("archive/blobs").join(digest.replace(':', "/"));
+        fs::remove_file(&layer)?;
+        it.reinstall().await?;
+        for _ in 0..2 {
+            it.fails("import --restore @archive", "is incomplete").await?;
+        }
+        it.fails("import --restore @team", "only a part").await?;
+        it.fails("import --restore @older", "another backup").await?;
+
+        fs::write(&layer, &it.image.blobs[1])?;
+        it.succeeds("import --restore @archive", "The restore is complete").await?;
+        it.cluster.client().pull_blob("app", &digest).await?;
+        Ok(())
+    })
+}
+
+#[test]
 fn a_rehearsal_needs_a_new_cluster_and_makes_no_backups() -> Result<()> {
     with_backup(async |it| {
         it.succeeds("block app:v1 --reason bad --yes", "").await?;

@@ -42,14 +42,21 @@ fn begin(state: &mut State<'_>, start: &RestoreStart) -> Applied {
     if !may_be_used && record.stage != RestoreStage::Awaited && !is_new(state, &record, start)? {
         return Ok(Err(Refusal::NotNew));
     }
+    // What one backup has brought would count as newer than the other, such as access that was withdrawn between them.
+    let is_unfinished = record.backup.is_some() && (record.is_running() || record.is_incomplete);
+    let is_own = start.backup.is_of(&state.get(&keys::cluster_id())?.unwrap_or_default());
+    if is_unfinished && !is_same_backup && (record.is_running() || !is_own) {
+        return conflict(
+            "a part of another backup has been restored: continue with that one, or start again with empty disks. Once \
+             the restore has ended or is abandoned, an import without --restore can add to it",
+        );
+    }
     if !record.is_running() {
         record.was_awaited = false;
         record.is_rehearsal = false;
-    } else if record.backup.is_some() && !is_same_backup && !start.is_forced {
-        return conflict("another backup is being restored: continue with that one, or switch with --restore");
     }
 
-    let continues = is_same_backup && (record.is_running() || record.is_incomplete);
+    let continues = is_same_backup && is_unfinished;
     if !continues {
         record.backup = Some(start.backup.clone());
         record.began = state.index();

@@ -101,7 +101,7 @@ impl Import {
         mut plan: ImportPlan,
         last: Option<RestoreStatus>,
     ) -> anyhow::Result<(usize, Changed)> {
-        let registry = self.compare(&mut plan).await?;
+        let mut registry = self.compare(&mut plan).await?;
         let lineage = lineage::ask(&self.node, plan.source.annotation(MARK)).await?;
         plan.source.keeps_times = lineage.keeps_times;
         let is_own_history = lineage.has_mark == Some(true);
@@ -110,6 +110,10 @@ impl Import {
             Some(last) => self.fit_to_last_restore(&mut plan, last).await?,
             None if lineage.no_backups.is_some() && !self.dry_run => self.check_not_awaited().await?,
             None => {}
+        }
+        if last.as_ref().is_some_and(|last| last.is_listed && (continues || (self.restore && last.is_incomplete))) {
+            // An earlier attempt may have stored manifests without all their parts.
+            registry.suspect.extend(registry.manifests.get_mut().drain());
         }
         let is_reviewed = self.skip_deleted || (self.restore && !continues);
         if is_reviewed {

@@ -209,6 +209,7 @@ impl Import {
                 && source.export.is_some()
             {
                 source.missing.note_incomplete(name_of(&key, &[]), &source.provider, &lacking);
+registry.incomplete.lock().insert(repository.clone());
             }
             if is_fetched {
                 registry.fetched.lock().insert(key.clone());

@@ -33,6 +33,8 @@ pub(super) struct Present {
     pub(super) suspect: HashSet<ImageKey>,
     /// The manifests that were missing or lacked a blob, and have been pushed.
     pub(super) imported: Mutex<HashSet<ImageKey>>,
+    /// The repositories that have accepted a manifest although a part of it is lost.
+    pub(super) incomplete: Mutex<HashSet<RepositoryName>>,
     /// The manifests that came from an upstream.
     pub(super) fetched: Mutex<HashSet<ImageKey>>,
     pub(super) tags: HashMap<(RepositoryName, Tag), Digest>,

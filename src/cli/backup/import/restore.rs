@@ -34,6 +34,9 @@ const PATH: &str = "/api/v1/restore";
 /// How often the import says that it still runs.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 
+/// How long a report may take. If a node hangs, there is time left to try another.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// How long `--if-awaited` waits for the nodes, which are installed at the same time.
 const FOUNDED_WITHIN: Duration = Duration::from_secs(15 * 60);
 
@@ -115,11 +118,20 @@ impl Import {
             "this backup was made without --everything, so it does not know which tokens are revoked. To use it anyway, \
              import it with --restore"
         );
+        let left = BTreeSet::from_iter(pending(&self.node).await?.into_iter().map(|repository| repository.name));
+        if !plan.is_whole
+            && plan.source.export.is_some()
+            && (self.must_restore() || last.stage == RestoreStage::Awaited)
+        {
+            let offered = BTreeSet::from_iter(plan.images.iter().map(|(to, _)| to.repository.clone()));
+            let reason = "this export has only a part of the registry";
+            ensure!(offered.is_superset(&left), "{reason}, so it cannot complete the restore: use a plain import");
+            ensure!(self.restore, "{reason}. If there is no whole one, import it with --restore");
+        }
         let is_same = last.backup.as_ref() == plan.source.export.as_ref().map(|export| &export.id);
         if !(self.must_restore() && is_same && last.is_incomplete && last.is_listed) {
             return Ok(());
         }
-        let left = BTreeSet::from_iter(pending(&self.node).await?.into_iter().map(|repository| repository.name));
         plan.images.retain(|(to, _)| left.contains(&to.repository));
         if last.has_documents {
             plan.documents = ArchivedDocuments::default();
@@ -172,9 +184,7 @@ impl Import {
         plan: &mut ImportPlan,
         last: Option<&RestoreStatus>,
     ) -> anyhow::Result<Option<u64>> {
-        let is_running = last.is_some_and(|last| last.stage.is_running());
-        let is_possible =
-            last.is_some() && plan.source.keeps_times && (plan.is_whole || is_running || self.must_restore());
+        let is_possible = last.is_some() && plan.source.keeps_times && (plan.is_whole || self.must_restore());
         let export = match &plan.source.export {
             Some(export) if is_possible => export,
             _ if self.dry_run || !self.must_restore() => return Ok(None),
@@ -299,7 +309,7 @@ impl Import {
             let restores = stream::iter(group).map(|(name, images, tags)| async move {
                 let count = images.len();
                 let copied = self.copy_all(source, registry, images, progress).await;
-                let has_all = copied.len() == count;
+                let has_all = copied.len() == count && !registry.incomplete.lock().contains(&name);
                 let changed = self.change_tags(source, registry, copied, tags).await?;
                 if has_all && changed.conflicts.is_empty() {
                     self.report(run, RestoreStep::Complete(vec![name])).await?;
@@ -339,7 +349,7 @@ impl Import {
 
     async fn report(&self, run: u64, step: RestoreStep) -> anyhow::Result<()> {
         let reported = ReportedStep { run, step };
-        let fill = |request: RequestBuilder| request.json(&reported).timeout(api::RETRY_TIMEOUT);
+        let fill = |request: RequestBuilder| request.json(&reported).timeout(REPORT_TIMEOUT);
         api::with_retries(async || self.request(Method::POST, "/api/v1/restore/steps", fill).await).await.map(drop)
     }
 }

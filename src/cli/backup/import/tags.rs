@@ -158,7 +158,10 @@ impl Import {
         let trial = Transaction { changes: vec![put.change(repository)], dry_run: true };
         let is_mutable = self.transact(TRANSACTIONS, &trial).await?.is_none();
         if is_mutable {
-            say(format_args!("{repository}:{} stays, because it was pushed after the backup.", put.tag));
+            say(format_args!(
+                "{repository}:{} stays, because it was pushed after the backup. --overwrite replaces it.",
+                put.tag
+            ));
         }
         Ok(is_mutable)
     }
