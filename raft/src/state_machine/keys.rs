@@ -97,7 +97,7 @@ pub(crate) fn restore() -> Vec<u8> {
     key(Keyspace::Meta, &[b"restore"])
 }
 
-/// The row that exists while a repository waits for its restore. Without a name, the prefix of all such rows.
+/// The row of a repository that the last restore has not completed. Without a name, the prefix of all such rows.
 pub(crate) fn pending(repository: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"pending/", repository.as_bytes()])
 }
