@@ -43,6 +43,16 @@ def check_node_setup(pod):
         assert variables.index("NODE_IP") < variables.index("FLOTILLA_BEFORE"), "only earlier variables are expanded"
 
 
+def check_scanner(pod: dict) -> None:
+    """Trivy gets neither the key nor a token, and cannot see the scanner's process."""
+    trivy = next(container for container in pod["containers"] if container["name"] == "trivy")
+    assert pod["automountServiceAccountToken"] is False
+    assert "shareProcessNamespace" not in pod
+    secrets = {volume["name"] for volume in pod["volumes"] if "secret" in volume} - {"ca-bundle"}
+    assert secrets == {"key"}
+    assert not secrets & {mount["name"] for mount in trivy["volumeMounts"]}
+
+
 def rules(webhooks):
     """What a webhook configuration says, without the names and certificates of an installation."""
     left_out = ("clientConfig", "namespaceSelector")
@@ -63,6 +73,8 @@ def check(document, expected):
         check_node_setup(document["spec"]["template"]["spec"])
     if kind in ("StatefulSet", "Deployment"):
         check_restricted(document["spec"]["template"]["spec"])
+    if kind == "Deployment" and document["metadata"]["name"].endswith("-scanner"):
+        check_scanner(pod_template(document)["spec"])
     if kind in expected:
         webhooks = rules(document["webhooks"])
         if kind == "ValidatingWebhookConfiguration":

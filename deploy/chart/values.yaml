@@ -235,7 +235,7 @@ backup:
   podLabels: {}
   podAnnotations: {}
 
-# Webhooks that decide which images may run in this cluster. See docs/admission.md
+# Webhooks that decide which images may run in this cluster. `scanner.enabled` installs them, too. See docs/admission.md
 admission:
   enabled: false
   # What happens to new pods while no node can decide: they are not checked (Ignore) or denied (Fail). Change this to Fail
@@ -249,6 +249,33 @@ admission:
   callers: []
   # The cluster's certificate authority, as `flotilla ca` prints it. The nodes then need not change the webhook configurations
   caBundle: ""
+
+# Scan images with Trivy, so that a policy can deny vulnerable ones. See docs/vulnerabilities.md. Its pod also uses
+# nodeSelector, tolerations and priorityClassName
+scanner:
+  enabled: false
+  # Install the webhooks of `admission`, without which no policy is enforced
+  webhooks: true
+  # Where to reach the registry. With a `certificate` of your own, set this, documentsJob.url or backup.url
+  url: ""
+  # A ConfigMap with the authority of the nodes' certificate under the key ca.crt. Default: the one that the nodes create.
+  # With a `certificate` of your own, the default is the public authorities and caBundle
+  authority: ""
+  # Further options of `flotilla scanner run`, such as [--timeout=30m]
+  options: []
+  podLabels: {}
+  podAnnotations: {}
+  trivy:
+    # An image with `trivy` in its PATH. Name it by its digest. Default: the official image of Trivy 0.70.0
+    image: ""
+    # A PersistentVolumeClaim for the database, and for images while they are scanned. Default: the machine's disk
+    claim: ""
+    # Default: requests of 100m CPU and 512Mi of memory
+    resources: {}
+    # Trivy's variables, such as TRIVY_DB_REPOSITORY or TRIVY_VEX, and the files that they name. See docs/scanner.md
+    extraEnv: []
+    extraVolumes: []
+    extraVolumeMounts: []
 
 # Instead of a registry, install only a reporter, which tells a registry elsewhere what this cluster runs. See
 # docs/install/reporter.md. Of the other values, it uses image, rbac.create, proxy, caBundle, podSecurityContext, securityContext,

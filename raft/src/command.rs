@@ -303,6 +303,13 @@ pub enum Command {
     Restore(Box<RestoreAction>),
     /// Does the same as `MoveTags`, but each tag keeps its place in the order of pushes. From level 10 on.
     ImportTags(Vec<ImportedTag>),
+    /// Records that an upstream has a manifest, unless that is known already. From level 10 on.
+    RecordSighting {
+        /// The repository that caches the upstream.
+        repository: RepositoryName,
+        /// The manifest's digest.
+        digest: Digest,
+    },
 }
 
 /// The condition that no tag or manifest of a repository has changed after a revision. It also fails if that cannot be
@@ -514,6 +521,7 @@ impl Command {
             Self::RestoreTags(_) => "restore-tags",
             Self::Restore(_) => "restore",
             Self::ImportTags(_) => "import-tags",
+            Self::RecordSighting { .. } => "record-sighting",
         }
     }
 
@@ -553,6 +561,7 @@ impl Command {
             Self::SetSurplus(_) => level::SURPLUS_NODES,
             Self::RecordDeclared(_) => level::DECLARED_DOCUMENTS,
             Self::ChangeClock(_) => level::CLOCKS,
+            Self::RecordSighting { .. } => level::SIGHTINGS,
             Self::Restore(_) | Self::ImportTags(_) => level::RESTORES,
             Self::ChangeAsOwner(_) | Self::UndoAsOwner(_) => level::TEAMS,
             Self::CountPulls(_) => level::PULL_COUNTS,
@@ -620,6 +629,7 @@ impl Command {
             | Self::RequestReports
             | Self::SetSurplus(_)
             | Self::RecordDeclared(_)
+            | Self::RecordSighting { .. }
             | Self::ChangeClock(_)
             | Self::EvictManifest { .. } => 0,
             Self::Undo(steps) | Self::UndoIfUnchanged(_, steps) | Self::UndoAsOwner(steps) => {
@@ -688,6 +698,7 @@ impl Command {
             | Self::ChangeFollowers(_)
             | Self::SetSurplus(_)
             | Self::RecordDeclared(_)
+            | Self::RecordSighting { .. }
             | Self::ChangeClock(_)
             | Self::RequestReports
             | Self::EvictManifest { .. } => None,

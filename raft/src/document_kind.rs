@@ -34,6 +34,8 @@ pub enum DocumentKind {
     Cluster,
     /// Another site whose repositories are copied.
     Follow,
+    /// The keys of the vulnerability scanner.
+    Scanner,
     /// Any other kind. A name can have one if it is mistyped, or if a later release has stored the document.
     #[serde(skip)]
     Unknown,
@@ -41,7 +43,7 @@ pub enum DocumentKind {
 
 impl DocumentKind {
     /// All kinds of this release.
-    pub const KNOWN: [Self; 13] = [
+    pub const KNOWN: [Self; 14] = [
         Self::Settings,
         Self::Policy,
         Self::Access,
@@ -55,6 +57,7 @@ impl DocumentKind {
         Self::Hook,
         Self::Cluster,
         Self::Follow,
+        Self::Scanner,
     ];
 
     /// The kind that is written like this.
@@ -78,13 +81,14 @@ impl DocumentKind {
             Self::Hook => "hook",
             Self::Cluster => "cluster",
             Self::Follow => "follow",
+            Self::Scanner => "scanner",
             Self::Unknown => "unknown",
         }
     }
 
     /// Whether the kind alone is a name, which stands for `KIND/default`.
     pub fn has_default(self) -> bool {
-        matches!(self, Self::Settings | Self::Access | Self::Retention | Self::Revocations)
+        matches!(self, Self::Settings | Self::Access | Self::Retention | Self::Revocations | Self::Scanner)
     }
 }
 

@@ -133,7 +133,7 @@ pub const SURPLUS_NODES: u32 = 8;
 pub const DECLARED_DOCUMENTS: u32 = 8;
 
 /// The last level that has changed what a document can contain. A later level that does so must raise this.
-pub const NEWEST_DOCUMENTS: u32 = 9;
+pub const NEWEST_DOCUMENTS: u32 = 10;
 
 /// Nodes in Kubernetes record the zones of their machines. Earlier releases would erase them at every start.
 pub const LEARNT_ZONES: u32 = 9;
@@ -161,6 +161,12 @@ pub const RESTORES: u32 = 10;
 
 /// The retention documents of teams are copied to a second site.
 pub const COPIED_RETENTION: u32 = 10;
+
+/// The scanner has a document and repositories of its own, and policies can read its results.
+pub const SCANNER: u32 = 10;
+
+/// The state records when a cache first saw a manifest, and `min_age` can count from then.
+pub const SIGHTINGS: u32 = 10;
 
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

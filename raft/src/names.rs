@@ -19,6 +19,12 @@ pub const TAG_MAX: usize = 128;
 /// The longest kind or name of a document in bytes (RFC 1123, as in Kubernetes).
 pub const DOCUMENT_NAME_MAX: usize = 253;
 
+/// The repository with the results of the scanner. It is in no path, so no quota or upstream for a path includes it.
+pub const SCANS: &str = "flotilla__scans";
+
+/// Takes the place of [`SCANS`] while that is a read-only copy of another site's. It is never copied.
+pub const SITE_SCANS: &str = "flotilla__site-scans";
+
 /// A text that is not a valid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidName {
@@ -47,6 +53,16 @@ pub enum InvalidName {
 pub struct RepositoryName(Arc<str>);
 
 impl RepositoryName {
+    /// The repositories [`SCANS`] and [`SITE_SCANS`].
+    pub fn of_scans() -> [Self; 2] {
+        [Self(SCANS.into()), Self(SITE_SCANS.into())]
+    }
+
+    /// Whether this is one of the scanner's repositories.
+    pub fn holds_scans(&self) -> bool {
+        matches!(self.as_str(), SCANS | SITE_SCANS)
+    }
+
     /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.0
@@ -169,7 +185,7 @@ impl fmt::Debug for Tag {
 }
 
 /// The full name of a document: `KIND/NAME`, as in `policy/production`. For the kinds `settings`, `access`,
-/// `retention` and `revocations`, the name `default` may be left out. Each part is a DNS
+/// `retention`, `revocations` and `scanner`, the name `default` may be left out. Each part is a DNS
 /// subdomain, as names in Kubernetes are (RFC 1123).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]

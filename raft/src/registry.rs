@@ -27,6 +27,7 @@ use crate::machine::{StateRows, may_block};
 use crate::member::SurplusRecords;
 use crate::names::{RepositoryName, Tag};
 use crate::records::{BlobRecord, LinkRecord, ManifestRecord, Referrer, TagRecord};
+use crate::state_machine::sightings::{Sighting, SightingId};
 use crate::state_machine::{keys, long_rows};
 use crate::state_store::AppliedRow;
 use crate::wire::{self, Kind};
@@ -151,6 +152,13 @@ impl Registry {
     /// Whether times are still being corrected after a reset of the clock.
     pub(crate) fn is_resetting_clock(&self) -> Result<bool, StorageError> {
         Ok(self.stored(&keys::redating())?.is_some())
+    }
+
+    /// When a cache first saw a manifest, in milliseconds since the Unix epoch.
+    pub fn first_seen_ms(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, StorageError> {
+        let id = SightingId::of(repository, digest);
+        let row: Vec<Sighting> = self.row(&id.key())?.unwrap_or_default();
+        Ok(row.iter().find(|known| known.id == id).map(|known| known.time_ms))
     }
 
     /// The record of a tag.

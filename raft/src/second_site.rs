@@ -13,7 +13,7 @@ use uuid::Uuid;
 pub use self::followers::{FollowerIdentity, FollowerRecord, FollowersAction};
 pub use self::lead::Lead;
 use crate::document_kind::DocumentKind;
-use crate::names::{DocumentName, RepositoryName, Tag};
+use crate::names::{DocumentName, RepositoryName, SITE_SCANS, Tag};
 use crate::provenance::CopyOrigin;
 use crate::tag_push::TagPush;
 
@@ -32,6 +32,9 @@ pub struct FollowScope(pub Vec<String>);
 impl FollowScope {
     /// Whether the scope contains a repository, or every repository that a pattern matches.
     pub fn covers(&self, wanted: &str) -> bool {
+        if wanted == SITE_SCANS {
+            return false;
+        }
         self.0.iter().any(|pattern| match pattern.strip_suffix("**") {
             Some(prefix) => wanted.starts_with(prefix),
             None => pattern == wanted,

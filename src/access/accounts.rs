@@ -18,12 +18,19 @@ use crate::documents::account::{Robot, User, account_secret};
 use crate::documents::in_force::InForce;
 use crate::documents::issuer::{BrowserLogin, Issuer, TOKEN_LIFETIME_MAX};
 use crate::documents::revocations::Revocations;
+use crate::documents::scanner::SCANNER;
 use crate::documents::teams::Teams;
 use crate::peers::secret::Secret;
 
 /// The kinds of documents that are read here.
-pub(super) const KINDS: [DocumentKind; 5] =
-    [DocumentKind::Access, DocumentKind::User, DocumentKind::Robot, DocumentKind::Issuer, DocumentKind::Revocations];
+pub(super) const KINDS: [DocumentKind; 6] = [
+    DocumentKind::Access,
+    DocumentKind::User,
+    DocumentKind::Robot,
+    DocumentKind::Issuer,
+    DocumentKind::Revocations,
+    DocumentKind::Scanner,
+];
 
 /// Who sent a request.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -97,6 +104,8 @@ pub(crate) enum Reason {
     Kubernetes,
     /// It owns a team, and the resource confines it to that.
     Owner,
+    /// It has the key of the scanner.
+    Scanner,
 }
 
 impl Reason {
@@ -109,6 +118,7 @@ impl Reason {
             Self::Rule(number) => format!("rules[{number}]").into(),
             Self::Kubernetes => "kubernetes".into(),
             Self::Owner => "owner".into(),
+            Self::Scanner => "scanner".into(),
         })
     }
 }
@@ -128,6 +138,9 @@ impl Accounts {
         }
         for robot in documents.robots(registry)? {
             accounts.add_robot(&robot.content, robot.revision, &disabled);
+        }
+        if let Some(hash) = documents.scanner(registry)?.content.login {
+            accounts.tokens.insert(hash, (Arc::new(Identity::new(SCANNER, Vec::new())), None));
         }
         Ok(accounts)
     }
@@ -300,6 +313,14 @@ impl Accounts {
         if identity.groups.iter().any(|group| group == ADMINS) {
             return Some(Reason::Admins);
         }
+        let holds_scans = repository.is_some_and(RepositoryName::holds_scans);
+        if &*identity.name == SCANNER {
+            let may =
+                matches!(needed, Permission::Pull | Permission::Scan) || (needed == Permission::Push && holds_scans);
+            return may.then_some(Reason::Scanner);
+        }
+        let changes_scans = holds_scans && matches!(needed, Permission::Push | Permission::Manage);
+        let needed = if changes_scans { Permission::Admin } else { needed };
         self.rules.allowing(&identity.subjects, identity.highest(), needed, repository).map(Reason::Rule)
     }
 

@@ -468,6 +468,9 @@ impl Access {
         else {
             return Ok(None);
         };
+        if repository.holds_scans() {
+            return Ok(None);
+        }
         let allowed = kubernetes.allows(&account, needed, repository).await;
         let allowed = allowed.ok_or_else(|| LoginError::Unavailable("the API server of Kubernetes".to_owned()))?;
         Ok(allowed.then_some(Reason::Kubernetes))

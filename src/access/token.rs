@@ -216,7 +216,12 @@ pub(crate) fn operator_proof(secret: &Secret, cluster: Uuid, now_ms: u64) -> Str
 
 /// A new token for a robot, and its hash in hexadecimal.
 pub(crate) fn new_robot_token() -> (String, String) {
-    let token = encode(ROBOT_PREFIX, &rand::random());
+    robot_token(&rand::random())
+}
+
+/// The token with these secret bytes, and its hash.
+pub(crate) fn robot_token(secret: &[u8; 32]) -> (String, String) {
+    let token = encode(ROBOT_PREFIX, secret);
     let hash = hex::encode(Sha256::digest(&token));
     (token, hash)
 }

@@ -3,18 +3,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use flotilla_raft::{DocumentKind, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use serde_json::{Value, json};
 
+use super::decide::scans::ImageScans;
 use super::decide::{Facts, Known};
 use super::webhooks::{Grounds, Reply, Webhook, answer};
 use crate::documents::demand::{APPROVAL, Demand, statement_type};
 use crate::documents::images::ImageRules;
 use crate::documents::parse_all;
 use crate::documents::policy::Policy;
+use crate::trust::scanning::stored::ScanTarget;
+use crate::trust::scanning::summary::{DatedFinding, ScanHead, ScanOutcome, ScanResult, ScanSummary};
 use crate::trust::signatures::{Proof, Statement};
 use crate::values::{duration, syntax, text};
 
@@ -104,12 +108,14 @@ struct Written {
     manifests: BTreeMap<(RepositoryName, Digest), u64>,
     pairs: BTreeSet<(RepositoryName, Tag, Digest)>,
     statements: Vec<Statement>,
+    /// The findings of the first scan of each manifest.
+    scans: BTreeMap<Digest, Vec<DatedFinding>>,
 }
 
 impl Written {
     /// Reads lines of the form `revision N` · `now TIME` · `settings JSON` · `manifest REPOSITORY DIGEST [AGE]` · `tag
     /// REPOSITORY TAG DIGEST` · `was REPOSITORY TAG DIGEST` · `signed DIGEST SIGNER` · `attested DIGEST SIGNER TYPE
-    /// [AGE]`. `#` begins a comment.
+    /// [AGE]` · `scanned DIGEST` · `finding DIGEST ID SEVERITY [FIX]`. `#` begins a comment.
     fn parse(text: &str) -> anyhow::Result<Self> {
         let mut written = Self {
             revision: 1,
@@ -119,6 +125,7 @@ impl Written {
             manifests: BTreeMap::new(),
             pairs: BTreeSet::new(),
             statements: Vec::new(),
+            scans: BTreeMap::new(),
         };
         for (number, line) in text.lines().enumerate() {
             let line = line.trim();
@@ -157,6 +164,19 @@ impl Written {
                 self.pairs.insert((repository.clone(), tag.clone(), digest));
                 self.tags.insert((repository, tag), digest);
             }
+            ("scanned", [digest]) => _ = self.scans.entry(digest.parse()?).or_default(),
+            ("finding", [digest, id, severity, fix @ ..]) => {
+                let severity = serde_json::from_value(json!(severity))?;
+                let finding = DatedFinding {
+                    severity,
+                    id: (*id).to_owned(),
+                    package: "example".to_owned(),
+                    version: "1".to_owned(),
+                    fixed: fix.join(" "),
+                    ..DatedFinding::default()
+                };
+                self.scans.entry(digest.parse()?).or_default().push(finding);
+            }
             ("was", [repository, tag, digest]) => {
                 self.pairs.insert((repository.parse()?, tag.parse()?, digest.parse()?));
             }
@@ -192,6 +212,22 @@ impl Facts for Written {
 
     fn tag_was(&self, repository: &RepositoryName, tag: &Tag, digest: &Digest) -> Result<bool, StorageError> {
         Ok(self.pairs.contains(&(repository.clone(), tag.clone(), *digest)))
+    }
+
+    fn scans(&self, image: &Known) -> Result<ImageScans, StorageError> {
+        let Some(digest) = image.digest else { return Ok(ImageScans::Unreachable("its digest is unknown".to_owned())) };
+        let now_ms = self.now_ms;
+        let scan = ScanHead {
+            outcome: ScanOutcome::Complete,
+            database_ms: now_ms,
+            scanned_ms: now_ms,
+            first_scanned_ms: now_ms,
+        };
+        let summary = |findings: &Vec<DatedFinding>| {
+            Arc::new(ScanSummary { scan, reason: String::new(), findings: findings.clone(), report: None })
+        };
+        let result = ScanResult::of(Vec::from_iter(self.scans.get(&digest).map(summary)));
+        Ok(ImageScans::Platforms(vec![(ScanTarget { digest, platform: None }, result)]))
     }
 
     fn proof(&self, image: &Known, demand: &Demand, now_ms: u64) -> Result<Proof, StorageError> {

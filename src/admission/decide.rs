@@ -2,24 +2,27 @@
 //! decision for the same state, policies and review.
 
 mod matching;
+mod reason;
+pub(super) mod scans;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 
+use crate::admission::decide::scans::{ImageScans, ScanCheck};
 use crate::documents::block::Block;
-use crate::documents::demand::{APPROVAL, Demand};
+use crate::documents::demand::Demand;
 use crate::documents::image_reference::{ImageReference, InvalidReference};
 use crate::documents::images::ImageRules;
 use crate::documents::policy::{CompiledRule, CompiledVerb, Mode, Otherwise, Pin, Policy, Templates};
-use crate::trust::signatures::{Cause, Proof, Shortfall};
-pub(super) use matching::{Approvals, applies, exceptions_for};
+use crate::trust::signatures::Proof;
+pub(super) use matching::{Approvals, applies, covers, exceptions_for};
 use matching::{deniable_tag, objectionable, required_tag};
+pub(crate) use reason::{Reason, Requirement};
 
 /// The advice for a missing signature.
 pub(super) const SEE_EXPLAIN: &str = "; see `flotilla policy explain`";
@@ -46,6 +49,11 @@ pub(crate) trait Facts {
     /// Whether an image has a signed statement.
     fn proof(&self, _: &Known, _: &Demand, _now_ms: u64) -> Result<Proof, StorageError> {
         Ok(Proof::Missing(None))
+    }
+
+    /// What the scanner has found in an image.
+    fn scans(&self, _: &Known) -> Result<ImageScans, StorageError> {
+        Ok(ImageScans::Unreachable("there is no scanner".to_owned()))
     }
 }
 
@@ -166,101 +174,6 @@ pub(crate) enum Effect {
     Audit,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Reason {
-    /// The text is not a valid image name.
-    Unreadable(String),
-    Denied,
-    NotApproved,
-    /// The image does not meet a requirement.
-    Unmet(Requirement),
-    /// The image is blocked, for this reason.
-    Blocked(Blocked, String),
-    /// The image lacks this signed statement, perhaps for this cause.
-    Unsigned(Demand, Option<Cause>),
-    /// It is not known whether the image has a signed statement, for this reason.
-    Undecided(String),
-    /// It is not known whether the image or one of its platforms is blocked, for this reason.
-    BlocksUnchecked(String),
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Requirement {
-    Exists,
-    Digest,
-    ImmutableTag,
-    MaxAge,
-}
-
-impl Reason {
-    /// A short description, without a suggestion what to do.
-    pub(super) fn in_short(&self) -> &'static str {
-        match self {
-            Self::Unreadable(_) => "not a valid reference",
-            Self::Denied => "denied",
-            Self::NotApproved => "no rule approves it",
-            Self::Unmet(Requirement::Exists) => "not in this registry",
-            Self::Unmet(Requirement::Digest) => "not named by its digest",
-            Self::Unmet(Requirement::ImmutableTag) => "its tag can be moved",
-            Self::Unmet(Requirement::MaxAge) => "too old, or not here",
-            Self::Blocked(..) => "blocked",
-            Self::Unsigned(_, Some(Cause { shortfall: Shortfall::UnknownImage, .. })) => "unknown image",
-            Self::Unsigned(_, Some(Cause { shortfall: Shortfall::Unverified, .. })) => "signature not verified",
-            Self::Unsigned(_, Some(Cause { shortfall: Shortfall::TooOld, .. })) => "attestation too old",
-            Self::Unsigned(demand, Some(Cause { shortfall: Shortfall::OtherSigner, .. })) => {
-                if demand.kind == APPROVAL { "signed by somebody else" } else { "attested by somebody else" }
-            }
-            Self::Unsigned(demand, _) if demand.kind == APPROVAL => "not signed",
-            Self::Unsigned(..) => "not attested",
-            Self::Undecided(_) => "signatures unavailable",
-            Self::BlocksUnchecked(_) => "not fully checked",
-        }
-    }
-}
-
-/// The full description, with a suggestion what to do.
-impl fmt::Display for Reason {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreadable(error) => write!(out, "the reference is not valid: {error}"),
-            Self::Denied => out.write_str("denied; use another image, or ask for the rule to be changed"),
-            Self::NotApproved => out.write_str("no rule approves it; use an approved image, or ask for a rule"),
-            Self::Unmet(Requirement::Exists) => out.write_str(
-                "this registry does not have it; push it first, or try again if it comes from another registry",
-            ),
-            Self::Unmet(Requirement::Digest) => out.write_str("it must be named by its digest, as in NAME@sha256:…"),
-            Self::Unmet(Requirement::ImmutableTag) => {
-                out.write_str("its tag can be moved; name it by an immutable tag of this registry, or by its digest")
-            }
-            Self::Unmet(Requirement::MaxAge) => {
-                out.write_str("it is too old, or not in this registry; build and push it again")
-            }
-            Self::Blocked(Blocked::Itself, reason) => write!(out, "it is blocked ({reason}); use another image"),
-            Self::Blocked(Blocked::Part(digest), reason) => write!(
-                out,
-                "its platform {:.19}… is blocked ({reason}); build that platform again or, if it is harmless, narrow the block \
-                 with `flotilla block --platform`",
-                digest.to_string()
-            ),
-            Self::Blocked(Blocked::DeletedTag, reason) => {
-                write!(
-                    out,
-                    "its tag named an image that is blocked ({reason}), and machines may still have it; use another tag"
-                )
-            }
-            Self::Blocked(Blocked::MovedTag, reason) => write!(
-                out,
-                "its tag named an image that is blocked ({reason}), and machines may still have it; add the digest of the \
-                 current one, as the mutating webhook does"
-            ),
-            Self::Unsigned(demand, None) => write!(out, "it has no {demand}{SEE_EXPLAIN}"),
-            Self::Unsigned(demand, Some(cause)) => write!(out, "it has no {demand} ({}){SEE_EXPLAIN}", cause.reason),
-            Self::Undecided(reason) => write!(out, "its signatures cannot be checked now: {reason}; try again"),
-            Self::BlocksUnchecked(reason) => write!(out, "it may be blocked or have a blocked platform: {reason}"),
-        }
-    }
-}
-
 /// A reference, with what the registry knows about the image.
 pub(crate) struct Known {
     pub(super) reference: ImageReference,
@@ -280,6 +193,8 @@ pub(crate) struct Known {
     time_ms: Option<u64>,
     /// Whether it has the statements that the policies demand of it.
     proofs: BTreeMap<Demand, Proof>,
+    /// `None` unless a policy requires a scan of it.
+    scans: Option<ImageScans>,
     /// Where it is to run, and the current time in milliseconds since the Unix epoch. Exceptions depend on them.
     namespace: String,
     now_ms: u64,
@@ -293,6 +208,20 @@ impl Known {
             .filter(|rule| !rule.demands().is_empty() && objectionable(rule, self, self.reference.tag.as_ref()))
             .flat_map(CompiledRule::demands)
             .collect()
+    }
+
+    /// What a rule demands of its scans; `None` if nothing.
+    pub(super) fn scan_check<'a>(&'a self, rule: &'a CompiledRule, rules: &'a ImageRules) -> Option<ScanCheck<'a>> {
+        let limit = rule.scanned?;
+        if !objectionable(rule, self, required_tag(self)) {
+            return None;
+        }
+        Some(ScanCheck {
+            limit,
+            exceptions: exceptions_for(rule, self).collect(),
+            settings: &rules.scanning,
+            now_ms: self.now_ms,
+        })
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
@@ -420,6 +349,13 @@ fn judge_image(
         if needs_digest && (to_be_pinned || subject.is_template) {
             block = None;
         }
+        if selected
+            .iter()
+            .flat_map(|policy| policy.rules.iter())
+            .any(|rule| known.scan_check(rule, facts.rules()).is_some())
+        {
+            known.scans = Some(facts.scans(known)?);
+        }
         for demand in known.demands(selected.iter().copied()) {
             let proof = facts.proof(known, demand, subject.now_ms)?;
             known.proofs.insert(demand.clone(), proof);
@@ -428,12 +364,12 @@ fn judge_image(
 
     let digest = known.as_ref().ok().and_then(|known| known.digest);
     let mut found = findings(facts, selected, subject, image, &known);
-    let lacks_signature = |finding: &Finding| {
-        finding.effect == Effect::Deny && matches!(finding.reason, Reason::Unsigned(..) | Reason::Undecided(_))
+    let lacks_proof = |finding: &Finding| {
+        finding.effect == Effect::Deny
+            && matches!(finding.reason, Reason::Unsigned(..) | Reason::Undecided(_) | Reason::Scan(_))
     };
-    // With its signature it would have been pinned, so the missing digest is only a consequence.
-    if digest.is_some() && found.iter().any(lacks_signature) && is_pinned(selected.iter().copied(), subject, Pin::Pods)
-    {
+    // With its signature or scan it would have been pinned, so the missing digest is only a consequence.
+    if digest.is_some() && found.iter().any(lacks_proof) && is_pinned(selected.iter().copied(), subject, Pin::Pods) {
         found.retain(|finding| finding.reason != Reason::Unmet(Requirement::Digest));
     }
     if block.is_none()
@@ -527,6 +463,7 @@ pub(super) fn known(
         is_pinned,
         time_ms,
         proofs: BTreeMap::new(),
+        scans: None,
         namespace: subject.namespace.clone(),
         now_ms: subject.now_ms,
     }))
@@ -564,6 +501,7 @@ fn findings(
 /// The effect of an objection; `None` if the policy ignores templates.
 fn effect(policy: &Policy, subject: &Subject, reason: &Reason) -> Option<Effect> {
     let by_mode = match policy.mode {
+        Mode::Enforce if matches!(reason, Reason::Scan(objection) if !objection.denies()) => Effect::Warn,
         Mode::Enforce => Effect::Deny,
         Mode::Warn => Effect::Warn,
         Mode::Audit => Effect::Audit,
@@ -614,6 +552,13 @@ fn objections<'a>(
                 ] {
                     if is_unmet {
                         object(Reason::Unmet(requirement));
+                    }
+                }
+                if let Some(scans) = &known.scans
+                    && let Some(check) = known.scan_check(rule, facts.rules())
+                {
+                    for objection in check.objections(scans) {
+                        object(Reason::Scan(objection));
                     }
                 }
                 for demand in demands {

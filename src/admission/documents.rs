@@ -11,9 +11,11 @@ use crate::documents::block::{Block, Blocks};
 use crate::documents::images::ImageRules;
 use crate::documents::in_force::{DocumentError, InForce};
 use crate::documents::policy::{Mode, Policy};
+use crate::documents::scanner::ScannerKeys;
 use crate::documents::settings::Settings;
 use crate::documents::signer::Signer;
 use crate::documents::{Document, InvalidDocument};
+use crate::trust::scanning::stored::VerifiedSummaries;
 use crate::trust::signatures::VerifiedStatements;
 
 /// The settings, policies, blocks and signers, which are compiled again when they change. Cheap to clone.
@@ -25,6 +27,7 @@ pub(crate) struct Documents {
     are_expected: bool,
     own_names: Arc<[String]>,
     verified: Arc<VerifiedStatements>,
+    summaries: Arc<VerifiedSummaries>,
 }
 
 /// The settings, policies, blocks and signers at one revision.
@@ -38,6 +41,8 @@ pub(crate) struct Compiled {
     pub(super) former_tags: Arc<FormerTags>,
     pub(crate) signers: Arc<Vec<Arc<Signer>>>,
     pub(super) verified: Arc<VerifiedStatements>,
+    pub(super) scanner: Arc<ScannerKeys>,
+    pub(super) summaries: Arc<VerifiedSummaries>,
 }
 
 /// Why no decision is possible.
@@ -54,12 +59,25 @@ pub(crate) enum NoDocuments {
 impl Documents {
     /// `own_names` are names of this registry, besides those in the settings.
     pub(crate) fn new(in_force: InForce, are_expected: bool, own_names: Vec<String>) -> Self {
-        Self { in_force, compiled: Arc::default(), are_expected, own_names: own_names.into(), verified: Arc::default() }
+        Self {
+            in_force,
+            compiled: Arc::default(),
+            are_expected,
+            own_names: own_names.into(),
+            verified: Arc::default(),
+            summaries: Arc::default(),
+        }
     }
 
     /// The revision of the last change to any document that decisions depend on.
     pub(super) fn changed(registry: &Registry) -> Result<u64, StorageError> {
-        let kinds = [DocumentKind::Policy, DocumentKind::Settings, DocumentKind::Block, DocumentKind::Signer];
+        let kinds = [
+            DocumentKind::Policy,
+            DocumentKind::Settings,
+            DocumentKind::Block,
+            DocumentKind::Signer,
+            DocumentKind::Scanner,
+        ];
         kinds.iter().try_fold(0, |changed, kind| Ok(registry.kind_revision(*kind)?.max(changed)))
     }
 
@@ -94,6 +112,8 @@ impl Documents {
             former_tags: Arc::default(),
             signers: Arc::new(self.in_force.signers_at(registry, revision)?),
             verified: self.verified.clone(),
+            scanner: self.in_force.scanner(registry)?.content,
+            summaries: self.summaries.clone(),
         };
         if changed <= revision {
             *known = Some(compiled.clone());
@@ -126,6 +146,7 @@ impl Documents {
             match name.kind() {
                 DocumentKind::Policy => replace(&mut policies, Policy::parse(text, 0)?, |policy| &policy.name),
                 DocumentKind::Block => replace(&mut blocks, Block::parse(text)?.into(), |block| &block.name),
+                DocumentKind::Scanner => compiled.scanner = ScannerKeys::parse(text)?.into(),
                 DocumentKind::Signer => replace(&mut signers, Signer::parse(text)?.into(), |signer| &signer.name),
                 DocumentKind::Settings => compiled.rules = self.rules_of(&Settings::parse(text)?),
                 _ => {}
@@ -135,6 +156,7 @@ impl Documents {
             match name.kind() {
                 DocumentKind::Policy => policies.retain(|policy| policy.name != name.name()),
                 DocumentKind::Block => blocks.retain(|block| block.name != name.name()),
+                DocumentKind::Scanner => compiled.scanner = Arc::default(),
                 DocumentKind::Signer => signers.retain(|signer| signer.name != name.name()),
                 DocumentKind::Settings => compiled.rules = self.rules_of(&Settings::default()),
                 _ => {}

@@ -17,12 +17,15 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Admission;
 use super::documents::Documents;
+use super::scan_requests::ScanRequests;
 use crate::cache::{Fetcher, LookedUp};
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 use crate::http::memory::Share;
 use crate::registry::oci::Oci;
 use crate::registry::oci::extract::Reference;
+use crate::trust::scanning::protocol::ScanJob;
+use crate::trust::scanning::summary::{RESCAN_AFTER_MS, ScanOutcome, ScanResult};
 use crate::trust::signatures::search::Files;
 
 /// How many images are looked up at a time.
@@ -49,6 +52,8 @@ pub(crate) struct Lookups {
     /// The manifests whose signatures were asked for, with the result.
     asked: Mutex<HashMap<(RepositoryName, Digest), Result<(), String>>>,
     has_fetched: AtomicBool,
+    /// `None` unless somebody waits for the images.
+    scan_requests: Option<ScanRequests>,
 }
 
 impl Lookups {
@@ -66,6 +71,25 @@ impl Lookups {
             unread: HashMap::new(),
             asked: Mutex::default(),
             has_fetched: AtomicBool::new(false),
+            scan_requests: None,
+        }
+    }
+
+    /// Lookups that ask the scanner for the scans that are missing or old.
+    pub(super) fn awaited(self, admission: &Admission) -> Self {
+        Self { scan_requests: Some(admission.scan_requests.clone()), ..self }
+    }
+
+    /// Asks for a scan of a manifest, unless its result is recent.
+    pub(super) fn request_scan(&self, repository: &RepositoryName, digest: Digest, result: Option<&ScanResult>) {
+        let is_recent = |result: &ScanResult| {
+            let scan = &result.best.scan;
+            scan.outcome != ScanOutcome::Failed && self.consensus.now_ms() < scan.scanned_ms + RESCAN_AFTER_MS
+        };
+        if let Some(requests) = &self.scan_requests
+            && !result.is_some_and(is_recent)
+        {
+            requests.add(ScanJob { repository: repository.clone(), digest });
         }
     }
 
@@ -81,7 +105,7 @@ impl Lookups {
         images: impl FnOnce(&ImageRules) -> Vec<String> + Clone + Send + 'static,
         max_wait: Duration,
     ) -> (Self, bool) {
-        let mut lookups = Self::within(admission, 3 * max_wait);
+        let mut lookups = Self::within(admission, 3 * max_wait).awaited(admission);
         let known = admission.consensus.applied_index();
         lookups.fetch_images(admission, images.clone(), 2 * max_wait).await;
         let is_stale = admission.catch_up(max_wait).await;

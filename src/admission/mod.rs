@@ -20,6 +20,8 @@ pub(crate) mod preview;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod properties;
 mod review;
+pub(crate) mod scan_requests;
+pub(crate) mod scan_verdict;
 pub(crate) mod serve;
 mod state;
 mod webhooks;
@@ -64,6 +66,7 @@ pub(crate) struct Admission {
     called: Mutex<Option<Instant>>,
     /// The address of a caller that `admission.callers` does not name, and when it was refused.
     refused_caller: Mutex<Option<(String, Instant)>>,
+    pub(crate) scan_requests: scan_requests::ScanRequests,
     pub(crate) metrics: metrics::Metrics,
 }
 
@@ -101,8 +104,14 @@ impl Admission {
             stale: Mutex::default(),
             called: Mutex::default(),
             refused_caller: Mutex::default(),
+            scan_requests: scan_requests::ScanRequests::default(),
             metrics: metrics::Metrics::default(),
         }
+    }
+
+    /// Whether this node has received a review since its start.
+    pub(crate) fn was_called(&self) -> bool {
+        self.called.lock().is_some()
     }
 
     /// Starts the task that compiles the rules: now, and after each change.

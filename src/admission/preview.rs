@@ -9,7 +9,8 @@ use flotilla_storage::StorageError;
 
 use super::Admission;
 use super::basis::DecisionBasis;
-use super::decide::{Decision, Effect, Reason, Subject, decide_pod};
+use super::decide::scans::{ScanConsequence, ScanObjection};
+use super::decide::{Decision, Effect, Finding, Reason, Subject, decide_pod};
 use super::lookups::Lookups;
 use super::state::AsOf;
 pub(crate) use super::state::PlannedImage;
@@ -44,7 +45,7 @@ pub(crate) struct PodVerdict {
     is_resolved: bool,
     /// The exceptions that apply to it.
     pub(crate) exceptions: BTreeSet<String>,
-    /// Why it would soon be refused, because an attestation expires. Only known with [`Assumption::Offline`].
+    /// Why it would soon be refused, because an attestation or a grace expires. Only known with [`Assumption::Offline`].
     pub(crate) expiring: Option<String>,
 }
 
@@ -57,7 +58,8 @@ impl PodVerdict {
             facts.looks_ahead.set(true);
             let later = decide_pod(facts, policies, pod);
             facts.looks_ahead.set(false);
-            expiring = expiry(policies, &later?.0);
+            expiring = expiry(policies, &later?.0)
+                .or_else(|| decision.findings.iter().find_map(|finding| end_of_grace(policies, finding)));
         }
         let denial = decision.findings.iter().find(|finding| finding.effect == Effect::Deny);
         Ok(Self {
@@ -87,10 +89,26 @@ fn expiry(policies: &[Policy], later: &Decision) -> Option<String> {
     Some(format!("its {demand} expires within {} (policy {})", timestamp::duration(demand.notice()), policy.name))
 }
 
-/// Whether a policy denies images once their attestations are too old.
+/// When an enforced policy will begin to deny an image for a vulnerability that it only warns of now.
+fn end_of_grace(policies: &[Policy], finding: &Finding) -> Option<String> {
+    let Reason::Scan(ScanObjection { consequence: ScanConsequence::Deadline(deadline_ms), short, .. }) =
+        &finding.reason
+    else {
+        return None;
+    };
+    let policy = policies.iter().find(|policy| policy.name == finding.policy && policy.mode == Mode::Enforce)?;
+    Some(format!(
+        "its grace for the {short} ends at {} (policy {})",
+        timestamp::to_second(deadline_ms / 1000),
+        policy.name
+    ))
+}
+
+/// Whether a policy denies images once their attestations or findings are too old.
 pub(crate) fn limits_age(policy: &Policy) -> bool {
     let mut demands = policy.rules.iter().flat_map(|rule| rule.demands());
-    policy.mode == Mode::Enforce && demands.any(|demand| demand.max_age.is_some())
+    let has_grace = policy.rules.iter().flat_map(|rule| rule.scanned).any(|limit| limit.grace_ms.is_some());
+    policy.mode == Mode::Enforce && (has_grace || demands.any(|demand| demand.max_age.is_some()))
 }
 
 impl Admission {
@@ -198,7 +216,7 @@ impl Admission {
         .await
     }
 
-    fn decidable(&self) -> Result<DecisionBasis, HttpError> {
+    pub(super) fn decidable(&self) -> Result<DecisionBasis, HttpError> {
         let mut standing = self.standing(false);
         standing.refusal.take().map_or(Ok(standing), |refusal| Err(HttpError::unavailable(refusal)))
     }

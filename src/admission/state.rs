@@ -7,6 +7,7 @@ use std::time::Duration;
 use flotilla_raft::{Changed, Place, Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 
+use super::decide::scans::ImageScans;
 use super::decide::{Blocked, Facts, Known};
 use super::documents::Compiled;
 use super::lookups::Lookups;
@@ -15,6 +16,7 @@ use crate::documents::demand::{Demand, is_of_type};
 use crate::documents::images::ImageRules;
 use crate::documents::signer::Signer;
 use crate::registry::image::ImageGraph;
+use crate::trust::scanning::stored::{ScanReadError, ScanReader};
 use crate::trust::signatures::search::{Attached, SignatureSearch};
 use crate::trust::signatures::{Cause, Proof, Shortfall, Unusable};
 
@@ -91,6 +93,37 @@ impl<'a> AsOf<'a> {
             };
             search.any(subject, &demand.kind, |attached| is_enough(repository, subject, attached))
         })
+    }
+
+    fn read_scans(&self, image: &Known) -> Result<ImageScans, ScanReadError> {
+        let Compiled { scanner, summaries, rules, .. } = &self.documents;
+        let unreachable = |reason: String| Ok(ImageScans::Unreachable(reason));
+        let Some(repository) = &image.repository else {
+            return unreachable(format!("{} is neither an upstream nor in registry_names", image.reference.registry));
+        };
+        let Some(digest) = image.digest else {
+            return match self.lookups.failure_in(repository) {
+                Some(failure) => Err(ScanReadError::Unread(failure)),
+                None => unreachable(format!("{repository} has no such tag")),
+            };
+        };
+        if scanner.signers.is_empty() {
+            return unreachable("this registry has no scanner; see `flotilla scanner init --help`".to_owned());
+        }
+        let planned = self.planned_in(repository).filter(|planned| planned.digest == digest);
+        let repository = planned.map_or(repository, |planned| &planned.source);
+        let reader = ScanReader { registry: &self.registry, keys: scanner, verified: summaries, files: self.lookups };
+        let images = ImageGraph::new(&self.registry, repository).with_deleted();
+        let mut platforms = Vec::new();
+        for target in reader.targets(rules, repository, digest)? {
+            let result = reader.history(&target.digest)?.result();
+            if result.is_none() && !rules.is_cached(repository) && images.record(&target.digest)?.is_none() {
+                return unreachable(format!("{repository} has no manifest {}", target.digest));
+            }
+            self.lookups.request_scan(repository, target.digest, result.as_ref());
+            platforms.push((target, result));
+        }
+        Ok(ImageScans::Platforms(platforms))
     }
 
     fn signers_of(&self, demand: &Demand) -> Vec<Arc<Signer>> {
@@ -209,13 +242,21 @@ impl Facts for AsOf<'_> {
     }
 
     fn why_blocks_are_unchecked(&self, image: &Known) -> Option<String> {
-        if self.registry.restore().is_ok_and(|restore| restore.is_locked()) {
+        if self.registry.restore().map_or(true, |restore| restore.is_locked()) {
             return Some("the registry has not restored its blocks yet".to_owned());
         }
         if self.documents.blocks.all.is_empty() {
             return None;
         }
         self.lookups.unread(image.repository.as_ref()?, &image.reference)
+    }
+
+    fn scans(&self, image: &Known) -> Result<ImageScans, StorageError> {
+        match self.read_scans(image) {
+            Ok(scans) => Ok(scans),
+            Err(ScanReadError::Unread(reason)) => Ok(ImageScans::Unread(reason)),
+            Err(ScanReadError::Storage(error)) => Err(error),
+        }
     }
 
     fn proof(&self, image: &Known, demand: &Demand, now_ms: u64) -> Result<Proof, StorageError> {

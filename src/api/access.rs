@@ -81,6 +81,7 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
             Some(Reason::Rule(_)) if !may_audit => "an access rule allows it".to_owned(),
             Some(Reason::Rule(_)) => rule.unwrap_or_default(),
             Some(Reason::Kubernetes) => "a role in Kubernetes allows it".to_owned(),
+            Some(Reason::Scanner) => "it is the scanner".to_owned(),
             Some(Reason::Owner) => "it owns the team".to_owned(),
             None if !exists => "there is no such account".to_owned(),
             None if !allowed_for.is_empty() => {

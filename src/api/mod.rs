@@ -30,6 +30,7 @@ pub(crate) mod restore;
 pub(crate) mod retention;
 pub(crate) mod routes;
 pub(crate) mod running;
+pub(crate) mod scanner;
 pub(crate) mod scrub;
 pub(crate) mod secret_files;
 mod source;
@@ -67,6 +68,7 @@ pub(crate) fn configure(routes: &mut impl Routes) {
     repositories::configure(routes);
     undo::configure(routes);
     reporters::configure(routes);
+    scanner::configure(routes);
     follows::configure(routes);
     restore::configure(routes);
     routes.service(deleted_images::find_deleted_images);

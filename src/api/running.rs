@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use actix_web::{HttpRequest, HttpResponse, get, post, web};
-use flotilla_raft::DocumentName;
 use flotilla_raft::json::Object;
+use flotilla_raft::{DocumentKind, DocumentName};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
@@ -13,9 +13,11 @@ use super::routes::Routes;
 use crate::admission::workloads::StoppedImage;
 #[cfg(test)]
 use crate::admission::workloads::{Exposure, RunningImages};
+use crate::documents::Document;
 use crate::documents::image_reference::{ImageReference, without_scheme};
+use crate::documents::policy::Policy;
 use crate::http::body::read_body;
-use crate::http::error::HttpError;
+use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{query, query_all};
 use crate::http::revision::at_revision;
 use crate::node::Node;
@@ -50,6 +52,9 @@ pub(crate) struct WantedImage {
 pub(crate) struct StoppedImages {
     /// One entry for each image and namespace.
     pub(crate) stopped: Vec<StoppedImage>,
+    /// Where the policies match nothing that runs, or depend on tags that are not pinned.
+    #[serde(default)]
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Lists the images of all pods and workloads, and whether they would start if every other registry were down.
@@ -68,21 +73,29 @@ async fn list_running(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
     Ok(at_revision(images.revision, freshness, &images))
 }
 
-/// Searches the scans and SBOMs of the images of all pods and workloads. Takes either `cve` or `package`.
+/// Searches the scans and SBOMs of the images of all pods and workloads. Takes one of `cve`, `package` and `severity`.
 #[cfg_attr(test, utoipa::path(
     params(
         ("cluster" = Option<String>, Query, description = "Only the cluster that reports under this name"),
         ("cve" = Option<String>, Query, description = "The id of a vulnerability, such as `CVE-2026-1234`"),
         ("package" = Option<String>, Query, description = "A part of a package's name, or `NAME@VERSION`"),
+        ("severity" = Option<String>, Query, description = "The mildest severity that is listed, such as `high`"),
     ),
     responses((status = 200, body = Exposure), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
 ))]
 #[get("/api/v1/running/search")]
 async fn search_running(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    let question = match (query(&request, "cve"), query(&request, "package")) {
-        (Some(id), None) => Question::vulnerability(&id).map_err(|reason| refused(format_args!("cve: {reason}")))?,
-        (None, Some(name)) => Question::package(&name).map_err(|reason| refused(format_args!("package: {reason}")))?,
-        _ => return Err(refused("ask for either `cve` or `package`")),
+    let question = match (query(&request, "cve"), query(&request, "package"), query(&request, "severity")) {
+        (None, None, Some(word)) => {
+            Question::severity(&word).map_err(|reason| refused(format_args!("severity: {reason}")))?
+        }
+        (Some(id), None, None) => {
+            Question::vulnerability(&id).map_err(|reason| refused(format_args!("cve: {reason}")))?
+        }
+        (None, Some(name), None) => {
+            Question::package(&name).map_err(|reason| refused(format_args!("package: {reason}")))?
+        }
+        _ => return Err(refused("ask for one of `cve`, `package` and `severity`")),
     };
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
@@ -132,6 +145,18 @@ async fn preview_documents(
     let deleted = deleted.map_err(|invalid| refused(format_args!("delete: {invalid}")))?;
     let applied = if deleted.is_empty() { documents_in(&node, &request, payload).await? } else { Vec::new() };
     let freshness = node.catch_up().await?;
+    let warnings = policy_warnings(&node, applied.clone()).await?;
     let stopped = node.workloads.stopped_by(applied, deleted).await?;
-    Ok(at_revision(node.consensus.applied_index(), freshness, &StoppedImages { stopped }))
+    Ok(at_revision(node.consensus.applied_index(), freshness, &StoppedImages { stopped, warnings }))
+}
+
+async fn policy_warnings(node: &Node, mut documents: Vec<Document>) -> Result<Vec<String>, HttpError> {
+    documents.retain(|document| document.name.kind() == DocumentKind::Policy);
+    if documents.is_empty() {
+        return Ok(Vec::new());
+    }
+    let parse = move || {
+        documents.iter().map(|document| Policy::parse(&document.text, 0).map_err(refused)).collect::<Result<_, _>>()
+    };
+    node.workloads.policy_warnings(blocking_http(parse).await?).await
 }

@@ -1,25 +1,33 @@
 //! How long an upstream has had an image. New ones can be held back, because malicious images are usually found within
 //! days (`min_age`).
 
-use std::collections::HashSet;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use actix_web::http::StatusCode;
-use flotilla_storage::Digest;
+use flotilla_raft::clock::AHEAD_MAX_MS;
+use flotilla_raft::{Command, WholeState as _, level};
+use flotilla_storage::{Algorithm, Digest, StorageError};
 use serde::Deserialize;
+use uuid::Uuid;
 
 use super::{Cached, Fetcher};
 use crate::cache::client::RemoteError;
 use crate::process::blocking::blocking;
-use crate::registry::image::{Descent, Manifest};
+use crate::registry::image::{Descent, Descriptor, ImageGraph, Manifest, Platform};
 use crate::registry::oci::extract::Reference;
-use crate::values::timestamp;
+use crate::values::{duration, timestamp};
 
 /// The largest configuration of an image that is read for a date, in bytes.
 const DATED_BYTES: usize = 4 << 20;
 
 /// The most parts of an artifact, and images of an index, whose dates are read.
 const DATED_MAX: usize = 20;
+
+/// The beginning of 2013, before which there were no images. Reproducible builds write 1970, 1980 or 2000.
+const EARLIEST_DATE: Duration = Duration::from_secs(1_356_998_400);
+
+/// How long to wait until this node has applied a sighting.
+const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The configuration of an image.
 #[derive(Default, Deserialize)]
@@ -40,7 +48,7 @@ impl Fetcher {
     /// not have.
     ///
     /// # Errors
-    /// It is too new, or its age is not known. Then clients get 403.
+    /// It is too new. Then clients get 403.
     pub(super) async fn check_age(
         &self,
         cached: &Cached,
@@ -49,105 +57,193 @@ impl Fetcher {
         manifest: &Manifest,
         previous: &[Digest],
     ) -> Result<(), RemoteError> {
-        if cached.upstream.min_age.is_zero() {
+        // A statement has no date, and its image was old enough.
+        if cached.upstream.min_age.is_zero()
+            || is_trivy_database(manifest)
+            || self.is_statement(cached, reference, digest, manifest).await?
+        {
             return Ok(());
         }
-        // They have no date, and their image was old enough.
-        if self.is_statement(cached, reference, digest, manifest).await? {
-            return Ok(());
+        let mut uploaded = None;
+        if cached.upstream.trusts_dates() {
+            uploaded = self.uploaded_since(cached, manifest, previous).await?;
         }
-        let attestations: HashSet<Digest> = manifest.attestations().map(|(attestation, _)| attestation).collect();
-        let images: Vec<_> = manifest.manifests.iter().filter(|image| !attestations.contains(&image.digest)).collect();
-        let mut newest = None;
-        let mut undated = None;
-        for image in images.iter().filter(|image| !previous.contains(&image.digest)).take(DATED_MAX) {
-            match self.uploaded_image(cached, &image.digest).await {
-                Ok(uploaded) => newest = newest.max(Some(uploaded)),
-                Err(problem) if problem.is_temporary() => return Err(problem),
-                // A platform that the upstream does not have, or a record of how the image was built. If a client pulls it,
-                // it is checked separately.
-                Err(problem) => undated = Some(problem),
-            }
+        // A platform without a date counts from the sighting of its index.
+        if uploaded.is_none() || !manifest.manifests.is_empty() {
+            self.record_sighting(cached, digest).await?;
         }
-        let uploaded = match newest {
-            Some(newest) => newest,
-            None if !images.iter().any(|image| previous.contains(&image.digest)) && undated.is_some() => {
-                return undated.map_or(Ok(()), Err);
-            }
-            // An index with fewer images than before.
-            None if !images.is_empty() => return Ok(()),
-            None => self.uploaded(cached, manifest).await?,
-        };
         self.0.manifests.uploaded.insert((cached.repository.clone(), digest), uploaded);
-        old_enough(cached, uploaded)
+        let unknown = || {
+            let reason = "min_age counts from when this registry first saw an image, and it needs a quorum and a completed \
+                          upgrade to record that";
+            Err(RemoteError::new(StatusCode::FORBIDDEN, reason))
+        };
+        self.age(cached, digest, uploaded).await?.map_or_else(unknown, |age| age.check(cached, digest))
     }
 
     /// As [`Fetcher::check_age`], if the manifest has been checked before.
-    pub(super) fn check_known_age(&self, cached: &Cached, digest: &Digest) -> Result<(), RemoteError> {
-        let known = self.0.manifests.uploaded.get(&(cached.repository.clone(), *digest));
-        known.map_or(Ok(()), |uploaded| old_enough(cached, uploaded))
+    pub(super) async fn check_known_age(&self, cached: &Cached, digest: Digest) -> Result<(), RemoteError> {
+        let Some(uploaded) = self.0.manifests.uploaded.get(&(cached.repository.clone(), digest)) else { return Ok(()) };
+        self.age(cached, digest, uploaded).await?.map_or(Ok(()), |age| age.check(cached, digest))
     }
 
-    async fn uploaded_image(&self, cached: &Cached, digest: &Digest) -> Result<SystemTime, RemoteError> {
-        let mut descent = Descent::new([*digest]);
-        let mut newest = None;
+    /// Does nothing without a quorum, or during an upgrade.
+    async fn record_sighting(&self, cached: &Cached, digest: Digest) -> Result<(), RemoteError> {
+        let consensus = &self.0.consensus;
+        let registry = consensus.registry();
+        let repository = cached.repository.clone();
+        let is_known = match registry.first_seen_ms(&repository, &digest)? {
+            Some(seen_ms) => seen_ms <= consensus.now_ms() + AHEAD_MAX_MS,
+            None => registry.manifest(&repository, &digest)?.is_some(),
+        };
+        if !is_known
+            && consensus.level() >= level::SIGHTINGS
+            && let Ok(answer) = consensus.propose(Uuid::new_v4(), Command::RecordSighting { repository, digest }).await
+        {
+            consensus.wait_applied(answer.revision, APPLIED_WITHIN).await;
+        }
+        Ok(())
+    }
+
+    /// `None` if the manifest has neither a date nor a sighting.
+    async fn age(
+        &self,
+        cached: &Cached,
+        digest: Digest,
+        uploaded: Option<SystemTime>,
+    ) -> Result<Option<ImageAge>, RemoteError> {
+        let registry = self.0.consensus.registry().clone();
+        let now_ms = self.0.consensus.agreed_now_ms();
+        let Cached { repository, upstream, .. } = cached.clone();
+        let age = blocking(move || {
+            let mut manifests = ImageGraph::new(&registry, &repository).containers(digest, ImageGraph::SIGNING_MAX)?;
+            manifests.push(digest);
+            if manifests.iter().any(|manifest| upstream.has_released(manifest)) {
+                return Ok(Some(ImageAge::Exempt));
+            }
+            if upstream.trusts_dates()
+                && let Some(uploaded) = uploaded
+            {
+                return Ok(Some(ImageAge::AtUpstream(uploaded.elapsed().unwrap_or_default())));
+            }
+            let mut longest = None;
+            for manifest in manifests {
+                match registry.first_seen_ms(&repository, &manifest)? {
+                    Some(seen_ms) if seen_ms <= now_ms + AHEAD_MAX_MS => {
+                        longest = longest.max(Some(Duration::from_millis(now_ms.saturating_sub(seen_ms))));
+                    }
+                    // It was cached before sightings were recorded.
+                    None if registry.manifest(&repository, &manifest)?.is_some() => return Ok(Some(ImageAge::Exempt)),
+                    _ => {}
+                }
+            }
+            Ok::<_, StorageError>(longest.map(ImageAge::SinceFirstSeen))
+        });
+        Ok(age.await??)
+    }
+
+    /// When the newest image in a manifest was uploaded, apart from those in `previous`; `None` if one has no plausible date.
+    async fn uploaded_since(
+        &self,
+        cached: &Cached,
+        manifest: &Manifest,
+        previous: &[Digest],
+    ) -> Result<Option<SystemTime>, RemoteError> {
+        if images_in(manifest).next().is_none() {
+            return self.uploaded(cached, manifest).await;
+        }
+        let mut descent = Descent::new(images_in(manifest).filter(|image| !previous.contains(image)));
+        let has_previous = images_in(manifest).any(|image| previous.contains(&image));
+        let mut newest = has_previous.then_some(UNIX_EPOCH);
         for _ in 0..DATED_MAX {
             let Some(digest) = descent.next() else { break };
-            let body = self.remote(cached)?.manifest(&Reference::Digest(digest)).await?.body;
-            let manifest = blocking(move || Manifest::read(&body)).await?;
-            let added = descent.added();
-            descent.add(manifest.manifests.iter().filter(|entry| entry.attested().is_none()).map(|entry| entry.digest));
-            if descent.added() == added {
-                newest = newest.max(Some(self.uploaded(cached, &manifest).await?));
+            let body = match self.remote(cached)?.manifest(&Reference::Digest(digest)).await {
+                Ok(found) => found.body,
+                Err(problem) if problem.is_temporary() => return Err(problem),
+                // A platform that the upstream does not have. If a client pulls it, it is checked separately.
+                Err(_) => continue,
+            };
+            let part = blocking(move || Manifest::read(&body)).await?;
+            if part.manifests.is_empty() {
+                let Some(uploaded) = self.uploaded(cached, &part).await? else { return Ok(None) };
+                newest = newest.max(Some(uploaded));
             }
+            descent.add(images_in(&part));
         }
-        newest.ok_or_else(|| unknown_age(cached))
+        Ok(newest)
     }
 
-    /// When the newest part was uploaded.
-    async fn uploaded(&self, cached: &Cached, dated: &Manifest) -> Result<SystemTime, RemoteError> {
-        let unknown = || unknown_age(cached);
-        let config = dated.config.as_ref().ok_or_else(unknown)?;
+    /// When the newest part of a manifest was uploaded; `None` if one has no plausible date.
+    async fn uploaded(&self, cached: &Cached, dated: &Manifest) -> Result<Option<SystemTime>, RemoteError> {
+        let Some(config) = &dated.config else { return Ok(None) };
         let answer = self.remote(cached)?.blob(&config.digest, 0).await?;
-        let mut newest = answer.modified;
+        let mut newest = answer.modified.filter(is_plausible);
         let config: Config =
             serde_json::from_slice(&answer.read(&cached.upstream, DATED_BYTES).await?).unwrap_or_default();
         // The configuration of an image contains the digests of its layers, so its date is enough.
         if !dated.layers.is_empty() && config.rootfs.is_some_and(|rootfs| rootfs.diff_ids.len() == dated.layers.len()) {
-            // Without its time zone, because ages are days.
-            let created = || match config.created.as_ref()?.get(..19)? {
-                // Some tools write the year 1 instead of omitting the date.
-                text if text < "1970" => Some(SystemTime::UNIX_EPOCH),
-                text => humantime::parse_rfc3339_weak(text).ok(),
-            };
-            return newest.or_else(created).ok_or_else(unknown);
+            let created = || UNIX_EPOCH.checked_add(duration::since_epoch(config.created.as_ref()?).ok()?);
+            return Ok(newest.or_else(|| created().filter(is_plausible)));
         }
         if dated.layers.len() > DATED_MAX {
-            return Err(unknown());
+            return Ok(None);
         }
         for layer in &dated.layers {
             let answer = self.remote(cached)?.blob(&layer.digest, 0).await?;
-            newest = newest.max(Some(answer.modified.ok_or_else(unknown)?));
+            let Some(modified) = answer.modified.filter(is_plausible) else { return Ok(None) };
+            newest = newest.max(Some(modified));
         }
-        newest.ok_or_else(unknown)
+        Ok(newest)
     }
 }
 
-fn unknown_age(cached: &Cached) -> RemoteError {
-    let registry = cached.upstream.registry();
-    let message = format!("cannot find out how long {registry} has had this image, which min_age requires");
-    RemoteError::new(StatusCode::FORBIDDEN, message)
+/// How old an image is, for `min_age`.
+enum ImageAge {
+    Exempt,
+    AtUpstream(Duration),
+    SinceFirstSeen(Duration),
 }
 
-fn old_enough(cached: &Cached, uploaded: SystemTime) -> Result<(), RemoteError> {
-    let age = uploaded.elapsed().unwrap_or_default();
-    let min_age = cached.upstream.min_age;
-    if age >= min_age {
-        return Ok(());
+impl ImageAge {
+    fn check(self, cached: &Cached, digest: Digest) -> Result<(), RemoteError> {
+        let min_age = cached.upstream.min_age;
+        let registry = cached.upstream.registry();
+        let text = |age: Duration| timestamp::duration(Duration::from_secs(age.as_secs()));
+        let reason = match self {
+            Self::AtUpstream(age) if age < min_age => {
+                format!("this image has only been at {registry} for {}", text(age))
+            }
+            Self::SinceFirstSeen(age) if age < min_age => {
+                format!("this image was first seen at {registry} {} ago", text(age))
+            }
+            _ => return Ok(()),
+        };
+        let message = format!(
+            "{reason}, but min_age is {}; an administrator can add {digest} to `released` of the upstream",
+            text(min_age)
+        );
+        Err(RemoteError::new(StatusCode::FORBIDDEN, message))
     }
-    let registry = cached.upstream.registry();
-    let age = timestamp::duration(Duration::from_secs(age.as_secs()));
-    let min_age = timestamp::duration(min_age);
-    let message = format!("this image has only been at {registry} for {age}, but min_age is {min_age}");
-    Err(RemoteError::new(StatusCode::FORBIDDEN, message))
+}
+
+/// The entries of an index, without the records of how its images were built.
+fn images_in(index: &Manifest) -> impl Iterator<Item = Digest> {
+    let is_record =
+        |entry: &&Descriptor| entry.attested().is_some() || entry.platform.as_ref().is_some_and(Platform::is_unknown);
+    index.manifests.iter().filter(move |entry| !is_record(entry)).map(|entry| entry.digest)
+}
+
+fn is_plausible(time: &SystemTime) -> bool {
+    (UNIX_EPOCH + EARLIEST_DATE..SystemTime::now() + Duration::from_millis(AHEAD_MAX_MS)).contains(time)
+}
+
+/// Such a database is of no use once it is old, and no runtime can start it.
+fn is_trivy_database(manifest: &Manifest) -> bool {
+    let is_of_trivy = |blob: &Descriptor| blob.media_type.starts_with("application/vnd.aquasec.trivy.");
+    let has_empty_config =
+        manifest.config.as_ref().is_some_and(|config| config.digest == Digest::of(Algorithm::Sha256, b"{}"));
+    has_empty_config
+        && manifest.manifests.is_empty()
+        && !manifest.layers.is_empty()
+        && manifest.layers.iter().all(is_of_trivy)
 }

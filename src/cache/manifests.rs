@@ -87,8 +87,8 @@ pub(super) struct Manifests {
     compared: Cache<(RepositoryName, Tag), Compared>,
     /// When this node was last asked for a manifest, in milliseconds since the Unix epoch.
     used: Cache<(RepositoryName, Digest), u64>,
-    /// When manifests were uploaded to their upstream, if that was checked.
-    pub(super) uploaded: Cache<(RepositoryName, Digest), SystemTime>,
+    /// When manifests were uploaded to their upstream, if that was checked; `None` without a plausible date.
+    pub(super) uploaded: Cache<(RepositoryName, Digest), Option<SystemTime>>,
 }
 
 impl Default for Manifests {
@@ -306,13 +306,13 @@ impl Fetcher {
     ) -> Result<Option<RemoteManifest>, RemoteError> {
         let remote = self.remote(cached)?;
         if let Reference::Digest(digest) = reference {
-            self.check_known_age(cached, digest)?;
+            self.check_known_age(cached, *digest).await?;
         } else if current.is_some() || !cached.upstream.min_age.is_zero() {
             let RemoteManifest { digest, media_type, body } = remote.resolve(reference).await?;
             if Some(digest) == current {
                 return Ok(None);
             }
-            self.check_known_age(cached, &digest)?;
+            self.check_known_age(cached, digest).await?;
             if let Some(body) = body {
                 return Ok(Some(RemoteManifest { digest, media_type, body }));
             }

@@ -18,6 +18,7 @@ use crate::http::route::Route;
 use crate::http::{DOCKER_CONTENT_DIGEST, checked};
 use crate::registry::oci::extract::Reference;
 use crate::registry::oci::restore::Restore;
+use crate::registry::oci::scans::is_from_scanner;
 use crate::registry::oci::{self, tags};
 use crate::registry::view::Repository;
 
@@ -88,6 +89,13 @@ struct CachedPull {
 impl CachedPull {
     async fn manifest(&self, reference: &str) -> Result<HttpResponse, HttpError> {
         let Self { fetcher, cached, .. } = self;
+        if is_from_scanner(&self.request) {
+            // A daily scan must not keep an image from being evicted.
+            match self.stored(Route::Manifest(cached.repository.clone(), reference.to_owned())).await {
+                Err(error) if error.status_code() == StatusCode::NOT_FOUND => {}
+                response => return response,
+            }
+        }
         let mut evicted = 0;
         loop {
             let found = fetcher.manifest(cached, reference).await?;

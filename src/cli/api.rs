@@ -169,9 +169,14 @@ impl Node {
         Some(Self { urls: vec![url.parse().ok()?], learned: Arc::default(), ..self.clone() })
     }
 
-    /// The same nodes, with the key of a restore in place of the login.
-    pub(super) fn with_restore_key(&self, key: &str) -> Self {
-        Self { urls: self.urls().to_vec(), user: Some(UserOption::new("restore", key)), ..self.clone() }
+    /// The same nodes, with a token or the key of a restore in place of the login.
+    pub(super) fn with_login(&self, name: &str, key: &str) -> Self {
+        Self { urls: self.urls().to_vec(), user: Some(UserOption::new(name, key)), ..self.clone() }
+    }
+
+    /// Makes the next request read the certificate authority again, and connect anew, perhaps to another node.
+    pub(super) fn reconnect(&self) {
+        self.learned.clients.lock().clear();
     }
 
     /// Another site. The same user logs in there, but it has a cluster secret and a certificate authority of its own.

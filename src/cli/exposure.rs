@@ -1,4 +1,4 @@
-//! `flotilla running --cve` and `--package`: which images that run are affected.
+//! `flotilla running --cve`, `--package` and `--severity`: which images that run are affected.
 
 use reqwest::{Method, RequestBuilder};
 
@@ -15,13 +15,17 @@ const UNKNOWN_MAX: usize = 20;
 
 /// Asks a node, and prints its answer.
 pub(super) async fn search(query: &Query, question: &Question, cluster: Option<&str>) -> anyhow::Result<()> {
-    let name = if matches!(question, Question::Package(..)) { "package" } else { "cve" };
+    let parameter = match question {
+        Question::Vulnerability(id) => ("cve", id.clone()),
+        Question::Package(..) => ("package", question.to_string()),
+        Question::Severity(severity) => ("severity", severity.to_string()),
+    };
     let fill = |request: RequestBuilder| {
-        request.query(&[(name, question.to_string())]).query(&[("cluster", cluster)]).timeout(api::RETRY_TIMEOUT)
+        request.query(&[parameter]).query(&[("cluster", cluster)]).timeout(api::RETRY_TIMEOUT)
     };
     let found = accepted(query.node.open(Method::GET, "/api/v1/running/search", fill).await?).await?.json().await?;
     query.show(&found, |found: &Exposure| {
-        let tables = [affected(found), unknown(found)].into_iter().flatten();
+        let tables = [affected(found, question), unknown(found)].into_iter().flatten();
         Vec::from_iter(tables.chain([found.summary(question).join("\n")])).join("\n\n")
     })
 }
@@ -33,7 +37,7 @@ fn name(one: &ExposedImage) -> String {
     }
 }
 
-fn affected(found: &Exposure) -> Option<String> {
+fn affected(found: &Exposure, question: &Question) -> Option<String> {
     let mut table = table(["image", "package", "severity", "fixed in", "report", "used by"]);
     for (one, found) in found.affected.iter().flat_map(|one| one.matches.iter().map(move |found| (one, found))) {
         let by = if found.signers.is_empty() {
@@ -41,10 +45,11 @@ fn affected(found: &Exposure) -> Option<String> {
         } else {
             format!("by {}", found.signers.join(" and "))
         };
+        let id = if matches!(question, Question::Severity(_)) { format!(" ({})", found.id) } else { String::new() };
         table.add_row([
             name(one),
             format!("{} {}", found.package, found.version),
-            found.severity.map_or("-".to_owned(), |severity| severity.to_string()),
+            found.severity.map_or("-".to_owned(), |severity| format!("{severity}{id}")),
             if found.fixed.is_empty() { "-".to_owned() } else { found.fixed.clone() },
             format!("{}, {by}", made(&found.time, found.is_undated)),
             one.used_by.join(", "),

@@ -20,18 +20,18 @@ const WITHOUT_DRY_RUN: [(&str, &str); 5] = [
         "whoami, registry list, check-config, secret new, ca, status, cluster status, node list, scrub status, get, history, \
          repository list, tag list, tag history, inspect, watch, hook list, retention plan, gc plan, gc explain, user list, \
          robot list, access can, audit, export list, export verify, follow status, follow check, follow wait, \
-         policy explain, policy webhooks, reporter list, credential-provider",
+         policy explain, policy webhooks, reporter list, scanner status, scanner wait, credential-provider",
     ),
     (
         "It changes the one thing that it names",
         "login, logout, registry use, dev node, edit, cluster resize, cluster upgrade, cluster confirm-move, cluster recover, \
          node drain, node decommission, node replace, node remove, node rebuild, hook skip, \
          unblock, user add, user password, user groups, user revoke, robot add, robot token, robot groups, \
-         follow hand-over, follow take-over, cluster abandon-restore",
+         follow hand-over, follow take-over, cluster abandon-restore, scanner init, scanner retire-key",
     ),
     ("Another command is its dry run, or the same one without an option", "fsck, running, policy test, export"),
     ("It only tests something, or writes files of its own", "drill, scrub run, hook test, completions, node-setup"),
-    ("It runs until it is stopped", "serve, dev, reporter run"),
+    ("It runs until it is stopped", "serve, dev, reporter run, scanner run, scanner trivy"),
 ];
 
 /// Options that keep a second meaning, because a release has offered it and no other name is better.

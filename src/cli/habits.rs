@@ -72,6 +72,7 @@ const HABITS: &[(&str, Remedy)] = &[
         "search|find",
         Advise("`flotilla repository list '**/*word*'` finds repositories by name; the web pages have a search, too"),
     ),
+    ("scan", Advise("`flotilla scanner wait IMAGE` waits for the scan of an image, and prints the verdict")),
     ("digest", Advise("`flotilla inspect IMAGE` prints the digest; with --json, it is the field `digest`")),
     (
         "manifest",

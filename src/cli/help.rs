@@ -16,7 +16,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 11] = [
     ("Manage images", &["watch", "hook", "retention", "gc", "block", "unblock", "undo"]),
     ("Control access", &["user", "robot", "access", "audit"]),
     ("Back up and migrate", &["export", "import", "follow"]),
-    ("Work with Kubernetes", &["policy", "running", "reporter"]),
+    ("Work with Kubernetes", &["policy", "running", "scanner", "reporter"]),
     ("Set up your shell", &["completions"]),
     (FOR_PROGRAMS, &["node-setup", "credential-provider"]),
 ];

@@ -4,7 +4,10 @@ use clap::{Command, CommandFactory as _};
 
 /// Commands that print no data.
 const WITHOUT_JSON: [(&str, &[&str]); 4] = [
-    ("It runs until it is stopped, and prints a log", &["serve", "dev", "node-setup", "reporter run"]),
+    (
+        "It runs until it is stopped, and prints a log",
+        &["serve", "dev", "node-setup", "reporter run", "scanner run", "scanner trivy"],
+    ),
     ("It prints a format that another program defines", &["secret new", "ca", "completions", "credential-provider"]),
     (
         "It only confirms what it was told to do",
@@ -17,6 +20,8 @@ const WITHOUT_JSON: [(&str, &[&str]); 4] = [
             "node replace",
             "cluster upgrade",
             "cluster abandon-restore",
+            "scanner init",
+            "scanner retire-key",
         ],
     ),
     (

@@ -74,6 +74,7 @@ pub(super) fn own_creation(kind: DocumentKind) -> Option<&'static str> {
         DocumentKind::User => Some("flotilla user add NAME"),
         DocumentKind::Robot => Some("flotilla robot add NAME"),
         DocumentKind::Block => Some("flotilla block IMAGE --reason TEXT"),
+        DocumentKind::Scanner => Some("flotilla scanner init"),
         DocumentKind::Revocations => Some("flotilla user revoke NAME"),
         _ => None,
     }

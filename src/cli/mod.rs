@@ -55,6 +55,7 @@ mod repository;
 mod reset_time;
 mod retention;
 mod running;
+mod scanner;
 mod scrub;
 mod secret;
 mod serve;
@@ -155,6 +156,8 @@ enum Command {
     Reporter(reporter::ReporterCommand),
     #[command(subcommand)]
     Follow(follow::SiteCommand),
+    #[command(subcommand)]
+    Scanner(scanner::ScannerCommand),
     Watch(watch::Watch),
     Completions(completions::Completions),
 }
@@ -184,7 +187,7 @@ pub(crate) fn run() -> ExitCode {
         output::reserve_for_json();
     }
     // Its status 1 is an answer, which a refused login must not give.
-    let is_question = matches!(cli.command, Command::Access(_));
+    let is_question = matches!(cli.command, Command::Access(_) | Command::Scanner(scanner::ScannerCommand::Wait(_)));
     let done = match cli.command {
         Command::Login(login) => login.run(),
         Command::Logout(logout) => logout.run(),
@@ -227,6 +230,7 @@ pub(crate) fn run() -> ExitCode {
         Command::Undo(undo) => undo.run(),
         Command::Reporter(reporter) => reporter.run(),
         Command::Follow(follow) => follow.run(),
+        Command::Scanner(scanner) => scanner.run(),
         Command::Watch(watch) => watch.run(),
         Command::Completions(completions) => completions.run(Cli::command()),
     };

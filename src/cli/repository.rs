@@ -246,6 +246,11 @@ impl Delete {
     }
 
     async fn delete(&self, name: &RepositoryName) -> anyhow::Result<()> {
+        if name.holds_scans() {
+            complain(format_args!(
+                "warning: {name} holds the scanner's results. Without them, every finding counts as one of a first scan, and may deny its image"
+            ));
+        }
         // Whoever may delete a repository need not be allowed to read the signers.
         for text in texts(&self.query.node, Some("signer"), None).await.unwrap_or_default() {
             if let Some(signer) = Signer::parse(&text).ok().filter(|signer| signer.repository.as_ref() == Some(name)) {

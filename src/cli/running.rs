@@ -19,7 +19,7 @@ use crate::values::registry_host::registry_of;
 /// An image would start if all its layers for the platforms of the machines are stored here, machines pull it from here, and
 /// policies admit it.
 ///
-/// With --cve or --package, searches the scans and SBOMs of these images instead, and says which images have none.
+/// With --cve, --package or --severity, searches the scans and SBOMs of these images instead, and says which images have none.
 ///
 /// Example: `flotilla running`
 #[derive(Debug, clap::Args)]
@@ -46,13 +46,17 @@ pub(super) struct RunningCommand {
     #[arg(long, value_name = "NAME", value_parser = Question::package, conflicts_with_all = ["fetch", "mirrored"])]
     package: Option<Question>,
 
+    /// List the images with findings of this severity or worse: critical, high, medium or low
+    #[arg(long, value_name = "SEVERITY", value_parser = Question::severity, conflicts_with_all = ["cve", "package", "fetch", "mirrored"])]
+    severity: Option<Question>,
+
     #[command(flatten)]
     query: Query,
 }
 
 impl RunningCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        if let Some(question) = self.cve.as_ref().or(self.package.as_ref()) {
+        if let Some(question) = self.cve.as_ref().or(self.package.as_ref()).or(self.severity.as_ref()) {
             return api::run(exposure::search(&self.query, question, self.cluster.as_deref()))
                 .map(|()| ExitCode::SUCCESS);
         }

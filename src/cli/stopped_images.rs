@@ -11,7 +11,14 @@ use crate::documents::{join, parse_stored};
 
 /// Whether a change of this document can stop an image.
 pub(super) fn decides_on_pods(name: &DocumentName) -> bool {
-    matches!(name.kind(), DocumentKind::Policy | DocumentKind::Signer | DocumentKind::Block | DocumentKind::Settings)
+    matches!(
+        name.kind(),
+        DocumentKind::Policy
+            | DocumentKind::Signer
+            | DocumentKind::Scanner
+            | DocumentKind::Block
+            | DocumentKind::Settings
+    )
 }
 
 /// Prints the images in use that could not start again if these documents were applied. Returns whether there are any, or
@@ -53,7 +60,13 @@ async fn show_preview(node: &Node, is_rule: bool, fill: impl FnOnce(RequestBuild
             }
             // The next request will get the same refusal.
             status if status.is_client_error() => anyhow::Ok(Vec::new()),
-            _ => Ok(api::accepted(answer).await?.json::<StoppedImages>().await?.stopped),
+            _ => {
+                let StoppedImages { stopped, warnings } = api::accepted(answer).await?.json().await?;
+                for warning in warnings {
+                    complain(format_args!("warning: {warning}"));
+                }
+                Ok(stopped)
+            }
         }
     };
     let found = found.await.inspect_err(|error| {

@@ -57,6 +57,10 @@ pub(crate) enum Permission {
     FollowAccounts,
     /// Report what another Kubernetes cluster runs.
     Report,
+    /// Ask for work as the scanner. No rule can grant this.
+    #[serde(skip)]
+    #[value(skip)]
+    Scan,
     /// See the state of the cluster, the documents and the audit records.
     Audit,
     /// Everything.
@@ -80,6 +84,7 @@ impl fmt::Display for Permission {
             Self::Push => "push",
             Self::Manage => "manage",
             Self::Report => "report",
+            Self::Scan => "scan",
             Self::Follow => "follow",
             Self::FollowAccounts => "follow-accounts",
             Self::Audit => "audit",

@@ -6,6 +6,7 @@ use flotilla_raft::rules::GlobMatcher;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::image_pattern::{Pattern, namespace};
+use super::scan_limit::excepted_finding;
 #[cfg(test)]
 use super::stand_ins;
 use crate::values::duration;
@@ -31,6 +32,11 @@ pub(crate) struct WrittenException {
     #[cfg_attr(test, schema(value_type = Option<Vec<stand_ins::Glob>>, min_items = 1))]
     #[serde(default, deserialize_with = "list")]
     namespaces: Option<Vec<String>>,
+    /// For the requirement `scanned`: the ids of the vulnerabilities that are accepted, or `no-packages`,
+    /// `unknown-distribution` or `scan-failed`. The rest of the rule still applies. This needs `images`, `reason` and `until`.
+    #[cfg_attr(test, schema(min_items = 1))]
+    #[serde(default, deserialize_with = "list")]
+    findings: Option<Vec<String>>,
     /// Why the exception exists. It is shown wherever the exception is.
     reason: Option<String>,
     /// When it ends: a time in RFC 3339 format, or a date, which means its beginning in UTC. Without this, it never does.
@@ -45,6 +51,8 @@ pub(crate) struct Exception {
     /// `None` for all.
     pub(crate) images: Option<Vec<Pattern>>,
     namespaces: Option<Vec<GlobMatcher>>,
+    /// The findings that it accepts; `None` if it lifts the whole rule.
+    pub(crate) findings: Option<Vec<String>>,
     reason: Option<String>,
     /// When it ends, in milliseconds since the Unix epoch.
     pub(crate) until_ms: Option<u64>,
@@ -56,7 +64,11 @@ impl Exception {
     /// # Errors
     /// It is invalid. The message begins with its place in the rule.
     pub(super) fn new(number: usize, written: WrittenException, is_new: bool) -> Result<Self, String> {
-        let WrittenException { images, namespaces, reason, until } = written;
+        let WrittenException { images, namespaces, findings, reason, until } = written;
+        let has_reason = reason.as_ref().is_some_and(|text| !text.trim().is_empty());
+        if findings.is_some() && (images.is_none() || !has_reason || until.is_none()) {
+            return Err(format!("except[{number}]: `findings` also needs `images`, a `reason`, and a date in `until`"));
+        }
         if images.is_none() && namespaces.is_none() {
             return Err(format!("except[{number}]: name the `images` or the `namespaces` that the rule leaves out"));
         }
@@ -74,6 +86,7 @@ impl Exception {
             number,
             images: compiled("images", images, image).map_err(within)?,
             namespaces: compiled("namespaces", namespaces, |text| namespace(text, is_new)).map_err(within)?,
+            findings: compiled("findings", findings, excepted_finding).map_err(within)?,
             reason: reason.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty()),
             until_ms: until.map(|time| time.as_millis().try_into().unwrap_or(u64::MAX)),
         })
@@ -81,6 +94,11 @@ impl Exception {
 
     pub(crate) fn selects(&self, namespace: &str) -> bool {
         self.namespaces.as_ref().is_none_or(|patterns| patterns.iter().any(|pattern| pattern.is_match(namespace)))
+    }
+
+    /// Whether it accepts the finding with this id.
+    pub(crate) fn accepts(&self, id: &str) -> bool {
+        self.findings.iter().flatten().any(|accepted| accepted.eq_ignore_ascii_case(id))
     }
 
     pub(crate) fn has_ended(&self, now_ms: u64) -> bool {

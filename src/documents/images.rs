@@ -1,10 +1,12 @@
 //! The parts of the settings that concern images: the names of this registry, its aliases, and immutable tags.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use flotilla_raft::rules::Rules;
 use flotilla_raft::{RepositoryName, Tag};
 
+use super::scanner::ScanSettings;
 use super::settings::Settings;
 use super::upstreams::Upstream;
 
@@ -16,6 +18,8 @@ pub(crate) struct ImageRules {
     /// Pairs of prefixes that end with a slash: images of another registry, and repositories of this one.
     aliases: Vec<(String, String)>,
     workloads: BTreeMap<String, String>,
+    pub(crate) scanning: ScanSettings,
+    upstreams: Arc<[Upstream]>,
 }
 
 impl ImageRules {
@@ -34,6 +38,8 @@ impl ImageRules {
             aliases: aliases.map(|alias| (prefix(&alias.images), prefix(&alias.repositories))).collect(),
             registry_names: settings.registry_names.iter().cloned().collect(),
             workloads: settings.workloads.clone(),
+            scanning: settings.scanning(),
+            upstreams: settings.upstreams.clone(),
         }
     }
 
@@ -50,6 +56,11 @@ impl ImageRules {
     /// Whether any host is known to be this registry.
     pub(crate) fn has_names(&self) -> bool {
         !self.registry_names.is_empty()
+    }
+
+    /// Whether a repository has an upstream.
+    pub(crate) fn is_cached(&self, repository: &RepositoryName) -> bool {
+        self.upstreams.iter().any(|upstream| upstream.remote(repository).is_some())
     }
 
     /// Whether a rule makes this tag immutable.

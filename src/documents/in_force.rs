@@ -4,7 +4,7 @@
 //!
 //! | Kind | While it is unreadable |
 //! |---|---|
-//! | access, user, robot, issuer, signer | It grants nothing |
+//! | access, user, robot, issuer, signer, scanner | It grants nothing |
 //! | revocations | All personal tokens and sessions are refused, and so are ID tokens of issuers with `login` as passwords |
 //! | hook | It sends nothing, and keeps its position |
 //! | cluster | It is still expected, at the default interval |
@@ -35,6 +35,7 @@ use super::policy::Policy;
 use super::references::{Defined, References, WARNINGS_MAX};
 use super::retention::RetentionRules;
 use super::revocations::Revocations;
+use super::scanner::ScannerKeys;
 use super::settings::Settings;
 use super::signer::Signer;
 use super::upstreams::{self, Named, Upstream};
@@ -59,6 +60,7 @@ struct Kinds {
     revocations: OfKind<Revocations>,
     blocks: OfKind<Block>,
     signers: OfKind<Signer>,
+    scanner: OfKind<ScannerKeys>,
     hooks: OfKind<Hook>,
     follows: OfKind<Follow>,
     clusters: OfKind<ExpectedCluster>,
@@ -144,6 +146,11 @@ impl InForce {
     /// The repositories in which signers keep the signatures of images that are elsewhere.
     pub(crate) fn signature_repositories(&self, registry: &Registry) -> Result<HashSet<RepositoryName>, StorageError> {
         Ok(self.signers(registry)?.iter().filter_map(|signer| signer.repository.clone()).collect())
+    }
+
+    /// The keys of the scanner.
+    pub(crate) fn scanner(&self, registry: &Registry) -> Result<Versioned<ScannerKeys>, StorageError> {
+        Ok(self.0.scanner.readable(registry)?.pop().unwrap_or_default())
     }
 
     /// The signers at an applied revision.
@@ -279,6 +286,7 @@ impl InForce {
             revocations,
             blocks,
             signers,
+            scanner,
             hooks,
             follows,
             clusters,
@@ -297,6 +305,7 @@ impl InForce {
             revocations.reviews(registry)?,
             blocks.reviews(registry)?,
             signers.reviews(registry)?,
+            scanner.reviews(registry)?,
             hooks.reviews(registry)?,
             follows.reviews(registry)?,
             clusters.reviews(registry)?,
@@ -384,6 +393,7 @@ kinds! {
     Revocations: Revocations = |text, _| Revocations::parse(text);
     Block: Block = |text, _| Block::parse(text);
     Signer: Signer = |text, _| Signer::parse(text);
+    Scanner: ScannerKeys = |text, _| ScannerKeys::parse(text);
     Cluster: ExpectedCluster = |text, _| ExpectedCluster::parse(text);
     Follow: Follow = |text, _| Follow::parse(text);
     Hook: Hook = |text, _| Hook::parse(text);

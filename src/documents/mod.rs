@@ -50,6 +50,8 @@ pub(crate) mod restoring;
 pub(crate) mod retention;
 pub(crate) mod retention_copy;
 pub(crate) mod revocations;
+pub(crate) mod scan_limit;
+pub(crate) mod scanner;
 #[cfg(test)]
 pub(crate) mod schema;
 pub(crate) mod screening;
@@ -76,6 +78,7 @@ use flotilla_raft::{Command, DocumentChange, DocumentCondition, DocumentKind, Do
 use flotilla_storage::Digest;
 use serde::Deserialize;
 
+use crate::documents::scanner::ScannerKeys;
 use crate::values::public_key::PublicKey;
 use access::AccessRules;
 use account::{Robot, User};
@@ -159,7 +162,7 @@ impl Document {
             yaml(padded).map_err(|InvalidDocument(reason)| match reason.contains("missing field `kind`") {
                 true => InvalidDocument(format!(
                     "line {line}: begin the document with its kind: settings, policy, access, user, robot, issuer, \
-                 retention, block, signer, revocations, hook, cluster or follow. Keep the files of other programs apart \
+                 retention, block, signer, revocations, hook, cluster, follow or scanner. Keep the files of other programs apart \
                  from the documents"
                 )),
                 false => InvalidDocument(reason),
@@ -273,6 +276,11 @@ impl Document {
                 level = level::SIGN_ON;
                 (kind.to_string(), None)
             }
+            DocumentKind::Scanner => {
+                ScannerKeys::parse(padded).map_err(|invalid| at(&invalid))?;
+                level = level::SCANNER;
+                (kind.to_string(), None)
+            }
             DocumentKind::Unknown => return Err(at(&"this release does not know its kind")),
         };
         let name: DocumentName = name.parse().map_err(|invalid| InvalidDocument(format!("line {line}: {invalid}")))?;
@@ -360,7 +368,7 @@ fn named_once(documents: &[Document]) -> Result<(), InvalidDocument> {
 /// What to do about two documents with this name. Removing one could drop the rules that keep somebody's images.
 fn advice_for_two(name: &DocumentName) -> &'static str {
     match name.kind() {
-        DocumentKind::Settings | DocumentKind::Revocations => "merge them into one",
+        DocumentKind::Settings | DocumentKind::Revocations | DocumentKind::Scanner => "merge them into one",
         DocumentKind::Access | DocumentKind::Retention => {
             "merge them into one, or give one a `name` that the default document lists in `delegations`"
         }

@@ -9,16 +9,17 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::demand::{Attested, Demand};
+use super::demand::{Attested, Demand, short_type};
 use super::exception::{Exception, WrittenException};
 use super::image_pattern::{Pattern, namespace};
 use super::protection::{Protection, by_field};
+use super::scan_limit::{ScanLimit, WrittenScanLimit};
 #[cfg(test)]
 use super::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::duration;
 use crate::values::patterns::compile_pattern;
-use crate::values::syntax::or_empty;
+use crate::values::syntax::{or_empty, present};
 
 /// The maximum number of rules and namespaces in a policy, and of patterns in a rule.
 const LIST_MAX: usize = 1000;
@@ -208,6 +209,10 @@ pub(crate) struct Requirements {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(default = json!(null)))]
     attested: Option<Attested>,
+    /// Flotilla's scanner must have scanned each platform of the image, without such findings.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(default = json!(null)))]
+    scanned: Option<WrittenScanLimit>,
 }
 
 /// A policy with compiled patterns. Cheap to clone.
@@ -233,6 +238,8 @@ pub(crate) struct CompiledRule {
     pub(crate) name: String,
     pub(crate) images: Vec<Pattern>,
     pub(crate) verb: CompiledVerb,
+    /// The requirement `scanned`.
+    pub(crate) scanned: Option<ScanLimit>,
     pub(crate) exceptions: Vec<Exception>,
 }
 
@@ -308,6 +315,7 @@ impl Policy {
             images: vec![Pattern::all()],
             exceptions: Vec::new(),
             verb: CompiledVerb::Deny,
+            scanned: None,
         };
         Self {
             name: name.to_owned(),
@@ -334,7 +342,9 @@ impl Policy {
 
     /// The level of the state from which on all nodes understand it.
     pub(super) fn level(&self) -> u32 {
-        if self.has_exception_fields {
+        if self.requires_scans() {
+            level::SCANNER
+        } else if self.has_exception_fields {
             level::EXCEPTIONS
         } else if self.signers().is_empty() {
             level::FIRST
@@ -343,12 +353,17 @@ impl Policy {
         }
     }
 
+    /// Whether a rule has the requirement `scanned`.
+    pub(crate) fn requires_scans(&self) -> bool {
+        self.rules.iter().any(|rule| rule.scanned.is_some())
+    }
+
     /// The exceptions of all rules, each after its rule.
     pub(crate) fn exceptions(&self) -> impl Iterator<Item = (&CompiledRule, &Exception)> {
         self.rules.iter().flat_map(|rule| rule.exceptions.iter().map(move |exception| (rule, exception)))
     }
 
-    /// A warning for each exception to an approval that names a tag. It does not stop the image itself.
+    /// Warnings about the parts that stop less than they seem to.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (rule, exception) in self.exceptions() {
@@ -358,6 +373,21 @@ impl Policy {
                 warnings.push(format!(
                     "rule {}, {exception}: an exception for a tag does not stop the same image under its digest or another \
                      tag; to stop the image itself, except its digest, or block it",
+                    rule.name
+                ));
+            }
+        }
+        if self.requires_scans() && (self.pin == Pin::Off || !self.unpinned.is_empty()) {
+            let field = if self.pin == Pin::Off { "pin" } else { "unpinned" };
+            warnings.push(format!(
+                "{field}: a pod whose tag is not pinned may run another image than the one that was scanned"
+            ));
+        }
+        for rule in self.rules.iter() {
+            if !self.requires_scans() && rule.demands().iter().any(|demand| short_type(&demand.kind) == "vuln") {
+                warnings.push(format!(
+                    "rule {}: `attested` accepts a scan with any findings, and of any one platform; to deny vulnerable \
+                     images, require `scanned`",
                     rule.name
                 ));
             }
@@ -402,10 +432,14 @@ impl CompiledRule {
                 Pattern::parse(text, is_new).map_err(|error| refused(format_args!("{place}.images[{number}]"), error))
             })
             .collect::<Result<_, _>>()?;
+        let mut scanned = None;
         let verb = match rule.verb {
             Verb::Deny => CompiledVerb::Deny,
             Verb::Approve => CompiledVerb::Approve,
             Verb::Require(required) => {
+                if let Some(written) = &required.scanned {
+                    scanned = Some(written.compiled(&format!("{place}.verb.require.scanned"))?);
+                }
                 let max_age_ms = required.max_age.as_deref().map(duration::parse).transpose();
                 let max_age_ms =
                     max_age_ms.map_err(|error| refused(format_args!("{place}.verb.require.max_age"), error))?;
@@ -414,7 +448,13 @@ impl CompiledRule {
                 let demands: Vec<_> = demands
                     .collect::<Result<_, _>>()
                     .map_err(|error| InvalidDocument(format!("{place}.verb.require.{error}")))?;
-                if !exists && !digest && !immutable_tag && max_age_ms.is_none() && demands.is_empty() {
+                if !exists
+                    && !digest
+                    && !immutable_tag
+                    && max_age_ms.is_none()
+                    && demands.is_empty()
+                    && scanned.is_none()
+                {
                     return Err(refused(format_args!("{place}.verb.require"), "must contain at least one requirement"));
                 }
                 let max_age_ms = max_age_ms.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
@@ -435,9 +475,17 @@ impl CompiledRule {
         at_most(except.len(), format_args!("{place}.except"))?;
         let exceptions = except.into_iter().enumerate();
         let exceptions = exceptions.map(|(number, written)| Exception::new(number, written, is_new));
-        let exceptions =
+        let exceptions: Vec<Exception> =
             exceptions.collect::<Result<_, _>>().map_err(|error| InvalidDocument(format!("{place}.{error}")))?;
-        Ok(Self { name: name.unwrap_or(place), images, verb, exceptions })
+        if scanned.is_none()
+            && let Some(number) = exceptions.iter().position(|exception| exception.findings.is_some())
+        {
+            return Err(refused(
+                format_args!("{place}.except[{number}].findings"),
+                "is only for a rule that requires `scanned`",
+            ));
+        }
+        Ok(Self { name: name.unwrap_or(place), images, verb, scanned, exceptions })
     }
 }
 

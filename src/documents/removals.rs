@@ -81,7 +81,9 @@ fn protection(kind: DocumentKind, old: &str, new: &str) -> Protection {
             (Ok(old), Ok(new)) => old.protection(&new),
             _ => Protection::All,
         },
-        DocumentKind::Retention | DocumentKind::Access | DocumentKind::Unknown => Protection::All,
+        DocumentKind::Retention | DocumentKind::Access | DocumentKind::Scanner | DocumentKind::Unknown => {
+            Protection::All
+        }
         DocumentKind::User
         | DocumentKind::Robot
         | DocumentKind::Issuer

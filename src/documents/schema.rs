@@ -23,6 +23,7 @@ pub(crate) fn kinds() -> Map<String, Value> {
         kind::<hook::WrittenHook>("hook"),
         kind::<cluster::ExpectedCluster>("cluster"),
         kind::<follow::WrittenFollow>("follow"),
+        kind::<super::scanner::ScannerDocument>("scanner"),
     ])
 }
 

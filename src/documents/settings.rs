@@ -12,6 +12,7 @@ use serde::de::IgnoredAny;
 
 use super::alias::{Alias, check_alias};
 use super::protection::{Protection, by_field};
+use super::scanner::ScanSettings;
 #[cfg(test)]
 use super::stand_ins;
 use super::upstreams::{Named, Upstream, registry_in};
@@ -93,6 +94,10 @@ pub(crate) struct Settings {
     #[serde(deserialize_with = "present")]
     #[cfg_attr(test, schema(value_type = bool, default = json!(true)))]
     page_actions: Option<bool>,
+    /// Settings for the vulnerability scanner.
+    #[serde(deserialize_with = "present")]
+    #[cfg_attr(test, schema(default = json!(null)))]
+    scanning: Option<ScanSettings>,
 }
 
 /// A rule for manifests without a tag.
@@ -126,6 +131,7 @@ impl Default for Settings {
             upstreams: Arc::default(),
             workloads: BTreeMap::new(),
             page_actions: None,
+            scanning: None,
         }
     }
 }
@@ -141,7 +147,13 @@ impl Settings {
     /// The level of the state from which on all nodes understand the settings.
     pub(super) fn level(&self) -> u32 {
         // Earlier releases refuse a field that they do not know, whatever its value is.
-        let of_fields = if self.page_actions.is_some() { level::PAGE_ACTIONS } else { level::FIRST };
+        let of_fields = if self.scanning.is_some() {
+            level::SCANNER
+        } else if self.page_actions.is_some() {
+            level::PAGE_ACTIONS
+        } else {
+            level::FIRST
+        };
         self.upstreams.iter().map(Upstream::level).fold(of_fields, u32::max)
     }
 
@@ -160,7 +172,13 @@ impl Settings {
             upstreams: false,
             workloads: false,
             page_actions: false,
+            scanning: false,
         }
+    }
+
+    /// The settings for the scanner.
+    pub(crate) fn scanning(&self) -> ScanSettings {
+        self.scanning.clone().unwrap_or_default()
     }
 
     /// Whether the web pages may change anything.
@@ -190,6 +208,7 @@ impl Settings {
                 return Err(invalid(name, format_args!("has {count} entries; at most {limit} are allowed")));
             }
         }
+        self.scanning().check()?;
         check_time("history", self.history)?;
         check_time("garbage_grace", self.garbage_grace)?;
         for (number, rule) in self.immutable_tags.iter().enumerate() {

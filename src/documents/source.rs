@@ -169,7 +169,7 @@ fn renamed(registry: &Registry, plan: &SyncPlan) -> Result<BTreeSet<DocumentName
 
 /// Whether a document can belong to a source, and be deleted with it.
 pub(crate) fn has_source(name: &DocumentName) -> bool {
-    !matches!(name.kind(), DocumentKind::Block | DocumentKind::Revocations)
+    !matches!(name.kind(), DocumentKind::Block | DocumentKind::Revocations | DocumentKind::Scanner)
 }
 
 /// What precedes the source. It has the name of the document, so that a copy under another name belongs to no source.
@@ -235,6 +235,9 @@ fn reason_to_skip(registry: &Registry, document: &Document) -> Result<Option<&'s
     match (name.kind(), text_in_force(registry, name)?) {
         (DocumentKind::Revocations, _) => {
             Err(SyncError::Refused("remove the document revocations: `flotilla user revoke` keeps it".into()))
+        }
+        (DocumentKind::Scanner, Some(current)) if !document.repeats(&current) => {
+            Ok(Some("the scanner's keys stay as they are; remove this document from the source"))
         }
         (DocumentKind::Block, Some(current)) => of_block(&Block::parse(text)?, &Block::parse(&current)?),
         _ => Ok(None),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use flotilla_raft::rules::{MissingContent, MissingContentRule};
 use flotilla_raft::{RepositoryName, level};
+use flotilla_storage::Digest;
 use reqwest::Url;
 use serde::Deserialize;
 
@@ -13,6 +14,7 @@ use super::alias::{Alias, check_alias};
 use super::stand_ins;
 use super::{authorities, check_time, yaml};
 use crate::values::registry_host::DOCKER_HUB;
+use crate::values::syntax::present;
 use crate::values::url::HostAndPort;
 use crate::values::{credentials, duration, url};
 
@@ -34,6 +36,17 @@ pub(crate) struct Upstream {
     pub(crate) fresh_for: Duration,
     pub(crate) ca: Option<String>,
     pub(crate) min_age: Duration,
+    age_from: Option<AgeFrom>,
+    released: Option<Vec<Digest>>,
+}
+
+/// From when `min_age` counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "kebab-case")]
+enum AgeFrom {
+    Upstream,
+    FirstSeen,
 }
 
 /// Where the requests to an upstream go.
@@ -96,6 +109,15 @@ pub(super) struct WrittenUpstream {
     #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
     #[cfg_attr(test, schema(default = json!(crate::values::timestamp::duration(Duration::default()))))]
     min_age: Duration,
+    /// From when `min_age` counts: the date that the `upstream` or the image states, or `first-seen` by this registry.
+    /// Without a plausible date, it is always the latter.
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(default = "upstream"))]
+    age_from: Option<AgeFrom>,
+    /// The digests of images that need not wait for `min_age`.
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<Vec<String>>))]
+    released: Option<Vec<Digest>>,
 }
 
 impl From<WrittenUpstream> for Upstream {
@@ -114,6 +136,8 @@ impl From<WrittenUpstream> for Upstream {
             fresh_for: written.fresh_for,
             ca: written.ca,
             min_age: written.min_age,
+            age_from: written.age_from,
+            released: written.released,
         }
     }
 }
@@ -176,11 +200,16 @@ impl Upstream {
             fresh_for: default_fresh_for(),
             ca: None,
             min_age: Duration::ZERO,
+            age_from: None,
+            released: None,
         }
     }
 
     /// The lowest level of the state at which all nodes understand this entry.
     pub(super) fn level(&self) -> u32 {
+        if self.age_from.is_some() || self.released.is_some() {
+            return level::SIGHTINGS;
+        }
         let is_plain = self.location.as_ref().is_ok_and(|location| !location.has_path);
         if !self.storage_hosts.is_empty() || !is_plain {
             return level::NESTED_UPSTREAMS;
@@ -189,6 +218,16 @@ impl Upstream {
             return level::LOGIN_URLS;
         }
         if self.ca.is_some() || !self.min_age.is_zero() { level::EVICTION } else { level::UPSTREAMS }
+    }
+
+    /// Whether `min_age` may count from the dates that the upstream and its images state.
+    pub(crate) fn trusts_dates(&self) -> bool {
+        self.age_from != Some(AgeFrom::FirstSeen)
+    }
+
+    /// Whether an administrator has exempted a manifest from `min_age`.
+    pub(crate) fn has_released(&self, digest: &Digest) -> bool {
+        self.released.as_ref().is_some_and(|released| released.contains(digest))
     }
 
     /// Its images under the names that they have here.

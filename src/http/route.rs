@@ -17,6 +17,7 @@ const PUSH: RequiredPermission = Some(Permission::Push);
 const MANAGE: RequiredPermission = Some(Permission::Manage);
 const FOLLOW: RequiredPermission = Some(Permission::Follow);
 const REPORT: RequiredPermission = Some(Permission::Report);
+const SCAN: RequiredPermission = Some(Permission::Scan);
 const AUDIT: RequiredPermission = Some(Permission::Audit);
 const ADMIN: RequiredPermission = Some(Permission::Admin);
 
@@ -149,6 +150,10 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/undo", CaughtUp, &[("POST", ADMIN)]).also_for_owners().search(),
         Resource::new("/api/v1/clusters", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/clusters/{name}/report", CaughtUp, &[("GET", REPORT), ("PUT", REPORT)]),
+        Resource::new("/api/v1/scanner", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/api/v1/scanner/news", CaughtUp, &[("POST", SCAN)]),
+        Resource::new("/api/v1/scanner/round", CaughtUp, &[("GET", SCAN)]),
+        Resource::new("/api/v1/scanner/order", CaughtUp, &[("GET", SCAN)]),
         Resource::new("/api/v1/follows", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/follows/{name}/take-over", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/follows/{name}/hand-over", CaughtUp, &[("POST", ADMIN)]),
@@ -169,6 +174,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/tags/{repository}", CaughtUp, &[("GET", PULL)]),
         // The following resources name their repositories in the body and the query.
         Resource::new("/api/v1/inspection", CaughtUp, &[("GET", PULL)]),
+        Resource::new("/api/v1/scanner/verdict", CaughtUp, &[("GET", PULL)]),
         Resource::new("/api/v1/resolve", CaughtUp, &[("GET", PULL)]),
         Resource::new("/api/v1/promotions", CaughtUp, &[("POST", PUSH)]),
         Resource::new("/api/v1/images", CaughtUp, &[("GET", PULL)]),

@@ -18,6 +18,9 @@ use super::{ANSWER_TIMEOUT, client};
 /// The key in the Secret. The chart mounts it as a file of this name.
 const SECRET_KEY: &str = "cluster.secret";
 
+/// The key in the scanner's Secret.
+const SCANNER_KEY: &str = "scanner.key";
+
 /// The keys in the ConfigMap: the id of the cluster, and its certificate authority.
 const CLUSTER_KEY: &str = "id";
 pub(super) const AUTHORITY_KEY: &str = "ca.crt";
@@ -122,6 +125,24 @@ impl Installation {
             Err(kube::Error::Api(refused)) if refused.code == 409 => {}
             Err(error) => return Err(error).with_context(|| format!("cannot create the Secret {name}")),
         }
+        Ok(())
+    }
+
+    /// The scanner's key in the Secret with this name; `None` if there is no such Secret.
+    pub(crate) async fn scanner_key(&self, name: &str) -> anyhow::Result<Option<Vec<u8>>> {
+        let secrets = Api::<Secret>::default_namespaced(self.client.clone());
+        let Some(found) = timeout(ANSWER_TIMEOUT, secrets.get_opt(name)).await?? else { return Ok(None) };
+        let key = found.data.unwrap_or_default().remove(SCANNER_KEY);
+        Ok(Some(key.with_context(|| format!("it has no key `{SCANNER_KEY}`"))?.0))
+    }
+
+    /// Creates the Secret with the scanner's key. It never replaces one.
+    pub(crate) async fn store_scanner_key(&self, name: &str, key: String) -> anyhow::Result<()> {
+        let secrets = Api::<Secret>::default_namespaced(self.client.clone());
+        let string_data = Some(BTreeMap::from([(SCANNER_KEY.to_owned(), key)]));
+        let secret = Secret { metadata: self.meta(name.to_owned()), string_data, ..Secret::default() };
+        timeout(ANSWER_TIMEOUT, secrets.create(&PostParams::default(), &secret)).await??;
+        tracing::info!(name, "created the Secret with the scanner's key");
         Ok(())
     }
 

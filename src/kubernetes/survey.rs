@@ -175,15 +175,20 @@ impl Kubernetes {
             namespace: self.client.default_namespace().to_owned(),
             argument: format!("--registry={release}.{}.svc:5000", self.client.default_namespace()),
         });
-        let webhook = match release {
+        let webhook = self.webhook().await?;
+        Ok(Survey { webhook, node_setup, ..Survey::default() })
+    }
+
+    /// Which pods the validating webhook sees.
+    pub(crate) async fn webhook(&self) -> anyhow::Result<WebhookReach> {
+        Ok(match self.release.as_deref() {
             Some(release) => self.webhook_reach(release).await?,
             // The name that `flotilla policy webhooks` uses. They may have another one.
             None => match self.webhook_reach("flotilla").await? {
                 WebhookReach::None => WebhookReach::Unknown,
                 reach => reach,
             },
-        };
-        Ok(Survey { webhook, node_setup, ..Survey::default() })
+        })
     }
 
     /// The platforms of the machines, such as `linux/amd64`.

@@ -5,6 +5,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod health;
+pub(crate) mod scanning;
 
 use std::sync::Arc;
 
@@ -73,6 +74,8 @@ pub(crate) struct Node {
     pub(crate) inspector: Inspector,
     /// Knows what runs in Kubernetes.
     pub(crate) workloads: RunningWorkloads,
+    /// What is known about the scanner.
+    pub(crate) scanning: scanning::Scanning,
     pub(crate) guard: Data<Guard>,
     pub(crate) watches: Watches,
     pub(crate) hooks: Hooks,
@@ -150,6 +153,7 @@ impl Node {
             inspector: Inspector::new(consensus.clone(), oci.clone(), maintenance.clone()),
             admission,
             guard: Data::new(guard),
+            scanning: scanning::Scanning::default(),
             departure: Departure::default(),
             problems: Problems::default(),
             file_problems: FileProblems::default(),

@@ -282,6 +282,11 @@ impl PeerClient {
         self.read(peer, "/contacts", limit).await
     }
 
+    /// What the peer knows about the scanner. Releases before 0.17 answer 404.
+    pub(crate) async fn scanning<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
+        self.read(peer, "/scanning", limit).await
+    }
+
     /// The workers of the leader that keep failing. Releases before 0.15 answer 404.
     pub(crate) async fn worker_failures<T: DeserializeOwned>(
         &self,

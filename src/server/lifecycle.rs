@@ -25,8 +25,8 @@ use crate::kubernetes::{Controller, Failover, Installation, Kubernetes, Notice};
 use crate::node::cluster::recovery::StartRequest;
 use crate::node::cluster::surplus::{self, Shrinking};
 use crate::node::cluster::{founding, recovery};
-use crate::node::health;
 use crate::node::{Certificates, Node};
+use crate::node::{health, scanning};
 use crate::peers::client::PeerClient;
 use crate::peers::node_id::node_id_text;
 use crate::peers::secret::ClusterSecret;
@@ -460,6 +460,7 @@ async fn start(node: web::Data<Node>, task: Task) {
     node.hooks.start(&node.tasks);
     node.second_sites.start(&node.tasks);
     declared::start(&node);
+    scanning::oversight::start(&node);
     node.tasks.spawn("zone", |task| node.zones.clone().run(task));
 
     wait_until_able_to_serve(&node).await;

@@ -81,3 +81,25 @@ pub(crate) fn check_no_scheme(text: &str) -> Result<(), String> {
 pub(crate) fn looks_like_host(first: &str) -> bool {
     first == "localhost" || first.contains(['.', ':'])
 }
+
+/// Reads the id of a vulnerability, and returns it in upper case.
+pub(crate) fn vulnerability(text: &str) -> Result<String, String> {
+    const ID_MAX: usize = 300;
+    // Web pages write ids with other dashes.
+    let id = bare(text).to_uppercase().replace(['\u{2010}', '\u{2011}', '\u{2013}'], "-");
+    let is_number = |part: &str| part.len() >= 4 && part.bytes().all(|digit| digit.is_ascii_digit());
+    let is_valid = match id.strip_prefix("CVE") {
+        Some(rest) => {
+            matches!(rest.split('-').collect::<Vec<_>>()[..], ["", year, number] if year.len() == 4 && is_number(year) && is_number(number))
+        }
+        None => {
+            id.starts_with(|first: char| first.is_ascii_alphabetic())
+                && id.contains('-')
+                && id.chars().all(|letter| letter.is_ascii_alphanumeric() || "-:._".contains(letter))
+        }
+    };
+    if !is_valid || id.len() > ID_MAX {
+        return Err("expected one id, such as CVE-2026-1234 or GHSA-jfh8-c2jp-5v3q".to_owned());
+    }
+    Ok(id)
+}

@@ -142,3 +142,19 @@ could no longer be pulled. An image of another release may not check its kubelet
 {{- if eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $object) $release.Name }}true{{ end -}}
 {{- end -}}
 {{- end }}
+
+{{/* Not empty if the admission webhooks are installed. */}}
+{{- define "flotilla.hasWebhooks" -}}
+{{- $scanner := .Values.scanner | default dict -}}
+{{- if or .Values.admission.enabled (and $scanner.enabled (ne (toString $scanner.webhooks) "false")) }}true{{ end -}}
+{{- end }}
+
+{{/* The Secret with the scanner's key; empty without a scanner. */}}
+{{- define "flotilla.scannerSecret" -}}
+{{- if (.Values.scanner).enabled }}{{ include "flotilla.name" . }}-scanner{{ end -}}
+{{- end }}
+
+{{/* The default image of Trivy. It is not in values.yaml, so that an upgrade with --reuse-values gets the new one. */}}
+{{- define "flotilla.trivyImage" -}}
+docker.io/aquasec/trivy:0.70.0
+{{- end }}

@@ -1,4 +1,4 @@
-{{- if .Values.admission.enabled -}}
+{{- if include "flotilla.hasWebhooks" . -}}
 {{- $name := include "flotilla.name" . -}}
 apiVersion: v1
 kind: Service

@@ -101,6 +101,16 @@ spec:
           annotations:
             summary: "A node of the registry does not check pods: {{ $problem }}."
             description: "`{{ $run }} status` says what is wrong, and what to do."
+        - alert: FlotillaNewCriticalFinding
+          expr: max(flotilla_running_scanned_images{{ trimSuffix "}" $of }}, result="new_critical"}) > 0
+          for: 5m
+          labels: {severity: warning, namespace: {{ .Release.Namespace }}}
+          annotations:
+            problem: "new_critical_finding"
+            summary: An image in use has a new critical vulnerability.
+            description: >-
+              `{{ $run }} status` names it, and `{{ $run }} running --severity critical` lists the workloads. Update the
+              image, or accept the finding with an exception in a policy.
         - alert: FlotillaNodeSick
           expr: max by (member, cause) (flotilla_node_sick{{ $of }}) > 0
           for: 2m
@@ -117,7 +127,7 @@ spec:
             summary: "The registry has less redundancy than it should: {{ $problem }}."
             description: "`{{ $run }} status` says what is wrong, and what to do."
         - alert: FlotillaNeedsAttention
-          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"damage_found|disk_failing|files_vanished|disk_slow|link_slow|upstream_failing|upstream_limiting|hook_failing|hook_gap|follow_behind|follow_stopped|logins_refused|client_over_share|robot_expiring|secret_reused|attestation_expiring|exception_ending|exception_unused|root_outdated|certificate_name|quota_nearly_full|documents_nearly_full|document_ineffective|file_unusable|registry_empty|restoring|restore_stalled|restore_incomplete|rehearsal|documents_refused|document_differs|setting_ineffective|running_images_unprotected|running_images_unknown|cluster_silent|failover_slow|pod_cut_off|name_outdated|clock_differs|deletions_paused|time_ahead|secrets_differ|settings_differ|zones_waiting|panicked|task_failing"}) > 0
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"damage_found|disk_failing|files_vanished|disk_slow|link_slow|upstream_failing|upstream_limiting|hook_failing|hook_gap|follow_behind|follow_stopped|logins_refused|client_over_share|robot_expiring|secret_reused|attestation_expiring|scanner_stopped|scanner_behind|policy_unenforced|exception_ending|exception_unused|root_outdated|certificate_name|quota_nearly_full|documents_nearly_full|document_ineffective|file_unusable|registry_empty|restoring|restore_stalled|restore_incomplete|rehearsal|documents_refused|document_differs|setting_ineffective|running_images_unprotected|running_images_unknown|cluster_silent|failover_slow|pod_cut_off|name_outdated|clock_differs|deletions_paused|time_ahead|secrets_differ|settings_differ|zones_waiting|panicked|task_failing"}) > 0
           for: 15m
           labels: {severity: warning, namespace: {{ .Release.Namespace }}}
           annotations:
@@ -152,7 +162,7 @@ spec:
               `kubectl logs -n {{ .Release.Namespace }} -l app.kubernetes.io/name={{ $cronjob }} --all-containers`
               says why. Run it again with `kubectl create job -n {{ .Release.Namespace }} --from=cronjob/{{ $cronjob }} again`.
         {{- end }}
-        {{- if .Values.admission.enabled }}
+        {{- if include "flotilla.hasWebhooks" . }}
         - alert: FlotillaAdmissionFailing
           expr: sum by (pod) (rate(flotilla_admission_requests_total{{ trimSuffix "}" $of }}, decision="failed"}[5m])) > 0
           for: 5m

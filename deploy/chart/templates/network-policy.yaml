@@ -15,7 +15,7 @@ spec:
   ingress:
     - ports:
         - port: 5000
-        {{- if .Values.admission.enabled }}
+        {{- if include "flotilla.hasWebhooks" . }}
         # The API server has no pod that could be selected.
         - port: 8443
         {{- end }}

@@ -28,13 +28,14 @@ metadata:
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
 rules:
-  {{- if not .Values.secret.existing }}
+  {{- $own_secret := empty .Values.secret.existing | ternary (include "flotilla.secret" .) "" }}
+  {{- with list $own_secret (include "flotilla.scannerSecret" .) | compact }}
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [{{ include "flotilla.secret" . }}]
+    resourceNames: [{{ join ", " . }}]
     verbs: [get]
   {{- end }}
   - apiGroups: [""]
@@ -115,7 +116,7 @@ subjects:
   {{ $subject }}
 {{- $reviews := include "flotilla.grants" (list . "reviewAccess") }}
 {{- $lists := include "flotilla.grants" (list . "listWorkloads") }}
-{{- if or $reviews $lists .Values.admission.enabled }}
+{{- if or $reviews $lists (include "flotilla.hasWebhooks" .) }}
 ---
 # Its name contains the namespace, so that two namespaces can have a release of the same name.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -149,7 +150,7 @@ rules:
     resources: [nodes]
     verbs: [list]
   {{- end }}
-  {{- if .Values.admission.enabled }}
+  {{- if include "flotilla.hasWebhooks" . }}
   # The API server must trust the webhooks, whose certificate comes from the cluster secret.
   - apiGroups: [admissionregistration.k8s.io]
     resources: [mutatingwebhookconfigurations, validatingwebhookconfigurations]

@@ -15,6 +15,7 @@
 {{- $of_registry := dict "hosts" .Values.hosts "podsMayPull" .Values.podsMayPull "documents" (not (kindIs "invalid" .Values.documents)) "certificate" (or .Values.certificate.secret .Values.certificate.issuer) "secret" .Values.secret.existing -}}
 {{- range list "admission" "backup" "httpRoute" "ingress" "monitoring" }}{{ $_ := set $of_registry . (get $.Values .).enabled }}{{ end -}}
 {{- $_ := set $of_registry "backup.restore" (or .Values.backup.restore .Values.backup.rehearsal) -}}
+{{- $_ = set $of_registry "scanner" (.Values.scanner).enabled -}}
 {{- range $value, $is_set := $of_registry -}}
 {{- if $is_set }}{{ fail (printf "%s is a value of a registry, but reporter.cluster installs only a reporter. Install the reporter as a release of its own" $value) }}{{ end -}}
 {{- end -}}

@@ -26,7 +26,7 @@ data:
   {{- else }}
   FLOTILLA_URL: {{ include "flotilla.scheme" . }}://localhost:5000
   {{- end }}
-  {{- if .Values.admission.enabled }}
+  {{- if include "flotilla.hasWebhooks" . }}
   FLOTILLA_ADMISSION_LISTEN: 0.0.0.0:8443
   {{- with .Values.admission.callers }}
   FLOTILLA_ADMISSION_CALLERS: {{ join "," . | quote }}
@@ -45,6 +45,9 @@ data:
   {{- end }}
   {{- if or .Values.backup.restore .Values.backup.rehearsal }}
   FLOTILLA_AWAIT_RESTORE: "true"
+  {{- end }}
+  {{- if and (.Values.scanner).enabled (include "flotilla.grants" (list . "create")) }}
+  FLOTILLA_KUBERNETES_SCANNER_SECRET: {{ include "flotilla.scannerSecret" . }}
   {{- end }}
   {{- with (.Values.retention).reporter }}
   FLOTILLA_KUBERNETES_REPORTER: {{ quote . }}

@@ -3,7 +3,7 @@
 {{- $scheme := include "flotilla.scheme" . | upper -}}
 {{- $certificate := include "flotilla.certificate" . -}}
 {{- $hosts := list (printf "$(POD_NAME).%s-peers.$(POD_NAMESPACE).svc" $name) (printf "%s.$(POD_NAMESPACE).svc" $name) "localhost" "127.0.0.1" -}}
-{{- if .Values.admission.enabled }}{{ $hosts = append $hosts (printf "%s-webhooks.$(POD_NAMESPACE).svc" $name) }}{{ end -}}
+{{- if include "flotilla.hasWebhooks" . }}{{ $hosts = append $hosts (printf "%s-webhooks.$(POD_NAMESPACE).svc" $name) }}{{ end -}}
 {{- if include "flotilla.nodeSetup" . }}{{ $hosts = append $hosts "$(POD_NAME).$(POD_NAMESPACE).svc" }}{{ end -}}
 {{- $own_host := and $certificate ((include "flotilla.hostNames" . | fromJson).names | first) -}}
 {{- $selector := dict "matchLabels" (include "flotilla.selector" . | fromYaml) -}}
@@ -165,7 +165,7 @@ spec:
               containerPort: 5000
             - name: peer
               containerPort: 7000
-            {{- if .Values.admission.enabled }}
+            {{- if include "flotilla.hasWebhooks" . }}
             - name: webhooks
               containerPort: 8443
             {{- end }}

@@ -36,6 +36,14 @@ tests:
       - eval_time: 3m
         expr: 'count by (member, cause) (ALERTS{alertname="FlotillaNodeSick", alertstate="firing"})'
         exp_samples: [{labels: '{member="flotilla-2", cause="cut_off"}', value: 1}]
+  # Only a finding that is new raises the alert.
+  - interval: 1m
+    input_series:
+      - {series: 'flotilla_running_scanned_images{namespace="flotilla", job="flotilla", result="critical"}', values: 4x19}
+      - {series: 'flotilla_running_scanned_images{namespace="flotilla", job="flotilla", result="new_critical"}', values: 0x9 1x9}
+    promql_expr_test:
+      - {eval_time: 9m, expr: &new_finding 'count(ALERTS{alertname="FlotillaNewCriticalFinding", alertstate="firing"})', exp_samples: []}
+      - {eval_time: 19m, expr: *new_finding, exp_samples: [{labels: '{}', value: 1}]}
   # Six problems last for 20 minutes. An upgrade may wait for longer.
   - interval: 1m
     input_series:

@@ -102,6 +102,11 @@ pub(crate) fn pending(repository: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"pending/", repository.as_bytes()])
 }
 
+/// One of the rows that say when caches first saw manifests.
+pub(crate) fn sightings(bucket: u16) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"sightings/", &bucket.to_be_bytes()])
+}
+
 /// The prefix of the rows of [`kind_revision`].
 pub(crate) fn kind_revisions() -> Vec<u8> {
     key(Keyspace::Meta, &[KIND_REVISIONS])

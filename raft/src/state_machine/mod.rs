@@ -38,6 +38,7 @@ mod restoring;
 mod rollback;
 mod seats;
 mod shelf;
+pub(crate) mod sightings;
 mod sizes;
 mod state;
 mod tags;
@@ -156,6 +157,7 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
             state.put(keys::declared(), digest)?;
             Ok(Ok(Outcome::Done))
         }
+        Command::RecordSighting { repository, digest } => sightings::record(state, repository, digest),
         Command::ChangeClock(action) => redating::change(state, action),
         Command::RaiseLevel { level } => raise_level(state, *level),
         Command::Collect { orphans, limit } => garbage::collect(state, orphans, *limit),

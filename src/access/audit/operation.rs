@@ -165,6 +165,7 @@ pub(crate) enum AuditVerb {
     ReportRestore,
     AbandonRestore,
     CompareImport,
+    AwaitScanJobs,
     ReportCluster,
     ReportSite,
     CompareSites,
@@ -207,6 +208,7 @@ impl AuditVerb {
                 | Self::GetAccessToken
                 | Self::TestHook
                 | Self::FetchImage
+                | Self::AwaitScanJobs
                 | Self::ReportCluster
                 | Self::ReportSite
                 | Self::CompareSites

@@ -178,6 +178,7 @@ impl AuditRecord<'_> {
             ("DELETE", ["restore"]) => unnamed(AuditVerb::AbandonRestore),
             ("POST", ["images", "deleted"]) => unnamed(AuditVerb::CompareImport),
             ("PUT", ["clusters", cluster, "report"]) => named(AuditVerb::ReportCluster, cluster),
+            ("POST", ["scanner", "news"]) => unnamed(AuditVerb::AwaitScanJobs),
             ("PUT", ["source", "report"]) => unnamed(AuditVerb::ReportSite),
             ("POST", ["source", "former"]) => unnamed(AuditVerb::CompareSites),
             _ => Vec::new(),

@@ -254,6 +254,7 @@ fn wording(verb: AuditVerb) -> VerbWording {
         AuditVerb::ReportRestore => words("reported", "report", "the progress of the restore"),
         AuditVerb::AbandonRestore => words("abandoned", "abandon", "the restore"),
         AuditVerb::CompareImport => words("compared", "compare", "an import with the deleted images"),
+        AuditVerb::AwaitScanJobs => words("asked", "ask", "for images to scan"),
         AuditVerb::ReportCluster => words("reported", "report", "what runs in the cluster {}"),
         AuditVerb::ReportSite => words("reported", "report", "what a second site uses"),
         AuditVerb::CompareSites => words("compared", "compare", "a second site with this one"),

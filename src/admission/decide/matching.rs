@@ -55,6 +55,11 @@ pub(crate) fn applies(approvals: Approvals, rule: &CompiledRule, known: &Known) 
     }
 }
 
+/// Whether a rule is about an image, whatever its exceptions say.
+pub(crate) fn covers(rule: &CompiledRule, known: &Known) -> bool {
+    may_be(&rule.images, known, known.reference.tag.as_ref())
+}
+
 /// The tag that requirements consider. It needs no proof, which images of other registries often lack.
 pub(super) fn required_tag(known: &Known) -> Option<&Tag> {
     if known.reference.digest.is_some() && Bug::IgnoreTagBeforeDigest.is_planted() {
@@ -81,7 +86,7 @@ fn approved(rule: &CompiledRule, known: &Known, tag: Option<&Tag>) -> bool {
 }
 
 fn is_excepted(rule: &CompiledRule, known: &Known) -> bool {
-    exceptions_for(rule, known).any(|exception| !exception.has_ended(known.now_ms))
+    exceptions_for(rule, known).any(|exception| exception.findings.is_none() && !exception.has_ended(known.now_ms))
 }
 
 /// The exceptions of a rule that concern an image, also those that have ended. One to an approval matches as a requirement does,

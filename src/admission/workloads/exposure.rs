@@ -48,11 +48,14 @@ pub(crate) struct Exposure {
     pub(crate) unverified: Vec<ExposedImage>,
     /// The number of all images. Pods that run different manifests under one name count separately.
     pub(crate) total: u64,
-    /// The time of the oldest report by which an image is unaffected, in RFC 3339 format.
+    /// The time of the oldest report by which an image is unaffected, or of its database if that is known, in RFC 3339 format.
     pub(crate) oldest_report: Option<String>,
     /// How many images are unaffected according to a report that does not say when it was made.
     #[serde(default)]
     pub(crate) undated: u64,
+    /// How many images are unaffected according to a scan that does not say how old its database is.
+    #[serde(default)]
+    pub(crate) unknown_databases: u64,
     /// The clusters that were not searched, or do not report.
     #[serde(default)]
     pub(crate) warnings: Vec<String>,
@@ -276,6 +279,7 @@ impl RunningWorkloads {
                     exposure.unknown.push(ExposedImage { gap, ..image });
                     continue;
                 };
+                answer.matches.sort_by_key(|found| (found.signers.is_empty(), found.severity));
                 answer.matches.truncate(MATCHES_MAX);
                 let image = ExposedImage { matches: answer.matches, gap: answer.unknown, ..image };
                 if !image.matches.is_empty() {
@@ -285,6 +289,7 @@ impl RunningWorkloads {
                 } else {
                     exposure.oldest_report =
                         exposure.oldest_report.take().into_iter().chain(answer.reported_ms.map(rfc3339)).min();
+                    exposure.unknown_databases += u64::from(answer.has_unknown_database);
                     exposure.undated += u64::from(answer.is_undated);
                     if answer.is_unverified {
                         exposure.unverified.push(image);
@@ -369,7 +374,7 @@ impl Exposure {
         let total = self.total;
         let images = if self.total == 1 { "image" } else { "images" };
         let (report, gap) = match question {
-            Question::Vulnerability(_) => ("scan", "no complete scan"),
+            Question::Vulnerability(_) | Question::Severity(_) => ("scan", "no complete scan"),
             Question::Package(..) => ("SBOM", "no complete list of packages"),
         };
         let has = |count: usize| if count == 1 { "has" } else { "have" };
@@ -388,10 +393,16 @@ impl Exposure {
         if unverified > 0 {
             lines.push(format!("For {unverified} of the unaffected, no signer vouches for the report."));
         }
-        let is_about_scans = matches!(question, Question::Vulnerability(_));
+        let is_about_scans = !matches!(question, Question::Package(..));
         if is_about_scans && let Some(time) = &self.oldest_report {
             lines.push(format!(
                 "The oldest scan that does not list it is from {time:.10}, and misses what was published later."
+            ));
+        }
+        if is_about_scans && self.unknown_databases > 0 {
+            lines.push(format!(
+                "For {} of the unaffected, the database may be older than the scan.",
+                self.unknown_databases
             ));
         }
         if is_about_scans && self.undated > 0 {

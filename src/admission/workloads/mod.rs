@@ -3,6 +3,7 @@
 
 mod clusters;
 mod exposure;
+mod scanned;
 mod stored;
 mod summary;
 
@@ -35,6 +36,7 @@ use crate::registry::oci::extract::Reference;
 use crate::registry::other_clusters::Reporters;
 use clusters::Surveyed;
 pub(crate) use exposure::{ExposedImage, Exposure, ImagesInUse};
+pub(crate) use scanned::RunningScans;
 pub(crate) use summary::{RunningImage, RunningImages, StoppedImage, used_by};
 
 /// How often the leader counts the images for the metric. It lists all pods for that.

@@ -78,7 +78,7 @@ pub(crate) struct RunningImage {
     /// The exceptions of policies that apply to it.
     #[serde(default)]
     pub(crate) exceptions: BTreeSet<String>,
-    /// Which attestation expires soon, after which a new pod would be refused; null if none does.
+    /// Which attestation or grace expires soon, after which a new pod would be refused; null if none does.
     #[serde(default)]
     pub(crate) expiring: Option<String>,
 }
@@ -102,7 +102,7 @@ impl RunningImages {
             let more =
                 if expiring.len() > 1 { format!(", and {} more like it", expiring.len() - 1) } else { String::new() };
             let remedy =
-                "Renew the attestations of the images that `flotilla running` marks. Otherwise, their new pods will be denied";
+                "Update the images that `flotilla running` marks, or renew their attestations. Otherwise, their new pods will be denied";
             Problem::new(ProblemKind::AttestationExpiring, "", format!("{image} is in use, but {expiry}{more}"), remedy)
         });
         let unused = self.unused_exceptions.iter().take(UNUSED_MAX).map(|name| {

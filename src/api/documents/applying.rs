@@ -24,13 +24,14 @@ use crate::documents::issuer::redirect_note_for;
 use crate::documents::ownership::Ownership;
 use crate::documents::restoring::{beneath_git, keep_declared_secrets};
 use crate::documents::retention::RetentionRules;
-use crate::documents::retention_copy;
 use crate::documents::revocations::Revocations;
+use crate::documents::scanner::ScannerKeys;
 use crate::documents::screening::Screened;
 use crate::documents::source::SyncWarning;
 use crate::documents::team_review::{TeamReview, keep_teams};
 use crate::documents::teams::Teams;
 use crate::documents::{self, Document, SpaceChange, account_changes};
+use crate::documents::{InvalidDocument, retention_copy};
 use crate::events::hooks::{filter_warning, receiver_warnings};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::node::Node;
@@ -290,6 +291,9 @@ pub(super) async fn plan(
             if document.name.kind() == DocumentKind::Revocations {
                 keep_revocations(&registry, &in_force, &mut document, now_ms)?;
             }
+            if document.name.kind() == DocumentKind::Scanner {
+                keep_scanner_keys(&in_force.scanner(&registry)?.content, &mut document, terms).map_err(refused)?;
+            }
             if !terms.is_restored {
                 check_no_secret(&registry, &document, &config.secrets_dir)?;
             }
@@ -362,9 +366,10 @@ async fn put_once(
     terms: Terms,
 ) -> Result<Vec<ChangedDocument>, HttpError> {
     node.consensus.read_barrier().await?;
-    // Revocations and restores are merged with what is in force, so apply must refuse them if that changes in between.
+    // These documents and restores are merged with what is in force, so apply must refuse them if that changes in between.
     let applied = node.consensus.applied_index();
-    let is_merged = documents.iter().any(|it| it.name.kind() == DocumentKind::Revocations);
+    let is_merged =
+        documents.iter().any(|it| matches!(it.name.kind(), DocumentKind::Revocations | DocumentKind::Scanner));
     let merged_at = (is_merged || terms.restored_ms.is_some()).then_some(applied);
     let terms = Terms { unchanged_since: terms.unchanged_since.or(merged_at), ..terms };
     let (mut changes, differing) = plan(node, documents, deleted.clone(), terms, None).await?;
@@ -410,6 +415,20 @@ fn keep_revocations(
     };
     if let Some(text) = text {
         document.text = text;
+    }
+    Ok(())
+}
+
+/// Keeps a backup from dropping keys of the scanner, and any document from bringing back a retired one.
+fn keep_scanner_keys(in_force: &ScannerKeys, document: &mut Document, terms: Terms) -> Result<(), InvalidDocument> {
+    let new = ScannerKeys::parse(&document.text)?;
+    if !terms.is_restored {
+        return in_force.check_successor(&new);
+    }
+    let merged = in_force.merged_with(&new);
+    if merged != new.document {
+        document.text = merged.text()?;
+        document.warnings.push("the backup has other keys than this registry, so the scans of both count".to_owned());
     }
     Ok(())
 }

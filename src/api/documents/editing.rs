@@ -8,7 +8,7 @@ use flotilla_raft::second_site::FollowRecord;
 use flotilla_raft::{DocumentKind, DocumentName, WholeState as _};
 
 use super::applying::{Terms, put_on_terms};
-use super::{DocumentChanges, audit_notes, concluded, declared, owned, owners, refused, text_at, warn_of_nodes};
+use super::{DocumentChanges, audit_notes, concluded, declared, idle, owned, owners, refused, text_at, warn_of_nodes};
 use crate::documents::source::{source_in, without_source};
 use crate::documents::{Document, parse_stored};
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -90,6 +90,9 @@ async fn change(
     }
     if !is_owner {
         warn_of_nodes(node, &mut changes).await;
+    }
+    if !terms.is_restored {
+        idle::warn_of_idle(node, request, &mut changes).await;
     }
     Ok(concluded(node, request, changes).await)
 }

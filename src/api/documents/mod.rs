@@ -6,6 +6,7 @@ mod copies;
 pub(crate) mod declared;
 pub(crate) mod editing;
 mod file_warnings;
+mod idle;
 pub(super) mod owners;
 mod sync;
 pub(crate) mod unconfirmed;
@@ -470,6 +471,7 @@ async fn roll_document_back(
 /// The response for documents that are in force now. It says which nodes cannot use their files.
 async fn applied(node: &Node, request: &HttpRequest, mut changes: Vec<ChangedDocument>) -> HttpResponse {
     warn_of_nodes(node, &mut changes).await;
+    idle::warn_of_idle(node, request, &mut changes).await;
     changed(node, request, changes).await
 }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
+use flotilla_raft::names::SCANS;
 use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::{DocumentKind, DocumentName};
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,7 @@ use crate::api::secret_files::SecretFiles;
 use crate::api::status::ClusterStatus;
 use crate::cli::api::Node;
 use crate::cli::documents::texts_at;
+use crate::cli::scanner;
 use crate::cli::teams::TeamOwner;
 use crate::documents::follow::Follow;
 use crate::documents::settings::Settings;
@@ -26,7 +28,7 @@ use crate::values::{path, tree};
 
 /// Say whether this site could take over now, and what differs from the other one. The exit status is 1 if anything does
 ///
-/// It compares the policies, signers, settings, retention rules, hooks and reporting clusters, and the names of the secret files.
+/// It compares the policies, signers, settings, retention rules, hooks, reporting clusters, the scanner's key, and the names of the secret files.
 /// You need the permission audit at both sites, and admin if the accounts are not copied.
 ///
 /// Example: `flotilla follow check --url https://b.example.com`
@@ -91,7 +93,9 @@ impl CheckSites {
             let other = async {
                 check_sees_all_documents(&there).await?;
                 let (ClusterStatus { cluster_id, .. }, _) = there.get("/api/v1/cluster").await?;
-                anyhow::Ok((cluster_id, setup(&there, &follow).await?, obstacles_there(&there, &follow).await?))
+                let mut more = obstacles_there(&there, &follow).await?;
+                more.extend(scanner_obstacles(here, &there, status.takes_pushes).await?);
+                anyhow::Ok((cluster_id, setup(&there, &follow).await?, more))
             };
             let advice = "cannot read the other site. If it runs, log in there as well, or see --other-url and --other-secret-file";
             let (cluster_id, theirs, more) = other.await.context(advice)?;
@@ -170,6 +174,27 @@ async fn uncopied_signatures(here: &Node) -> anyhow::Result<Vec<String>> {
     Ok(found)
 }
 
+/// Why scans would not count after a switch. Without their dates of first sight, running images could be denied.
+async fn scanner_obstacles(here: &Node, there: &Node, leads: bool) -> anyhow::Result<Vec<String>> {
+    let (own, _) = scanner::registered(here).await?;
+    let (other, _) = scanner::registered(there).await?;
+    let (leader, follower) = if leads { (&own, &other) } else { (&other, &own) };
+    let mut found = Vec::new();
+    if own.current != other.current {
+        found.push(
+            "the scanners of both sites need the same Secret or key file: copy that of the leading site. If the \
+             follower has a key of its own, run `flotilla scanner retire-key` there"
+                .to_owned(),
+        );
+    } else if leader.signers.keys().any(|key| !follower.signers.contains_key(key)) {
+        found.push("the follower lacks former keys of the scanner: copy them with `flotilla edit scanner`".to_owned());
+    }
+    if !leader.signers.is_empty() && !follows_of(here).await?.iter().any(|follow| follow.scope.covers(SCANS)) {
+        found.push(format!("the scanner's results are not copied: follow the repository {SCANS} as well"));
+    }
+    Ok(found)
+}
+
 /// The other site needs a document of its own to hand over, and to notice a take-over.
 async fn obstacles_there(there: &Node, own: &Follow) -> anyhow::Result<Vec<String>> {
     let mut counterparts = follows_of(there).await?;
@@ -229,7 +254,7 @@ async fn follows_of(node: &Node) -> anyhow::Result<Vec<Follow>> {
 /// Everything that a follower does not copy. Comments and the spelling of a document do not count.
 async fn setup(node: &Node, follow: &Follow) -> anyhow::Result<Setup> {
     let is_compared = |name: &DocumentName| match name.kind() {
-        DocumentKind::Follow | DocumentKind::Block | DocumentKind::Revocations => false,
+        DocumentKind::Follow | DocumentKind::Block | DocumentKind::Revocations | DocumentKind::Scanner => false,
         _ => !(follow.copies_accounts && is_account_document(name)),
     };
     let mut setup = Setup::new();

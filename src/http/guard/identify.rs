@@ -91,9 +91,9 @@ impl Guard {
         // them to log in even if anonymous clients may pull.
         let is_general =
             repository.is_none() && matches!(needed, None | Some(Permission::Pull)) && !is_page(request.path());
-        // The handlers of these two paths check the repository in the query.
+        // The handlers of these paths check the repository in the query.
         let names_image = || {
-            matches!(request.path(), "/api/v1/inspection" | "/api/v1/resolve")
+            matches!(request.path(), "/api/v1/inspection" | "/api/v1/resolve" | "/api/v1/scanner/verdict")
                 && request.query_string().contains("image=")
         };
         if is_general && client.is_anonymous() && !client.has_token() && !names_image() {

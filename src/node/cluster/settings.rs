@@ -80,6 +80,12 @@ impl MemberSettings {
         self.0.lock().insert(member.id, (pong.process, settings));
     }
 
+    /// Whether the members that have reported their settings all lack `admission.listen`.
+    pub(crate) fn lack_webhooks(&self) -> bool {
+        let known = self.0.lock();
+        known.values().all(|(_, settings)| !settings.is_empty() && !settings.contains_key("admission.without_quorum"))
+    }
+
     /// The lowest `replicas` of any member that has reported it.
     pub(crate) fn fewest_replicas(&self) -> Option<usize> {
         self.0.lock().values().filter_map(|(_, settings)| settings.get("replicas")?.parse().ok()).min()

@@ -34,6 +34,7 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     found.extend(of_storage(node));
     found.extend(of_speed(node));
     found.extend(node.workloads.problems());
+    found.extend(node.scanning.problems());
     found
         .extend(node.certificates.clients.as_ref().and_then(|certificate| certificate_name(&node.config, certificate)));
     found.extend(expiring_certificates(node));

@@ -10,6 +10,7 @@ use super::of_restore::of_restore;
 use super::of_time::of_time;
 use crate::node::Node;
 use crate::node::cluster::surplus;
+use crate::node::scanning::enforcement;
 use crate::process::problems::{Problem, ProblemKind};
 use crate::values::timestamp::{expiry, now};
 
@@ -35,6 +36,7 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     found.extend(surplus::problem(&node.consensus));
     found.extend(ending_exceptions(node)?);
     found.extend(outdated_roots(node)?);
+    found.extend(enforcement::without_port(node)?);
     for (robot, ends) in
         node.guard.access().robot_expiries().into_iter().filter(|(_, ends)| *ends < now() + EXPIRES_SOON)
     {

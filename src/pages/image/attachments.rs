@@ -19,7 +19,7 @@ use crate::trust::inspection::{Attachment, AttachmentRole, Inspection, READ_TIME
 /// The tab with the attachments.
 pub(super) fn tab(inspection: &Inspection, now_ms: u64) -> Markup {
     let head = html! { th { "Attachment" } th { "Signed" } th { "Made" } th.number { "Size" } (ui::buttons_heading()) };
-    let rows = html! { @for one in &inspection.attachments { (row(one, now_ms)) } };
+    let rows = html! { @for one in &inspection.attachments { (row(&inspection.repository, one, now_ms)) } };
     html! {
         @if let Some(reason) = &inspection.unread {
             (ui::note(Tone::Warning, format!("This list may be incomplete: {reason}.")))
@@ -35,7 +35,7 @@ pub(super) fn tab(inspection: &Inspection, now_ms: u64) -> Markup {
     }
 }
 
-fn row(one: &Attachment, now_ms: u64) -> Markup {
+fn row(repository: &str, one: &Attachment, now_ms: u64) -> Markup {
     let icon = match one.role {
         AttachmentRole::Signature => Icon::Signature,
         AttachmentRole::Scan => Icon::Bug,
@@ -53,7 +53,13 @@ fn row(one: &Attachment, now_ms: u64) -> Markup {
         } }
         td.nowrap { @if one.is_undated { "Attached " } (ago_at(now_ms, &one.time)) }
         td.number { @if one.blob.is_some() { (ByteSize(one.bytes)) } }
-        td.buttons { @if let Some(blob) = one.blob { (download_buttons(one, blob)) } }
+        td.buttons {
+            @if let Some(image) = one.scan_of {
+                a.button href={ "/ui/attachments/" (repository) "?scan=" (image) } { (Icon::Download) "Download" }
+            } @else if let Some(blob) = one.blob {
+                (download_buttons(one, blob))
+            }
+        }
     } }
 }
 
@@ -62,7 +68,11 @@ fn title(one: &Attachment) -> Markup {
     let has_list = one.findings.is_some() || one.packages.is_some();
     let is_replaced = is_report && has_list && !one.is_current && one.objection.is_none();
     html! {
-        a href=(addresses::of_image(&one.repository, one.manifest)) { bdi { (limited(&one.title)) } }
+        @if one.scan_of.is_some() {
+            (one.title)
+        } @else {
+            a href=(addresses::of_image(&one.repository, one.manifest)) { bdi { (limited(&one.title)) } }
+        }
         @if is_replaced { " " (ui::badge(Tone::Neutral, None, "Replaced")) }
         small {
             (ui::short(&one.manifest.to_string()))
@@ -88,6 +98,9 @@ fn download_buttons(one: &Attachment, blob: Digest) -> Markup {
 /// for `/v2`.
 pub(in crate::pages) async fn download(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let repository = Repository::of(&request)?;
+    if let Some(image) = query(&request, "scan") {
+        return download_scan(&node, &request, repository, image.parse()?).await;
+    }
     let digest: Digest = query(&request, "blob").unwrap_or_default().parse()?;
     let freshness = node.catch_up().await?;
     let grant = repository.content(Item::Blob(digest), Purpose::Download)?.and_then(Handout::granted);
@@ -108,4 +121,18 @@ pub(in crate::pages) async fn download(node: web::Data<Node>, request: HttpReque
     }
     response.insert_header(file(""));
     content::send(&node.oci, &request, response, &grant).await
+}
+
+/// The scanner's report about an image.
+async fn download_scan(
+    node: &Node,
+    request: &HttpRequest,
+    repository: Repository,
+    image: Digest,
+) -> Result<HttpResponse, HttpError> {
+    node.catch_up().await?;
+    let view = View::of(request)?;
+    let report = node.inspector.examine(&view, READ_TIMEOUT, move |examiner| examiner.scan_report(&repository, &image));
+    let file = (CONTENT_DISPOSITION, format!("attachment; filename=\"scan-{:.12}.json\"", image.hex()));
+    Ok(HttpResponse::Ok().content_type("application/octet-stream").insert_header(file).body(report.await?))
 }

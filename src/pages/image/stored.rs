@@ -36,7 +36,7 @@ impl Image {
         });
         let Some(digest) = found.await? else { return Ok(None) };
         let Some(document) = json_document(node, repository, Item::Manifest(digest)).await? else { return Ok(None) };
-        let manifest = Manifest::of(&document);
+        let manifest = Manifest::of(&document).with_blobs_as_layers();
         let mut image = Self { digest, document, manifest, config: Value::Null, config_failure: None };
         if let Some(config) = &image.manifest.config {
             // The rest of the page is still useful while the nodes with this blob are down.

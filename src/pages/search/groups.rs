@@ -245,7 +245,7 @@ pub(super) fn vulnerability(
     }
     found.sort_by_key(|(_, finding, _)| (!finding.is_verified, finding.severity));
     let (title, tab) = match searched {
-        SearchedImages::Releases => ("Newest releases with this vulnerability", "repositories"),
+        SearchedImages::Releases => ("Current images with this vulnerability", "repositories"),
         SearchedImages::Running => ("Running images with this vulnerability", "running"),
     };
     let head = html! { th { "Image" } th { "Severity" } th { "Package" } th { "Fixed in" } };

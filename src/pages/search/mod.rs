@@ -110,7 +110,8 @@ impl RegistrySearch {
 
         let releases = images::releases(examiner, repositories, self.effort)?;
         found.warnings.extend(self.warnings(&releases));
-        found.vulnerability = groups::vulnerability(terms, &releases, SearchedImages::Releases, terms.is_advisory);
+        let current = images::current(&releases);
+        found.vulnerability = groups::vulnerability(terms, &current, SearchedImages::Releases, terms.is_advisory);
         if terms.commit.is_some() {
             found.other_groups.extend(groups::commits(terms, &releases, SearchedImages::Releases));
             found.commit_remark = Some(groups::without_commit(&releases, SearchedImages::Releases));

@@ -1,5 +1,6 @@
-//! The images that the list of vulnerabilities and the search look at: the newest releases, and what runs.
+//! The images that the list of vulnerabilities and the search look at: the current ones of each repository, and what runs.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use actix_web::HttpRequest;
@@ -17,7 +18,7 @@ use crate::trust::inspection::{Examiner, ListedFinding, ReadingEffort, ScanCover
 /// How many workloads of an image are named.
 const USERS_SHOWN: usize = 3;
 
-/// The newest release of a repository, or an image that runs.
+/// A current image of a repository, or an image that runs.
 pub(in crate::pages) struct CoveredImage {
     /// The name of the repository, or that of the image as workloads write it.
     pub(in crate::pages) name: String,
@@ -90,6 +91,25 @@ pub(in crate::pages) fn releases(
     }
     let read = names.into_iter().zip(examiner.synopses(&wanted, effort)?);
     Ok(read.map(|(name, synopsis)| CoveredImage { name, synopsis, running: None }).collect())
+}
+
+/// The releases, each followed by the image that was pushed last to its repository. Any guess at the release can be wrong.
+pub(in crate::pages) fn current(releases: &[CoveredImage]) -> Vec<CoveredImage> {
+    let mut images = Vec::new();
+    for CoveredImage { name, synopsis, .. } in releases {
+        images.push(CoveredImage { name: name.clone(), synopsis: synopsis.clone(), running: None });
+        if let Some(last) = synopsis.as_ref().and_then(|synopsis| synopsis.last_pushed.clone()) {
+            images.push(CoveredImage { name: name.clone(), synopsis: Some(last), running: None });
+        }
+    }
+    images
+}
+
+/// Adds those of some images that a list does not have yet.
+pub(super) fn add_others(images: &mut Vec<CoveredImage>, others: Vec<CoveredImage>) {
+    let digest = |image: &CoveredImage| image.synopsis.as_ref()?.digest;
+    let mut listed: HashSet<_> = images.iter().filter_map(digest).collect();
+    images.extend(others.into_iter().filter(|image| digest(image).is_none_or(|digest| listed.insert(digest))));
 }
 
 /// The images in use that come from a path. An empty path has all of them, also those of other registries.

@@ -70,7 +70,7 @@ pub(super) fn by_image(asked: &FindingsQuery, images: &[CoveredImage]) -> Option
     let body = html! { @for row in rows.iter().skip(asked.skipped).take(ROWS) { (image_row(asked, row)) } };
     Some(html! {
         (ui::flowing_table("Findings of each image", &head, &body))
-        (pager(asked, rows.len(), &asked.tab.counted(rows.len() as u64)))
+        (pager(asked, rows.len(), &counted(rows.len() as u64, "image", "images")))
     })
 }
 
@@ -158,14 +158,14 @@ pub(super) fn by_vulnerability(asked: &FindingsQuery, images: &[CoveredImage]) -
         th { "Fixed in" }
         th.number { "Found in" }
     };
-    let body = html! { @for row in rows.iter().skip(asked.skipped).take(ROWS) { (vulnerability_row(asked, row)) } };
+    let body = html! { @for row in rows.iter().skip(asked.skipped).take(ROWS) { (vulnerability_row(row)) } };
     Some(html! {
         (ui::flowing_table("Vulnerabilities", &head, &body))
         (pager(asked, rows.len(), &counted(rows.len() as u64, "vulnerability", "vulnerabilities")))
     })
 }
 
-fn vulnerability_row(asked: &FindingsQuery, row: &SpreadFinding<'_>) -> Markup {
+fn vulnerability_row(row: &SpreadFinding<'_>) -> Markup {
     let finding = row.example;
     html! { tr {
         td.name { (ui::advisory(&finding.id)) }
@@ -176,7 +176,7 @@ fn vulnerability_row(asked: &FindingsQuery, row: &SpreadFinding<'_>) -> Markup {
         }
         td.wrap data-label="Fixed in" { (fix(finding)) }
         td.number data-label="Found in" {
-            a href={ "/ui/search?q=" (in_query(&finding.id)) } { (asked.tab.counted(row.images)) }
+            a href={ "/ui/search?q=" (in_query(&finding.id)) } { (counted(row.images, "image", "images")) }
         }
     } }
 }

@@ -1,4 +1,4 @@
-//! The findings of each repository's newest release and, for auditors, of what runs.
+//! The findings of each repository's current images and, for auditors, of what runs.
 
 pub(super) mod images;
 mod lists;
@@ -51,14 +51,6 @@ impl FindingsTab {
             Self::Repositories => "By repository",
             Self::Vulnerabilities => "By vulnerability",
             Self::Running => "What runs",
-        }
-    }
-
-    /// A number of the things that it looks at.
-    fn counted(self, count: u64) -> String {
-        match self {
-            Self::Running => counted(count, "image", "images"),
-            Self::Repositories | Self::Vulnerabilities => counted(count, "repository", "repositories"),
         }
     }
 }
@@ -117,7 +109,10 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let effort = images::effort(&request);
     let lead = match asked.tab {
         FindingsTab::Running => "What scans have found in the images that run in Kubernetes.",
-        _ => "What scans have found in the newest release of each repository.",
+        _ if asked.may_audit => {
+            "What scans have found in the newest release and the last push of each repository, and in what runs."
+        }
+        _ => "What scans have found in the newest release and the last push of each repository.",
     };
     let body = match asked.tab {
         FindingsTab::Running => of_running(&node, &view, asked, effort).await?,
@@ -136,10 +131,15 @@ async fn of_releases(
     asked: FindingsQuery,
     effort: ReadingEffort,
 ) -> Result<Markup, HttpError> {
+    let in_use = if asked.may_audit { node.workloads.images_in_use(view).await? } else { None };
+    let in_use = in_use.unwrap_or_default();
     let seen = view.clone();
     let read = node.inspector.examine(view, effort, move |examiner| {
+        let running = images::running(examiner, &seen, &in_use, &asked.path, effort)?;
         let releases = images::releases(examiner, repositories_in(&seen, &asked.path)?, effort)?;
-        Ok(overview(&asked, &releases))
+        let mut all = images::current(&releases);
+        images::add_others(&mut all, running);
+        Ok(html! { (images::cluster_warnings(&in_use)) (overview(&asked, &all)) })
     });
     read.await
 }
@@ -179,7 +179,7 @@ fn overview(asked: &FindingsQuery, images: &[CoveredImage]) -> Markup {
     };
     html! {
         (tally.cut_short(&asked.address(asked.tab)))
-        (figures(asked.tab, images, &tally))
+        (figures(images, &tally))
         (tabs(asked))
         (filters(asked))
         (list.unwrap_or_else(|| nothing(asked, &tally)))
@@ -193,7 +193,7 @@ struct SeverityTotal {
     images: u64,
 }
 
-fn figures(tab: FindingsTab, images: &[CoveredImage], tally: &ScanTally) -> Markup {
+fn figures(images: &[CoveredImage], tally: &ScanTally) -> Markup {
     let mut totals = [SeverityTotal::default(); Severity::ALL.len()];
     let mut affected = 0;
     for image in images {
@@ -209,10 +209,14 @@ fn figures(tab: FindingsTab, images: &[CoveredImage], tally: &ScanTally) -> Mark
     let figure = |value: u64| if is_known { number(value) } else { "–".to_owned() };
     let of_severity = |label: &str, severity: Severity| {
         let total = totals[severity as usize];
-        let remark = if is_known { format!("in {}", tab.counted(total.images)) } else { "No scan is known".to_owned() };
+        let remark = if is_known {
+            format!("in {}", counted(total.images, "image", "images"))
+        } else {
+            "No scan is known".to_owned()
+        };
         ui::stat(label, figure(total.findings), remark)
     };
-    let label = if tab == FindingsTab::Running { "Affected images" } else { "Affected repositories" };
+
     let mut all = format!("of {}", number(tally.total()));
     if tally.unverified > 0 {
         all.push_str(&format!(", {} with unverified scans", number(tally.unverified)));
@@ -224,7 +228,7 @@ fn figures(tab: FindingsTab, images: &[CoveredImage], tally: &ScanTally) -> Mark
     html! { div.stats {
         (of_severity("Critical findings", Severity::Critical))
         (of_severity("High findings", Severity::High))
-        (ui::stat(label, figure(affected), all))
+        (ui::stat("Affected images", figure(affected), all))
         (ui::stat("Not scanned", number(tally.unscanned), incomplete))
         (ui::stat("Not read yet", number(tally.unread), if tally.unread > 0 { "Reload to read more" } else { "" }))
     } }
@@ -264,7 +268,7 @@ fn filters(asked: &FindingsQuery) -> Markup {
 fn nothing(asked: &FindingsQuery, tally: &ScanTally) -> Markup {
     if tally.total() == 0 {
         let title = if asked.path.is_empty() { "No images to show" } else { "No images in this path" };
-        let advice = html! { p { "Attach a report from Trivy or Grype to an image, and its findings appear here." } };
+        let advice = html! { p { "Findings appear here once the scanner runs, or a report is attached to an image." } };
         return ui::empty(Icon::Bug, title, &advice);
     }
     let title = if asked.is_filtered() { "No known finding matches" } else { "No known findings" };

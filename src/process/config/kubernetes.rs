@@ -33,4 +33,8 @@ pub(crate) struct KubernetesConfig {
     #[arg(id = "kubernetes.delete_unlisted", long = "kubernetes-delete-unlisted", value_name = "BOOL")]
     #[arg(action = clap::ArgAction::Set, default_value = "false")]
     pub(crate) delete_unlisted: bool,
+
+    /// Name of the Secret with the scanner's key. The leader creates it and registers the key, unless the registry has one
+    #[arg(id = "kubernetes.scanner_secret", long = "kubernetes-scanner-secret", value_name = "NAME")]
+    pub(crate) scanner_secret: Option<String>,
 }

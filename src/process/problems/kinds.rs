@@ -98,8 +98,16 @@ kinds! {
     RobotExpiring = "robot_expiring",
     /// Two robots have the same token, or an account has a password or token that has ended.
     SecretReused = "secret_reused",
-    /// An image in use will soon be refused, because its attestation becomes older than a policy allows.
+    /// An image in use will soon be refused, because its attestation or a finding becomes older than a policy allows.
     AttestationExpiring = "attestation_expiring",
+    /// An image in use has a critical finding that its first scan did not have, and that no exception accepts.
+    NewCriticalFinding = "new_critical_finding",
+    /// The scanner has been silent for a minute, lacks its key, cannot use Trivy, or has an outdated database.
+    ScannerStopped = "scanner_stopped",
+    /// New images wait more than 15 minutes for their scans, a round takes more than a day, or images cannot be scanned.
+    ScannerBehind = "scanner_behind",
+    /// A policy has `mode: enforce`, but no webhook enforces it.
+    PolicyUnenforced = "policy_unenforced",
     /// An exception in a policy has ended, or ends within a week.
     ExceptionEnding = "exception_ending",
     /// An exception in a policy applies to no pod or workload.

@@ -1,5 +1,6 @@
 //! What a manifest stands for: an image, a chart, a model or something else.
 
+use super::Descriptor;
 use super::manifest::Manifest;
 use crate::values::escape;
 
@@ -9,8 +10,9 @@ pub(crate) const TITLE: &str = "org.opencontainers.image.title";
 /// The media type of the configuration of a Helm chart.
 const HELM_CHART: &str = "application/vnd.cncf.helm.config.v1+json";
 
-/// The media type of a configuration without content (OCI image specification, guidance for artifacts).
-const EMPTY: &str = "application/vnd.oci.empty.v1+json";
+/// The media types of the configuration of a container image.
+const IMAGE_CONFIGS: [&str; 2] =
+    ["application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json"];
 
 /// How the media types of ModelPack's and KitOps's models begin.
 const MODELS: [&str; 2] = ["application/vnd.cncf.model.", "application/vnd.kitops."];
@@ -48,10 +50,12 @@ impl Artifact {
             _ if has(OLLAMA_MODEL) => Self::OllamaModel,
             _ if has(DOCKER_MODEL) => Self::DockerModel,
             _ if MODELS.into_iter().any(has) => Self::Model,
-            kind if manifest.artifact_type.is_some() || kind == EMPTY || has_no_files() => {
-                if layers.iter().any(|layer| !layer.annotation(TITLE).is_empty()) { Self::Files } else { Self::Other }
+            kind if IMAGE_CONFIGS.contains(&kind) && !has_no_files() => Self::Image,
+            "" if manifest.artifact_type.is_none() && manifest.manifests.iter().any(Descriptor::is_manifest) => {
+                Self::Image
             }
-            _ => Self::Image,
+            _ if layers.iter().any(|layer| !layer.annotation(TITLE).is_empty()) => Self::Files,
+            _ => Self::Other,
         }
     }
 
@@ -68,12 +72,18 @@ impl Artifact {
     /// The command that pulls the artifact `name`. `is_plain` says that the registry is reached without TLS.
     pub(crate) fn pull(self, name: &str, is_plain: bool) -> String {
         let plain = |flag| if is_plain { flag } else { "" };
-        let url = format!("oci://{name}");
+        // Helm stores the `+` of a version as `_`, and only finds such a chart by its version.
+        let (url, version) = match name.rsplit_once(':') {
+            Some((chart, tag)) if tag.contains('_') && !tag.contains('/') => {
+                (format!("oci://{chart}"), format!(" --version {}", escape::argument(&tag.replace('_', "+"))))
+            }
+            _ => (format!("oci://{name}"), String::new()),
+        };
         let name = escape::argument(name);
         let url = escape::argument(&url);
         match self {
             Self::Image => format!("docker pull {name}"),
-            Self::Chart => format!("helm pull {}{url}", plain("--plain-http ")),
+            Self::Chart => format!("helm pull {}{url}{version}", plain("--plain-http ")),
             Self::DockerModel => format!("docker model pull {name}"),
             Self::OllamaModel => format!("ollama pull {}{name}", plain("--insecure ")),
             Self::Files | Self::Model => format!("oras pull {}{name}", plain("--plain-http ")),

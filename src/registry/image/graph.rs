@@ -8,6 +8,7 @@ use flotilla_storage::{Digest, StorageError};
 
 use super::companion::Companion;
 use super::descent::Descent;
+use super::{Artifact, Manifest};
 
 type Read<T> = Result<T, StorageError>;
 
@@ -72,6 +73,23 @@ impl<'a> ImageGraph<'a> {
     /// The digests of a manifest and of all manifests below it; see [`ImageGraph::manifests`].
     pub(crate) fn digests(&self, image: Digest) -> Read<Vec<Digest>> {
         Ok(self.manifests(image)?.into_iter().map(|(digest, _)| digest).collect())
+    }
+
+    /// What a manifest stands for. An index is an image if it contains one. What cannot be told counts as an image.
+    pub(crate) fn artifact(&self, image: Digest) -> Read<Artifact> {
+        let mut found = None;
+        for (digest, record) in self.manifests(image)? {
+            let artifact = match (record, self.registry.body(&digest)?) {
+                (Some(record), _) if !record.manifests.is_empty() => continue,
+                (Some(_), Some(body)) => Artifact::of(&Manifest::read(&body)),
+                _ => Artifact::Image,
+            };
+            if artifact == Artifact::Image {
+                return Ok(artifact);
+            }
+            found.get_or_insert(artifact);
+        }
+        Ok(found.unwrap_or_default())
     }
 
     /// Whether a block stops a manifest, or any manifest below it.

@@ -81,6 +81,14 @@ impl Manifest {
         Self { manifests: digests.iter().map(entry).collect(), ..Self::default() }
     }
 
+    /// Treats the entries of an index as layers if none is a manifest, as in BuildKit's older caches.
+    pub(crate) fn with_blobs_as_layers(mut self) -> Self {
+        if !self.manifests.iter().any(Descriptor::is_manifest) {
+            self.layers.append(&mut self.manifests);
+        }
+        self
+    }
+
     /// The layers and the configuration of the manifest.
     pub(crate) fn blobs(&self) -> impl Iterator<Item = &Descriptor> {
         self.layers.iter().chain(&self.config)
@@ -124,6 +132,11 @@ impl Descriptor {
     /// Whether the entry has the media type of an index. Entries of other types may be blobs, as in BuildKit's caches.
     pub(crate) fn is_nested_index(&self) -> bool {
         INDEX_TYPES.contains(&self.media_type.as_str())
+    }
+
+    /// Whether the entry of an index may be a manifest, and not a blob.
+    pub(crate) fn is_manifest(&self) -> bool {
+        self.media_type.is_empty() || self.media_type.contains("manifest") || self.is_nested_index()
     }
 
     /// Whether the entry is annotated as one of BuildKit's attestations.

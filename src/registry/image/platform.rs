@@ -33,6 +33,11 @@ impl Platform {
         !self.os.is_empty() && self.os != "unknown"
     }
 
+    /// Whether no runtime would choose this platform. containerd takes an empty name for its own.
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.os == "unknown"
+    }
+
     /// Whether two platforms may be the same, as far as they are specified.
     pub(crate) fn resembles(&self, other: &Self) -> bool {
         self.covers(other) || other.covers(self)

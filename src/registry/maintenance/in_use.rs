@@ -154,7 +154,7 @@ impl InUse {
     }
 
     pub(super) fn holds_signatures(&self, repository: &RepositoryName) -> bool {
-        self.signatures.contains(repository)
+        self.signatures.contains(repository) || repository.holds_scans()
     }
 
     pub(super) fn has_tag(&self, repository: &RepositoryName, tag: &Tag) -> bool {
@@ -162,7 +162,7 @@ impl InUse {
     }
 
     /// The digests in use, and the digests at which the tags in use point. Does blocking I/O.
-    fn resolved(&self, registry: &Registry) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
+    pub(crate) fn resolved(&self, registry: &Registry) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
         let mut images = self.digests.clone();
         for (repository, tag) in &self.tags {
             images.extend(registry.tag(repository, tag)?.map(|record| (repository.clone(), record.digest)));

@@ -320,7 +320,7 @@ impl Maintenance {
         let registry = self.consensus.registry();
         for repository in registry.walk_repositories() {
             let repository = repository?;
-            if !rules.looks_at(repository.as_str()) {
+            if !rules.looks_at(repository.as_str()) || repository.holds_scans() {
                 continue;
             }
             let kept = rules.kept(&repository);

@@ -18,7 +18,7 @@ use super::extract::Reference;
 use super::manifest_document::{ManifestDocument, ManifestSource};
 use super::past::PastTag;
 use super::restore::Restore;
-use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci};
+use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci, scans};
 use super::{blocked, condition, counting, nesting, past};
 use crate::http::FLOTILLA_REVISION;
 use crate::http::body::read_body;
@@ -78,8 +78,10 @@ pub(crate) async fn get(
         return Err(Box::pin(blocked::refusal(oci, request, repository, digest)).await?);
     };
     response.insert_header((FLOTILLA_REVISION, decimal(tag_revision.unwrap_or(grant.revision()))));
-    oci.pulls.note(repository.name(), &digest);
-    counting::count(oci, request, repository, digest)?;
+    if !scans::is_from_scanner(request) {
+        oci.pulls.note(repository.name(), &digest);
+        counting::count(oci, request, repository, digest)?;
+    }
     content::send(oci, request, response, &grant).await
 }
 
@@ -157,6 +159,7 @@ pub(crate) async fn put(
     let put = ManifestPut { tags: tags.clone(), condition, ..manifest_put(&repository, digest, &bytes, document) };
     let subject = put.subject;
     nesting::check(request, &put).await?;
+    scans::check(&put, &bytes)?;
     let warning = blocked::warning(oci, &digest, &put.manifests).await?;
     oci.blobs.make_room(&repository, &digest, put.size).await?;
 

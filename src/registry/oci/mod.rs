@@ -15,6 +15,7 @@ pub(crate) mod properties;
 mod referrers;
 pub(crate) mod restore;
 pub(crate) mod rollback;
+pub(crate) mod scans;
 mod shared_rows;
 pub(crate) mod tags;
 pub(crate) mod uploads;

@@ -15,6 +15,7 @@ use crate::cache;
 use crate::http::error::HttpError;
 use crate::http::request::query;
 use crate::node::Node;
+use crate::node::scanning::notes::NodeNotes;
 use crate::node::{cluster, health};
 use crate::peers::client::COUNT_HEADER;
 use crate::registry::oci;
@@ -66,6 +67,7 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         .route("/peer/v1/unusable-files/{revision}", get().to(unusable_files))
         .route("/peer/v1/settings", get().to(settings))
         .route("/peer/v1/reporters", get().to(reporters))
+        .route("/peer/v1/scanning", get().to(scanning))
         .route("/peer/v1/contacts", get().to(contacts))
         .route("/peer/v1/worker-failures", get().to(worker_failures))
         .route("/peer/v1/report", get().to(report));
@@ -121,6 +123,10 @@ async fn report(node: Data<Node>) -> impl Responder {
 
 async fn reporters(node: Data<Node>) -> impl Responder {
     Json(node.maintenance.reporters().heard())
+}
+
+async fn scanning(node: Data<Node>) -> impl Responder {
+    Json(NodeNotes::own(&node))
 }
 
 async fn contacts(node: Data<Node>) -> impl Responder {

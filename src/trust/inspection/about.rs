@@ -3,8 +3,8 @@
 use flotilla_raft::RepositoryName;
 use flotilla_storage::{Digest, StorageError};
 
-use super::Examiner;
 use super::outline::ImageOutlines;
+use super::{Examiner, Wanted};
 use crate::registry::image::Artifact;
 use crate::registry::view::Repository;
 
@@ -28,6 +28,15 @@ impl Examiner {
     /// What the [release](Self::release) of a repository says about itself.
     pub(crate) fn about_repository(&self, repository: &Repository) -> Result<Option<About>, StorageError> {
         Ok(self.release(repository)?.map(|(_, record)| self.about(repository.name(), &record.digest)))
+    }
+
+    /// The signers who vouch for anything that is attached to an image.
+    pub(crate) fn signers_of(&self, repository: Option<&RepositoryName>, image: Digest) -> Vec<String> {
+        self.attachments(repository, image, Wanted::Newest)
+            .all
+            .into_iter()
+            .flat_map(|placed| placed.file.signers)
+            .collect()
     }
 
     /// What an image says about itself.

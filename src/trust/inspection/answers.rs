@@ -13,7 +13,7 @@ use super::search::Wanted;
 use super::summary::platform_name;
 use super::{Examiner, Unread};
 use crate::registry::image::Platform;
-use crate::trust::scans::{Question, Severity, Tables};
+use crate::trust::scans::{Question, Severity, Tables, Vulnerability};
 use crate::values::timestamp::rfc3339;
 
 /// Which rows of the reports to list.
@@ -59,6 +59,9 @@ pub(crate) struct ListedPackage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ReportMatch {
+    /// The id of the vulnerability; empty in a search for a package.
+    #[serde(default)]
+    pub(crate) id: String,
     pub(crate) package: String,
     pub(crate) version: String,
     /// Null in a search for a package.
@@ -78,12 +81,16 @@ pub(crate) struct ReportMatch {
 #[derive(Debug, Default)]
 pub(crate) struct ImageAnswer {
     pub(crate) matches: Vec<ReportMatch>,
+    /// Whether the question is about more than one vulnerability.
+    has_several_ids: bool,
     /// Why there may be more matches.
     pub(crate) unknown: Option<String>,
     /// Whether some platform only has unverified reports.
     pub(crate) is_unverified: bool,
     /// The time of the oldest dated report among those that count for the platforms, in milliseconds since the Unix epoch.
     pub(crate) reported_ms: Option<u64>,
+    /// Whether the scan of some platform does not say how old its database is.
+    pub(crate) has_unknown_database: bool,
     /// Whether the report of some platform does not say when it was made.
     pub(crate) is_undated: bool,
 }
@@ -111,7 +118,11 @@ impl Examiner {
         let used_digests = Vec::from_iter(used.iter().map(|part| part.digest));
         let is_package = matches!(question, Question::Package(..));
         let list = if is_package { ReportList::Packages } else { ReportList::Findings };
-        let mut answer = ImageAnswer { unknown: found.gap(list, &used_digests), ..ImageAnswer::default() };
+        let mut answer = ImageAnswer {
+            unknown: found.gap(list, &used_digests),
+            has_several_ids: matches!(question, Question::Severity(_)),
+            ..ImageAnswer::default()
+        };
 
         // Collect the matches.
         for placed in &found.all {
@@ -150,7 +161,7 @@ impl Examiner {
             };
             // Verified reports are preferred, and then dated reports. Among equals, the first is the newest.
             let reports = found.all.iter().filter(fits).map(|placed| &placed.file);
-            match reports.min_by_key(|file| (!file.is_verified(), file.is_undated())) {
+            match reports.min_by_key(|file| (!file.is_verified(), file.database_ms.is_none(), file.is_undated())) {
                 Some(best) => answer.add_best_report(best),
                 None => {
                     let missing = if is_package { "no list of packages" } else { "no scan" };
@@ -256,28 +267,29 @@ impl ImageAnswer {
     /// Adds the findings and the packages in `rows`, which come from the report in `file`.
     fn add_matches(&mut self, file: &AttachedFile, rows: &Tables) {
         for finding in rows.findings() {
-            self.add_match(file, finding.package, finding.version, Some(finding.severity), finding.fixed);
+            self.add_match(file, finding.package, finding.version, Some(finding));
         }
         for package in rows.packages() {
-            self.add_match(file, package.name, package.version, None, "");
+            self.add_match(file, package.name, package.version, None);
         }
     }
 
-    fn add_match(
-        &mut self,
-        file: &AttachedFile,
-        package: &str,
-        version: &str,
-        severity: Option<Severity>,
-        fixed: &str,
-    ) {
+    fn add_match(&mut self, file: &AttachedFile, package: &str, version: &str, finding: Option<Vulnerability<'_>>) {
+        let severity = finding.map(|finding| finding.severity);
+        let id = finding.map_or("", |finding| finding.id);
+        let fixed = finding.map_or("", |finding| finding.fixed);
         // A package is listed again if another tool rates it worse. Worse severities sort first.
-        let is_known =
-            |known: &ReportMatch| known.package == package && known.version == version && known.severity <= severity;
+        let is_known = |known: &ReportMatch| {
+            (known.id == id || !self.has_several_ids)
+                && known.package == package
+                && known.version == version
+                && known.severity <= severity
+        };
         if self.matches.iter().any(is_known) {
             return;
         }
         self.matches.push(ReportMatch {
+            id: id.to_owned(),
             package: package.to_owned(),
             version: version.to_owned(),
             severity,
@@ -294,7 +306,8 @@ impl ImageAnswer {
         if file.is_undated() {
             self.is_undated = true;
         } else {
-            let time_ms = file.time_ms();
+            self.has_unknown_database |= file.database_ms.is_none();
+            let time_ms = file.database_ms.unwrap_or(file.time_ms());
             self.reported_ms = Some(self.reported_ms.map_or(time_ms, |oldest_ms| oldest_ms.min(time_ms)));
         }
     }

@@ -40,6 +40,8 @@ pub(super) struct AttachedFile {
     /// Why the file does not count; `None` if it does.
     pub(super) objection: Option<String>,
     pub(super) report: Option<Arc<ReportSummary>>,
+    /// If Flotilla's scanner has made it: when the database was built, in milliseconds since the Unix epoch.
+    pub(super) database_ms: Option<u64>,
 }
 
 impl AttachedFile {

@@ -27,6 +27,8 @@ pub(super) struct Attachments {
     pub(super) indexes: Vec<Digest>,
     /// How many attachments were left out because there are newer ones.
     pub(super) older: u64,
+    /// The platforms whose scans by Flotilla's scanner are incomplete or outdated, with the reasons.
+    pub(super) scan_gaps: Vec<(Digest, String)>,
     /// Why attachments may be missing.
     pub(super) unread: Option<String>,
 }
@@ -122,12 +124,27 @@ impl Examiner {
             }
         }
 
+        let mut scan_gaps = Vec::new();
+        if wanted == Wanted::Newest {
+            for part in &own.platforms {
+                let Some(scan) = result.note(self.own_scan(repository, part.digest)).flatten() else { continue };
+                scan_gaps.extend(scan.gap.map(|gap| (part.digest, gap)));
+                if let Some(file) = scan.file {
+                    placed.push(PlacedFile {
+                        file,
+                        platforms: vec![part.digest],
+                        has_current_findings: false,
+                        has_current_packages: false,
+                    });
+                }
+            }
+        }
         placed.sort_by_key(|attachment| Reverse((attachment.file.time_ms(), attachment.file.arrived_ms)));
         mark_current(&mut placed, ReportList::Findings);
         mark_current(&mut placed, ReportList::Packages);
         placed.sort_by_key(|attachment| !attachment.file.is_verified());
         let SearchResult { older, unread, .. } = result;
-        Attachments { all: placed, platforms: own.platforms, indexes: own.indexes, older, unread }
+        Attachments { all: placed, platforms: own.platforms, indexes: own.indexes, older, scan_gaps, unread }
     }
 
     /// Lists the manifests of an image, and records in `result` why some may be missing. An image that is in another

@@ -133,6 +133,16 @@ pub(crate) struct Attachment {
     pub(crate) tool: String,
     /// Null unless it is a scan.
     pub(crate) findings: Option<SeverityCounts>,
+    /// How many of the findings an ignore file or VEX has suppressed.
+    #[serde(default)]
+    pub(crate) suppressed: u64,
+    /// When the database of a scan was built, in RFC 3339 format. Null unless Flotilla's scanner has made it.
+    #[serde(default)]
+    pub(crate) database: Option<String>,
+    /// The manifest that Flotilla's scanner has scanned; null for other attachments.
+    #[serde(default)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
+    pub(crate) scan_of: Option<Digest>,
     /// How many packages it lists; null if it has no such list.
     pub(crate) packages: Option<u64>,
     /// What it, or its certificate, says about the build.
@@ -267,12 +277,15 @@ impl Attachment {
             time: rfc3339(file.time_ms()),
             is_undated: file.is_undated(),
             signers: file.signers.clone(),
-            is_signed: file.layer.as_ref().and_then(Layer::of).is_some(),
+            is_signed: file.layer.as_ref().and_then(Layer::of).is_some() || file.database_ms.is_some(),
             identity: certificate.map(|certificate| certificate.identity.clone()),
             is_certified: file.statement.as_ref().is_some_and(|statement| statement.is_certified()),
             objection: file.objection.clone(),
             tool: report.tool,
             findings: report.findings,
+            suppressed: report.suppressed,
+            database: file.database_ms.map(rfc3339),
+            scan_of: file.database_ms.map(|_| file.subject),
             packages: report.packages,
             build: report.build.or_else(|| certified_build(file)),
             is_partial: report.is_partial,

@@ -292,8 +292,12 @@ impl Inspection {
         let mut has_findings = false;
         for scan in self.valid(AttachmentRole::Scan).filter(|scan| scan.is_current) {
             let Some(counts) = scan.findings else { continue };
-            has_findings |= counts.each().next().is_some();
-            facts.push(scan_fact(scan, counts));
+            let is_empty = counts.each().next().is_none();
+            has_findings |= !is_empty;
+            // With an unknown distribution or an outdated database, Trivy reports no findings, too.
+            if !(is_empty && scan.database.is_some() && self.findings_gap.is_some()) {
+                facts.push(scan_fact(scan, counts));
+            }
         }
         let has_scans = !facts.is_empty();
 
@@ -414,7 +418,16 @@ fn scan_fact(scan: &Attachment, counts: SeverityCounts) -> Fact {
     };
 
     let suffix = scan.suffix();
-    let text = format!("{result}{suffix} ({})", scan.origin());
+    let mut remarks = vec![scan.origin()];
+    match &scan.database {
+        Some(time) => remarks.push(format!("database of {time:.10}")),
+        None if severities.is_empty() => remarks.push("unknown database".to_owned()),
+        None => {}
+    }
+    if scan.suppressed > 0 {
+        remarks.push(format!("{} suppressed", scan.suppressed));
+    }
+    let text = format!("{result}{suffix} ({})", remarks.join(", "));
     let fact = Fact::new(Topic::Scanned, text, format!("{brief}{suffix}"), scan.assurance()).at(&scan.time);
     Fact { is_alarming: counts.critical + counts.high > 0, is_undated: scan.is_undated, ..fact }
 }

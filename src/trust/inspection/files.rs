@@ -1,5 +1,6 @@
 //! Reads manifests and reports, within the memory and the time of a request.
 
+use std::io::Read as _;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use super::{Examiner, ReportKey, Unread};
 use crate::http::error::{Code, HttpError};
 use crate::http::memory::Share;
 use crate::registry::image::{Descriptor, Manifest};
+use crate::registry::oci::scans::REPORT_TYPE;
 use crate::registry::view::Repository;
 use crate::trust::scans::{self, Question, Report, ReportSummary, Tables};
 use crate::trust::signatures::formats::{Format, Layer, SIZE_MAX, payload};
@@ -23,6 +25,9 @@ pub(super) const DOCUMENT_MEMORY: usize = 12;
 
 /// The memory for parsing a report, as a multiple of its size.
 const REPORT_MEMORY: usize = 1 + scans::KEPT_PER_BYTE;
+
+/// The annotation with the size of a compressed report of the scanner. It comes from the signed summary.
+pub(super) const UNCOMPRESSED_BYTES: &str = "uncompressed-bytes";
 
 /// The most rows of one report that answer a question.
 const ANSWERS_MAX: usize = 100;
@@ -103,12 +108,35 @@ impl Examiner {
     }
 
     fn report(&self, repository: &RepositoryName, key: ReportKey) -> Result<Report, Unread> {
+        if let Some(bytes) = key.uncompressed_bytes {
+            return self.with_uncompressed(repository, &key.blob, bytes, scans::read);
+        }
         // Only what is signed counts: anybody can add fields beside the payload of an envelope.
         let read = |content: &[u8]| match key.format {
             Some(format) => scans::read(&payload(format, content).unwrap_or_default()),
             None => scans::read(content),
         };
         Ok(self.with_blob(repository, &key.blob, SIZE_MAX, REPORT_MEMORY, read)?.unwrap_or_default())
+    }
+
+    /// Passes the content of a blob in gzip format to `read`. Only `bytes` are uncompressed.
+    pub(super) fn with_uncompressed<T>(
+        &self,
+        repository: &RepositoryName,
+        blob: &Digest,
+        bytes: u64,
+        read: impl FnOnce(&[u8]) -> T,
+    ) -> Result<T, Unread> {
+        let bytes = bytes.min(SIZE_MAX);
+        let factor = REPORT_MEMORY * bytes.div_ceil(self.size(repository, blob)?.max(1)) as usize;
+        let uncompress = |content: &[u8]| {
+            let mut text = Vec::new();
+            flate2::read::GzDecoder::new(content).take(bytes).read_to_end(&mut text).ok()?;
+            Some(read(&text))
+        };
+        self.with_blob(repository, blob, SIZE_MAX, factor, uncompress)?
+            .flatten()
+            .ok_or_else(|| Unread(format!("the report {blob} is damaged")))
     }
 
     /// The summary of the report in a layer. Reading the report also remembers its tables.
@@ -165,7 +193,9 @@ impl Examiner {
 }
 
 fn key_of(layer: &Descriptor) -> ReportKey {
-    ReportKey { blob: layer.digest, format: Layer::of(layer).map(|signed| signed.format()) }
+    let uncompressed_bytes =
+        if layer.media_type == REPORT_TYPE { layer.annotation(UNCOMPRESSED_BYTES).parse().ok() } else { None };
+    ReportKey { blob: layer.digest, format: Layer::of(layer).map(|signed| signed.format()), uncompressed_bytes }
 }
 
 fn with_size(tables: Tables) -> (Tables, usize) {

@@ -12,6 +12,11 @@ impl Attachments {
         if self.unread.is_some() {
             return self.unread.clone();
         }
+        if list == ReportList::Findings
+            && let Some((_, gap)) = self.scan_gaps.iter().find(|(part, _)| platforms.contains(part))
+        {
+            return Some(gap.clone());
+        }
         let is_relevant = |placed: &&PlacedFile| placed.platforms.iter().any(|part| platforms.contains(part));
         self.all.iter().filter(is_relevant).find_map(|placed| placed.gap(list))
     }

@@ -3,7 +3,7 @@
 //! [`search`] finds what is attached to one manifest and verifies it, [`attachments`] does that for a whole image and
 //! decides which reports count, and [`description`] and [`facts`] put the result into words. Everything is read on
 //! request and only remembered in memory. Nothing here asks an upstream, or affects a pull or an admission.
-//! The only thing that it changes is that the leader deletes [`old_scans`], if a retention rule says so.
+//! The only thing that it changes is that the leader deletes [`old_scans`], if they are superseded or a rule says so.
 
 mod about;
 mod answers;
@@ -18,7 +18,9 @@ mod memo;
 mod old_scans;
 mod outline;
 mod overview;
+mod own_scans;
 mod release;
+mod scan_jobs;
 mod search;
 mod series;
 mod summary;
@@ -38,8 +40,10 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::scanning::stored::{ScanReadError, VerifiedSummaries};
 use crate::access::fairness;
 use crate::documents::access::Permission;
+use crate::documents::scanner::{ScanSettings, ScannerKeys};
 use crate::documents::signer::Signer;
 use crate::http::error::{HttpError, blocking_in_turn};
 use crate::http::memory::Budget;
@@ -59,7 +63,8 @@ pub(crate) use old_scans::OldScans;
 use outline::Outline;
 use overview::Synopses;
 pub(crate) use overview::{ReadingEffort, SynopsisOf};
-use release::KnownRelease;
+use release::CurrentTags;
+pub(crate) use scan_jobs::{JobList, ScanReason};
 use search::OlderFiles;
 pub(crate) use search::Wanted;
 pub(crate) use summary::{ImageSummary, platform_name};
@@ -112,6 +117,8 @@ struct ReportKey {
     blob: Digest,
     /// How the report is signed; `None` if it is not.
     format: Option<Format>,
+    /// The size of a compressed report of the scanner once it is uncompressed.
+    uncompressed_bytes: Option<u64>,
 }
 
 /// Inspects images. Cheap to clone.
@@ -126,6 +133,7 @@ struct InspectorInner {
     /// Has one permit for each request that may wait for another request.
     waiting: Arc<Semaphore>,
     verified: VerifiedStatements,
+    verified_summaries: VerifiedSummaries,
     older_files: OlderFiles,
     hasher: RandomState,
     summaries: Memo<ReportKey, ReportSummary>,
@@ -138,7 +146,7 @@ struct InspectorInner {
     synopses: Synopses,
     /// Tells whether the entries of `releases` and `images_by_tags` are still valid.
     last_changes: Mutex<LastChanges>,
-    releases: Memo<RepositoryName, KnownRelease>,
+    releases: Memo<RepositoryName, CurrentTags>,
     images_by_tags: Memo<RepositoryName, ImagesByTags>,
 }
 
@@ -153,6 +161,7 @@ impl Inspector {
             older_files: OlderFiles::default(),
             hasher: RandomState::new(),
             verified: VerifiedStatements::up_to(VERIFIED_MAX),
+            verified_summaries: VerifiedSummaries::default(),
             summaries: Memo::new(OTHERS_MAX),
             tables: Memo::new(TABLES_MAX),
             answers: Memo::new(OTHERS_MAX),
@@ -180,7 +189,7 @@ impl Inspector {
     }
 
     /// Implements [`Inspector::examine`]. Without a `view`, `work` sees all repositories.
-    async fn examine_for<T: Send + 'static>(
+    pub(crate) async fn examine_for<T: Send + 'static>(
         &self,
         view: Option<View>,
         timeouts: ReadTimeouts,
@@ -193,10 +202,14 @@ impl Inspector {
             let signers = shared.maintenance.documents().signers(shared.consensus.registry())?;
             let credentials = Vec::from_iter(signers.iter().map(|signer| (&signer.name, signer.fingerprint())));
             let signers_hash = shared.hasher.hash_one(credentials);
+            let documents = shared.maintenance.documents();
+            let scanner = documents.scanner(shared.consensus.registry())?.content;
+            let scanning = documents.settings(shared.consensus.registry()).map(|it| it.scanning()).unwrap_or_default();
             let began = Instant::now();
             let waiter = Waiter::new(turn, shared.waiting.clone(), began + timeouts.all);
             let older_deadline = began + timeouts.older;
-            let examiner = Examiner { shared, view, signers, signers_hash, runtime, waiter, older_deadline };
+            let examiner =
+                Examiner { shared, view, signers, signers_hash, scanner, scanning, runtime, waiter, older_deadline };
             // The turn ends when the result has been taken, so that results cannot pile up.
             Ok::<_, HttpError>((work(&examiner)?, examiner.waiter))
         });
@@ -213,6 +226,8 @@ pub(crate) struct Examiner {
     signers: Vec<Arc<Signer>>,
     /// A hash of the names and the credentials of the signers.
     signers_hash: u64,
+    scanner: Arc<ScannerKeys>,
+    scanning: ScanSettings,
     runtime: Handle,
     waiter: Waiter,
     /// After this time, no older report is read for the first time.
@@ -247,6 +262,12 @@ struct Unread(String);
 impl Unread {
     fn late() -> Self {
         Self("there was not enough time; ask again".to_owned())
+    }
+}
+
+impl From<ScanReadError> for Unread {
+    fn from(error: ScanReadError) -> Self {
+        Self(error.to_string())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Deletes the scans that the retention rules do not keep.
+//! Deletes the scans that the retention rules do not keep, and the superseded ones of Flotilla's scanner.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -21,6 +21,7 @@ use crate::documents::in_force::Versioned;
 use crate::documents::retention::RetentionRules;
 use crate::http::error::HttpError;
 use crate::registry::image::ImageGraph;
+use crate::trust::scanning::stored::StoredScan;
 
 /// How often the leader looks for old scans.
 const LOOK_EVERY: Duration = Duration::from_secs(10 * 60);
@@ -65,7 +66,8 @@ impl Inspector {
             Some(rules) => rules,
             None => self.0.maintenance.current_rules().await?.content,
         };
-        if !rules.limits_scans() {
+        let has_scanner = self.0.consensus.registry().kind_revision(DocumentKind::Scanner)? > 0;
+        if !rules.limits_scans() && !has_scanner {
             return Ok(OldScans::default());
         }
         self.examine_for(None, SEARCH_TIMEOUT.into(), move |examiner| Ok(examiner.old_scans(&rules)?)).await
@@ -112,10 +114,15 @@ impl Inspector {
 impl Examiner {
     fn old_scans(&self, rules: &RetentionRules) -> Result<OldScans, StorageError> {
         let mut old = OldScans::default();
+        for repository in RepositoryName::of_scans() {
+            if self.registry().follow_of(&repository)?.is_none() {
+                self.add_superseded(&repository, &mut old)?;
+            }
+        }
         for repository in self.registry().walk_repositories() {
             let repository = &repository?;
             let Some(kept) = rules.kept_scans(repository) else { continue };
-            if self.registry().follow_of(repository)?.is_some() {
+            if repository.holds_scans() || self.registry().follow_of(repository)?.is_some() {
                 continue;
             }
             for subject in self.subjects_with_more(repository, kept)? {
@@ -126,6 +133,38 @@ impl Examiner {
             }
         }
         Ok(old)
+    }
+
+    /// Adds the scanner's superseded scans in one of its repositories, and those that `forget_after` lets go.
+    fn add_superseded(&self, repository: &RepositoryName, old: &mut OldScans) -> Result<(), StorageError> {
+        let registry = self.registry();
+        let forget_after = self.scanning.forget_after;
+        let now_ms = self.shared.consensus.agreed_now_ms();
+        let is_old = |stored: &StoredScan| {
+            !forget_after.is_zero()
+                && Duration::from_millis(now_ms.saturating_sub(stored.label.scan.scanned_ms)) > forget_after
+        };
+        for subject in self.subjects_with_more(repository, usize::from(forget_after.is_zero()))? {
+            if registry.blocked_by(&subject)?.is_some() {
+                continue;
+            }
+            let mut scans = self.scan_reader().list(&subject)?;
+            if !scans.iter().all(is_old) || registry.manifest_exists(&subject)? {
+                if scans.len() < 2 {
+                    continue;
+                }
+                let history = self.scan_reader().history(&subject);
+                old.is_incomplete |= history.is_err();
+                scans = history.unwrap_or_default().superseded;
+            }
+            scans.retain(|scan| scan.repository == *repository);
+            old.manifests.extend(scans.into_iter().map(|scan| (scan.repository, scan.manifest)));
+            if old.manifests.len() >= FOUND_MAX {
+                old.is_incomplete = true;
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// The manifests that have more than `count` referrers in a repository.

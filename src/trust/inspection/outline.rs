@@ -122,6 +122,7 @@ impl Examiner {
     /// Reads the outline of a manifest, and returns it with its size in bytes.
     fn read_outline(&self, repository: &RepositoryName, digest: &Digest) -> Result<(Outline, usize), OutlineError> {
         let Some(manifest) = self.manifest(repository, digest)? else { return Err(OutlineError::ManifestMissing) };
+        let manifest = manifest.with_blobs_as_layers();
         let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
         let config = match &manifest.config {
             Some(config) => self.with_blob(repository, &config.digest, CONFIG_MAX, DOCUMENT_MEMORY, parse),

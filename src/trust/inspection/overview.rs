@@ -1,6 +1,6 @@
 //! Reads the [`Synopsis`] of many images within a budget of time, and remembers them, so that each request gets further.
 //!
-//! A synopsis is used until its repository or one with signatures has changed, or a signer or a block. Clients only share
+//! A synopsis is used until its repository or one with signatures has changed, or a scan, a signer or a block. Clients only share
 //! it if they may see the same attachments.
 
 use std::hash::BuildHasher as _;
@@ -191,7 +191,9 @@ impl Examiner {
             Some(repository) => self.unchanged_since(repository)?,
             None => 0,
         };
-        let is_current = known.revision >= changed.max(terms.oldest_revision) && known.bytes == image.bytes();
+        let is_current = known.revision >= changed.max(terms.oldest_revision)
+            && known.bytes == image.bytes()
+            && self.has_same_scans(&known.synopsis)?;
         Ok(is_current.then_some(known))
     }
 

@@ -1,9 +1,13 @@
-//! Finds the newest release of a repository: its highest version, or else its newest tag.
+//! Finds the current images of a repository: its newest release, and the image that was pushed last.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use flotilla_raft::{Tag, TagRecord};
 use flotilla_storage::StorageError;
 
 use super::Examiner;
+use crate::registry::image::Artifact;
 use crate::registry::view::Repository;
 use crate::values::version::Version;
 
@@ -13,66 +17,38 @@ const TAGS_READ: usize = 1000;
 /// The most pages of tags that are read of one repository.
 const READS_MAX: usize = 100;
 
-/// A first number with at least this many digits is a year or a date.
-const YEAR_DIGITS: usize = 4;
+/// How many tags are tried before the best one is taken, whatever it points at.
+const CANDIDATES_MAX: usize = 200;
 
-/// The release of a repository, as it was found.
-pub(super) struct KnownRelease {
+/// The current images of a repository.
+#[derive(Clone, Default)]
+pub(super) struct CurrentTags {
     /// The result of [`Examiner::unchanged_since`] before the tags were read.
     revision: u64,
     /// `None` if the repository has no tags, or only those of attachments.
-    tag: Option<Tag>,
-}
-
-/// Orders the tags that are versions. The greatest is the release.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ReleaseRank {
-    /// Versions such as `2026.1.2` only count if there are no others, because nightly builds have such tags, too.
-    is_undated: bool,
-    /// Whether it is not a pre-release.
-    is_final: bool,
-    version: Version,
-}
-
-impl ReleaseRank {
-    /// `None` unless the tag is a version. Without a `v` or a dot, a number may be that of a build, a day or a commit.
-    pub(super) fn of(tag: &str) -> Option<Self> {
-        let text = tag.strip_prefix(['v', 'V']).unwrap_or(tag);
-        let end = text.find(|letter: char| !letter.is_ascii_digit() && letter != '.').unwrap_or(text.len());
-        let (numbers, suffix) = text.split_at(end);
-        let first = numbers.split('.').next().unwrap_or_default();
-        let has_dot = numbers.trim_end_matches('.').contains('.');
-        let is_marked = text.len() < tag.len() && (suffix.is_empty() || suffix.starts_with('-'));
-        if first.is_empty() || !(has_dot || is_marked) {
-            return None;
-        }
-        Some(Self {
-            is_undated: first.len() < YEAR_DIGITS,
-            // Helm writes the `+` before the metadata of a build as `_`.
-            is_final: suffix.is_empty() || suffix.starts_with('_'),
-            version: Version::of(tag),
-        })
-    }
+    pub(super) release: Option<(Tag, TagRecord)>,
+    /// The container image that was pushed last, unless that is the release.
+    pub(super) last_pushed: Option<(Tag, TagRecord)>,
 }
 
 impl Examiner {
-    /// The highest version of a repository, or else its newest tag; `None` if it has no tags, or only those of
-    /// attachments. Until the repository changes, a further call reads one row.
+    /// The highest version of a repository, or else its newest tag; `None` if it has no tags, or only those of attachments.
     pub(crate) fn release(&self, repository: &Repository) -> Result<Option<(Tag, TagRecord)>, StorageError> {
+        Ok(self.current_tags(repository)?.release)
+    }
+
+    /// The current images. They are remembered until the repository changes.
+    pub(super) fn current_tags(&self, repository: &Repository) -> Result<CurrentTags, StorageError> {
         let name = repository.name();
         let revision = self.unchanged_since(name)?;
         if let Some(known) = self.shared.releases.known(name)
             && known.revision == revision
         {
-            let Some(tag) = &known.tag else { return Ok(None) };
-            if let Some(record) = repository.tag(tag)? {
-                return Ok(Some((tag.clone(), record)));
-            }
+            return Ok(CurrentTags::clone(&known));
         }
-        let release = find_release(repository)?;
-        let tag = release.as_ref().map(|(tag, _)| tag.clone());
-        self.shared.releases.put(name.clone(), KnownRelease { revision, tag }, name.as_str().len());
-        Ok(release)
+        let current = CurrentTags { revision, ..find_current(repository)? };
+        self.shared.releases.put(name.clone(), current.clone(), name.as_str().len());
+        Ok(current)
     }
 }
 
@@ -96,35 +72,47 @@ pub(super) fn visit_tags(
     Ok(repository.tag_records(after.as_ref(), 1)?.is_empty())
 }
 
-fn find_release(repository: &Repository) -> Result<Option<(Tag, TagRecord)>, StorageError> {
-    let mut release = None;
-    let mut highest = None;
+fn find_current(repository: &Repository) -> Result<CurrentTags, StorageError> {
+    let mut by_version = BestTags(BTreeMap::new());
+    let mut by_push = BestTags(BTreeMap::new());
     visit_tags(repository, |tag, record| {
-        let position = Some((ReleaseRank::of(tag.as_str()), record.time_ms, record.pushed_revision()));
-        if position > highest && !repository.images().is_attachment_tag(&tag, &record.digest)? {
-            highest = position;
-            release = Some((tag, record));
+        if !repository.images().is_attachment_tag(&tag, &record.digest)? {
+            let pushed = (record.time_ms, record.pushed_revision(), Reverse(tag.clone()));
+            by_version.add((Version::as_release(tag.as_str()), pushed.clone()), &tag, &record);
+            by_push.add(pushed, &tag, &record);
         }
         Ok(())
     })?;
-    Ok(release)
+    // A build cache or a file is only the release if there is nothing better.
+    let release = by_version.best(repository, |artifact| !matches!(artifact, Artifact::Files | Artifact::Other))?;
+    let release = release.or_else(|| by_version.0.into_values().next_back());
+    let released = release.as_ref().map(|(_, record)| record.digest);
+    let last_pushed = by_push.best(repository, |artifact| artifact == Artifact::Image)?;
+    let last_pushed = last_pushed.filter(|(_, record)| Some(record.digest) != released);
+    Ok(CurrentTags { revision: 0, release, last_pushed })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The tags with the greatest keys.
+struct BestTags<K>(BTreeMap<K, (Tag, TagRecord)>);
 
-    #[test]
-    fn commits_days_and_names_are_no_versions() {
-        for tag in ["sha-2cab84f", "1234567", "7e41a2b", "20260102", "2026-01-02", "42", "latest", "v", "v8engine"] {
-            assert_eq!(ReleaseRank::of(tag), None, "{tag}");
+impl<K: Ord> BestTags<K> {
+    fn add(&mut self, key: K, tag: &Tag, record: &TagRecord) {
+        self.0.insert(key, (tag.clone(), record.clone()));
+        if self.0.len() > CANDIDATES_MAX {
+            self.0.pop_first();
         }
     }
 
-    #[test]
-    fn a_release_beats_dates_and_later_pre_releases() {
-        let sorted = ["2026.01.02", "v20260102", "v2.0.0-rc.2", "v2.0.0-rc.10", "v1", "1.9.0_b7", "1.12", "v1.12.0"];
-        let ranks = sorted.map(|tag| ReleaseRank::of(tag).unwrap());
-        assert!(ranks.is_sorted_by(|one, other| one < other), "{ranks:?}");
+    fn best(
+        &self,
+        repository: &Repository,
+        is_wanted: fn(Artifact) -> bool,
+    ) -> Result<Option<(Tag, TagRecord)>, StorageError> {
+        for (tag, record) in self.0.values().rev() {
+            if is_wanted(repository.images().artifact(record.digest)?) {
+                return Ok(Some((tag.clone(), record.clone())));
+            }
+        }
+        Ok(None)
     }
 }

@@ -446,6 +446,7 @@ impl<'a> Search<'a> {
             signers,
             objection,
             report: None,
+            database_ms: None,
         })
     }
 

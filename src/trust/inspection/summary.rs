@@ -25,7 +25,7 @@ impl ImageSummary {
         if document.is_null() {
             return Ok(Self::default());
         }
-        let manifest = Manifest::of(&document);
+        let manifest = Manifest::of(&document).with_blobs_as_layers();
         let mut sizes = BTreeMap::new();
         let mut platforms = Vec::new();
         for (part, record) in repository.images().manifests(*digest)? {

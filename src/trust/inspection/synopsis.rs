@@ -36,6 +36,13 @@ pub(crate) struct Synopsis {
     pub(crate) description: String,
     /// The tag of the release.
     pub(crate) release: Option<Tag>,
+    /// `None` if the image is not known.
+    pub(crate) digest: Option<Digest>,
+    /// The image that was pushed last to the release's repository, if that is another one.
+    pub(crate) last_pushed: Option<Arc<Synopsis>>,
+    /// Its platforms, and their [`Examiner::scans_stamp`] before they were read.
+    platforms: Vec<Digest>,
+    scans_stamp: u64,
     /// One tag on each line, without those of attachments.
     pub(crate) tags: String,
     /// Whether the repository has more tags than fit into `tags`.
@@ -93,7 +100,13 @@ impl Synopsis {
     pub(super) fn bytes(&self) -> usize {
         let commits: usize = self.commits.iter().map(|commit| size_of::<SourceCommit>() + commit.id.len()).sum();
         let findings = size_of_val(self.findings.as_slice()) + self.unshared_bytes;
-        size_of::<Self>() + self.description.len() + self.tags.capacity() + commits + findings
+        size_of::<Self>()
+            + self.description.len()
+            + self.tags.capacity()
+            + commits
+            + findings
+            + size_of_val(self.platforms.as_slice())
+            + self.last_pushed.as_ref().map_or(0, |other| other.bytes())
     }
 }
 
@@ -139,11 +152,27 @@ fn bytes_of(finding: &ListedFinding) -> usize {
 }
 
 impl Examiner {
+    /// Whether the scanner's results are still those that a synopsis was made from.
+    pub(super) fn has_same_scans(&self, synopsis: &Synopsis) -> Result<bool, StorageError> {
+        for image in std::iter::once(synopsis).chain(synopsis.last_pushed.as_deref()) {
+            if !image.platforms.is_empty() && self.scans_stamp(&image.platforms)? != image.scans_stamp {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Reads the newest release of a repository, and its tags.
     pub(super) fn release_synopsis(&self, repository: &Repository) -> Result<Synopsis, StorageError> {
-        let Some((tag, record)) = self.release(repository)? else { return Ok(Synopsis::default()) };
+        let current = self.current_tags(repository)?;
+        let Some((tag, record)) = current.release else { return Ok(Synopsis::default()) };
         let mut synopsis = self.image_synopsis(Some(repository.name()), record.digest)?;
         synopsis.release = Some(tag);
+        if let Some((tag, record)) = current.last_pushed {
+            let other = self.image_synopsis(Some(repository.name()), record.digest)?;
+            synopsis.is_partly_read |= other.is_partly_read;
+            synopsis.last_pushed = Some(Arc::new(Synopsis { release: Some(tag), ..other }));
+        }
         let mut after = None::<Tag>;
         for _ in 0..TAG_READS_MAX {
             let mut tags = repository.tags(after.as_ref().map(Tag::as_str), TAGS_READ)?;
@@ -167,10 +196,21 @@ impl Examiner {
         repository: Option<&RepositoryName>,
         image: Digest,
     ) -> Result<Synopsis, StorageError> {
+        let mut platforms = vec![image];
+        if let Some(manifests) = repository.and_then(|repository| self.image_manifests(repository, &image).ok()) {
+            platforms = manifests.platforms.iter().map(|part| part.digest).collect();
+        }
+        let scans_stamp = self.scans_stamp(&platforms)?;
         let mut found = self.attachments(repository, image, Wanted::Newest);
         let wanted = WantedRows { findings: Some(String::new()), packages: None, limit: FINDINGS_MAX };
         let findings = self.findings(&mut found, &wanted);
-        let mut synopsis = Synopsis { commits: attested_commits(&found), ..Synopsis::default() };
+        let mut synopsis = Synopsis {
+            digest: Some(image),
+            platforms,
+            scans_stamp,
+            commits: attested_commits(&found),
+            ..Synopsis::default()
+        };
 
         let mut is_here = false;
         if let Some(repository) = repository.filter(|repository| self.sees(repository)) {

@@ -8,7 +8,7 @@ use flotilla_raft::Tag;
 use flotilla_storage::{Digest, StorageError};
 
 use super::Examiner;
-use super::release::{ReleaseRank, visit_tags};
+use super::release::visit_tags;
 use crate::registry::view::Repository;
 use crate::values::version::Version;
 
@@ -76,7 +76,7 @@ impl Examiner {
 fn sorted(groups: HashMap<Digest, Vec<DatedTag>>) -> Vec<ImageWithTags> {
     let mut dated = Vec::with_capacity(groups.len());
     for (digest, mut tags) in groups {
-        tags.sort_by_cached_key(|one| Reverse((ReleaseRank::of(one.tag.as_str()), one.pushed)));
+        tags.sort_by_cached_key(|one| Reverse((Version::as_release(one.tag.as_str()), one.pushed)));
         let Some(last) = tags.iter().max_by_key(|one| one.pushed) else { continue };
         let pushed = last.pushed;
         let newest = last.tag.clone();
@@ -89,7 +89,7 @@ fn sorted(groups: HashMap<Digest, Vec<DatedTag>>) -> Vec<ImageWithTags> {
     let mut by_version = Vec::from_iter(&mut images);
     by_version.sort_by_cached_key(|image| {
         let tag = image.tags.first().map_or("", Tag::as_str);
-        Reverse((ReleaseRank::of(tag), Version::of(tag)))
+        Reverse(Version::of(tag))
     });
     for (place, image) in by_version.into_iter().enumerate() {
         image.place_by_version = place;

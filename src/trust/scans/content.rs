@@ -37,6 +37,8 @@ pub(crate) struct ReportSummary {
     pub(crate) image: Vec<Digest>,
     /// `None` unless it is the result of a search for vulnerabilities.
     pub(crate) findings: Option<SeverityCounts>,
+    /// How many of the findings an ignore file or VEX has suppressed.
+    pub(crate) suppressed: u64,
     /// How many packages it lists; `None` unless it has such a list.
     pub(crate) packages: Option<u64>,
     pub(crate) build: Option<Build>,

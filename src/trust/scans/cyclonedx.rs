@@ -36,6 +36,8 @@ struct Component {
     source: String,
     /// Whether it is an operating system or a file in which Trivy has found packages.
     is_target: bool,
+    /// Before version 1.4, vulnerabilities are inside their component.
+    advisories: Vec<Advisory>,
 }
 
 /// What a finding needs to know about its component.
@@ -68,7 +70,7 @@ struct Bom<'a> {
 
 impl Bom<'_> {
     fn add_component(&mut self, component: Component) {
-        let Component { reference, kind, group, name, version, url, source, is_target } = component;
+        let Component { reference, kind, group, name, version, url, source, is_target, .. } = component;
         if kind == "file" || is_target || self.report.note_image(&url) {
             return;
         }
@@ -78,6 +80,16 @@ impl Bom<'_> {
         if !reference.is_empty() && self.components.len() < ROWS_MAX {
             let [name, version, distribution] = [&name, &version, distribution(&url)].map(|it| cleaned(it).collect());
             self.components.insert(reference, KnownComponent { name, version, distribution });
+        }
+    }
+
+    /// Adds the vulnerabilities inside a component, which need not have a reference.
+    fn add_enclosed(&mut self, component: &mut Component) {
+        const ENCLOSING: &str = "\0";
+        for advisory in component.advisories.drain(..) {
+            let [name, version] = [&component.name, &component.version].map(|text| cleaned(text).collect());
+            self.components.insert(ENCLOSING.to_owned(), KnownComponent { name, version, distribution: String::new() });
+            self.add_advisory(Advisory { affects: vec![ENCLOSING.to_owned()], ..advisory });
         }
     }
 
@@ -277,6 +289,9 @@ struct OpenElements {
 
 impl OpenElements {
     fn close(&mut self, path: &[&str], text: &str, bom: &mut Bom<'_>) {
+        if let ([.., "component"], Some(component)) = (path, self.components.last_mut()) {
+            bom.add_enclosed(component);
+        }
         match (path, self.components.last_mut()) {
             (["bom", "metadata", "timestamp"], _) => bom.report.set_time(text),
             (["bom", "metadata", "tools", .., "component" | "tool", "name"], _) => bom.report.set_tool(text),
@@ -299,6 +314,11 @@ impl OpenElements {
             ([.., "vulnerability", "recommendation"], _) => self.advisory.recommendation = text.to_owned(),
             ([.., "vulnerability", "analysis", "state"], _) => self.advisory.state = text.to_owned(),
             ([.., "vulnerability", "affects", "target", "ref"], _) => push(&mut self.advisory.affects, text),
+            ([.., "vulnerability"], Some(component))
+                if self.advisory.affects.is_empty() && component.advisories.len() < AFFECTED_MAX =>
+            {
+                component.advisories.push(std::mem::take(&mut self.advisory));
+            }
             ([.., "vulnerability"], _) => bom.add_advisory(std::mem::take(&mut self.advisory)),
             _ => {}
         }

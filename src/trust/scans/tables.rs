@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::budget;
+use crate::values::name;
 
 /// The most characters of a cell.
 const CELL_MAX: usize = 300;
@@ -98,29 +99,23 @@ pub(crate) enum Question {
     Vulnerability(String),
     /// The packages that have this in their name or in that of their source. Their version must begin with the second text.
     Package(String, String),
+    /// The findings of this severity or worse.
+    Severity(Severity),
 }
 
 impl Question {
     /// # Errors
     /// The text cannot be the id of a vulnerability. It would match nothing, and so make every image look clean.
     pub(crate) fn vulnerability(text: &str) -> Result<Self, String> {
-        // Web pages write ids with other dashes.
-        let id = crate::values::text::bare(text).to_uppercase().replace(['\u{2010}', '\u{2011}', '\u{2013}'], "-");
-        let is_number = |part: &str| part.len() >= 4 && part.bytes().all(|digit| digit.is_ascii_digit());
-        let is_valid = match id.strip_prefix("CVE") {
-            Some(rest) => {
-                matches!(rest.split('-').collect::<Vec<_>>()[..], ["", year, number] if year.len() == 4 && is_number(year) && is_number(number))
-            }
-            None => {
-                id.starts_with(|first: char| first.is_ascii_alphabetic())
-                    && id.contains('-')
-                    && id.chars().all(|letter| letter.is_ascii_alphanumeric() || "-:._".contains(letter))
-            }
-        };
-        if !is_valid || id.len() > CELL_MAX {
-            return Err("expected one id, such as CVE-2026-1234 or GHSA-jfh8-c2jp-5v3q".to_owned());
+        name::vulnerability(text).map(Self::Vulnerability)
+    }
+
+    /// Reads the name of a severity.
+    pub(crate) fn severity(text: &str) -> Result<Self, String> {
+        match Severity::of(text) {
+            Severity::Unrated => Err("expected critical, high, medium or low".to_owned()),
+            severity => Ok(Self::Severity(severity)),
         }
-        Ok(Self::Vulnerability(id))
     }
 
     /// Reads `NAME` or `NAME@VERSION`.
@@ -150,6 +145,8 @@ impl fmt::Display for Question {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Vulnerability(id) => out.write_str(id),
+            Self::Severity(Severity::Critical) => out.write_str("critical findings"),
+            Self::Severity(severity) => write!(out, "{severity} or worse findings"),
             Self::Package(name, version) if version.is_empty() => out.write_str(name),
             Self::Package(name, version) => write!(out, "{name}@{version}"),
         }
@@ -194,6 +191,12 @@ impl Tables {
                 one.aliases.split(", ").chain([one.id]).any(|id| id.eq_ignore_ascii_case(wanted))
             };
             self.findings().filter(is_wanted).take(limit).for_each(|one| _ = answer.add_finding(one));
+            return answer;
+        }
+        if let Question::Severity(mildest) = question {
+            for finding in self.findings().filter(|one| one.severity <= *mildest).take(limit) {
+                answer.add_finding(finding);
+            }
             return answer;
         }
         let mut found = Vec::new();

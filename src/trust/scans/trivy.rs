@@ -13,7 +13,8 @@ pub(super) fn read(document: Json<'_>, report: &mut Report) {
     report.set_platform(&os, &architecture, &variant);
     report.set_image(&metadata.get("RepoDigests").joined(Json::text), &metadata.get("ImageID").text());
     results.each(|result| {
-        let [class, kind, packages, findings] = result.fields(["Class", "Type", "Packages", "Vulnerabilities"]);
+        let [class, kind, packages, findings, suppressed] =
+            result.fields(["Class", "Type", "Packages", "Vulnerabilities", "ExperimentalModifiedFindings"]);
         // Without such a result, Trivy has only looked for secrets or licences, or did not recognise the image.
         if matches!(&*class.text(), "os-pkgs" | "lang-pkgs") || findings.is_list() {
             report.mark_as_scan();
@@ -21,24 +22,27 @@ pub(super) fn read(document: Json<'_>, report: &mut Report) {
         report.summary.is_partial |= findings.exists() && !findings.is_list();
         let kind = kind.text();
         packages.each(|package| add_package(package, &kind, report));
-        findings.each(|finding| {
-            let [id, aliases, severity, package, version, fixed] = finding.fields([
-                "VulnerabilityID",
-                "VendorIDs",
-                "Severity",
-                "PkgName",
-                "InstalledVersion",
-                "FixedVersion",
-            ]);
-            report.add_finding(Vulnerability {
-                severity: Severity::of(&severity.text()),
-                id: &id.text(),
-                aliases: &aliases.joined(Json::text),
-                package: &package.text(),
-                version: &version.text(),
-                fixed: &fixed.text(),
-            });
+        findings.each(|finding| add_finding(finding, report));
+        // What an ignore file or VEX has suppressed is still in the image.
+        suppressed.each(|entry| {
+            if entry.get("Type").text() == "vulnerability" {
+                report.summary.suppressed += 1;
+                add_finding(entry.get("Finding"), report);
+            }
         });
+    });
+}
+
+fn add_finding(finding: Json<'_>, report: &mut Report) {
+    let [id, aliases, severity, package, version, fixed] =
+        finding.fields(["VulnerabilityID", "VendorIDs", "Severity", "PkgName", "InstalledVersion", "FixedVersion"]);
+    report.add_finding(Vulnerability {
+        severity: Severity::of(&severity.text()),
+        id: &id.text(),
+        aliases: &aliases.joined(Json::text),
+        package: &package.text(),
+        version: &version.text(),
+        fixed: &fixed.text(),
     });
 }
 

@@ -155,7 +155,7 @@ impl Layer {
     ///
     /// # Errors
     /// Why it is not a statement, or cannot be verified yet.
-    pub(super) fn verify(&self, content: &[u8], signers: &[Arc<Signer>]) -> Result<Statement, Unusable> {
+    pub(in crate::trust) fn verify(&self, content: &[u8], signers: &[Arc<Signer>]) -> Result<Statement, Unusable> {
         let layer = &self.descriptor;
         let (envelope, bundle) = match self.format {
             Format::SimpleSigning => return simple_signing(content, layer, signers),

@@ -8,6 +8,7 @@ pub(crate) mod formats;
 mod keyless;
 mod predicate;
 pub(crate) mod search;
+pub(crate) mod signing;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -209,7 +209,7 @@ impl Import {
             }
             return Ok(None);
         };
-        self.node = self.node.with_restore_key(&key);
+        self.node = self.node.with_login("restore", &key);
         plan.source.is_restore = true;
         say(format_args!(
             "Restoring the backup of {} (revision {}).",
@@ -300,7 +300,11 @@ impl Import {
         let mut groups = BTreeMap::<usize, Vec<_>>::new();
         for (name, images) in repositories {
             let tags = HashMap::from_iter(present.remove_entry(&name));
-            groups.entry(urgency(&name)).or_default().push((name, images, tags));
+            // A policy may admit no image without its scan.
+            groups
+                .entry(if name.holds_scans() { 0 } else { 1 + urgency(&name) })
+                .or_default()
+                .push((name, images, tags));
         }
 
         let progress = &ProgressBar::start("restored", Amount::Images(count));

@@ -1,16 +1,14 @@
 //! Signs the examples, in the format of cosign 3.
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use rcgen::{KeyPair, SigningKey as _};
+use rcgen::KeyPair;
 use registry_client::image::{OCI_MANIFEST, descriptor};
 use serde_json::{Value, json};
 
 use super::manifest::ManifestWithBlobs;
+use crate::trust::signatures::signing::{BUNDLE_TYPE, signed_bundle};
 
-const BUNDLE: &str = "application/vnd.dev.sigstore.bundle.v0.3+json";
 const EMPTY: &str = "application/vnd.oci.empty.v1+json";
-const IN_TOTO: &str = "application/vnd.in-toto+json";
 
 /// A private key that is never stored, so nothing but the examples is ever signed with it.
 pub(super) struct ExampleKey(KeyPair);
@@ -33,39 +31,17 @@ impl ExampleKey {
         kind: &str,
         predicate: &Value,
     ) -> anyhow::Result<ManifestWithBlobs> {
-        let digest = image.digest();
-        let statement = json!({
-            "_type": "https://in-toto.io/Statement/v1",
-            "subject": [{"digest": {"sha256": digest.trim_start_matches("sha256:")}}],
-            "predicateType": kind,
-            "predicate": predicate,
-        });
-        let bundle = self.bundle(&statement.to_string())?;
+        let bundle = signed_bundle(&self.0, image.digest().parse()?, kind, predicate)?;
         let config = Bytes::from("{}");
         let manifest = json!({
             "schemaVersion": 2,
             "mediaType": OCI_MANIFEST,
-            "artifactType": BUNDLE,
+            "artifactType": BUNDLE_TYPE,
             "config": descriptor(EMPTY, &config),
-            "layers": [descriptor(BUNDLE, &bundle)],
+            "layers": [descriptor(BUNDLE_TYPE, &bundle)],
             "subject": image.descriptor(),
             "annotations": {"dev.sigstore.bundle.content": "dsse-envelope", "dev.sigstore.bundle.predicateType": kind},
         });
         Ok(ManifestWithBlobs::new(OCI_MANIFEST, &manifest, vec![config, bundle]))
-    }
-
-    fn bundle(&self, statement: &str) -> anyhow::Result<Bytes> {
-        let message = format!("DSSEv1 {} {IN_TOTO} {} {statement}", IN_TOTO.len(), statement.len());
-        let signature = self.0.sign(message.as_bytes())?;
-        let bundle = json!({
-            "mediaType": BUNDLE,
-            "verificationMaterial": {"publicKey": {"hint": "example-release"}},
-            "dsseEnvelope": {
-                "payload": BASE64_STANDARD.encode(statement),
-                "payloadType": IN_TOTO,
-                "signatures": [{"sig": BASE64_STANDARD.encode(signature)}],
-            },
-        });
-        Ok(bundle.to_string().into())
     }
 }

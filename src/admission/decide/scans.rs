@@ -1,0 +1,162 @@
+//! Judges the scans of an image by the requirement `scanned` (invariant I54).
+
+use std::collections::BTreeMap;
+
+use crate::documents::exception::Exception;
+use crate::documents::scan_limit::ScanLimit;
+use crate::documents::scanner::ScanSettings;
+use crate::trust::scanning::stored::ScanTarget;
+use crate::trust::scanning::summary::{DatedFinding, ScanResult, ScanSummary};
+use crate::values::escape;
+use crate::values::timestamp::to_second;
+
+/// How many findings an objection names.
+const NAMED_MAX: usize = 5;
+
+/// What is known about the scans of an image.
+#[derive(Debug, Clone)]
+pub(crate) enum ImageScans {
+    /// The scanner cannot get the image, for this reason.
+    Unreachable(String),
+    /// The scans cannot be read now, for this reason.
+    Unread(String),
+    /// Each platform, with its result if it has been scanned.
+    Platforms(Vec<(ScanTarget, Option<ScanResult>)>),
+}
+
+/// What follows from an objection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ScanConsequence {
+    Denial,
+    /// The image is denied until its scan is there.
+    Pending,
+    /// The image will be denied from this time on, in milliseconds since the Unix epoch.
+    Deadline(u64),
+    Warning,
+}
+
+/// An objection to the scans of an image.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ScanObjection {
+    pub(crate) consequence: ScanConsequence,
+    /// At most 40 characters.
+    pub(crate) short: String,
+    /// The full description, with a suggestion what to do.
+    pub(crate) text: String,
+}
+
+impl ScanObjection {
+    fn new(consequence: ScanConsequence, short: &str, text: String) -> Self {
+        Self { consequence, short: format!("{:.40}", escape::line(short)), text }
+    }
+
+    pub(crate) fn denies(&self) -> bool {
+        matches!(self.consequence, ScanConsequence::Denial | ScanConsequence::Pending)
+    }
+}
+
+/// What the scans of one image are judged by.
+pub(crate) struct ScanCheck<'a> {
+    pub(crate) limit: ScanLimit,
+    /// The exceptions that apply to the image.
+    pub(crate) exceptions: Vec<&'a Exception>,
+    pub(crate) settings: &'a ScanSettings,
+    pub(crate) now_ms: u64,
+}
+
+impl ScanCheck<'_> {
+    /// The objections to an image. Platforms with the same one share it.
+    pub(crate) fn objections(&self, scans: &ImageScans) -> Vec<ScanObjection> {
+        let platforms = match scans {
+            ImageScans::Platforms(platforms) => platforms,
+            ImageScans::Unreachable(reason) => {
+                let text = format!("it cannot be scanned, because {reason}");
+                return vec![ScanObjection::new(ScanConsequence::Denial, "cannot be scanned", text)];
+            }
+            ImageScans::Unread(reason) => {
+                let text = format!("its scans cannot be checked now: {reason}; try again");
+                return vec![ScanObjection::new(ScanConsequence::Pending, "scans unavailable", text)];
+            }
+        };
+        let mut found = BTreeMap::<ScanObjection, Vec<String>>::new();
+        for (target, result) in platforms {
+            for objection in self.to_platform(result.as_ref()) {
+                found.entry(objection).or_default().extend(target.platform.as_ref().map(ToString::to_string));
+            }
+        }
+        let mut objections = Vec::new();
+        for (mut objection, names) in found {
+            if !names.is_empty() && names.len() < platforms.len() {
+                objection.text = format!("for {}, {}", names.join(" and "), objection.text);
+            }
+            objections.push(objection);
+        }
+        objections
+    }
+
+    /// Whether an exception accepts one of these ids.
+    pub(crate) fn accepts<'i>(&self, ids: impl IntoIterator<Item = &'i str>) -> bool {
+        ids.into_iter().any(|id| self.exceptions.iter().any(|it| !it.has_ended(self.now_ms) && it.accepts(id)))
+    }
+
+    fn to_platform(&self, result: Option<&ScanResult>) -> Vec<ScanObjection> {
+        let Some(result) = result else {
+            let text =
+                "it has not been scanned yet; try again in a moment, or see `flotilla scanner status`".to_owned();
+            return vec![ScanObjection::new(ScanConsequence::Pending, "not scanned yet", text)];
+        };
+        let mut found = self.to_findings(&result.best);
+        let Some(gap) = result.gap(self.settings, self.now_ms) else { return found };
+        match result.best.scan.outcome.flaw() {
+            Some(flaw) if self.accepts([flaw]) => {}
+            Some(flaw) => {
+                let text = format!("{gap}; use another image, or ask for an exception with `findings: [{flaw}]`");
+                found.push(ScanObjection::new(ScanConsequence::Denial, &flaw.replace('-', " "), text));
+            }
+            None => found.push(ScanObjection::new(ScanConsequence::Warning, "scan outdated", gap)),
+        }
+        found
+    }
+
+    fn to_findings(&self, summary: &ScanSummary) -> Vec<ScanObjection> {
+        let mut denied = Vec::new();
+        let mut later = Vec::new();
+        let mut consequence = ScanConsequence::Warning;
+        for finding in &summary.findings {
+            let Some(since_ms) = finding.exceeds_since_ms(&self.limit) else { continue };
+            if self.accepts(finding.ids()) {
+                continue;
+            }
+            let deadline_ms = self.limit.grace_ms.map(|grace_ms| since_ms.saturating_add(grace_ms));
+            if since_ms <= summary.scan.first_scanned_ms
+                || deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.now_ms)
+            {
+                denied.push(finding);
+            } else {
+                consequence = consequence.min(deadline_ms.map_or(ScanConsequence::Warning, ScanConsequence::Deadline));
+                later.push(finding);
+            }
+        }
+        let mut found = Vec::new();
+        if let Some(first) = denied.first() {
+            let text = format!("it has {}; update the image, or ask for an exception", named(&denied));
+            found.push(ScanObjection::new(ScanConsequence::Denial, &format!("has {}", first.id), text));
+        }
+        if let Some(first) = later.first() {
+            let mut text = format!("a later scan has found {}; update the image", named(&later));
+            if let ScanConsequence::Deadline(deadline_ms) = consequence {
+                text.push_str(&format!(" before {}, when it will be denied", to_second(deadline_ms / 1000)));
+            }
+            found.push(ScanObjection::new(consequence, &format!("new {}", first.id), text));
+        }
+        found
+    }
+}
+
+fn named(findings: &[&DatedFinding]) -> String {
+    let mut names = Vec::from_iter(findings.iter().take(NAMED_MAX).map(ToString::to_string));
+    if findings.len() > NAMED_MAX {
+        names.push(format!("{} more that `flotilla inspect --findings` lists", findings.len() - NAMED_MAX));
+    }
+    names.join(", and ")
+}

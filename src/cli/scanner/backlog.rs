@@ -1,0 +1,152 @@
+//! The jobs that the scanner has been told about. They are only in memory: a round finds whatever is lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use flotilla_storage::Digest;
+
+use crate::trust::scanning::protocol::{ScanJob, ScannerReport};
+
+/// The most jobs that wait. Beyond that, only those that somebody waits for are added, up to twice as many.
+const WAITING_MAX: usize = 20_000;
+
+/// The pauses before a job is tried again. After the last, it is left to the next round.
+const RETRY_PAUSES: [Duration; 3] = [Duration::from_secs(2), Duration::from_secs(15), Duration::from_secs(120)];
+
+/// How many jobs that keep failing are reported, and for how long.
+const FAILURES_MAX: usize = 20;
+const FAILURE_REPORTED_FOR: Duration = Duration::from_secs(20 * 60);
+
+/// The most urgent comes last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum JobUrgency {
+    Round,
+    Pushed,
+    Awaited,
+}
+
+/// Two scans run at a time, so that neither the round nor a large image holds up a deployment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ScanLane {
+    /// Only for new images that are not large.
+    Quick,
+    Any,
+}
+
+/// A job with its place among the others.
+#[derive(Debug, Clone)]
+pub(super) struct WaitingJob {
+    pub(super) job: ScanJob,
+    pub(super) urgency: JobUrgency,
+    pub(super) is_large: bool,
+    since: Instant,
+    not_before: Instant,
+    failures: usize,
+}
+
+#[derive(Default)]
+pub(super) struct ScanBacklog {
+    waiting: BTreeMap<ScanJob, WaitingJob>,
+    /// The manifests that are being scanned.
+    active: BTreeSet<Digest>,
+    failures: BTreeMap<ScanJob, (Instant, String)>,
+}
+
+impl ScanBacklog {
+    pub(super) fn add(&mut self, jobs: Vec<ScanJob>, urgency: JobUrgency) {
+        let room = if urgency == JobUrgency::Awaited { 2 * WAITING_MAX } else { WAITING_MAX };
+        let now = Instant::now();
+        for job in jobs {
+            if self.waiting.len() < room {
+                self.put(WaitingJob { job, urgency, is_large: false, since: now, not_before: now, failures: 0 });
+            }
+        }
+    }
+
+    /// Adds a job, or merges it with the same one.
+    pub(super) fn put(&mut self, new: WaitingJob) {
+        let known = self.waiting.entry(new.job.clone()).or_insert_with(|| new.clone());
+        if known.urgency == JobUrgency::Round {
+            known.since = new.since;
+        }
+        known.urgency = known.urgency.max(new.urgency);
+        known.is_large |= new.is_large;
+        known.failures = known.failures.max(new.failures);
+        known.not_before = known.not_before.max(new.not_before);
+    }
+
+    /// Takes the most urgent job. Among equals, that is the newest, so that a push does not wait for a large import.
+    pub(super) fn begin(&mut self, lane: ScanLane) -> Option<WaitingJob> {
+        let now = Instant::now();
+        let can_begin = |it: &&WaitingJob| {
+            let fits = lane == ScanLane::Any || (it.urgency != JobUrgency::Round && !it.is_large);
+            fits && it.not_before <= now && !self.active.contains(&it.job.digest)
+        };
+        let job = self.waiting.values().filter(can_begin).max_by_key(|it| (it.urgency, it.since))?.job.clone();
+        self.active.insert(job.digest);
+        self.waiting.remove(&job)
+    }
+
+    /// Notes that a job has ended, with an error if it should be tried again.
+    pub(super) fn end(&mut self, ended: WaitingJob, error: Option<String>) {
+        self.active.remove(&ended.job.digest);
+        self.failures.retain(|job, (at, _)| job.digest != ended.job.digest && at.elapsed() < FAILURE_REPORTED_FOR);
+        let Some(error) = error else { return };
+        // The first failures may only be those of an election.
+        if ended.failures >= 2 && self.failures.len() < FAILURES_MAX {
+            self.failures.insert(ended.job.clone(), (Instant::now(), error));
+        }
+        if let Some(pause) = RETRY_PAUSES.get(ended.failures) {
+            self.put(WaitingJob { not_before: Instant::now() + *pause, failures: ended.failures + 1, ..ended });
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.active.is_empty()
+    }
+
+    /// Whether a job of the round has not been tried yet.
+    pub(super) fn has_round(&self) -> bool {
+        self.waiting.values().any(|it| it.urgency == JobUrgency::Round && it.failures == 0)
+    }
+
+    /// Its part of the scanner's report.
+    pub(super) fn report(&self) -> ScannerReport {
+        let new = self.waiting.values().filter(|it| it.urgency != JobUrgency::Round);
+        let failures = self.failures.iter().filter(|(_, (at, _))| at.elapsed() < FAILURE_REPORTED_FOR);
+        ScannerReport {
+            waiting: (self.waiting.len() + self.active.len()) as u64,
+            longest_wait_seconds: new.map(|it| it.since.elapsed().as_secs()).max().unwrap_or_default(),
+            unreachable: failures.map(|(job, (_, error))| format!("{job}: {error:.300}")).collect(),
+            ..ScannerReport::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_storage::Algorithm;
+
+    use super::*;
+
+    fn job(name: &str) -> Vec<ScanJob> {
+        vec![ScanJob { repository: name.parse().unwrap(), digest: Digest::of(Algorithm::Sha256, name.as_bytes()) }]
+    }
+
+    #[test]
+    fn a_push_waits_neither_for_the_round_nor_for_a_large_image() {
+        let mut backlog = ScanBacklog::default();
+        backlog.add(job("large"), JobUrgency::Awaited);
+        let large = backlog.begin(ScanLane::Quick).unwrap();
+        backlog.put(WaitingJob { is_large: true, ..large.clone() });
+        backlog.end(large, None);
+        backlog.add(job("pushed"), JobUrgency::Pushed);
+        backlog.add(job("old"), JobUrgency::Round);
+
+        let mut next = |lane| backlog.begin(lane).map(|it| it.job.repository.to_string()).unwrap_or_default();
+        assert_eq!(
+            [ScanLane::Quick, ScanLane::Quick, ScanLane::Any, ScanLane::Any].map(&mut next),
+            ["pushed", "", "large", "old"]
+        );
+    }
+}

@@ -1,0 +1,175 @@
+//! One scan: passes an image to Trivy, dates the findings, and stores the result.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use bytesize::ByteSize;
+use flotilla_storage::{Algorithm, Digest, Hasher};
+
+use super::backlog::ScanLane;
+use super::connection::ScannerConnection;
+use super::socket::{Frames, SocketPath, TrivyFindings, TrivyReply, TrivyRequest};
+use crate::registry::image::{Artifact, Descriptor, Manifest};
+use crate::trust::scanning::protocol::{ScanJob, ScanOrder};
+use crate::trust::scanning::summary::{
+    CompressedReport, DatedFinding, SUMMARY_MAX, ScanHead, ScanOutcome, ScanSummary,
+};
+use crate::values::{duration, size, timestamp};
+
+/// A larger image leaves the quick lane to others.
+const LARGE_BYTES: u64 = 500 << 20;
+
+/// The options for each scan.
+#[derive(Debug, clap::Args)]
+pub(super) struct ScanOptions {
+    #[command(flatten)]
+    pub(super) trivy: SocketPath,
+
+    /// How long a download, and Trivy, may take for one platform of an image
+    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = duration::parse)]
+    timeout: Duration,
+
+    /// The scan of a larger image fails, so that it cannot fill Trivy's disk
+    #[arg(long, value_name = "SIZE", default_value = "10GiB", value_parser = size::parse)]
+    max_size: ByteSize,
+}
+
+/// What has become of a job.
+pub(super) enum JobResult {
+    Skipped,
+    /// It is an index with these platforms.
+    Split(Vec<ScanJob>),
+    /// It is too large for its lane.
+    Deferred,
+    Stored(ScanSummary),
+}
+
+/// An attempt at a job.
+pub(super) struct ScanAttempt<'a> {
+    pub(super) registry: &'a ScannerConnection,
+    pub(super) options: &'a ScanOptions,
+    pub(super) job: &'a ScanJob,
+    pub(super) database_ms: u64,
+}
+
+impl ScanAttempt<'_> {
+    /// Scans the manifest if that is due.
+    ///
+    /// # Errors
+    /// The registry or Trivy is not available. That says nothing about the image, so nothing is signed.
+    pub(super) async fn run(&self, lane: ScanLane) -> anyhow::Result<JobResult> {
+        let Self { registry, job, database_ms, .. } = *self;
+        let (time_ms, earlier, repository) = match registry.order(database_ms, job).await? {
+            ScanOrder::Skip => return Ok(JobResult::Skipped),
+            ScanOrder::Split(jobs) => return Ok(JobResult::Split(jobs)),
+            ScanOrder::Scan { time_ms, earlier, repository } => (time_ms, earlier, repository),
+        };
+        let (media_type, body) = registry.manifest(job).await?;
+        let manifest = Manifest::read(&body);
+        if !manifest.manifests.is_empty() {
+            // A cache has only just fetched it.
+            let ScanOrder::Split(jobs) = registry.order(database_ms, job).await? else {
+                bail!("the registry knows no platform of this index")
+            };
+            return Ok(JobResult::Split(jobs));
+        }
+        if lane == ScanLane::Quick && manifest.blob_bytes() > LARGE_BYTES {
+            return Ok(JobResult::Deferred);
+        }
+
+        let (found, report) = self.examine(&media_type, &body, &manifest).await?;
+        let mut summary = dated(found, &report, database_ms, time_ms);
+        // Base64 makes it a third larger.
+        if serde_json::to_vec(&summary)?.len() as u64 > SUMMARY_MAX * 2 / 3 {
+            summary.scan.outcome = ScanOutcome::Failed;
+            summary.reason = "it has too many high and critical findings".to_owned();
+            summary.findings.clear();
+        }
+        for earlier in &earlier {
+            summary.inherit(earlier);
+        }
+        let subject = Descriptor {
+            media_type,
+            digest: job.digest,
+            size: body.len() as u64,
+            platform: None,
+            annotations: BTreeMap::new(),
+        };
+        registry.store(&repository, &subject, &summary, report.into()).await.context("cannot store the scan")?;
+        Ok(JobResult::Stored(summary))
+    }
+
+    /// Trivy's findings, and its compressed report.
+    async fn examine(
+        &self,
+        media_type: &str,
+        body: &[u8],
+        manifest: &Manifest,
+    ) -> anyhow::Result<(TrivyFindings, Vec<u8>)> {
+        let ScanOptions { trivy, timeout, max_size } = self.options;
+        let failed = |reason: String| Ok((TrivyFindings::none(ScanOutcome::Failed, reason), Vec::new()));
+        // Runtimes accept more than they should, so whatever has a file system goes to Trivy.
+        if Artifact::of(manifest) != Artifact::Image && !manifest.has_file_system_layer() {
+            return Ok((TrivyFindings::none(ScanOutcome::NoPackages, "it is not a container image"), Vec::new()));
+        }
+        if manifest.blobs().map(|blob| blob.size).fold(0, u64::saturating_add) > max_size.as_u64() {
+            return failed(format!("it is larger than the scanner's --max-size of {max_size}"));
+        }
+
+        let request = TrivyRequest::Scan { media_type: media_type.to_owned(), database_ms: self.database_ms };
+        let mut frames = Frames::ask(&trivy.socket, &request).await?;
+        let sent = tokio::time::timeout(*timeout, async {
+            frames.send(body).await?;
+            for blob in manifest.blobs() {
+                self.pass_blob(blob, &mut frames).await?;
+            }
+            anyhow::Ok(())
+        });
+        sent.await.context("its download takes longer than --timeout")??;
+        let reply = tokio::time::timeout(*timeout, async {
+            let reply: TrivyReply = frames.receive_json().await?;
+            anyhow::Ok((reply, frames.receive().await?))
+        });
+        match reply.await {
+            Ok(Ok((TrivyReply::Scanned(found), report))) => Ok((found, report)),
+            Ok(Ok((TrivyReply::Unavailable(reason), _))) => bail!("{reason:.300}"),
+            // Without a result, an image that exhausts the memory would end Trivy's container again and again.
+            Ok(Err(error)) => failed(format!("Trivy has ended, perhaps for lack of memory: {error}")),
+            Err(_) => failed(format!("Trivy took longer than {}", timestamp::duration(*timeout))),
+        }
+    }
+
+    async fn pass_blob(&self, blob: &Descriptor, frames: &mut Frames) -> anyhow::Result<()> {
+        let mut response = self.registry.blob(&self.job.repository, blob.digest, self.options.timeout).await?;
+        let mut hasher = Hasher::new(blob.digest.algorithm());
+        let mut bytes = 0;
+        while let Some(chunk) = response.chunk().await? {
+            bytes += chunk.len() as u64;
+            ensure!(bytes <= blob.size, "the blob {} is larger than its manifest says", blob.digest);
+            hasher.update(&chunk);
+            if !chunk.is_empty() {
+                frames.send(&chunk).await.context("`flotilla scanner trivy` does not take it: see its log")?;
+            }
+        }
+        ensure!(hasher.finish() == blob.digest, "the blob {} has arrived damaged", blob.digest);
+        frames.send(&[]).await
+    }
+}
+
+/// The summary of a scan, as if it were the first.
+fn dated(found: TrivyFindings, report: &[u8], database_ms: u64, time_ms: u64) -> ScanSummary {
+    let date =
+        |finding| DatedFinding { since_ms: time_ms, severe_since_ms: time_ms, fixable_since_ms: time_ms, ..finding };
+    let described = CompressedReport {
+        digest: Digest::of(Algorithm::Sha256, report),
+        bytes: report.len() as u64,
+        uncompressed_bytes: found.report_bytes,
+    };
+    ScanSummary {
+        scan: ScanHead { outcome: found.outcome, database_ms, scanned_ms: time_ms, first_scanned_ms: time_ms },
+        reason: format!("{:.300}", found.reason),
+        findings: found.findings.into_iter().map(date).collect(),
+        report: if report.is_empty() { None } else { Some(described) },
+    }
+}

@@ -1,0 +1,187 @@
+//! The document `scanner`: the account of `flotilla scanner run`, and the keys whose scans count (ADR 0038).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_raft::DocumentKind;
+use flotilla_storage::Digest;
+use serde::{Deserialize, Serialize};
+
+use super::account::{RobotToken, is_name};
+use super::signer::{Credential, Signer};
+#[cfg(test)]
+use super::stand_ins;
+use super::unknown_authority::UnknownAuthority;
+use super::{InvalidDocument, check_time, yaml};
+use crate::values::duration;
+use crate::values::public_key::PublicKey;
+use crate::values::syntax::or_empty;
+
+/// The name of the scanner in the audit log and as a signer. No access rule can name it.
+pub(crate) const SCANNER: &str = "flotilla-scanner";
+
+/// The most keys that the document lists.
+const KEYS_MAX: usize = 100;
+
+/// The keys of the vulnerability scanner. The Helm chart or `flotilla scanner init` writes this document.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ScannerDocument {
+    kind: String,
+    /// The public key of the scanner, in PEM format. Without it, no scanner can log in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key: Option<String>,
+    /// The SHA-256 hash of the token that the scanner derives from its private key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(pattern = "^[0-9a-fA-F]{64}$"))]
+    pub(crate) login: Option<String>,
+    /// Retired keys. Their scans still count, but they cannot add any.
+    #[serde(default, deserialize_with = "or_empty", skip_serializing_if = "Vec::is_empty")]
+    former_keys: Vec<String>,
+}
+
+impl Default for ScannerDocument {
+    fn default() -> Self {
+        Self { kind: DocumentKind::Scanner.to_string(), key: None, login: None, former_keys: Vec::new() }
+    }
+}
+
+impl ScannerDocument {
+    /// Makes the current key a former one.
+    pub(crate) fn retire_key(&mut self) {
+        self.former_keys.extend(self.key.take());
+        self.login = None;
+    }
+
+    /// The text to store.
+    pub(crate) fn text(&self) -> Result<String, InvalidDocument> {
+        serde_saphyr::to_string(self).map_err(|error| InvalidDocument(error.to_string()))
+    }
+}
+
+/// The parsed document. The default one trusts no key.
+#[derive(Debug, Default)]
+pub(crate) struct ScannerKeys {
+    pub(crate) document: ScannerDocument,
+    /// The fingerprint of the current key.
+    pub(crate) current: Option<Digest>,
+    /// The hash of its token.
+    pub(crate) login: Option<[u8; 32]>,
+    /// The current key and the former ones, by their fingerprints.
+    pub(crate) signers: BTreeMap<Digest, Arc<Signer>>,
+}
+
+impl ScannerKeys {
+    /// Parses the document.
+    pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
+        let document: ScannerDocument = yaml(text)?;
+        if document.former_keys.len() >= KEYS_MAX {
+            return Err(InvalidDocument(format!("former_keys: must have fewer than {KEYS_MAX} entries")));
+        }
+        let mut keys = Self::default();
+        for (number, key) in document.former_keys.iter().enumerate() {
+            keys.add(key).map_err(|reason| InvalidDocument(format!("former_keys[{number}]: {reason}")))?;
+        }
+        match (&document.key, &document.login) {
+            (Some(key), Some(login)) => {
+                keys.current = Some(keys.add(key).map_err(|reason| InvalidDocument(format!("key: {reason}")))?);
+                let hash = RobotToken { sha256: login.clone(), expires: None }.hash();
+                keys.login = Some(hash.ok_or_else(|| InvalidDocument("login: expected 64 hexadecimal digits".into()))?);
+            }
+            (None, None) => {}
+            _ => return Err(InvalidDocument("`key` and `login` belong together: use `flotilla scanner init`".into())),
+        }
+        Ok(Self { document, ..keys })
+    }
+
+    fn add(&mut self, pem: &str) -> Result<Digest, String> {
+        let signer = Signer {
+            name: SCANNER.to_owned(),
+            credential: Credential::Key(PublicKey::parse(pem)?),
+            repository: None,
+            unknown_authority: UnknownAuthority::default(),
+        };
+        let fingerprint = signer.fingerprint();
+        self.signers.insert(fingerprint, signer.into());
+        Ok(fingerprint)
+    }
+
+    /// Whether this is the fingerprint of a former key.
+    pub(crate) fn has_retired(&self, key: Digest) -> bool {
+        self.current != Some(key) && self.signers.contains_key(&key)
+    }
+
+    /// Checks a new version of the document. An old file must not let a retired key log in again.
+    pub(crate) fn check_successor(&self, new: &Self) -> Result<(), InvalidDocument> {
+        if new.current.is_some_and(|key| self.has_retired(key)) {
+            return Err(InvalidDocument("scanner: its key has been retired; leave this document out".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Adds the keys of a backup, so that the scans of both count. The current key stays, unless the backup has retired it.
+    pub(crate) fn merged_with(&self, backup: &Self) -> ScannerDocument {
+        let is_valid =
+            |keys: &&Self| keys.current.is_some_and(|key| !self.has_retired(key) && !backup.has_retired(key));
+        let mut merged = ScannerDocument::default();
+        let mut listed = BTreeSet::new();
+        if let Some(keys) = [self, backup].into_iter().find(is_valid) {
+            merged = ScannerDocument { former_keys: Vec::new(), ..keys.document.clone() };
+            listed.extend(keys.current);
+        }
+        for document in [&self.document, &backup.document] {
+            for pem in document.former_keys.iter().chain(&document.key) {
+                if PublicKey::parse(pem).is_ok_and(|key| listed.insert(key.fingerprint())) {
+                    merged.former_keys.push(pem.clone());
+                }
+            }
+        }
+        merged
+    }
+}
+
+/// The field `scanning` of the settings.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct ScanSettings {
+    /// The scanner signs nothing with an older database, and a scan with one is shown as outdated.
+    #[serde(deserialize_with = "duration::deserialize")]
+    #[cfg_attr(test, schema(value_type = stand_ins::DurationText, default = "7d"))]
+    pub(crate) max_database_age: Duration,
+    /// The platforms of all your worker nodes, such as `linux/amd64`. If a cached image has them all, its other platforms
+    /// are neither fetched for a scan nor checked. Without this, all are.
+    pub(crate) cached_platforms: Vec<String>,
+    /// Deletes the scans of an image that no repository has, once the last of them is this old. With `0s`, they stay.
+    #[serde(deserialize_with = "duration::deserialize")]
+    #[cfg_attr(test, schema(value_type = stand_ins::DurationText, default = "0s"))]
+    pub(crate) forget_after: Duration,
+}
+
+impl Default for ScanSettings {
+    fn default() -> Self {
+        let week = Duration::from_secs(7 * 24 * 60 * 60);
+        Self { max_database_age: week, cached_platforms: Vec::new(), forget_after: Duration::ZERO }
+    }
+}
+
+impl ScanSettings {
+    pub(super) fn check(&self) -> Result<(), InvalidDocument> {
+        check_time("scanning.max_database_age", self.max_database_age)?;
+        for (number, platform) in self.cached_platforms.iter().enumerate() {
+            let parts = Vec::from_iter(platform.split('/'));
+            if !(2..=3).contains(&parts.len()) || !parts.into_iter().all(is_name) {
+                let place = format!("scanning.cached_platforms[{number}]");
+                return Err(InvalidDocument(format!("{place}: expected a platform such as linux/amd64")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a database of this time is too old.
+    pub(crate) fn is_outdated(&self, database_ms: u64, now_ms: u64) -> bool {
+        Duration::from_millis(now_ms.saturating_sub(database_ms)) > self.max_database_age
+    }
+}

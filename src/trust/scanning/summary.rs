@@ -1,0 +1,267 @@
+//! What the scanner signs about one platform of an image, and how several such summaries add up.
+
+use std::cmp::Ordering;
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_storage::Digest;
+use serde::{Deserialize, Serialize};
+
+use crate::documents::scan_limit::{DeniedSeverity, NO_PACKAGES, SCAN_FAILED, ScanLimit, UNKNOWN_DISTRIBUTION};
+use crate::documents::scanner::ScanSettings;
+use crate::values::timestamp::rfc3339;
+
+/// The type of the statement with a summary.
+pub(crate) const SUMMARY_PREDICATE: &str = "urn:flotilla:scan-summary:v1";
+
+/// The largest signed summary, in bytes.
+pub(crate) const SUMMARY_MAX: u64 = 4 << 20;
+
+/// After this time, an image is scanned again even if the database is the same.
+pub(crate) const RESCAN_AFTER_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// How a scan has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum ScanOutcome {
+    Complete,
+    NoPackages,
+    UnknownDistribution,
+    #[serde(other)]
+    Failed,
+}
+
+impl ScanOutcome {
+    /// The name by which an exception accepts it; `None` if it needs none.
+    pub(crate) fn flaw(self) -> Option<&'static str> {
+        match self {
+            Self::Complete => None,
+            Self::NoPackages => Some(NO_PACKAGES),
+            Self::UnknownDistribution => Some(UNKNOWN_DISTRIBUTION),
+            Self::Failed => Some(SCAN_FAILED),
+        }
+    }
+
+    /// How much it tells. No scan replaces one that tells more.
+    fn rank(self) -> u8 {
+        match self {
+            Self::Complete => 2,
+            Self::NoPackages | Self::UnknownDistribution => 1,
+            Self::Failed => 0,
+        }
+    }
+}
+
+/// The outcome and the times of a scan, in milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ScanHead {
+    pub(crate) outcome: ScanOutcome,
+    /// When its database was built.
+    pub(crate) database_ms: u64,
+    /// When it was made, by the registry's clock.
+    pub(crate) scanned_ms: u64,
+    /// When the first scan was made that told as much.
+    pub(crate) first_scanned_ms: u64,
+}
+
+impl ScanHead {
+    /// A scan with a newer database is newer, whenever it was made or pushed.
+    pub(crate) fn recency(&self) -> (u64, u64) {
+        (self.database_ms, self.scanned_ms)
+    }
+
+    /// Whether nothing is lost without the other scan.
+    pub(crate) fn supersedes(&self, other: &Self) -> bool {
+        let has_its_dates = self.first_scanned_ms <= other.first_scanned_ms || other.outcome == ScanOutcome::Failed;
+        let tells_as_much = match self.outcome.rank().cmp(&other.outcome.rank()) {
+            Ordering::Greater => true,
+            Ordering::Equal => has_its_dates,
+            Ordering::Less => false,
+        };
+        tells_as_much && self.recency() >= other.recency()
+    }
+
+    /// Whether all times can be printed.
+    pub(super) fn has_valid_times(&self) -> bool {
+        const YEAR_9000_MS: u64 = 221_845_392_000_000;
+        self.database_ms.max(self.scanned_ms).max(self.first_scanned_ms) < YEAR_9000_MS
+    }
+}
+
+/// Whether a platform with these scans should be scanned with a database. A failure is repeated after `retry_after`.
+pub(crate) fn is_due(scans: &[ScanHead], database_ms: u64, now_ms: u64, retry_after: Duration) -> bool {
+    let has_better = |scan: &ScanHead| scan.outcome != ScanOutcome::Failed && scan.database_ms > database_ms;
+    let is_fresh = |scan: &ScanHead| {
+        let lasts_ms =
+            if scan.outcome == ScanOutcome::Failed { retry_after.as_millis() as u64 } else { RESCAN_AFTER_MS };
+        scan.database_ms == database_ms && now_ms.saturating_sub(scan.scanned_ms) < lasts_ms
+    };
+    !scans.iter().any(|scan| has_better(scan) || is_fresh(scan))
+}
+
+/// The result of one scan.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ScanSummary {
+    pub(crate) scan: ScanHead,
+    /// Why it is not complete; empty if it is.
+    pub(crate) reason: String,
+    /// The high and critical findings, the worst first.
+    pub(crate) findings: Vec<DatedFinding>,
+    /// `None` if Trivy wrote none.
+    pub(crate) report: Option<CompressedReport>,
+}
+
+/// Trivy's whole report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CompressedReport {
+    pub(crate) digest: Digest,
+    pub(crate) bytes: u64,
+    pub(crate) uncompressed_bytes: u64,
+}
+
+/// A vulnerability in a package.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct DatedFinding {
+    pub(crate) severity: DeniedSeverity,
+    pub(crate) id: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) aliases: Vec<String>,
+    pub(crate) package: String,
+    pub(crate) version: String,
+    /// The version with a fix; empty if there is none.
+    pub(crate) fixed: String,
+    /// Since when every scan has listed it.
+    pub(crate) since_ms: u64,
+    /// Since when it has had this severity or a worse one.
+    pub(crate) severe_since_ms: u64,
+    /// Since when it has had a fix, if it has one.
+    pub(crate) fixable_since_ms: u64,
+}
+
+impl DatedFinding {
+    /// Its id and its aliases.
+    pub(crate) fn ids(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&self.id).chain(&self.aliases).map(String::as_str)
+    }
+
+    /// Since when it exceeds a limit; `None` if it does not.
+    pub(crate) fn exceeds_since_ms(&self, limit: &ScanLimit) -> Option<u64> {
+        if self.severity > limit.deny || (limit.fixable && self.fixed.is_empty()) {
+            return None;
+        }
+        let since_ms = if limit.deny == DeniedSeverity::Critical { self.severe_since_ms } else { self.since_ms };
+        Some(if limit.fixable { since_ms.max(self.fixable_since_ms) } else { since_ms })
+    }
+
+    fn inherit(&mut self, earlier: &Self) {
+        self.since_ms = self.since_ms.min(earlier.since_ms);
+        if earlier.severity <= self.severity {
+            self.severe_since_ms = self.severe_since_ms.min(earlier.severe_since_ms);
+        }
+        if !earlier.fixed.is_empty() {
+            self.fixable_since_ms = self.fixable_since_ms.min(earlier.fixable_since_ms);
+        }
+    }
+}
+
+/// Such as `CVE-2026-1234 (critical) in libssl3 3.5.1, fixed in 3.5.2`.
+impl fmt::Display for DatedFinding {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{:.60} ({}) in {:.100} {:.60}", self.id, self.severity.name(), self.package, self.version)?;
+        if self.fixed.is_empty() {
+            out.write_str(", without a fix")
+        } else {
+            write!(out, ", fixed in {:.60}", self.fixed)
+        }
+    }
+}
+
+impl ScanSummary {
+    fn lacks_dates_of(&self, earlier: &Self) -> bool {
+        earlier.scan.outcome.rank() == self.scan.outcome.rank()
+            && earlier.scan.first_scanned_ms < self.scan.first_scanned_ms
+    }
+
+    /// Takes over the dates of first sight from an earlier scan, unless it has them already.
+    pub(crate) fn inherit(&mut self, earlier: &Self) {
+        if !self.lacks_dates_of(earlier) {
+            return;
+        }
+        self.scan.first_scanned_ms = earlier.scan.first_scanned_ms;
+        let mut known = HashMap::<(&str, &str, &str), Vec<&DatedFinding>>::new();
+        for finding in &earlier.findings {
+            known.entry((&finding.id, &finding.package, &finding.version)).or_default().push(finding);
+        }
+        for finding in &mut self.findings {
+            let mut dated = finding.clone();
+            // An advisory gets another id once it has a CVE.
+            for id in finding.ids() {
+                for earlier in
+                    known.get(&(id, finding.package.as_str(), finding.version.as_str())).into_iter().flatten()
+                {
+                    dated.inherit(earlier);
+                }
+            }
+            *finding = dated;
+        }
+    }
+
+    /// What is wrong with the scan, as a clause; `None` if it is complete.
+    pub(crate) fn shortcoming(&self) -> Option<String> {
+        let what = match self.scan.outcome {
+            ScanOutcome::Complete => return None,
+            ScanOutcome::NoPackages => "its scan found no packages",
+            ScanOutcome::UnknownDistribution => "the scanner does not know its distribution",
+            ScanOutcome::Failed => "its scan failed",
+        };
+        Some(format!("{what} ({:.300})", self.reason))
+    }
+}
+
+/// What all scans of a platform add up to. It does not depend on the order in which they arrived, so the scans of backups
+/// and of two sites can be mixed.
+#[derive(Debug, Clone)]
+pub(crate) struct ScanResult {
+    /// The newest of the scans that tell most, with the earliest dates of first sight. Policies read this one.
+    pub(crate) best: Arc<ScanSummary>,
+    /// The newest scan of all.
+    pub(crate) latest: Arc<ScanSummary>,
+}
+
+impl ScanResult {
+    /// `None` without a scan.
+    pub(crate) fn of(mut scans: Vec<Arc<ScanSummary>>) -> Option<Self> {
+        scans.sort_by_key(|summary| summary.scan.recency());
+        let latest = scans.last()?.clone();
+        let best = scans.into_iter().reduce(|best, mut next| {
+            if next.scan.outcome.rank() < best.scan.outcome.rank() {
+                return best;
+            }
+            if next.lacks_dates_of(&best) {
+                Arc::make_mut(&mut next).inherit(&best);
+            }
+            next
+        })?;
+        Some(Self { best, latest })
+    }
+
+    /// Why the image may have findings that `best` does not list.
+    pub(crate) fn gap(&self, settings: &ScanSettings, now_ms: u64) -> Option<String> {
+        if let Some(reason) = self.best.shortcoming() {
+            return Some(reason);
+        }
+        let database_ms = self.best.scan.database_ms;
+        let date = || format!("{:.10}", rfc3339(database_ms));
+        if let Some(reason) = self.latest.shortcoming() {
+            return Some(format!("{reason}, so the result with the database of {} counts", date()));
+        }
+        settings
+            .is_outdated(database_ms, now_ms)
+            .then(|| format!("its scan is outdated, with a database of {}", date()))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,78 @@
+use super::*;
+use DeniedSeverity::{Critical, High};
+
+/// A scan on a day, with a database of that day.
+fn scan(day: u64, outcome: ScanOutcome, findings: &[(&str, DeniedSeverity, &str)]) -> ScanSummary {
+    let finding = |(ids, severity, fixed): &(&str, DeniedSeverity, &str)| {
+        let mut ids = ids.split(' ').map(str::to_owned);
+        DatedFinding {
+            severity: *severity,
+            id: ids.next().unwrap(),
+            aliases: ids.collect(),
+            package: "libssl3".into(),
+            version: "1".into(),
+            fixed: (*fixed).into(),
+            since_ms: day,
+            severe_since_ms: day,
+            fixable_since_ms: day,
+        }
+    };
+    let scan = ScanHead { outcome, database_ms: day, scanned_ms: day, first_scanned_ms: day };
+    ScanSummary { scan, reason: String::new(), findings: findings.iter().map(finding).collect(), report: None }
+}
+
+fn complete(day: u64, findings: &[(&str, DeniedSeverity, &str)]) -> ScanSummary {
+    scan(day, ScanOutcome::Complete, findings)
+}
+
+fn best(scans: &[&ScanSummary]) -> ScanSummary {
+    ScanSummary::clone(&ScanResult::of(scans.iter().map(|scan| Arc::new((*scan).clone())).collect()).unwrap().best)
+}
+
+#[test]
+fn a_finding_counts_from_when_it_began_to_exceed_each_limit() {
+    let scans =
+        [complete(1, &[("A", High, "")]), complete(2, &[("A", High, "2")]), complete(3, &[("A", Critical, "2")])];
+    let finding = &best(&[&scans[2], &scans[0], &scans[1]]).findings[0];
+    let since = |deny, fixable| finding.exceeds_since_ms(&ScanLimit { deny, fixable, grace_ms: None }).unwrap();
+    assert_eq!([since(High, false), since(High, true), since(Critical, false), since(Critical, true)], [1, 2, 3, 3]);
+}
+
+#[test]
+fn a_renamed_advisory_keeps_its_date() {
+    let scans = [complete(1, &[("GHSA", Critical, "")]), complete(2, &[("CVE GHSA", Critical, "")])];
+    assert_eq!(best(&[&scans[0], &scans[1]]).findings[0].severe_since_ms, 1);
+}
+
+#[test]
+fn an_image_that_has_passed_is_not_denied_by_an_old_scan_that_returns() {
+    let first = complete(1, &[("A", Critical, "")]);
+    let third = best(&[&first, &complete(2, &[]), &complete(3, &[("A", Critical, "")])]);
+    assert_eq!(third.findings[0].since_ms, 3);
+    assert!(third.scan.supersedes(&first.scan));
+    assert_eq!(best(&[&third, &first]), third);
+}
+
+#[test]
+fn a_scan_that_tells_less_or_lacks_dates_supersedes_nothing() {
+    let first = complete(1, &[]);
+    for outcome in [ScanOutcome::Failed, ScanOutcome::UnknownDistribution, ScanOutcome::Complete] {
+        let later = scan(2, outcome, &[]);
+        assert!(!later.scan.supersedes(&first.scan));
+        assert_eq!(best(&[&first, &later]).scan.outcome, ScanOutcome::Complete);
+    }
+}
+
+#[test]
+fn an_incomplete_scan_is_not_the_first() {
+    let scans = [scan(1, ScanOutcome::UnknownDistribution, &[]), complete(2, &[("A", Critical, "")])];
+    assert_eq!(best(&[&scans[0], &scans[1]]).scan.first_scanned_ms, 2);
+}
+
+#[test]
+fn a_scan_is_due_with_a_newer_database_or_after_a_day() {
+    let scans = [complete(10, &[]).scan];
+    let due = |database_ms, now_ms| is_due(&scans, database_ms, now_ms, Duration::ZERO);
+    assert!(due(11, 11) && due(10, 10 + RESCAN_AFTER_MS));
+    assert!(!due(10, 11) && !due(9, 10 + RESCAN_AFTER_MS));
+}
