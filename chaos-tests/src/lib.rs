@@ -32,6 +32,7 @@ pub mod process;
 pub mod proxy;
 pub mod raw;
 pub mod reports;
+pub mod scanner;
 pub mod scenarios;
 pub mod script;
 pub mod signing;

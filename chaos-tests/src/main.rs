@@ -120,6 +120,11 @@ enum Scenario {
         #[arg(long, default_value_t = 10_000)]
         images: usize,
     },
+    /// Measures the scanner with many scanned images: it starts no Trivy for them, and a new push overtakes its round.
+    Scanner {
+        #[arg(long, default_value_t = 10_000)]
+        images: usize,
+    },
     /// Installs the Helm chart in a real Kubernetes cluster on this machine, and runs a scenario there.
     Kubernetes(KubernetesChoice),
     /// One of three nodes runs the program of another architecture: leaders are killed under load, and the states agree.
@@ -319,6 +324,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Garbage { pushes, kills } => scenarios::garbage(pushes, kills, seed).await,
         Scenario::Admission { reviews, kills } => scenarios::admission(AdmissionSize { reviews, kills }).await,
         Scenario::Kubernetes(choice) => scenarios::kubernetes(choice, seed).await,
+        Scenario::Scanner { images } => scenarios::scanner(images).await,
         Scenario::Signatures { images } => scenarios::signatures(images).await,
         Scenario::Mixed { program } => scenarios::mixed(&program, seed).await,
         Scenario::Upgrade { from } => scenarios::upgrade(from.as_deref(), seed).await,

@@ -3,12 +3,15 @@
 //! The only unsafe code of this crate: `prctl` in the forked child, `kill`, `atexit`.
 #![allow(unsafe_code)]
 
+use std::fs;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus};
 use std::sync::OnceLock;
 use std::sync::mpsc::{self, Sender};
 use std::thread;
+
+use anyhow::Context as _;
 
 /// What may be done to a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,6 +119,18 @@ impl Drop for Process {
         let _ = self.send(Signal::Kill);
         let _ = self.0.wait();
     }
+}
+
+/// The most memory that a process has used.
+pub fn peak_rss_bytes(pid: u32) -> anyhow::Result<u64> {
+    let path = format!("/proc/{pid}/status");
+    let text = fs::read_to_string(&path).with_context(|| path.clone())?;
+    let kib = text
+        .lines()
+        .find_map(|line| line.strip_prefix("VmHWM:"))
+        .and_then(|value| value.split_whitespace().next()?.parse::<u64>().ok())
+        .with_context(|| format!("no VmHWM in {path}"))?;
+    Ok(kib * 1024)
 }
 
 /// Calls `action` when this process exits by `exit` or by the return of `main`.

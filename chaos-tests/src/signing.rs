@@ -30,6 +30,11 @@ impl Key {
         Ok(Self(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?))
     }
 
+    /// Reads a private key in PEM format.
+    pub fn parse(pem: &str) -> Result<Self> {
+        Ok(Self(KeyPair::from_pem(pem)?))
+    }
+
     /// The document that makes it a signer.
     pub fn signer(&self, name: &str) -> String {
         format!("kind: signer\nname: {name}\nkey: {:?}\n", self.0.public_key_pem())

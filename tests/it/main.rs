@@ -80,6 +80,7 @@ mod restores;
 mod retention;
 mod rollouts;
 mod running;
+mod scanner;
 mod scrub;
 mod second_site;
 mod secrets;

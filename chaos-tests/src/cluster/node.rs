@@ -178,14 +178,7 @@ impl Node {
     /// The most memory that the running process has ever held, since its start.
     pub fn peak_rss_bytes(&self) -> anyhow::Result<u64> {
         let pid = self.pid().with_context(|| format!("{} does not run", self.name))?;
-        let path = format!("/proc/{pid}/status");
-        let text = fs::read_to_string(&path).with_context(|| path.clone())?;
-        let kib = text
-            .lines()
-            .find_map(|line| line.strip_prefix("VmHWM:"))
-            .and_then(|value| value.split_whitespace().next()?.parse::<u64>().ok())
-            .with_context(|| format!("no VmHWM in {path}"))?;
-        Ok(kib * 1024)
+        process::peak_rss_bytes(pid)
     }
 
     /// The end of what the process wrote.

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::image::{Image, OCI_MANIFEST, descriptor, random_bytes, sha256};
 use crate::namespaces::run;
+use crate::tools;
 
 const NAME: &str = "org.opencontainers.image.ref.name";
 
@@ -27,6 +28,26 @@ pub fn padded_sleeper(padding_bytes: usize) -> anyhow::Result<Image> {
     let folder = tempfile::tempdir()?;
     fs::write(folder.path().join("padding"), random_bytes(&mut rand::rng(), padding_bytes))?;
     sleeper_with("padded", &["--directory", folder.path().to_str().context("a path")?, "padding"])
+}
+
+/// A [`sleeper`] that also has these files.
+pub fn sleeper_with_files(note: &str, files: &[(&str, String)]) -> anyhow::Result<Image> {
+    let folder = tempfile::tempdir()?;
+    let mut others = vec!["--directory", folder.path().to_str().context("a path")?];
+    for (name, content) in files {
+        let file = folder.path().join(name);
+        fs::create_dir_all(file.parent().context("a folder")?)?;
+        fs::write(file, content)?;
+        others.push(name);
+    }
+    sleeper_with(note, &others)
+}
+
+/// An image with Trivy. It also has the libraries that a dynamic build of Flotilla needs to run there.
+pub fn trivy() -> anyhow::Result<Image> {
+    let [trivy] = tools::find(["trivy"])?;
+    let libraries = libraries_of(&std::env::current_exe()?);
+    pack(&trivy, "trivy", &Vec::from_iter(libraries.iter().map(String::as_str)), json!({"Env": ["PATH=/"]}))
 }
 
 fn sleeper_with(note: &str, others: &[&str]) -> anyhow::Result<Image> {
@@ -55,15 +76,18 @@ pub fn flotilla(program: &Path) -> anyhow::Result<Image> {
     pack(program, "flotilla", &["/etc/ssl/certs/ca-certificates.crt"], settings)
 }
 
+fn libraries_of(program: &Path) -> Vec<String> {
+    // It fails for a static program.
+    let listed = run(Command::new("ldd").arg(program)).unwrap_or_default();
+    listed.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned).collect()
+}
+
 fn pack(program: &Path, name: &str, others: &[&str], settings: Value) -> anyhow::Result<Image> {
     let folder = tempfile::tempdir()?;
     symlink(program.canonicalize().with_context(|| program.display().to_string())?, folder.path().join(name))?;
-    // It fails for a static program.
-    let libraries = run(Command::new("ldd").arg(program)).unwrap_or_default();
-    let libraries = libraries.split_whitespace().filter(|word| word.starts_with('/'));
     let mut tar = Command::new("tar");
     tar.args(["--create", "--dereference", "--mode=a+rX", "--directory"]).arg(folder.path());
-    let packed = tar.arg(name).args(libraries).args(others).output()?;
+    let packed = tar.arg(name).args(libraries_of(program)).args(others).output()?;
     ensure!(packed.status.success(), "{}", String::from_utf8_lossy(&packed.stderr));
     let layers = vec![Bytes::from(packed.stdout)];
     let mut config: Value = serde_json::from_slice(&Image::of_layers(layers.clone()).blobs[0])?;

@@ -3,13 +3,13 @@
 use anyhow::{Context as _, Result, ensure};
 use chaos_tests::client::{Client, Way};
 use chaos_tests::cluster::Options;
-use chaos_tests::image::Image;
+use chaos_tests::image::{Image, OCI_CONFIG, OCI_MANIFEST};
 use chaos_tests::reports::{Finding, SCAN, Subject, scan};
 use chaos_tests::signing::Key;
 use serde_json::json;
 
 use super::page;
-use crate::fixture::{add, on_cluster_with};
+use crate::fixture::{add, on_cluster_with, push_small};
 
 const OPENSSL: Finding<'_> = ["CVE-2026-1234", "CRITICAL", "libssl3", "3.5.1", "3.5.2"];
 
@@ -91,5 +91,25 @@ fn what_is_found_follows_new_scans_signers_and_deleted_tags() -> Result<()> {
         client.delete("/v2/payments/api/manifests/sha-2cab84f").await?.expect(&[202])?;
         client.push("payments/api", "v2.0.0", &image, Way::Put).await?;
         shows(&client, "/ui/search?q=2cab84f", &["?image=v2.0.0", "!?image=sha-2cab84f"]).await
+    })
+}
+
+#[test]
+fn the_release_and_the_image_pushed_last_are_covered() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        let key = Key::new()?;
+        for tag in ["3.2.0-alpine", "1.0.0", "main"] {
+            let (image, _) = push_small(cluster, "app", tag).await?;
+            let subject = Subject { client: &client, repository: "app", digest: &image.digest };
+            subject.attest(&key, SCAN, &scan(&[OPENSSL], "", 1)).await?;
+        }
+        let cache =
+            client.manifest("app", "main").await?.text().replace(OCI_CONFIG, "application/vnd.buildkit.cacheconfig.v0");
+        client.put_manifest("app", "buildcache", OCI_MANIFEST, cache.into()).await?.expect(&[201])?;
+        for path in ["/ui/vulnerabilities", "/ui/search?q=CVE-2026-1234"] {
+            shows(&client, path, &["?image=3.2.0-alpine", "?image=main", "!?image=1.0.0", "!buildcache"]).await?;
+        }
+        Ok(())
     })
 }

@@ -31,7 +31,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ),
     ("Documents", &["documents", "hooks"]),
     ("Logins and audit", &["token", "account", "revocations", "access", "audit"]),
-    ("Admission and blocks", &["admission", "blocks", "running", "clusters"]),
+    ("Admission and blocks", &["admission", "blocks", "running", "scanner", "clusters"]),
     ("Retention and garbage collection", &["retention", "gc"]),
     ("Cluster and nodes", &["cluster", "nodes", "scrub"]),
     ("Backups and restores", &["restore", "lineage"]),

@@ -8,6 +8,7 @@ mod models;
 mod networks;
 mod proxy;
 mod served;
+mod sightings;
 mod tolerance;
 
 use std::sync::atomic::Ordering;
@@ -465,13 +466,13 @@ fn images_are_held_back_until_their_upstream_has_had_them_for_long_enough() -> R
         origin.push("app", "v2", &images[1], Way::Put).await?;
         is_error(&client.manifest("hub/app", "v2").await?, &[403], &["DENIED"])?;
 
-        // Without a date from the registry, that of the image counts; without any, it is refused.
+        // Without a date from the registry, that of the image counts; without any, its first sighting.
         proxy.now(Behaviour::Forwards);
         is_error(&client.manifest("hub/app", &images[1].digest).await?, &[403], &["DENIED"])?;
         origin.push("app", "v3", &images[2], Way::Put).await?;
         let unknown = client.manifest("hub/app", "v3").await?;
         is_error(&unknown, &[403], &["DENIED"])?;
-        ensure!(unknown.text().contains("cannot find out how long"), "{}", unknown.text());
+        ensure!(unknown.text().contains("was first seen"), "{}", unknown.text());
         let config = Bytes::from(
             json!({"created": "2020-01-02T03:04:05.678+02:00", "rootfs": {"diff_ids": ["one"]}}).to_string(),
         );
@@ -479,8 +480,9 @@ fn images_are_held_back_until_their_upstream_has_had_them_for_long_enough() -> R
         origin.push("app", "v4", &dated, Way::Put).await?;
         client.manifest("hub/app", "v4").await?.expect(&[200])?;
         // An index also lists how an image was built, which has no date.
-        let index = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [
+        let mut index = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [
             descriptor(OCI_MANIFEST, &images[2].manifest), descriptor(OCI_MANIFEST, &dated.manifest)]});
+        index["manifests"][0]["platform"] = json!({"os": "unknown", "architecture": "unknown"});
         origin.put_manifest("app", "v5", OCI_INDEX, index.to_string().into()).await?.expect(&[201])?;
         client.manifest("hub/app", "v5").await?.expect(&[200])?;
         // An image that lies too deep to be found has no date either.

@@ -18,6 +18,7 @@ mod pod_logins;
 mod recipes;
 mod restricted;
 mod robots;
+mod scanner;
 mod second_site;
 mod shrinking;
 mod sick_node;
@@ -83,6 +84,8 @@ enum Scenario {
     Backups,
     /// The declared documents arrive during an upgrade and while a machine is off. Mistakes and changes by hand are reported.
     Documents,
+    /// With the scanner, a clean image starts and a vulnerable one does not. A new CVE raises the alert, but stops nothing.
+    Scanner,
     /// The steps of Argo CD, for the `Application` in the manual.
     Argo,
     /// The controllers of Flux, with the objects in the manual. Needs `tests/tools/build-flux`.
@@ -142,6 +145,7 @@ async fn run(scenario: Scenario, on: &mut Installation, image: Option<PathBuf>, 
         Scenario::Backups => backups::backups(on).await,
         Scenario::Documents => documents::documents(on).await,
         Scenario::Shrinking => shrinking::shrinking(on).await,
+        Scenario::Scanner => scanner::scanner(on).await,
         Scenario::Argo => argo::argo(on).await,
         Scenario::Flux => flux::flux(on).await,
         Scenario::SecondSite => second_site::second_site(on).await,
