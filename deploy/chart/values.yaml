@@ -261,7 +261,7 @@ scanner:
   # A ConfigMap with the authority of the nodes' certificate under the key ca.crt. Default: the one that the nodes create.
   # With a `certificate` of your own, the default is the public authorities and caBundle
   authority: ""
-  # Further options of `flotilla scanner run`, such as [--timeout=30m]
+  # Further options of `flotilla scanner run`, such as [--max-time=30m]
   options: []
   podLabels: {}
   podAnnotations: {}

@@ -319,9 +319,14 @@ impl Accounts {
                 matches!(needed, Permission::Pull | Permission::Scan) || (needed == Permission::Push && holds_scans);
             return may.then_some(Reason::Scanner);
         }
-        let changes_scans = holds_scans && matches!(needed, Permission::Push | Permission::Manage);
-        let needed = if changes_scans { Permission::Admin } else { needed };
-        self.rules.allowing(&identity.subjects, identity.highest(), needed, repository).map(Reason::Rule)
+        let rule = |needed, repository| self.rules.allowing(&identity.subjects, identity.highest(), needed, repository);
+        let needed = match needed {
+            Permission::Push | Permission::Manage if holds_scans => Permission::Admin,
+            // They are about the images of all teams, including blocked and deleted ones.
+            Permission::Pull if holds_scans && rule(Permission::Audit, None).is_none() => Permission::Follow,
+            _ => needed,
+        };
+        rule(needed, repository).map(Reason::Rule)
     }
 
     /// What an access rule says.

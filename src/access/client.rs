@@ -213,8 +213,9 @@ impl Client {
 
     /// What to add to the refusal of its own request: a [`Self::near_miss`], or else what its issuer has made of its claims.
     pub(crate) fn refusal_hint(&self, needed: Permission, repository: Option<&RepositoryName>) -> String {
-        if needed != Permission::Pull && repository.is_some_and(RepositoryName::holds_scans) {
-            return " (the scanner's results can only be changed with the permission admin)".to_owned();
+        if repository.is_some_and(RepositoryName::holds_scans) {
+            return " (reading the scanner's repository also needs audit or follow, and changing it needs admin)"
+                .to_owned();
         }
         let near_miss = self.near_miss(needed, repository);
         match self.accounts.as_ref().and_then(|accounts| accounts.issuer_of(self.name())) {

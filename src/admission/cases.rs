@@ -217,12 +217,7 @@ impl Facts for Written {
     fn scans(&self, image: &Known) -> Result<ImageScans, StorageError> {
         let Some(digest) = image.digest else { return Ok(ImageScans::Unreachable("its digest is unknown".to_owned())) };
         let now_ms = self.now_ms;
-        let scan = ScanHead {
-            outcome: ScanOutcome::Complete,
-            database_ms: now_ms,
-            scanned_ms: now_ms,
-            first_scanned_ms: now_ms,
-        };
+        let scan = ScanHead::first(ScanOutcome::Complete, now_ms, now_ms);
         let summary = |findings: &Vec<DatedFinding>| {
             Arc::new(ScanSummary { scan, reason: String::new(), findings: findings.clone(), report: None })
         };

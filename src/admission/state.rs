@@ -121,6 +121,11 @@ impl<'a> AsOf<'a> {
                 return unreachable(format!("{repository} has no manifest {}", target.digest));
             }
             self.lookups.request_scan(repository, target.digest, result.as_ref());
+            if result.is_none()
+                && let Some(failure) = self.lookups.failure_in(repository)
+            {
+                return Err(ScanReadError::Unread(failure));
+            }
             platforms.push((target, result));
         }
         Ok(ImageScans::Platforms(platforms))

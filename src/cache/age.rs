@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use actix_web::http::StatusCode;
 use flotilla_raft::clock::AHEAD_MAX_MS;
-use flotilla_raft::{Command, WholeState as _, level};
+use flotilla_raft::{Command, RepositoryName, WholeState as _, level};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 use serde::Deserialize;
 use uuid::Uuid;
@@ -67,12 +67,12 @@ impl Fetcher {
         let mut uploaded = None;
         if cached.upstream.trusts_dates() {
             uploaded = self.uploaded_since(cached, manifest, previous).await?;
+            self.0.manifests.uploaded.insert((cached.repository.clone(), digest), uploaded);
         }
         // A platform without a date counts from the sighting of its index.
         if uploaded.is_none() || !manifest.manifests.is_empty() {
             self.record_sighting(cached, digest).await?;
         }
-        self.0.manifests.uploaded.insert((cached.repository.clone(), digest), uploaded);
         let unknown = || {
             let reason = "min_age counts from when this registry first saw an image, and it needs a quorum and a completed \
                           upgrade to record that";
@@ -83,8 +83,25 @@ impl Fetcher {
 
     /// As [`Fetcher::check_age`], if the manifest has been checked before.
     pub(super) async fn check_known_age(&self, cached: &Cached, digest: Digest) -> Result<(), RemoteError> {
-        let Some(uploaded) = self.0.manifests.uploaded.get(&(cached.repository.clone(), digest)) else { return Ok(()) };
-        self.age(cached, digest, uploaded).await?.map_or(Ok(()), |age| age.check(cached, digest))
+        let uploaded = self.0.manifests.uploaded.get(&(cached.repository.clone(), digest));
+        if uploaded.is_none() && cached.upstream.trusts_dates() {
+            return Ok(());
+        }
+        self.age(cached, digest, uploaded.flatten()).await?.map_or(Ok(()), |age| age.check(cached, digest))
+    }
+
+    /// Keeps a manifest that was cached without a sighting from having to wait after its eviction.
+    pub(super) async fn remember_served(&self, repository: &RepositoryName, digest: Digest) {
+        let consensus = &self.0.consensus;
+        if consensus.level() >= level::SIGHTINGS
+            && let Ok(Some(cached)) = self.cached(repository)
+            && !cached.upstream.min_age.is_zero()
+        {
+            // Without a quorum, the eviction fails as well.
+            let _ = consensus
+                .propose(Uuid::new_v4(), Command::RecordSighting { repository: cached.repository, digest })
+                .await;
+        }
     }
 
     /// Does nothing without a quorum, or during an upgrade.

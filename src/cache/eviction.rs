@@ -270,6 +270,7 @@ impl Fetcher {
     /// Returns whether the image was deleted.
     async fn evict(&self, Unneeded { repository, digest, .. }: Unneeded) -> bool {
         let consensus = &self.0.consensus;
+        self.remember_served(&repository, digest).await;
         loop {
             let command = Command::EvictManifest { repository: repository.clone(), digest };
             let evicted = consensus.propose(Uuid::new_v4(), command);

@@ -20,6 +20,7 @@ use crate::api::blocks::{BlockPlan, BlockedPlace, NAMES_MAX, PlannedVersion};
 use crate::api::documents::DocumentChanges;
 use crate::documents::block::{self, Block, BlockTarget, has_registry, one_image};
 use crate::documents::image_reference::{lone_digest, without_scheme};
+use crate::documents::scanner::SCANNER;
 use crate::registry::image::Platform;
 use crate::values::duration;
 use crate::values::text::bare;
@@ -294,6 +295,7 @@ impl BlockCommand {
                 times.entry(record.who.into_owned()).or_default().push(record.time.into_owned());
             }
         }
+        times.remove(SCANNER);
         let line = |(who, times): (String, Vec<String>)| {
             format!(
                 "{who}, {} since {:.16} UTC",

@@ -481,7 +481,7 @@ mod tests {
             (format!("{SETTINGS}---\nname: prod\n"), "line 4: begin the document with its kind: "),
             (
                 format!("{SETTINGS}---\nkind: polcy\n"),
-                "`polcy`, expected one of settings, policy, access, user, robot, issuer, retention, block, signer, revocations, hook, cluster, follow at line 4",
+                "`polcy`, expected one of settings, policy, access, user, robot, issuer, retention, block, signer, revocations, hook, cluster, follow, scanner at line 4",
             ),
             (format!("{SETTINGS}---\n{POLICY}rule: []\n"), "unknown field `rule`"),
             (format!("{SETTINGS}---\n{POLICY}rule: []\n"), "at line 8"),
@@ -540,6 +540,8 @@ mod tests {
                 kinds.extend(documents.iter().map(|document| document.name.kind_text().to_owned()));
             }
         }
+        // Only programs write this one.
+        kinds.insert(DocumentKind::Scanner.to_string());
         assert_eq!(kinds.len(), schema::kinds().len(), "each kind needs an example");
         assert_eq!(read(Path::new("deploy/admission/policies")).expect("a policy").len(), 1);
     }

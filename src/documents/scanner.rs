@@ -113,12 +113,17 @@ impl ScannerKeys {
         self.current != Some(key) && self.signers.contains_key(&key)
     }
 
-    /// Checks a new version of the document. An old file must not let a retired key log in again.
-    pub(crate) fn check_successor(&self, new: &Self) -> Result<(), InvalidDocument> {
+    /// What to store for a new version of the document. An old file must neither let a retired key log in again, nor drop
+    /// the current one.
+    pub(crate) fn successor(&self, new: &Self) -> Result<ScannerDocument, InvalidDocument> {
         if new.current.is_some_and(|key| self.has_retired(key)) {
             return Err(InvalidDocument("scanner: its key has been retired; leave this document out".to_owned()));
         }
-        Ok(())
+        let mut document = new.document.clone();
+        if self.current.is_some_and(|key| !new.signers.contains_key(&key)) {
+            document.former_keys.extend(self.document.key.clone());
+        }
+        Ok(document)
     }
 
     /// Adds the keys of a backup, so that the scans of both count. The current key stays, unless the backup has retired it.

@@ -151,6 +151,10 @@ fn differences(
         // An image is no loss if the source has already deleted it, or if it is left over from a cache.
         let is_dispensable = is_postponed || registry.is_fetched(&own.repository, &own.digest)?;
 
+        // The scans of both sites add up. Without their dates of first sight, images that run here could be denied.
+        if theirs.is_none() && own.repository.holds_scans() {
+            continue;
+        }
         let change = theirs.unwrap_or_else(|| SourceEntry { is_deleted: true, ..own.clone() });
         if change.is_deleted || change.digest != own.digest {
             let lost = if is_dispensable { None } else { Some(own) };

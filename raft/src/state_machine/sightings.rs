@@ -43,6 +43,8 @@ pub(super) fn record(state: &mut State<'_>, repository: &RepositoryName, digest:
     match row.iter_mut().find(|known| known.id == id) {
         // The clock may have been reset from a date in the future.
         Some(known) => known.time_ms = known.time_ms.min(time_ms),
+        // It is served already, and is about to be evicted.
+        None if state.exists(&keys::manifest(repository, digest))? => row.push(Sighting { id, time_ms: 0 }),
         None => row.push(Sighting { id, time_ms }),
     }
     if row.len() > BUCKET_MAX {

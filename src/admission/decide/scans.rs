@@ -6,7 +6,7 @@ use crate::documents::exception::Exception;
 use crate::documents::scan_limit::ScanLimit;
 use crate::documents::scanner::ScanSettings;
 use crate::trust::scanning::stored::ScanTarget;
-use crate::trust::scanning::summary::{DatedFinding, ScanResult, ScanSummary};
+use crate::trust::scanning::summary::{DatedFinding, RETRY_AWAITED_AFTER, ScanOutcome, ScanResult, ScanSummary};
 use crate::values::escape;
 use crate::values::timestamp::to_second;
 
@@ -111,7 +111,11 @@ impl ScanCheck<'_> {
             Some(flaw) if self.accepts([flaw]) => {}
             Some(flaw) => {
                 let text = format!("{gap}; use another image, or ask for an exception with `findings: [{flaw}]`");
-                found.push(ScanObjection::new(ScanConsequence::Denial, &flaw.replace('-', " "), text));
+                let scan = result.best.scan;
+                let retry_ms = scan.scanned_ms + RETRY_AWAITED_AFTER.as_millis() as u64;
+                let is_retried = scan.outcome == ScanOutcome::Failed && retry_ms <= self.now_ms;
+                let consequence = if is_retried { ScanConsequence::Pending } else { ScanConsequence::Denial };
+                found.push(ScanObjection::new(consequence, &flaw.replace('-', " "), text));
             }
             None => found.push(ScanObjection::new(ScanConsequence::Warning, "scan outdated", gap)),
         }

@@ -419,16 +419,15 @@ fn keep_revocations(
     Ok(())
 }
 
-/// Keeps a backup from dropping keys of the scanner, and any document from bringing back a retired one.
+/// Keeps a backup or a rollback from dropping keys of the scanner, and from bringing back a retired one.
 fn keep_scanner_keys(in_force: &ScannerKeys, document: &mut Document, terms: Terms) -> Result<(), InvalidDocument> {
     let new = ScannerKeys::parse(&document.text)?;
-    if !terms.is_restored {
-        return in_force.check_successor(&new);
-    }
-    let merged = in_force.merged_with(&new);
+    let merged = if terms.is_restored { in_force.merged_with(&new) } else { in_force.successor(&new)? };
     if merged != new.document {
         document.text = merged.text()?;
-        document.warnings.push("the backup has other keys than this registry, so the scans of both count".to_owned());
+        document
+            .warnings
+            .push("this registry knew other keys, and keeps them so that their scans still count".to_owned());
     }
     Ok(())
 }

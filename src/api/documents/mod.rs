@@ -362,6 +362,11 @@ async fn delete_document(
             changed(&node, &request, owners::change(&node, &request, Vec::new(), vec![document], terms).await?).await
         );
     }
+    if document.kind() == DocumentKind::Scanner {
+        return Err(refused(
+            "without this document, no scan would count: use `flotilla scanner retire-key`, or edit it",
+        ));
+    }
     if document.kind() == DocumentKind::Revocations && node.consensus.level() >= level::ENDED_SECRETS {
         node.consensus.read_barrier().await?;
         let stored = text_at(&node, &document, node.consensus.applied_index()).await?;

@@ -41,7 +41,7 @@ pub(super) struct WaitingJob {
     pub(super) is_large: bool,
     since: Instant,
     not_before: Instant,
-    failures: usize,
+    pub(super) failures: usize,
 }
 
 #[derive(Default)]

@@ -29,8 +29,8 @@ pub(in crate::cli) struct WaitForScan {
     namespace: Option<String>,
 
     /// How long to wait
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
-    timeout: Duration,
+    #[arg(long, alias = "timeout", value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
+    wait: Duration,
 
     #[command(flatten)]
     query: Query,
@@ -43,13 +43,13 @@ impl WaitForScan {
         if verdict.pending {
             progress(format_args!("Waiting for the scan of {}.", verdict.image));
         }
-        while verdict.pending && began.elapsed() < self.timeout {
+        while verdict.pending && began.elapsed() < self.wait {
             tokio::time::sleep(api::PAUSE).await;
             // By its digest, because another pipeline may move the tag.
             verdict = self.ask(&verdict.image).await?;
         }
         self.query.show(&verdict, verdict_text)?;
-        ensure!(!verdict.pending, "there was no verdict within {}", timestamp::duration(self.timeout));
+        ensure!(!verdict.pending, "there was no verdict within {}", timestamp::duration(self.wait));
         Ok(if verdict.passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
@@ -69,7 +69,7 @@ impl WaitForScan {
 
 fn verdict_text(verdict: &ScanVerdict) -> String {
     let rule = match Vec::from_iter(verdict.policies.iter().map(|name| format!("policy/{name}"))).join(" and ") {
-        names if names.is_empty() => "`deny: critical`, since no policy requires a scan of it".to_owned(),
+        names if names.is_empty() => "the default of `deny: critical` (no policy applies)".to_owned(),
         names => names,
     };
     let result = if verdict.passed {
@@ -95,11 +95,10 @@ fn status_text(status: &ScannerStatus) -> String {
         vec![status.problem.as_ref().map_or("The scanner works.".to_owned(), |problem| format!("Problem: {problem}."))];
     if let Some(report) = &status.report {
         if let Some(database_ms) = report.database_ms {
-            lines.push(format!(
-                "Its database is from {}. Waiting: {}.",
-                timestamp::to_second(database_ms / 1000),
-                counted(report.waiting, "image")
-            ));
+            lines.push(format!("Its database is from {}.", timestamp::to_second(database_ms / 1000)));
+        }
+        if report.waiting > 0 {
+            lines.push(format!("Waiting: {}.", counted(report.waiting, "image")));
         }
         lines.extend(report.unreachable.iter().map(|image| format!("Cannot scan {image}")));
     }

@@ -1,11 +1,9 @@
 //! `flotilla scanner run`: asks the registry what to scan, and works through that.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use flotilla_storage::Digest;
 use tokio::time::sleep;
 
 use super::backlog::{JobUrgency, ScanBacklog, ScanLane, WaitingJob};
@@ -21,7 +19,6 @@ use crate::process::backoff::Backoff;
 use crate::process::signals;
 use crate::trust::scanning::key::ScannerKey;
 use crate::trust::scanning::protocol::{NewsCursor, NewsRequest, ScannerReport};
-use crate::trust::scanning::summary::ScanOutcome;
 
 /// The pause between two rounds. Only what is due is scanned, so most rounds find nothing.
 const ROUND_PAUSE: Duration = Duration::from_secs(15 * 60);
@@ -36,8 +33,8 @@ const STATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest pause after a failed request.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
-/// If the scans of so many images fail in a row, the cause is probably not the images.
-const FAILURES_IN_A_ROW: usize = 3;
+/// For how long a round may fail before that is reported. Until then, it may only be an election.
+const ROUND_FAILS_FOR: Duration = Duration::from_secs(60);
 
 /// Scan what is pushed, cached or denied, and each day what runs and what is current.
 ///
@@ -83,7 +80,7 @@ impl RunScanner {
                 backlog: RefCell::default(),
                 is_accepted: Cell::new(false),
                 round_began: Cell::new(None),
-                failed: RefCell::default(),
+                round_error: RefCell::default(),
             };
             let work = async {
                 tokio::join!(
@@ -129,8 +126,8 @@ struct RunningScanner<'a> {
     /// Whether the registry has accepted the last report, with its key and its database.
     is_accepted: Cell<bool>,
     round_began: Cell<Option<Instant>>,
-    /// The images whose scans have failed since the last one that did not, with the reasons.
-    failed: RefCell<BTreeMap<Digest, String>>,
+    /// Since when the round cannot continue, and why.
+    round_error: RefCell<Option<(Instant, String)>>,
 }
 
 impl RunningScanner<'_> {
@@ -152,9 +149,10 @@ impl RunningScanner<'_> {
 
     fn report(&self) -> ScannerReport {
         let TrivyState { database_ms, mut trouble, .. } = self.trivy.borrow().clone();
-        let failed = self.failed.borrow();
-        if trouble.is_none() && failed.len() >= FAILURES_IN_A_ROW {
-            trouble = failed.values().next().map(|reason| format!("its last scans have all failed ({reason})"));
+        if let Some((since, error)) = &*self.round_error.borrow()
+            && since.elapsed() > ROUND_FAILS_FOR
+        {
+            trouble.get_or_insert_with(|| error.clone());
         }
         ScannerReport {
             database_ms,
@@ -190,7 +188,10 @@ impl RunningScanner<'_> {
                 }
                 Err(error) => {
                     self.is_accepted.set(false);
-                    let text = format!("{:#}", if_earlier_release(error));
+                    let text = match trivy.trouble.clone() {
+                        Some(trouble) if trivy.database_ms.is_none() => trouble,
+                        _ => format!("{:#}", if_earlier_release(error)),
+                    };
                     if text != last_error {
                         complain(format_args!("{text}; trying again"));
                         last_error = text;
@@ -217,11 +218,14 @@ impl RunningScanner<'_> {
             let page = match self.registry.round(database_ms, after.as_deref()).await {
                 Ok(page) => page,
                 Err(error) => {
-                    complain(format_args!("cannot list the images that are due: {error:#}; trying again"));
+                    let text = format!("cannot list the images that are due: {error:#}");
+                    complain(format_args!("{text}; trying again"));
+                    self.round_error.borrow_mut().get_or_insert((Instant::now(), text));
                     let _ = tokio::time::timeout(PAUSE_MAX, until(has_other_database)).await;
                     continue;
                 }
             };
+            self.round_error.take();
             if after.is_none() {
                 for warning in page.warnings.iter().filter(|warning| !warnings.contains(*warning)) {
                     complain(format_args!("warning: {warning}"));
@@ -246,8 +250,13 @@ impl RunningScanner<'_> {
                 sleep(POLL_EVERY).await;
                 continue;
             };
-            let attempt =
-                ScanAttempt { registry: &self.registry, options: &self.command.options, job: &begun.job, database_ms };
+            let attempt = ScanAttempt {
+                registry: &self.registry,
+                options: &self.command.options,
+                job: &begun.job,
+                database_ms,
+                is_repeated: begun.failures > 0,
+            };
             let result = attempt.run(lane).await;
             self.conclude(begun, result);
         }
@@ -267,12 +276,6 @@ impl RunningScanner<'_> {
                 let critical = summary.findings.iter().filter(|it| it.severity == DeniedSeverity::Critical).count();
                 let counts = format!("{critical} critical, {} high", summary.findings.len() - critical);
                 progress(format_args!("Scanned {}: {}.", ended.job, summary.shortcoming().unwrap_or(counts)));
-                let mut failed = self.failed.borrow_mut();
-                if summary.scan.outcome != ScanOutcome::Failed {
-                    failed.clear();
-                } else if failed.len() < FAILURES_IN_A_ROW {
-                    failed.insert(ended.job.digest, summary.reason);
-                }
             }
             Err(error) => complain(format_args!("cannot scan {}: {error:#}", ended.job)),
         }

@@ -1,7 +1,7 @@
 //! One scan: passes an image to Trivy, dates the findings, and stores the result.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use bytesize::ByteSize;
@@ -11,6 +11,7 @@ use super::backlog::ScanLane;
 use super::connection::ScannerConnection;
 use super::socket::{Frames, SocketPath, TrivyFindings, TrivyReply, TrivyRequest};
 use crate::registry::image::{Artifact, Descriptor, Manifest};
+use crate::registry::oci::manifest_document::FOREIGN_LAYERS;
 use crate::trust::scanning::protocol::{ScanJob, ScanOrder};
 use crate::trust::scanning::summary::{
     CompressedReport, DatedFinding, SUMMARY_MAX, ScanHead, ScanOutcome, ScanSummary,
@@ -28,7 +29,7 @@ pub(super) struct ScanOptions {
 
     /// How long a download, and Trivy, may take for one platform of an image
     #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = duration::parse)]
-    timeout: Duration,
+    max_time: Duration,
 
     /// The scan of a larger image fails, so that it cannot fill Trivy's disk
     #[arg(long, value_name = "SIZE", default_value = "10GiB", value_parser = size::parse)]
@@ -51,6 +52,8 @@ pub(super) struct ScanAttempt<'a> {
     pub(super) options: &'a ScanOptions,
     pub(super) job: &'a ScanJob,
     pub(super) database_ms: u64,
+    /// Whether an earlier attempt has ended with an error.
+    pub(super) is_repeated: bool,
 }
 
 impl ScanAttempt<'_> {
@@ -78,8 +81,9 @@ impl ScanAttempt<'_> {
             return Ok(JobResult::Deferred);
         }
 
+        let began = Instant::now();
         let (found, report) = self.examine(&media_type, &body, &manifest).await?;
-        let mut summary = dated(found, &report, database_ms, time_ms);
+        let mut summary = dated(found, &report, database_ms, time_ms + began.elapsed().as_millis() as u64);
         // Base64 makes it a third larger.
         if serde_json::to_vec(&summary)?.len() as u64 > SUMMARY_MAX * 2 / 3 {
             summary.scan.outcome = ScanOutcome::Failed;
@@ -107,7 +111,7 @@ impl ScanAttempt<'_> {
         body: &[u8],
         manifest: &Manifest,
     ) -> anyhow::Result<(TrivyFindings, Vec<u8>)> {
-        let ScanOptions { trivy, timeout, max_size } = self.options;
+        let ScanOptions { trivy, max_time, max_size } = self.options;
         let failed = |reason: String| Ok((TrivyFindings::none(ScanOutcome::Failed, reason), Vec::new()));
         // Runtimes accept more than they should, so whatever has a file system goes to Trivy.
         if Artifact::of(manifest) != Artifact::Image && !manifest.has_file_system_layer() {
@@ -117,31 +121,38 @@ impl ScanAttempt<'_> {
             return failed(format!("it is larger than the scanner's --max-size of {max_size}"));
         }
 
+        for layer in &manifest.layers {
+            let is_foreign = FOREIGN_LAYERS.iter().any(|prefix| layer.media_type.starts_with(prefix));
+            if is_foreign && self.registry.blob(&self.job.repository, layer.digest, *max_time).await.is_err() {
+                return failed("it has a layer that is stored outside of the registry".to_owned());
+            }
+        }
         let request = TrivyRequest::Scan { media_type: media_type.to_owned(), database_ms: self.database_ms };
         let mut frames = Frames::ask(&trivy.socket, &request).await?;
-        let sent = tokio::time::timeout(*timeout, async {
+        let sent = tokio::time::timeout(*max_time, async {
             frames.send(body).await?;
             for blob in manifest.blobs() {
                 self.pass_blob(blob, &mut frames).await?;
             }
             anyhow::Ok(())
         });
-        sent.await.context("its download takes longer than --timeout")??;
-        let reply = tokio::time::timeout(*timeout, async {
+        sent.await.context("its download takes longer than --max-time")??;
+        let reply = tokio::time::timeout(*max_time, async {
             let reply: TrivyReply = frames.receive_json().await?;
             anyhow::Ok((reply, frames.receive().await?))
         });
         match reply.await {
             Ok(Ok((TrivyReply::Scanned(found), report))) => Ok((found, report)),
             Ok(Ok((TrivyReply::Unavailable(reason), _))) => bail!("{reason:.300}"),
+            Ok(Err(error)) if !self.is_repeated => Err(error.context("`flotilla scanner trivy` has ended")),
             // Without a result, an image that exhausts the memory would end Trivy's container again and again.
             Ok(Err(error)) => failed(format!("Trivy has ended, perhaps for lack of memory: {error}")),
-            Err(_) => failed(format!("Trivy took longer than {}", timestamp::duration(*timeout))),
+            Err(_) => failed(format!("Trivy took longer than {}", timestamp::duration(*max_time))),
         }
     }
 
     async fn pass_blob(&self, blob: &Descriptor, frames: &mut Frames) -> anyhow::Result<()> {
-        let mut response = self.registry.blob(&self.job.repository, blob.digest, self.options.timeout).await?;
+        let mut response = self.registry.blob(&self.job.repository, blob.digest, self.options.max_time).await?;
         let mut hasher = Hasher::new(blob.digest.algorithm());
         let mut bytes = 0;
         while let Some(chunk) = response.chunk().await? {
@@ -167,7 +178,7 @@ fn dated(found: TrivyFindings, report: &[u8], database_ms: u64, time_ms: u64) ->
         uncompressed_bytes: found.report_bytes,
     };
     ScanSummary {
-        scan: ScanHead { outcome: found.outcome, database_ms, scanned_ms: time_ms, first_scanned_ms: time_ms },
+        scan: ScanHead::first(found.outcome, database_ms, time_ms),
         reason: format!("{:.300}", found.reason),
         findings: found.findings.into_iter().map(date).collect(),
         report: if report.is_empty() { None } else { Some(described) },

@@ -1,6 +1,7 @@
 //! `flotilla scanner trivy`: runs Trivy for the scanner. This process has no key and no login, and never talks to a node.
 
 mod database;
+mod layout;
 mod report;
 
 use std::cell::RefCell;
@@ -11,21 +12,18 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use flotilla_storage::{Algorithm, Digest};
 use futures::{StreamExt as _, stream};
-use serde_json::json;
-use tokio::io::AsyncWriteExt as _;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::process::Command;
 use uuid::Uuid;
 
+use self::database::TrivyDatabase;
+use self::layout::ScanInput;
 use super::socket::{Frames, SocketPath, TrivyFindings, TrivyReply, TrivyRequest, TrivyState};
 use crate::cli::api;
 use crate::cli::output::{complain, complain_of, progress};
-use crate::cli::scanner::trivy::database::TrivyDatabase;
 use crate::process::blocking::blocking;
 use crate::process::signals;
-use crate::registry::image::Manifest;
 use crate::trust::scanning::summary::ScanOutcome;
 use crate::values::path;
 
@@ -37,7 +35,20 @@ const LOOK_EVERY: Duration = Duration::from_secs(60);
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const DOWNLOAD_PAUSE: Duration = Duration::from_secs(60 * 60);
 
-/// These overrule Trivy's environment. Its cache of layers is off, because it trusts the ids that an image states.
+/// The variables that Trivy gets, after `TRIVY_`. Many others would leave findings out without a trace.
+const VARIABLES: [&str; 9] = [
+    "DB_REPOSITORY",
+    "JAVA_DB_REPOSITORY",
+    "SKIP_DB_UPDATE",
+    "SKIP_JAVA_DB_UPDATE",
+    "USERNAME",
+    "PASSWORD",
+    "INSECURE",
+    "PARALLEL",
+    "VEX",
+];
+
+/// Trivy's cache of layers is off, because it trusts the ids that an image states.
 const SCAN_OPTIONS: [&str; 14] = [
     "--scanners=vuln",
     "--severity=UNKNOWN,LOW,MEDIUM,HIGH,CRITICAL",
@@ -57,7 +68,7 @@ const SCAN_OPTIONS: [&str; 14] = [
 
 /// Run Trivy for `flotilla scanner run`, and keep its database up to date.
 ///
-/// Run this as another user or in another container, so that Trivy cannot read the scanner's key. Trivy gets its own
+/// Run this as another user or in another container, so that Trivy cannot read the scanner's key. Trivy gets some of its
 /// variables, such as TRIVY_DB_REPOSITORY and TRIVY_VEX. With TRIVY_SKIP_DB_UPDATE=true, you provide the database.
 ///
 /// Example: `flotilla scanner trivy --cache-dir /var/cache/flotilla-trivy`
@@ -95,6 +106,12 @@ impl ServeTrivy {
         if self.trivy.components().count() > 1 {
             self.trivy = std::path::absolute(&self.trivy)?;
         }
+        for (name, _) in std::env::vars_os() {
+            let name = name.to_string_lossy();
+            if name.starts_with("TRIVY_") && is_withheld(&name) {
+                complain(format_args!("warning: {name} is not passed to Trivy"));
+            }
+        }
         let started = self.command().arg("--version").status().await;
         started.with_context(|| {
             format!("cannot start {}: install Trivy, or name it with --trivy", self.trivy.display())
@@ -124,7 +141,7 @@ impl ServeTrivy {
 
     fn command(&self) -> Command {
         let mut command = Command::new(&self.trivy);
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("FLOTILLA_")) {
+        for (name, _) in std::env::vars_os().filter(|(name, _)| is_withheld(&name.to_string_lossy())) {
             command.env_remove(name);
         }
         command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
@@ -184,7 +201,7 @@ impl ServeTrivy {
             TrivyRequest::Scan { media_type, database_ms } => (media_type, database_ms),
         };
         let folder = WorkFolder::create(&self.work_dir())?;
-        let layers = receive_image(&mut frames, &folder.0.join("image"), &media_type).await?;
+        let layers = ScanInput::create(&folder.0).await?.receive(&mut frames, &media_type).await?;
         let scanned = tokio::select! {
             scanned = self.scan(&folder.0, layers, database_ms) => scanned,
             _ = frames.receive() => bail!("it has given up on a scan"),
@@ -206,6 +223,13 @@ impl ServeTrivy {
         }
     }
 
+    /// Fails if Trivy cannot scan anything, so that no image is blamed for that.
+    async fn check_trivy(&self) -> anyhow::Result<()> {
+        let folder = WorkFolder::create(&self.work_dir())?;
+        ScanInput::create(&folder.0).await?.write_empty().await?;
+        self.run_trivy(&folder.0, &self.cache_dir, &SCAN_OPTIONS).await?.map_err(anyhow::Error::msg)
+    }
+
     async fn scan(
         &self,
         folder: &Path,
@@ -220,10 +244,17 @@ impl ServeTrivy {
             Ok(()) => {
                 blocking(move || report::read(&file, &layers, &database)).await?.map_err(|error| format!("{error:#}"))
             }
-            Err(reason) => Err(reason),
+            Err(reason) => {
+                self.check_trivy().await?;
+                Err(reason)
+            }
         };
         Ok(read.unwrap_or_else(|reason| (TrivyFindings::none(ScanOutcome::Failed, reason), Vec::new())))
     }
+}
+
+fn is_withheld(variable: &str) -> bool {
+    variable.starts_with("FLOTILLA_") || variable.strip_prefix("TRIVY_").is_some_and(|name| !VARIABLES.contains(&name))
 }
 
 async fn listen(socket: &Path) -> anyhow::Result<UnixListener> {
@@ -235,33 +266,6 @@ async fn listen(socket: &Path) -> anyhow::Result<UnixListener> {
     let listener = UnixListener::bind(socket)?;
     fs::set_permissions(socket, Permissions::from_mode(0o660))?;
     Ok(listener)
-}
-
-/// Writes one platform as an OCI layout, without anything that is attached to it. Returns the files of its layers.
-async fn receive_image(frames: &mut Frames, layout: &Path, media_type: &str) -> anyhow::Result<Vec<PathBuf>> {
-    let file_of = |digest: &Digest| layout.join("blobs").join(digest.algorithm().name()).join(digest.hex());
-    for algorithm in [Algorithm::Sha256, Algorithm::Sha512] {
-        tokio::fs::create_dir_all(layout.join("blobs").join(algorithm.name())).await?;
-    }
-    let body = frames.receive().await?;
-    let digest = Digest::of(Algorithm::Sha256, &body);
-    let index =
-        json!({"schemaVersion": 2, "manifests": [{"mediaType": media_type, "digest": digest, "size": body.len()}]});
-    tokio::fs::write(layout.join("index.json"), index.to_string()).await?;
-    tokio::fs::write(file_of(&digest), &body).await?;
-    let manifest = Manifest::read(&body);
-    for blob in manifest.blobs() {
-        let mut file = tokio::fs::File::create(file_of(&blob.digest)).await?;
-        loop {
-            let chunk = frames.receive().await?;
-            if chunk.is_empty() {
-                break;
-            }
-            file.write_all(&chunk).await?;
-        }
-        file.flush().await?;
-    }
-    Ok(manifest.layers.iter().map(|layer| file_of(&layer.digest)).collect())
 }
 
 /// A private folder that is deleted when it is dropped.

@@ -93,13 +93,13 @@ pub(in crate::pages) fn releases(
     Ok(read.map(|(name, synopsis)| CoveredImage { name, synopsis, running: None }).collect())
 }
 
-/// The releases, each followed by the image that was pushed last to its repository. Any guess at the release can be wrong.
+/// The releases, each followed by the other current images of its repository. Any guess at the release can be wrong.
 pub(in crate::pages) fn current(releases: &[CoveredImage]) -> Vec<CoveredImage> {
     let mut images = Vec::new();
     for CoveredImage { name, synopsis, .. } in releases {
         images.push(CoveredImage { name: name.clone(), synopsis: synopsis.clone(), running: None });
-        if let Some(last) = synopsis.as_ref().and_then(|synopsis| synopsis.last_pushed.clone()) {
-            images.push(CoveredImage { name: name.clone(), synopsis: Some(last), running: None });
+        for other in synopsis.iter().flat_map(|synopsis| &synopsis.others) {
+            images.push(CoveredImage { name: name.clone(), synopsis: Some(other.clone()), running: None });
         }
     }
     images

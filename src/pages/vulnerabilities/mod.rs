@@ -110,9 +110,9 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let lead = match asked.tab {
         FindingsTab::Running => "What scans have found in the images that run in Kubernetes.",
         _ if asked.may_audit => {
-            "What scans have found in the newest release and the last push of each repository, and in what runs."
+            "What scans have found in the newest release, the tag latest and the last push of each repository, and in what runs."
         }
-        _ => "What scans have found in the newest release and the last push of each repository.",
+        _ => "What scans have found in the newest release, the tag latest and the last push of each repository.",
     };
     let body = match asked.tab {
         FindingsTab::Running => of_running(&node, &view, asked, effort).await?,

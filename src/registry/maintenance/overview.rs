@@ -54,6 +54,9 @@ impl Maintenance {
                 break;
             }
             let repository = repository?;
+            if repository.holds_scans() {
+                continue;
+            }
             // Each manifest with the number of tags that it loses, as `size_of` wants them.
             let mut manifests = HashMap::new();
             let mut oldest_ms = u64::MAX;

@@ -32,7 +32,7 @@ const OTHER_MANIFESTS: [&str; 3] = [
 ];
 
 /// Layers of these types are stored elsewhere if they have `urls`, and are not pushed.
-const FOREIGN_LAYERS: [&str; 2] =
+pub(crate) const FOREIGN_LAYERS: [&str; 2] =
     ["application/vnd.docker.image.rootfs.foreign.", "application/vnd.oci.image.layer.nondistributable."];
 
 /// The most descriptors in one manifest. Each becomes part of a command in the log.

@@ -81,7 +81,7 @@ impl Examiner {
         Ok(Some(OwnScan { file: Some(file), gap }))
     }
 
-    /// Trivy's report about a manifest. It has the image's configuration, so a block withholds it.
+    /// Trivy's report about a manifest. A block withholds it, like the image's other attachments.
     ///
     /// # Errors
     /// 404 if there is none that the client may see, 503 if it cannot be read.

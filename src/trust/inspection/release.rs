@@ -1,4 +1,4 @@
-//! Finds the current images of a repository: its newest release, and the image that was pushed last.
+//! Finds the current images of a repository: its newest release, `latest`, and the image that was pushed last.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -27,8 +27,8 @@ pub(super) struct CurrentTags {
     revision: u64,
     /// `None` if the repository has no tags, or only those of attachments.
     pub(super) release: Option<(Tag, TagRecord)>,
-    /// The container image that was pushed last, unless that is the release.
-    pub(super) last_pushed: Option<(Tag, TagRecord)>,
+    /// The container image that was pushed last, and `latest`, unless they are the same image or the release.
+    pub(super) others: Vec<(Tag, TagRecord)>,
 }
 
 impl Examiner {
@@ -75,7 +75,11 @@ pub(super) fn visit_tags(
 fn find_current(repository: &Repository) -> Result<CurrentTags, StorageError> {
     let mut by_version = BestTags(BTreeMap::new());
     let mut by_push = BestTags(BTreeMap::new());
+    let mut latest = None;
     visit_tags(repository, |tag, record| {
+        if tag.as_str() == "latest" {
+            latest = Some((tag.clone(), record.clone()));
+        }
         if !repository.images().is_attachment_tag(&tag, &record.digest)? {
             let pushed = (record.time_ms, record.pushed_revision(), Reverse(tag.clone()));
             by_version.add((Version::as_release(tag.as_str()), pushed.clone()), &tag, &record);
@@ -88,8 +92,10 @@ fn find_current(repository: &Repository) -> Result<CurrentTags, StorageError> {
     let release = release.or_else(|| by_version.0.into_values().next_back());
     let released = release.as_ref().map(|(_, record)| record.digest);
     let last_pushed = by_push.best(repository, |artifact| artifact == Artifact::Image)?;
-    let last_pushed = last_pushed.filter(|(_, record)| Some(record.digest) != released);
-    Ok(CurrentTags { revision: 0, release, last_pushed })
+    let mut others = Vec::from_iter(latest.into_iter().chain(last_pushed));
+    others.retain(|(_, record)| Some(record.digest) != released);
+    others.dedup_by_key(|(_, record)| record.digest);
+    Ok(CurrentTags { revision: 0, release, others })
 }
 
 /// The tags with the greatest keys.

@@ -13,10 +13,11 @@ use crate::registry::image::{Artifact, ImageGraph};
 use crate::registry::view::{Repository, View};
 use crate::trust::scanning::protocol::{ScanJob, ScanOrder};
 use crate::trust::scanning::stored::{ScanReadError, ScanTarget};
-use crate::trust::scanning::summary::{RESCAN_AFTER_MS, ScanOutcome, ScanResult, ScanSummary, is_due};
+use crate::trust::scanning::summary::{
+    RESCAN_AFTER_MS, RETRY_AWAITED_AFTER, ScanOutcome, ScanResult, ScanSummary, is_due,
+};
 
-/// When a failed scan is repeated: if somebody waits for it, and otherwise.
-const RETRY_AWAITED_AFTER: Duration = Duration::from_secs(60);
+/// When a round repeats a failed scan.
 const RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
 
 /// For how long a round makes up for a push that the scanner has missed, in milliseconds.
@@ -108,15 +109,13 @@ impl<'a> JobList<'a> {
     fn add_repository(&mut self, repository: &Repository) -> Result<(), StorageError> {
         let current = self.examiner.current_tags(repository)?;
         let mut seen = HashSet::new();
-        for (_, record) in current.release.iter().chain(&current.last_pushed) {
+        for (_, record) in current.release.iter().chain(&current.others) {
             seen.insert(record.digest);
             self.add(repository.name(), record.digest, ScanReason::Current)?;
         }
         let since_ms = self.examiner.shared.consensus.now_ms().saturating_sub(MISSED_FOR_MS);
-        visit_tags(repository, |tag, record| {
-            if tag.as_str() == "latest" {
-                self.add(repository.name(), record.digest, ScanReason::Current)?;
-            } else if record.time_ms >= since_ms && seen.insert(record.digest) {
+        visit_tags(repository, |_, record| {
+            if record.time_ms >= since_ms && seen.insert(record.digest) {
                 self.add(repository.name(), record.digest, ScanReason::Pushed)?;
             }
             Ok(())

@@ -38,8 +38,8 @@ pub(crate) struct Synopsis {
     pub(crate) release: Option<Tag>,
     /// `None` if the image is not known.
     pub(crate) digest: Option<Digest>,
-    /// The image that was pushed last to the release's repository, if that is another one.
-    pub(crate) last_pushed: Option<Arc<Synopsis>>,
+    /// The other current images of the release's repository.
+    pub(crate) others: Vec<Arc<Synopsis>>,
     /// Its platforms, and their [`Examiner::scans_stamp`] before they were read.
     platforms: Vec<Digest>,
     scans_stamp: u64,
@@ -106,7 +106,7 @@ impl Synopsis {
             + commits
             + findings
             + size_of_val(self.platforms.as_slice())
-            + self.last_pushed.as_ref().map_or(0, |other| other.bytes())
+            + self.others.iter().map(|other| other.bytes()).sum::<usize>()
     }
 }
 
@@ -154,7 +154,7 @@ fn bytes_of(finding: &ListedFinding) -> usize {
 impl Examiner {
     /// Whether the scanner's results are still those that a synopsis was made from.
     pub(super) fn has_same_scans(&self, synopsis: &Synopsis) -> Result<bool, StorageError> {
-        for image in std::iter::once(synopsis).chain(synopsis.last_pushed.as_deref()) {
+        for image in std::iter::once(synopsis).chain(synopsis.others.iter().map(Arc::as_ref)) {
             if !image.platforms.is_empty() && self.scans_stamp(&image.platforms)? != image.scans_stamp {
                 return Ok(false);
             }
@@ -168,10 +168,10 @@ impl Examiner {
         let Some((tag, record)) = current.release else { return Ok(Synopsis::default()) };
         let mut synopsis = self.image_synopsis(Some(repository.name()), record.digest)?;
         synopsis.release = Some(tag);
-        if let Some((tag, record)) = current.last_pushed {
+        for (tag, record) in current.others {
             let other = self.image_synopsis(Some(repository.name()), record.digest)?;
             synopsis.is_partly_read |= other.is_partly_read;
-            synopsis.last_pushed = Some(Arc::new(Synopsis { release: Some(tag), ..other }));
+            synopsis.others.push(Arc::new(Synopsis { release: Some(tag), ..other }));
         }
         let mut after = None::<Tag>;
         for _ in 0..TAG_READS_MAX {

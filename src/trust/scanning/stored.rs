@@ -153,7 +153,10 @@ impl ScanReader<'_> {
             predicate: ScanSummary,
         }
         let unread = |reason: &dyn fmt::Display| {
-            ScanReadError::Unread(format!("{}@{}: {reason}", scan.repository, scan.manifest))
+            ScanReadError::Unread(format!(
+                "{}@{}: {reason} (if it is lost, use `flotilla import --repair`, or delete that manifest)",
+                scan.repository, scan.manifest
+            ))
         };
         let Some(body) = self.registry.body(&scan.manifest)? else { return Ok(None) };
         let layer =

@@ -22,6 +22,9 @@ pub(crate) const SUMMARY_MAX: u64 = 4 << 20;
 /// After this time, an image is scanned again even if the database is the same.
 pub(crate) const RESCAN_AFTER_MS: u64 = 24 * 60 * 60 * 1000;
 
+/// After this time, a failed scan is repeated if somebody waits for it.
+pub(crate) const RETRY_AWAITED_AFTER: Duration = Duration::from_secs(60);
+
 /// How a scan has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -64,9 +67,21 @@ pub(crate) struct ScanHead {
     pub(crate) scanned_ms: u64,
     /// When the first scan was made that told as much.
     pub(crate) first_scanned_ms: u64,
+    /// When the database of that scan was built.
+    pub(crate) first_database_ms: u64,
 }
 
 impl ScanHead {
+    /// A scan that knows of no earlier one.
+    pub(crate) fn first(outcome: ScanOutcome, database_ms: u64, scanned_ms: u64) -> Self {
+        Self { outcome, database_ms, scanned_ms, first_scanned_ms: scanned_ms, first_database_ms: database_ms }
+    }
+
+    /// If two sites have each made a first scan, that with the older database counts: the image may run because of it.
+    fn origin(&self) -> (u64, u64) {
+        (self.first_database_ms, self.first_scanned_ms)
+    }
+
     /// A scan with a newer database is newer, whenever it was made or pushed.
     pub(crate) fn recency(&self) -> (u64, u64) {
         (self.database_ms, self.scanned_ms)
@@ -74,7 +89,7 @@ impl ScanHead {
 
     /// Whether nothing is lost without the other scan.
     pub(crate) fn supersedes(&self, other: &Self) -> bool {
-        let has_its_dates = self.first_scanned_ms <= other.first_scanned_ms || other.outcome == ScanOutcome::Failed;
+        let has_its_dates = self.origin() <= other.origin() || other.outcome == ScanOutcome::Failed;
         let tells_as_much = match self.outcome.rank().cmp(&other.outcome.rank()) {
             Ordering::Greater => true,
             Ordering::Equal => has_its_dates,
@@ -180,8 +195,7 @@ impl fmt::Display for DatedFinding {
 
 impl ScanSummary {
     fn lacks_dates_of(&self, earlier: &Self) -> bool {
-        earlier.scan.outcome.rank() == self.scan.outcome.rank()
-            && earlier.scan.first_scanned_ms < self.scan.first_scanned_ms
+        earlier.scan.outcome.rank() == self.scan.outcome.rank() && earlier.scan.origin() < self.scan.origin()
     }
 
     /// Takes over the dates of first sight from an earlier scan, unless it has them already.
@@ -190,12 +204,16 @@ impl ScanSummary {
             return;
         }
         self.scan.first_scanned_ms = earlier.scan.first_scanned_ms;
+        self.scan.first_database_ms = earlier.scan.first_database_ms;
         let mut known = HashMap::<(&str, &str, &str), Vec<&DatedFinding>>::new();
         for finding in &earlier.findings {
             known.entry((&finding.id, &finding.package, &finding.version)).or_default().push(finding);
         }
         for finding in &mut self.findings {
             let mut dated = finding.clone();
+            for since_ms in [&mut dated.since_ms, &mut dated.severe_since_ms, &mut dated.fixable_since_ms] {
+                *since_ms = (*since_ms).max(earlier.scan.first_scanned_ms + 1);
+            }
             // An advisory gets another id once it has a CVE.
             for id in finding.ids() {
                 for earlier in

@@ -99,7 +99,7 @@ fn the_release_and_the_image_pushed_last_are_covered() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let client = cluster.client();
         let key = Key::new()?;
-        for tag in ["3.2.0-alpine", "1.0.0", "main"] {
+        for tag in ["latest", "3.2.0-alpine", "1.0.0", "main"] {
             let (image, _) = push_small(cluster, "app", tag).await?;
             let subject = Subject { client: &client, repository: "app", digest: &image.digest };
             subject.attest(&key, SCAN, &scan(&[OPENSSL], "", 1)).await?;
@@ -108,7 +108,12 @@ fn the_release_and_the_image_pushed_last_are_covered() -> Result<()> {
             client.manifest("app", "main").await?.text().replace(OCI_CONFIG, "application/vnd.buildkit.cacheconfig.v0");
         client.put_manifest("app", "buildcache", OCI_MANIFEST, cache.into()).await?.expect(&[201])?;
         for path in ["/ui/vulnerabilities", "/ui/search?q=CVE-2026-1234"] {
-            shows(&client, path, &["?image=3.2.0-alpine", "?image=main", "!?image=1.0.0", "!buildcache"]).await?;
+            shows(
+                &client,
+                path,
+                &["?image=3.2.0-alpine", "?image=main", "?image=latest", "!?image=1.0.0", "!buildcache"],
+            )
+            .await?;
         }
         Ok(())
     })

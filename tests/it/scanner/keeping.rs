@@ -8,7 +8,7 @@ use chaos_tests::image::OCI_MANIFEST;
 use chaos_tests::scanner::{OPENSSL, POLICY, Scanner, ZLIB};
 
 use super::{NAMES, SCANS, admits, on_policy, push, scans_of, with_webhooks};
-use crate::fixture::{command, succeeds};
+use crate::fixture::{command, push_small, succeeds};
 use crate::second_site::{catch_up, follow};
 
 /// Scans `v1` again. It must still be admitted.
@@ -80,5 +80,18 @@ fn they_survive_a_switch_of_sites() -> Result<()> {
         rescan(&scanner, &follower).await?;
         succeeds(&follower, &["follow", "take-over", "--yes"]).await?;
         rescan(&scanner, &follower).await
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn they_survive_when_a_site_begins_to_follow() -> Result<()> {
+    on_policy(async |follower, _| {
+        let scanner = with_later_finding(follower).await?;
+        let source = Cluster::start(with_webhooks()).await?;
+        push_small(&source, "other/app", "v1").await?;
+        follow(follower, &source, &format!("repositories: [other/**, {SCANS}]")).await?;
+        catch_up(follower, &source.client()).await?;
+        rescan(&scanner, follower).await
     })
 }

@@ -86,7 +86,7 @@ async fn scans_of(client: &Client, image: &Image) -> Result<Vec<String>> {
 /// The exit status of `flotilla scanner wait`.
 async fn waited(cluster: &Cluster, tag: &str, timeout: &str) -> Result<Option<i32>> {
     let mut command = tokio::process::Command::new(binary()?);
-    command.args(["scanner", "wait", &format!("{APP}:{tag}"), "--timeout", timeout, "--url", &cluster.node(0).url]);
+    command.args(["scanner", "wait", &format!("{APP}:{tag}"), "--wait", timeout, "--url", &cluster.node(0).url]);
     Ok(command.output().await?.status.code())
 }
 
@@ -224,10 +224,12 @@ fn only_the_vex_of_the_administrator_suppresses_a_finding() -> Result<()> {
         denies(cluster, "v1", OPENSSL[0]).await?;
         drop(process);
 
-        fs::write(first.path("vex.json"), vex.to_string())?;
         let second = Scanner::new(&[OPENSSL], &[("TRIVY_VEX", &first.path("vex.json").to_string_lossy())])?;
         fs::copy(first.path("key"), second.path("key"))?;
         let _process = second.start(cluster).await?;
+        // While the file is missing, Trivy cannot scan anything. That is no result.
+        second.logs("cannot scan team/app").await?;
+        fs::write(first.path("vex.json"), vex.to_string())?;
         admits(cluster, "v1", "").await?;
         let shown = succeeds(cluster, &["inspect", "team/app:v1", "--findings"]).await?;
         ensure!(shown.contains(OPENSSL[0]), "{shown}");

@@ -24,7 +24,7 @@ fn token_of(key: &str) -> Result<String> {
 #[ignore = "needs test tools"]
 fn only_the_scanner_writes_scans_and_it_writes_nothing_else() -> Result<()> {
     on_protected_node(async |cluster, root| {
-        let scanner = Scanner::new(&[OPENSSL], &[])?;
+        let scanner = Scanner::new(&[OPENSSL], &[("TRIVY_IGNORE_STATUS", "fixed")])?;
         scanner.init(cluster).await?;
         let _refused = scanner.launch(cluster, &[])?;
         scanner.logs("Trivy could read the scanner's key").await?;
@@ -33,7 +33,7 @@ fn only_the_scanner_writes_scans_and_it_writes_nothing_else() -> Result<()> {
         let owner = cluster.client().logged_in("owner", &token);
         root.apply("{kind: access, rules: [{who: ['robot:owner'], may: manage, repositories: ['**']}]}").await?;
         let image = push(&owner, "v1", &["openssl"]).await?;
-        root.apply("{kind: retention, quotas: [{repositories: '**', limit: 1KiB}]}").await?;
+        root.apply("{kind: retention, quotas: [{repositories: 'team/**', limit: 1KiB}]}").await?;
         let _process = scanner.start(cluster).await?;
         scanner.logs("1 critical").await?;
         let starts = scanner.read("starts");
@@ -41,6 +41,8 @@ fn only_the_scanner_writes_scans_and_it_writes_nothing_else() -> Result<()> {
         root.delete("/api/v1/documents/retention/default").await?.expect(&[200])?;
 
         let scan = format!("/v2/{SCANS}/manifests/{}", scans_of(root, &image).await?[0]);
+        owner.get(&scan).await?.expect(&[403])?;
+        ensure!(!owner.get("/v2/_catalog").await?.text().contains(SCANS));
         owner.delete(&scan).await?.expect(&[403])?;
         owner.post(&format!("/v2/{SCANS}/blobs/uploads/")).await?.expect(&[403])?;
         root.apply("{kind: access, rules: [{who: ['robot:owner'], may: push, repositories: ['team/**']}]}").await?;

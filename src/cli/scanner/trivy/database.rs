@@ -74,6 +74,11 @@ impl TrivyDatabase {
         self.next_update <= timestamp::now()
     }
 
+    /// Whether it has advisories for any programming language. Their buckets have names such as `npm::SOURCE`.
+    pub(super) fn knows_languages(&self) -> bool {
+        self.buckets.iter().any(|bucket| bucket.contains("::"))
+    }
+
     /// Whether it has advisories for a release of a distribution. A bucket without a version is for all releases.
     pub(super) fn knows(&self, family: &str, release: &str) -> bool {
         let letters = |text: &str| text.replace(|letter: char| !letter.is_ascii_alphabetic(), "").to_lowercase();

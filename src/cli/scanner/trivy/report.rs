@@ -1,6 +1,6 @@
 //! Turns Trivy's report into findings and an outcome. Unlike the readers of attached reports, this fails on any surprise.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read, Write as _};
 use std::path::{Path, PathBuf};
@@ -11,6 +11,8 @@ use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
 
 use super::database::TrivyDatabase;
 use crate::cli::scanner::socket::TrivyFindings;
@@ -78,7 +80,7 @@ pub(super) fn read(
 ) -> anyhow::Result<(TrivyFindings, Vec<u8>)> {
     let report_bytes = fs::metadata(file).context("Trivy wrote no report")?.len();
     ensure!(report_bytes <= SIZE_MAX, "its report is larger than {} MiB", SIZE_MAX >> 20);
-    let text = fs::read(file)?;
+    let text = without_config(&fs::read(file)?).context("cannot read Trivy's report")?;
     let report: TrivyReport = serde_json::from_slice(&text).context("cannot read Trivy's report")?;
     ensure!(report.schema_version == 2, "Trivy's report has an unknown format");
     let (outcome, reason) = report.outcome(layers, database);
@@ -87,9 +89,21 @@ pub(super) fn read(
     let mut compressed = GzEncoder::new(Vec::new(), Compression::default());
     compressed.write_all(&text)?;
     Ok((
-        TrivyFindings { outcome, reason, findings: findings.into_iter().collect(), report_bytes },
+        TrivyFindings { outcome, reason, findings: findings.into_iter().collect(), report_bytes: text.len() as u64 },
         compressed.finish()?,
     ))
+}
+
+/// The configuration of an image may have secrets, and its scan outlasts its deletion. So only the platform stays.
+fn without_config(text: &[u8]) -> anyhow::Result<Vec<u8>> {
+    let mut report: BTreeMap<String, &RawValue> = serde_json::from_slice(text)?;
+    let mut metadata: Value = serde_json::from_str(report.get("Metadata").context("it has no metadata")?.get())?;
+    if let Some(Value::Object(config)) = metadata.get_mut("ImageConfig") {
+        config.retain(|field, _| matches!(field.as_str(), "os" | "architecture" | "variant"));
+    }
+    let metadata = to_raw_value(&metadata)?;
+    report.insert("Metadata".to_owned(), &metadata);
+    Ok(serde_json::to_vec(&report)?)
 }
 
 impl TrivyReport {
@@ -117,6 +131,9 @@ impl TrivyReport {
             }
             None if !has_packages("lang-pkgs") => {
                 (ScanOutcome::NoPackages, "Trivy recognizes nothing in it".to_owned())
+            }
+            None if !database.knows_languages() => {
+                (ScanOutcome::NoPackages, "it only has libraries, for which the database has nothing".to_owned())
             }
             _ => (ScanOutcome::Complete, String::new()),
         }

@@ -17,7 +17,7 @@ fn scan(day: u64, outcome: ScanOutcome, findings: &[(&str, DeniedSeverity, &str)
             fixable_since_ms: day,
         }
     };
-    let scan = ScanHead { outcome, database_ms: day, scanned_ms: day, first_scanned_ms: day };
+    let scan = ScanHead::first(outcome, day, day);
     ScanSummary { scan, reason: String::new(), findings: findings.iter().map(finding).collect(), report: None }
 }
 
@@ -75,4 +75,13 @@ fn a_scan_is_due_with_a_newer_database_or_after_a_day() {
     let due = |database_ms, now_ms| is_due(&scans, database_ms, now_ms, Duration::ZERO);
     assert!(due(11, 11) && due(10, 10 + RESCAN_AFTER_MS));
     assert!(!due(10, 11) && !due(9, 10 + RESCAN_AFTER_MS));
+}
+
+#[test]
+fn of_two_first_scans_that_with_the_older_database_counts() {
+    let here = complete(2, &[("A", Critical, "")]);
+    let there = ScanSummary { scan: ScanHead::first(ScanOutcome::Complete, 1, 3), ..complete(3, &[]) };
+    let merged = best(&[&here, &there]);
+    assert!(merged.findings[0].severe_since_ms > merged.scan.first_scanned_ms);
+    assert!(!here.scan.supersedes(&there.scan));
 }
