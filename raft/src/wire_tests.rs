@@ -593,15 +593,7 @@ pub(crate) fn restore_commands() -> Vec<Command> {
         RestoreStep::Abandon,
     ];
     actions.extend(steps.map(|step| RestoreAction::Step { run: 0, step }));
-    let sighting = Command::RecordSighting {
-        repository: tags[0].change.repository.clone(),
-        digest: Digest::of(Algorithm::Sha256, b"seen"),
-    };
-    actions
-        .into_iter()
-        .map(|action| Command::Restore(Box::new(action)))
-        .chain([Command::ImportTags(tags), sighting])
-        .collect()
+    actions.into_iter().map(|action| Command::Restore(Box::new(action))).chain([Command::ImportTags(tags)]).collect()
 }
 
 #[test]

@@ -48,10 +48,10 @@ impl Names {
     }
 
     /// One of these names that a glob matches.
-    fn example(self, glob: &GlobMatcher) -> Option<String> {
+    fn example(self, glob: &GlobMatcher) -> Result<Option<String>, witness::SearchTooLong> {
         let letters: Vec<u8> = (0..128).filter(|letter| self.can_have(char::from(*letter))).collect();
         let obvious = Some(glob.as_str().replace('*', "a")).filter(|name| self.includes(name) && glob.is_match(name));
-        obvious.or_else(|| witness::find(glob, &letters, |name| self.includes(name)))
+        if obvious.is_some() { Ok(obvious) } else { witness::find(glob, &letters, |name| self.includes(name)) }
     }
 
     fn one(self) -> &'static str {
@@ -124,14 +124,14 @@ pub(crate) fn listed(pattern: &str) -> Vec<&str> {
     listed
 }
 
-/// Why a pattern can match nothing; `None` if it can, or is no glob at all.
+/// Why a pattern can match nothing; `None` if it can, is too complex to tell, or is no glob at all.
 fn obstacle(names: Names, pattern: &str) -> Option<String> {
     wrong_part(names, pattern).or_else(|| {
         if pattern.len() > SEARCHED_MAX {
             return None;
         }
         let glob = glob(pattern).ok()?;
-        names.example(&glob).is_none().then(|| format!("no {} can have this form", names.one()))
+        names.example(&glob).ok()?.is_none().then(|| format!("no {} can have this form", names.one()))
     })
 }
 
@@ -341,6 +341,14 @@ mod tests {
     }
 
     #[test]
+    fn a_costly_search_is_given_up() {
+        let choices = Vec::from_iter((0..150).map(|number| format!("*{number:x}?"))).join(",");
+        let pattern = format!("{}{{{choices}}}??", "a".repeat(200));
+        assert!(Names::Repositories.example(&glob(&pattern).unwrap()).is_err());
+        assert_eq!(check(Names::Repositories, &pattern), Ok(()));
+    }
+
+    #[test]
     fn two_stars_stand_for_whole_parts_of_a_name() {
         for pattern in ["**", "a/**", "**/b", "a/**/b", "{a/**,b}", "a*b", "{**/a,**}"] {
             assert_eq!(check_stars(pattern), Ok(()), "{pattern}");
@@ -357,11 +365,11 @@ mod tests {
         ) {
             let Ok(glob) = glob(&pattern) else { return Ok(()) };
             if check(Names::Repositories, &pattern).is_ok() {
-                let name: RepositoryName = Names::Repositories.example(&glob).unwrap().parse().unwrap();
+                let name: RepositoryName = Names::Repositories.example(&glob).unwrap().unwrap().parse().unwrap();
                 prop_assert!(glob.is_match(name.as_str()), "{}", name);
             }
             if check(Names::Tags, &pattern).is_ok() {
-                let tag: Tag = Names::Tags.example(&glob).unwrap().parse().unwrap();
+                let tag: Tag = Names::Tags.example(&glob).unwrap().unwrap().parse().unwrap();
                 prop_assert!(glob.is_match(tag.as_str()), "{}", tag);
             }
         }

@@ -10,12 +10,24 @@ use regex_automata::util::syntax;
 /// The most pairs of states that [`overlaps`] visits.
 const PAIRS_MAX: usize = 200_000;
 
+/// The most bytes of names that [`find`] tries.
+const TRIED_BYTES_MAX: usize = 100_000;
+
+/// The search has reached its limit, so the glob may or may not match a name.
+#[derive(Debug)]
+pub(super) struct SearchTooLong;
+
 /// The shortest text of these `letters` that the glob matches and that `is_name` accepts.
 ///
 /// Apart from a limit for the length, whether a name can go on must only depend on the punctuation at its end, and an `a`
 /// must complete any beginning of a name.
-pub(super) fn find(glob: &GlobMatcher, letters: &[u8], is_name: impl Fn(&str) -> bool) -> Option<String> {
-    let automaton = compile(&regex(glob.as_str()).ok()?)?;
+pub(super) fn find(
+    glob: &GlobMatcher,
+    letters: &[u8],
+    is_name: impl Fn(&str) -> bool,
+) -> Result<Option<String>, SearchTooLong> {
+    let Some(automaton) = regex(glob.as_str()).ok().as_deref().and_then(compile) else { return Ok(None) };
+    let mut tried_bytes = 0;
     let mut queue = VecDeque::from([(automaton.start_anchored(), String::new())]);
     let mut seen = HashSet::new();
     while let Some((id, name)) = queue.pop_front() {
@@ -25,15 +37,27 @@ pub(super) fn find(glob: &GlobMatcher, letters: &[u8], is_name: impl Fn(&str) ->
         }
         let state = automaton.state(id);
         if matches!(state, State::Match { .. }) && is_name(&name) {
-            return Some(name);
+            return Ok(Some(name));
         }
         without_letter(state).into_iter().for_each(|next| queue.push_front((next, name.clone())));
+        let mut after_last_letter = None;
         for &letter in letters {
-            let longer = after(state, letter).map(|next| (next, format!("{name}{}", char::from(letter))));
-            queue.extend(longer.filter(|(_, longer)| is_name(longer) || is_name(&format!("{longer}a"))));
+            let Some(next) = after(state, letter) else { continue };
+            // Of the letters and digits that lead to the same state, one is enough.
+            if letter.is_ascii_alphanumeric() && after_last_letter.replace(next) == Some(next) {
+                continue;
+            }
+            let longer = format!("{name}{}", char::from(letter));
+            tried_bytes += longer.len();
+            if tried_bytes > TRIED_BYTES_MAX {
+                return Err(SearchTooLong);
+            }
+            if is_name(&longer) || is_name(&format!("{longer}a")) {
+                queue.push_back((next, longer));
+            }
         }
     }
-    None
+    Ok(None)
 }
 
 /// Whether some text matches both a glob and, as a whole, a regular expression for bytes. `None` if the glob is too complex

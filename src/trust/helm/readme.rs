@@ -10,6 +10,9 @@ pub(super) const DEPTH_MAX: usize = 24;
 /// The most memory for the tree, in bytes. This also limits the size of a page.
 pub(super) const TREE_MAX: usize = 1 << 20;
 
+/// With more cells, tables are shown as text. The parser fills short rows, and builds all cells before its first event.
+const CELLS_MAX: usize = 100_000;
+
 /// The longest address of a link, in bytes.
 const ADDRESS_MAX: usize = 2000;
 
@@ -62,7 +65,9 @@ impl Readme {
     /// Parses Markdown. Call this on a blocking thread.
     pub(crate) fn parse(markdown: &str) -> Self {
         let mut builder = ReadmeBuilder::default();
-        for event in Parser::new_ext(markdown, Options::ENABLE_TABLES | Options::ENABLE_STRIKETHROUGH) {
+        let mut options = Options::ENABLE_STRIKETHROUGH;
+        options.set(Options::ENABLE_TABLES, cells_at_most(markdown) <= CELLS_MAX);
+        for event in Parser::new_ext(markdown, options) {
             if builder.open.len() >= DEPTH_MAX || builder.readme.bytes >= TREE_MAX {
                 builder.readme.is_cut = true;
                 break;
@@ -160,6 +165,19 @@ impl<'a> ReadmeBuilder<'a> {
         parts.shrink_to_fit();
         self.add(ReadmePart::Element(element, parts));
     }
+}
+
+/// An upper bound for the cells of all tables. A table ends at an empty line at the latest.
+fn cells_at_most(markdown: &str) -> usize {
+    let mut cells = 0;
+    for block in markdown.split("\n\n") {
+        let mut columns = 0;
+        for line in block.split(['\n', '\r']) {
+            columns = columns.max(1 + line.matches('|').count());
+            cells += columns;
+        }
+    }
+    cells
 }
 
 /// An absolute web address in its normal form; `None` for anything else.

@@ -103,3 +103,14 @@ fn deep_or_large_markdown_is_cut() {
         assert!(depth(&readme.parts) <= DEPTH_MAX && readme.bytes < TREE_MAX + 4096, "{markdown:.20}");
     }
 }
+
+#[test]
+fn tables_with_too_many_cells_in_all_are_text() {
+    let is_table =
+        |markdown: &str| matches!(Readme::parse(markdown).parts[0], ReadmePart::Element(ReadmeElement::Table(_), _));
+    let table = format!("{}\n{}\n{}\n", "|a".repeat(100), "|-".repeat(100), "b\n".repeat(100));
+    assert!(is_table(&table));
+    for end in ["\n", "\r"] {
+        assert!(!is_table(&table.replace("b\n", &format!("b{end}")).repeat(20)));
+    }
+}
