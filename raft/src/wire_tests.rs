@@ -596,6 +596,15 @@ pub(crate) fn restore_commands() -> Vec<Command> {
     actions.into_iter().map(|action| Command::Restore(Box::new(action))).chain([Command::ImportTags(tags)]).collect()
 }
 
+pub(crate) fn sighting() -> Command {
+    Command::RecordSighting { repository: "hub/app".parse().expect("a name"), digest: digest("seen") }
+}
+
+#[test]
+fn sightings_keep_their_form() {
+    golden("command-sighting", Kind::Entry, &sighting());
+}
+
 #[test]
 fn restores_keep_their_form() {
     golden("commands-restore", Kind::Entry, &restore_commands());

@@ -20,7 +20,7 @@ use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::node::scanning::notes::last_report;
 use crate::node::scanning::oversight::scanner_problem;
-use crate::node::scanning::work::{ScannerCall, current_key};
+use crate::node::scanning::work::{NO_SCANNER, ScannerCall, current_key};
 use crate::registry::view::View;
 use crate::trust::scanning::protocol::{NewsRequest, ScanJob, ScannerReport};
 use crate::values::name;
@@ -30,10 +30,6 @@ const BODY_MAX: u64 = 64 << 10;
 
 /// How long the status waits for the lists of Kubernetes.
 const LISTS_WITHIN: Duration = Duration::from_secs(10);
-
-/// What to say if no key is registered.
-pub(super) const NO_SCANNER: &str =
-    "there is no scanner: set the chart's value scanner.enabled, or run `flotilla scanner init`";
 
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut impl Routes) {

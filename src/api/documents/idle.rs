@@ -7,12 +7,11 @@ use actix_web::HttpRequest;
 use flotilla_raft::DocumentKind;
 
 use super::{ChangedDocument, DocumentResult};
-use crate::api::scanner::NO_SCANNER;
 use crate::documents::policy::Mode;
 use crate::http::error::HttpError;
 use crate::node::Node;
 use crate::node::scanning::enforcement::{INSTALL_WEBHOOKS, NoWebhook};
-use crate::node::scanning::work::current_key;
+use crate::node::scanning::work::{NO_SCANNER, current_key};
 use crate::registry::view::View;
 
 /// How long the signatures of a new signer are looked for, and in how many repositories and images of each.

@@ -71,6 +71,10 @@ fn unknown_authorities(node: &Node) -> Vec<Problem> {
     let mut found = Vec::new();
     for signer in signers {
         let Some(repository) = signer.unknown_authority.seen_in() else { continue };
+        // `of_state` says more about a root that has ended.
+        if signer.identity().is_some_and(|identity| identity.root.why_outdated(now()).is_some()) {
+            continue;
+        }
         let message = format!(
             "the root of the signer {} looks out of date: a signature in {repository} claims the signer's identity, but \
              names a certificate authority or a log that the root lacks",

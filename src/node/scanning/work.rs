@@ -32,6 +32,10 @@ const UNREACHABLE_MAX: usize = 100;
 /// How far the date of a database may be ahead, in milliseconds. Scans with it would outrank all others until then.
 const DATABASE_AHEAD_MAX_MS: u64 = 60 * 60 * 1000;
 
+/// What to say if no key is registered.
+pub(crate) const NO_SCANNER: &str =
+    "there is no scanner: set the chart's value scanner.enabled, or run `flotilla scanner init`";
+
 /// Why nothing may be signed with a database; `None` if it is fine.
 pub(super) fn database_flaw(settings: &ScanSettings, database_ms: u64, now_ms: u64) -> Option<String> {
     let date = timestamp::to_second(database_ms / 1000);

@@ -18,13 +18,11 @@ use super::extract::Reference;
 use super::manifest_document::{ManifestDocument, ManifestSource};
 use super::past::PastTag;
 use super::restore::Restore;
-use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci, scans};
-use super::{blocked, condition, counting, nesting, past};
-use crate::http::FLOTILLA_REVISION;
+use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci, blocked, condition, counting, nesting, past, scans};
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::query_all;
-use crate::http::{checked, decimal};
+use crate::http::{FLOTILLA_REVISION, checked, decimal};
 use crate::registry::view::{Handout, Item, Purpose, Repository};
 
 const OCI_SUBJECT: HeaderName = HeaderName::from_static("oci-subject");

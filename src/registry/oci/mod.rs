@@ -31,12 +31,11 @@ use uuid::Uuid;
 
 use crate::blobs::Blobs;
 use crate::documents::in_force::InForce;
-use crate::http::FLOTILLA_REVISION;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::memory::{Budget, Share};
 use crate::http::route::Route;
-use crate::http::{DOCKER_CONTENT_DIGEST, decimal};
+use crate::http::{DOCKER_CONTENT_DIGEST, FLOTILLA_REVISION, decimal};
 use crate::process::config::Config;
 use crate::registry::maintenance::Pulls;
 use crate::registry::uploads::Uploads;

@@ -10,15 +10,13 @@ use uuid::Uuid;
 
 use super::{blobs, raft};
 use crate::access::audit::AuditScope;
-use crate::api;
-use crate::cache;
 use crate::http::error::HttpError;
 use crate::http::request::query;
-use crate::node::Node;
 use crate::node::scanning::notes::NodeNotes;
-use crate::node::{cluster, health};
+use crate::node::{Node, cluster, health};
 use crate::peers::client::COUNT_HEADER;
 use crate::registry::oci;
+use crate::{api, cache};
 
 /// Registers the routes.
 pub(crate) fn routes(routes: &mut ServiceConfig) {

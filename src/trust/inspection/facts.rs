@@ -421,7 +421,7 @@ fn scan_fact(scan: &Attachment, counts: SeverityCounts) -> Fact {
     let mut remarks = vec![scan.origin()];
     match &scan.database {
         Some(time) => remarks.push(format!("database of {time:.10}")),
-        None if severities.is_empty() => remarks.push("unknown database".to_owned()),
+        None if severities.is_empty() => remarks.push("undated database".to_owned()),
         None => {}
     }
     if scan.suppressed > 0 {

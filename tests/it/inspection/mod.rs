@@ -207,8 +207,10 @@ fn a_clean_scan_does_not_make_up_for_one_that_is_unreadable_or_has_no_time() -> 
         let undated = json!({"runs": [{"tool": {"driver": {"name": "Trivy"}}, "results": []}]});
         it.subject().attest(&it.key, SCAN, &scan(&[OPENSSL], "", 5)).await?;
         it.subject().attest(&it.key, SCAN, &undated).await?;
-        let wanted =
-            ["1 critical (trivy, attested by scanner), 5h ago", "no findings (trivy, attested by scanner), attached"];
+        let wanted = [
+            "1 critical (trivy, attested by scanner), 5h ago",
+            "no findings (trivy, attested by scanner, undated database), attached",
+        ];
         says(it.cluster, "inspect app:v1", &wanted).await?;
         contains(&it.client.get("/ui/repositories/app").await?.text(), &["Scan incomplete", "Attached <time"])?;
         it.subject().attest(&it.key, SCAN, &scan(&[], "", 0)).await?;

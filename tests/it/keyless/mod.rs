@@ -14,7 +14,7 @@ use chaos_tests::webhooks::{Hook, Verdict, pod};
 use serde_json::{Value, json};
 
 use crate::cosign::ask;
-use crate::fixture::{on_cluster_with, push_small, succeeds};
+use crate::fixture::{SOON, on_cluster_with, push_small, succeeds};
 use crate::problems::Views;
 use crate::stand_in::on_registries_with;
 use crate::upstreams::settings;
@@ -286,6 +286,10 @@ fn a_signature_of_an_authority_or_a_log_that_the_root_lacks_is_a_problem_at_once
             let mut outdated = signer(ROOT)?;
             outdated["root"] = root.to_string().into();
             cluster.client().apply(&outdated.to_string()).await?;
+            // That has searched all images for the signer's signatures.
+            cluster.node(0).kill();
+            cluster.node(0).restart()?;
+            cluster.wait_ready(SOON).await?;
             denies(cluster, "signed", "other-owner", "cannot be verified").await?;
             views.lose(cluster, "root_outdated").await?;
             denies(cluster, "signed", "cosign3", "`root` may be out of date").await?;

@@ -55,6 +55,7 @@ fn samples() -> Vec<Command> {
     samples.push(wire_tests::undo_as_owner());
     samples.push(wire_tests::restore_tags());
     samples.extend(wire_tests::restore_commands());
+    samples.push(wire_tests::sighting());
     let follow = FollowCommand { name: "follow/main".parse().unwrap(), since: 0, action: FollowAction::Lead };
     samples.push(Command::Follow(Box::new(follow)));
     samples
