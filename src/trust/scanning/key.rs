@@ -3,7 +3,7 @@
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use flotilla_storage::Digest;
-use rcgen::KeyPair;
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use sha2::{Digest as _, Sha256};
 
 use super::summary::{SUMMARY_PREDICATE, ScanSummary};
@@ -30,7 +30,7 @@ impl ScannerKey {
     /// The registry has a key. That is never replaced without an administrator.
     pub(crate) fn generate(known: &ScannerKeys) -> anyhow::Result<String> {
         ensure!(known.current.is_none(), "it is missing, but the registry has a scanner: {KEY_REMEDY}");
-        Ok(KeyPair::generate()?.serialize_pem())
+        Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?.serialize_pem())
     }
 
     /// Reads a key in PEM format. No error repeats a part of it.
