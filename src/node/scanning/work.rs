@@ -131,7 +131,7 @@ impl<'a> ScannerCall<'a> {
             return Ok(RoundPage { jobs, warnings: Vec::new(), next });
         }
         let mut page = RoundPage { next: Some(String::new()), ..RoundPage::default() };
-        let in_use = match self.node.maintenance.recently_in_use().await {
+        let in_use = match self.node.maintenance.in_use().await {
             Ok(in_use) => in_use,
             Err(error) => {
                 return Ok(RoundPage { warnings: vec![format!("cannot find out what runs: {error}")], ..page });
