@@ -540,8 +540,6 @@ mod tests {
                 kinds.extend(documents.iter().map(|document| document.name.kind_text().to_owned()));
             }
         }
-        // Only programs write this one.
-        kinds.insert(DocumentKind::Scanner.to_string());
         assert_eq!(kinds.len(), schema::kinds().len(), "each kind needs an example");
         assert_eq!(read(Path::new("deploy/admission/policies")).expect("a policy").len(), 1);
     }

@@ -363,7 +363,7 @@ impl<'a> Advance<'a> {
         let mut has_more_deletions = false;
         let mut after = None;
         loop {
-            let ComparedPage { differences, left_out, last } =
+            let ComparedPage { differences, left_out, last, .. } =
                 follower.retry(FollowerTask::Applying, || comparison.next_page(after.as_ref())).await?;
             if let Some(question) = image_loss(&differences, &protected) {
                 return Err(FollowError::Undecidable(question));

@@ -31,6 +31,8 @@ pub(super) struct Difference {
 /// One page of a comparison.
 pub(super) struct ComparedPage {
     pub(super) differences: Vec<Difference>,
+    /// How many scans only this site has. They stay: without their dates, images that run here could be denied.
+    pub(super) own_scans: u64,
     /// A repository in which the source has images, but that is a cache here.
     pub(super) left_out: Option<RepositoryName>,
     /// The last entry that was compared; `None` at the end.
@@ -125,7 +127,10 @@ fn compare_page(
     let left_out = theirs.iter().find(|entry| is_cache(entry)).map(|entry| entry.repository.clone());
     theirs.retain(|entry| !is_cache(entry));
 
-    Ok(ComparedPage { differences: differences(here, theirs, own)?, left_out, last })
+    let mut differences = differences(here, theirs, own)?;
+    let own_scans =
+        differences.extract_if(.., |it| it.change.is_deleted && it.change.repository.holds_scans()).count() as u64;
+    Ok(ComparedPage { differences, own_scans, left_out, last })
 }
 
 /// Walks through two sorted lists side by side, and returns where they differ. Does blocking I/O.
@@ -151,10 +156,6 @@ fn differences(
         // An image is no loss if the source has already deleted it, or if it is left over from a cache.
         let is_dispensable = is_postponed || registry.is_fetched(&own.repository, &own.digest)?;
 
-        // The scans of both sites add up. Without their dates of first sight, images that run here could be denied.
-        if theirs.is_none() && own.repository.holds_scans() {
-            continue;
-        }
         let change = theirs.unwrap_or_else(|| SourceEntry { is_deleted: true, ..own.clone() });
         if change.is_deleted || change.digest != own.digest {
             let lost = if is_dispensable { None } else { Some(own) };

@@ -53,6 +53,9 @@ pub(crate) struct OnlyHere {
     pub(crate) images: Vec<LocalImage>,
     /// The number of all of them.
     pub(crate) total: u64,
+    /// How many results of the scanner only this site has. Following keeps them.
+    #[serde(default)]
+    pub(crate) scans: u64,
     /// Blocks and accounts. They stay.
     pub(crate) documents: Vec<String>,
     /// Accounts and access rules that differ. Following replaces them.
@@ -354,6 +357,7 @@ impl SecondSites {
         let mut after = None;
         loop {
             let page = comparison.next_page(after.as_ref()).await?;
+            found.scans += page.own_scans;
             for Difference { change, lost, is_outdated } in page.differences {
                 let Some(lost) = lost else { continue };
                 found.total += 1;

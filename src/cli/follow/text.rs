@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use flotilla_raft::names::SCANS;
+
 use crate::api::follows::FollowList;
 use crate::cli::output::{counted, table, time};
 use crate::registry::image::ShortDigest;
@@ -198,6 +200,7 @@ pub(super) fn losses(found: &OnlyHere) -> String {
     }
     let least = if found.total > found.images.len() as u64 { "at least " } else { "" };
     lines.push(match found.total {
+        0 if found.scans > 0 => "The other site has every image of this one.".to_owned(),
         0 => "The other site has every tag and manifest of this one.".to_owned(),
         _ => format!(
             "Only this site has {least}{} and {}; --json lists all. Following moves them into the history, which is \
@@ -206,6 +209,14 @@ pub(super) fn losses(found: &OnlyHere) -> String {
             counted(manifests.len(), "manifest")
         ),
     });
+    if found.scans > 0 {
+        lines.push(format!(
+            "The other site lacks {}, so it may deny images that have passed here. Following keeps them. To copy them:",
+            counted(found.scans, "scan")
+        ));
+        lines.push(format!("  here:   flotilla export --repository {SCANS} rescued-scans"));
+        lines.push("  there:  flotilla import --skip-deleted rescued-scans".to_owned());
+    }
     for (names, text) in [
         (&found.replaced_documents, "These documents differ, and are replaced by those of the other site"),
         (&found.deleted_documents, "The other site has deleted these documents, and so will this one"),

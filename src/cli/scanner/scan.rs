@@ -10,7 +10,7 @@ use flotilla_storage::{Algorithm, Digest, Hasher};
 use super::backlog::ScanLane;
 use super::connection::ScannerConnection;
 use super::socket::{Frames, SocketPath, TrivyFindings, TrivyReply, TrivyRequest};
-use crate::registry::image::{Artifact, Descriptor, Manifest};
+use crate::registry::image::{Artifact, Descriptor, Manifest, Platform};
 use crate::registry::oci::manifest_document::FOREIGN_LAYERS;
 use crate::trust::scanning::protocol::{ScanJob, ScanOrder};
 use crate::trust::scanning::summary::{
@@ -70,7 +70,7 @@ impl ScanAttempt<'_> {
         };
         let (media_type, body) = registry.manifest(job).await?;
         let manifest = Manifest::read(&body);
-        if !manifest.manifests.is_empty() {
+        if manifest.manifests.iter().any(|entry| !entry.platform.as_ref().is_some_and(Platform::is_unknown)) {
             // A cache has only just fetched it.
             let ScanOrder::Split(jobs) = registry.order(database_ms, job).await? else {
                 bail!("the registry knows no platform of this index")
@@ -114,7 +114,8 @@ impl ScanAttempt<'_> {
         let ScanOptions { trivy, max_time, max_size } = self.options;
         let failed = |reason: String| Ok((TrivyFindings::none(ScanOutcome::Failed, reason), Vec::new()));
         // Runtimes accept more than they should, so whatever has a file system goes to Trivy.
-        if Artifact::of(manifest) != Artifact::Image && !manifest.has_file_system_layer() {
+        let may_run = Artifact::of(manifest) == Artifact::Image || manifest.has_file_system_layer();
+        if !may_run || !manifest.manifests.is_empty() {
             return Ok((TrivyFindings::none(ScanOutcome::NoPackages, "it is not a container image"), Vec::new()));
         }
         if manifest.blobs().map(|blob| blob.size).fold(0, u64::saturating_add) > max_size.as_u64() {

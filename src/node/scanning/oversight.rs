@@ -121,7 +121,7 @@ impl Oversight {
         if let Some(trouble) = &self.key_trouble {
             problems.push(stopped(trouble, "docs/scanner.md explains the scanner's key"));
         } else if keys.content.current.is_some() {
-            let expected_for = leads_for.min(Duration::from_millis(now_ms.saturating_sub(keys.since_ms)));
+            let expected_for = leads_for.min(Duration::from_millis(now_ms.abs_diff(keys.since_ms)));
             problems.extend(scanner_problem(self.hear(node).await.as_ref(), expected_for, &settings, now_ms));
         } else if let Some(policy) = policies.iter().find(|policy| policy.requires_scans()) {
             let remedy = "Set the chart's value scanner.enabled, or run `flotilla scanner init`";

@@ -8,7 +8,7 @@ use serde_json::Value;
 /// An operating system and an architecture, such as `linux/arm64`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Platform {
-    os: String,
+    pub(crate) os: String,
     architecture: String,
     /// The variant of the architecture, such as `v7`; empty if it is not given.
     variant: String,

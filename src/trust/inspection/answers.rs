@@ -251,8 +251,12 @@ impl Examiner {
 
 /// The platforms of an image that some of the `machines` may run, or all of its platforms if the machines run none.
 fn used_platforms(all: &[PlatformManifest], machines: &[Platform]) -> Vec<PlatformManifest> {
+    let is_listed = |machine: &Platform| all.iter().flat_map(|part| &part.platform).any(|own| machine.covers(own));
+    // Without an entry of its own, a machine may fall back to another architecture, as arm64 does to arm.
+    let may_run =
+        |machine: &Platform, own: &Platform| machine.covers(own) || (machine.os == own.os && !is_listed(machine));
     let is_used = |part: &&PlatformManifest| {
-        part.platform.as_ref().is_none_or(|own| machines.iter().any(|machine| machine.covers(own)))
+        part.platform.as_ref().is_none_or(|own| machines.iter().any(|machine| may_run(machine, own)))
     };
     let used = Vec::from_iter(all.iter().filter(is_used).cloned());
     if used.is_empty() { all.to_vec() } else { used }

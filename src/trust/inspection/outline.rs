@@ -221,14 +221,13 @@ impl Entry {
         if entry.is_nested_index() {
             return Some(Self::Index(digest));
         }
-        match (&entry.platform, entry.attested()) {
-            (Some(platform), _) if platform.is_real() => {
-                Some(Self::Image { digest, platform: Some(platform.clone().shortened()) })
-            }
-            (_, Some(image)) => Some(Self::Attestation { digest, image }),
-            (Some(_), None) => None,
-            (None, None) => Some(Self::Image { digest, platform: None }),
+        if entry.platform.as_ref().is_some_and(Platform::is_unknown) {
+            return entry.attested().map(|image| Self::Attestation { digest, image });
         }
+        Some(Self::Image {
+            digest,
+            platform: entry.platform.clone().filter(Platform::is_real).map(Platform::shortened),
+        })
     }
 }
 

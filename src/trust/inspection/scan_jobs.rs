@@ -14,7 +14,7 @@ use crate::registry::view::{Repository, View};
 use crate::trust::scanning::protocol::{ScanJob, ScanOrder};
 use crate::trust::scanning::stored::{ScanReadError, ScanTarget};
 use crate::trust::scanning::summary::{
-    RESCAN_AFTER_MS, RETRY_AWAITED_AFTER, ScanOutcome, ScanResult, ScanSummary, is_due,
+    RESCAN_AFTER_MS, RETRY_AWAITED_AFTER, ScanHead, ScanOutcome, ScanResult, ScanSummary, is_due,
 };
 
 /// When a round repeats a failed scan.
@@ -153,8 +153,15 @@ impl<'a> JobList<'a> {
         }
         let [shared, of_site] = RepositoryName::of_scans();
         let repository = if registry.follow_of(&shared)?.is_some() { of_site } else { shared };
-        // Whatever the clocks do, a later finding must not pass for one of the first scan.
-        let time_ms = scans.iter().map(|scan| scan.scanned_ms + 1).fold(now_ms, u64::max);
+        // Whatever the clocks do, a later finding must not pass for one of the first scan, and this scan must be the newest.
+        let after = |scan: &ScanHead| {
+            if scan.database_ms == self.database_ms {
+                scan.scanned_ms.max(scan.first_scanned_ms)
+            } else {
+                scan.first_scanned_ms
+            }
+        };
+        let time_ms = scans.iter().map(|scan| after(scan) + 1).fold(now_ms, u64::max);
         Ok(ScanOrder::Scan { time_ms, earlier, repository })
     }
 }

@@ -92,6 +92,8 @@ fn they_survive_when_a_site_begins_to_follow() -> Result<()> {
         push_small(&source, "other/app", "v1").await?;
         follow(follower, &source, &format!("repositories: [other/**, {SCANS}]")).await?;
         catch_up(follower, &source.client()).await?;
+        let said = succeeds(follower, &["follow", "resume", "--dry-run"]).await?;
+        ensure!(said.contains("lacks 1 scan"), "{said}");
         rescan(&scanner, follower).await
     })
 }
