@@ -202,6 +202,14 @@ async fn stop_two_nodes(cluster: &Cluster) -> Result<()> {
     let second = cluster.node(1);
     let readiness = async |node| cluster.client_of(node).get("/readyz").await;
 
+    // A node that stops before it has checked its blobs never does, and the second one would wait for that instead.
+    until_ok(SOON, "all nodes have checked their blobs", async || {
+        let status = cluster.client_of(second).get("/api/v1/cluster").await?.json();
+        ensure!((0..3).all(|number| status["nodes"][number]["blobs"]["compared"] == true), "{status}");
+        Ok(())
+    })
+    .await?;
+
     // This request keeps the first node running, and it answers pings meanwhile.
     let mut request = TcpStream::connect(first.url.trim_start_matches("http://")).await?;
     let start = "PUT /v2/app/manifests/v1 HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n{";
