@@ -107,15 +107,17 @@ impl Fetcher {
     /// Does nothing without a quorum, or during an upgrade.
     async fn record_sighting(&self, cached: &Cached, digest: Digest) -> Result<(), RemoteError> {
         let consensus = &self.0.consensus;
-        let registry = consensus.registry();
+        let registry = consensus.registry().clone();
         let repository = cached.repository.clone();
-        let is_known = match registry.first_seen_ms(&repository, &digest)? {
-            Some(seen_ms) => seen_ms <= consensus.now_ms() + AHEAD_MAX_MS,
-            None => registry.manifest(&repository, &digest)?.is_some(),
-        };
-        if !is_known
+        let now_ms = consensus.now_ms();
+        let is_known = blocking(move || match registry.first_seen_ms(&repository, &digest)? {
+            Some(seen_ms) => Ok(seen_ms <= now_ms + AHEAD_MAX_MS),
+            None => Ok::<_, StorageError>(registry.manifest(&repository, &digest)?.is_some()),
+        });
+        let sighting = Command::RecordSighting { repository: cached.repository.clone(), digest };
+        if !is_known.await??
             && consensus.level() >= level::SIGHTINGS
-            && let Ok(answer) = consensus.propose(Uuid::new_v4(), Command::RecordSighting { repository, digest }).await
+            && let Ok(answer) = consensus.propose(Uuid::new_v4(), sighting).await
         {
             consensus.wait_applied(answer.revision, APPLIED_WITHIN).await;
         }

@@ -248,7 +248,7 @@ impl Delete {
     async fn delete(&self, name: &RepositoryName) -> anyhow::Result<()> {
         if name.holds_scans() {
             complain(format_args!(
-                "warning: {name} holds the scanner's results. Without them, every finding counts as one of a first scan, and may deny its image"
+                "warning: {name} holds the scanner's results. Without them, every image is judged as if it were new, and may be denied"
             ));
         }
         // Whoever may delete a repository need not be allowed to read the signers.

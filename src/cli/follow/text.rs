@@ -211,7 +211,7 @@ pub(super) fn losses(found: &OnlyHere) -> String {
     });
     if found.scans > 0 {
         lines.push(format!(
-            "The other site lacks {}, so it may deny images that have passed here. Following keeps them. To copy them:",
+            "The other site lacks {}, so it may deny images that have passed here. Scans stay here. To copy them:",
             counted(found.scans, "scan")
         ));
         lines.push(format!("  here:   flotilla export --repository {SCANS} rescued-scans"));

@@ -79,7 +79,7 @@ fn verdict_text(verdict: &ScanVerdict) -> String {
     } else {
         "fails"
     };
-    let mut lines = vec![format!("{} {result} by {rule}.", verdict.image)];
+    let mut lines = vec![format!("{} {result} under {rule}.", verdict.image)];
     lines.extend(verdict.objections.iter().map(|text| format!("  {}", escape::line(text))));
     lines.extend(verdict.warnings.iter().map(|text| format!("  warning: {}", escape::line(text))));
     lines.join("\n")

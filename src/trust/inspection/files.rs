@@ -146,7 +146,7 @@ impl Examiner {
         layer: &Descriptor,
     ) -> Result<Arc<ReportSummary>, Unread> {
         self.size(repository, &layer.digest)?;
-        let key = key_of(layer);
+        let key = key_of(repository, layer);
         self.shared.summaries.get(&key, &self.waiter, || {
             let Report { summary, tables, .. } = self.report(repository, key)?;
             let build_bytes = summary.build.as_ref().map_or(0, |build| build.source.len() + build.workflow.len());
@@ -160,7 +160,7 @@ impl Examiner {
 
     /// The tables of a layer whose [summary](Examiner::summary) has been read.
     pub(super) fn tables(&self, repository: &RepositoryName, layer: &Descriptor) -> Result<Arc<Tables>, Unread> {
-        let key = key_of(layer);
+        let key = key_of(repository, layer);
         self.shared.tables.get(&key, &self.waiter, || Ok(with_size(self.report(repository, key)?.tables)))
     }
 
@@ -172,7 +172,7 @@ impl Examiner {
         question: &Question,
     ) -> Result<Arc<Tables>, Unread> {
         let answer = || Ok(with_size(self.tables(repository, layer)?.answer(question, ANSWERS_MAX)));
-        self.shared.answers.get(&(key_of(layer), question.clone()), &self.waiter, answer)
+        self.shared.answers.get(&(key_of(repository, layer), question.clone()), &self.waiter, answer)
     }
 
     /// The predicate of the statement in a blob, which may be in an envelope or a bundle.
@@ -192,9 +192,10 @@ impl Examiner {
     }
 }
 
-fn key_of(layer: &Descriptor) -> ReportKey {
-    let uncompressed_bytes =
-        if layer.media_type == REPORT_TYPE { layer.annotation(UNCOMPRESSED_BYTES).parse().ok() } else { None };
+fn key_of(repository: &RepositoryName, layer: &Descriptor) -> ReportKey {
+    // Elsewhere, anybody who may push could claim the budget of a large report for a tiny blob.
+    let is_compressed = repository.holds_scans() && layer.media_type == REPORT_TYPE;
+    let uncompressed_bytes = if is_compressed { layer.annotation(UNCOMPRESSED_BYTES).parse().ok() } else { None };
     ReportKey { blob: layer.digest, format: Layer::of(layer).map(|signed| signed.format()), uncompressed_bytes }
 }
 

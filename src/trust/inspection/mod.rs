@@ -189,7 +189,7 @@ impl Inspector {
     }
 
     /// Implements [`Inspector::examine`]. Without a `view`, `work` sees all repositories.
-    pub(crate) async fn examine_for<T: Send + 'static>(
+    async fn examine_for<T: Send + 'static>(
         &self,
         view: Option<View>,
         timeouts: ReadTimeouts,

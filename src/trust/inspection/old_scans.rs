@@ -19,7 +19,7 @@ use super::{Examiner, Inspector};
 use crate::documents::demand::short_type;
 use crate::documents::in_force::Versioned;
 use crate::documents::retention::RetentionRules;
-use crate::http::error::HttpError;
+use crate::http::error::{HttpError, blocking_http};
 use crate::registry::image::ImageGraph;
 use crate::trust::scanning::stored::StoredScan;
 
@@ -66,7 +66,8 @@ impl Inspector {
             Some(rules) => rules,
             None => self.0.maintenance.current_rules().await?.content,
         };
-        let has_scanner = self.0.consensus.registry().kind_revision(DocumentKind::Scanner)? > 0;
+        let registry = self.0.consensus.registry().clone();
+        let has_scanner = blocking_http(move || registry.kind_revision(DocumentKind::Scanner)).await? > 0;
         if !rules.limits_scans() && !has_scanner {
             return Ok(OldScans::default());
         }
