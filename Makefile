@@ -113,6 +113,8 @@ FUZZ_TARGETS ?= $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs)))
 FUZZ_SEED ?= 0
 # The parsers are safe Rust, so a sanitizer would only slow them down. fuzz/Cargo.toml has the profile.
 FUZZ_OPTIONS = --dev --sanitizer none --codegen-units 16 --target-dir $(TARGET_DIR)/fuzz
+# An input fails if it needs more memory at once, or more seconds, even in this slow build.
+FUZZ_LIMITS = -malloc_limit_mb=64 -rss_limit_mb=1024 -timeout=10
 
 fuzzers: ## Build the fuzzers. Needs cargo-fuzz
 	cargo fuzz build $(FUZZ_OPTIONS)
@@ -122,7 +124,7 @@ fuzz: ## Fuzz each parser, or FUZZ_TARGETS, for FUZZ_SECONDS (600). Needs cargo-
 	@for target in $(FUZZ_TARGETS); do \
 		mkdir -p fuzz/corpus/$$target && cp -n fuzz/seeds/$$target/* fuzz/artifacts/$$target/* fuzz/corpus/$$target/ 2>/dev/null; \
 		cargo fuzz run $(FUZZ_OPTIONS) $$target -- \
-			-seed=$(FUZZ_SEED) -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -print_final_stats=1 || exit 1; \
+			-seed=$(FUZZ_SEED) -max_total_time=$(FUZZ_SECONDS) -max_len=4096 $(FUZZ_LIMITS) -print_final_stats=1 || exit 1; \
 	done
 
 # Optimized, and with openraft's validation of its own state. All other crates are shared with `make test`.

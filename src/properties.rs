@@ -14,7 +14,9 @@ use crate::peers::secret;
 use crate::registry::oci;
 use crate::registry::uploads::upload_id;
 use crate::server::peer_api;
+use crate::trust::helm::{HelmFiles, README_MAX, Readme};
 use crate::trust::scans;
+use crate::values::patterns::{self, Names};
 
 /// A request's path: the name of a repository never leads to another folder, and a reference in the path is written as
 /// it was read.
@@ -119,6 +121,26 @@ pub fn report(bytes: &[u8]) {
     let _ = scans::predicate(bytes);
 }
 
+/// The archive of a Helm chart, or a README that repeats these bytes, as it would to be small in an archive: little is kept.
+pub fn chart(bytes: &[u8]) {
+    const KEPT_MAX: usize = 2 << 20;
+    assert!(HelmFiles::read(bytes).bytes() <= KEPT_MAX);
+    let text = String::from_utf8_lossy(bytes);
+    let readme = Readme::parse(&text.repeat(README_MAX / text.len().max(1)));
+    assert!(HelmFiles { readme: Some(readme), ..HelmFiles::default() }.bytes() <= KEPT_MAX);
+}
+
+/// A pattern: one that is itself the name of a repository is accepted, and matches that name.
+pub fn pattern(text: &str) {
+    for names in [Names::Tags, Names::Images, Names::Namespaces] {
+        let _ = patterns::compile(names, text, true);
+    }
+    let compiled = patterns::compile(Names::Repositories, text, true);
+    if text.parse::<RepositoryName>().is_ok() {
+        assert!(compiled.is_ok_and(|glob| glob.is_match(text)), "{text:?}");
+    }
+}
+
 /// The secret file of a cluster.
 pub fn secret_file(text: &str) {
     let _ = secret::Secret::parse(text);
@@ -175,6 +197,13 @@ mod tests {
         })
     }
 
+    #[test]
+    fn the_seeds_of_the_fuzzer_for_charts_pass() {
+        for seed in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/seeds/charts")).unwrap() {
+            super::chart(&std::fs::read(seed.unwrap().path()).unwrap());
+        }
+    }
+
     proptest! {
         #[test]
         fn report(bytes in damaged_report()) {
@@ -200,6 +229,11 @@ mod tests {
         #[test]
         fn documents(text in near(&["kind: policy\n", "kind: settings\n", "registry_names: [a.b]\n", "name: a\n", "mode: warn\n", "default: deny\n", "rules:\n", "- images: ['**:latest']\n", "  verb: deny\n", "  verb: {require: {max_age: 1d}}\n", "---\n", "[", "{", "*", "&a ", "*a", "!t "])) {
             super::documents(&text);
+        }
+
+        #[test]
+        fn pattern(text in near(&["a", "/", "*", "**", "{", "}", ",", "[", "]", "!", "-", ".", "?", "\\"])) {
+            super::pattern(&text);
         }
 
         #[test]

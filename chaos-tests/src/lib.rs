@@ -9,6 +9,7 @@
 
 #![warn(missing_docs)]
 
+pub mod audit_export;
 pub mod balancer;
 mod browser;
 pub mod checkers;

@@ -65,6 +65,7 @@ use crate::member::{Member, NodeId, NodeRecord};
 use crate::network::{CallError, Confirmed, Dialer, Identity, Network, Pong, RaftClient, Routes};
 use crate::promises::Promises;
 use crate::raft_log::RaftLog;
+use crate::receipts::ReceiptObserver;
 use crate::registry::Registry;
 use crate::rules::Rules;
 use crate::state_machine::REQUESTS_WINDOW;
@@ -144,6 +145,7 @@ pub struct Consensus {
 }
 
 struct ConsensusInner {
+    observer: OnceLock<ReceiptObserver>,
     options: Options,
     raft: Raft<TypeConfig, StateStore>,
     registry: Registry,
@@ -275,6 +277,7 @@ impl Consensus {
         let ping_client = RaftClient::new(dialer)?;
 
         let inner = ConsensusInner {
+            observer: OnceLock::new(),
             options,
             raft,
             registry,

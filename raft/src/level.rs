@@ -168,6 +168,9 @@ pub const SCANNER: u32 = 10;
 /// The state records when a cache first saw a manifest, and `min_age` can count from then.
 pub const SIGHTINGS: u32 = 10;
 
+/// A node may report a manifest without requests, which only sets the time of its last pull.
+pub const UNCOUNTED_PULLS: u32 = 10;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

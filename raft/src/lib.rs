@@ -33,6 +33,7 @@ mod promises;
 mod provenance;
 pub mod pull_counts;
 mod raft_log;
+mod receipts;
 mod records;
 pub mod recovery;
 mod referrer;
@@ -74,6 +75,7 @@ pub use names::{DocumentName, InvalidName, RepositoryName, Tag};
 pub use other_clusters::{ClusterFacts, ReportChange, ReportHead, ReportedImage};
 pub use promises::{Pin, Promises};
 pub use provenance::{ChangeNotes, CopyOrigin, OriginalChange, Provenance};
+pub use receipts::{Receipt, ReceiptObserver};
 pub use records::{
     Candidate, Change, Changed, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Referrer,
     RepositoryDeletion, RepositorySize, TagPush, TagRecord, TagVersion, TotalSize,

@@ -149,8 +149,13 @@ impl PullCounts {
         recent.map(|one| u64::from(one.pulls())).sum()
     }
 
-    /// Adds the requests that a node has answered. Returns by how much the pulls have increased.
+    /// Adds the requests that a node has answered. Returns by how much the pulls have increased. Without any requests,
+    /// only the time of the last pull changes.
     pub fn add_requests(&mut self, time_ms: u64, requests: ManifestRequests) -> u32 {
+        if requests.pulls() == 0 {
+            self.last_ms = self.last_ms.max(time_ms);
+            return 0;
+        }
         let day = self.day_of(time_ms);
         let before = day.requests.pulls();
         day.requests = day.requests.plus(requests);

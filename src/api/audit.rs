@@ -10,16 +10,17 @@ use serde::{Deserialize, Serialize};
 use super::documents::{owners, refused};
 use crate::access::Client;
 use crate::access::audit::{
-    AuditAction, AuditFilter, AuditPage, AuditRecord, AuditScope, CSV_HEADER, FOUND_MAX, NewestRecords, SearchError,
-    csv_remark,
+    AuditAction, AuditCompleteness, AuditFilter, AuditGap, AuditPage, AuditRecord, AuditScope, CSV_HEADER,
+    ClusterCoverage, FOUND_MAX, NewestRecords, SearchError, csv_remark,
 };
 use crate::documents::access::Permission;
 use crate::documents::teams::Teams;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{client, query, query_all};
 use crate::node::Node;
+use crate::node::auditing::Auditing;
 use crate::peers::client::PeerError;
-use crate::values::timestamp::{now, rfc3339};
+use crate::values::timestamp::{now, now_ms, rfc3339};
 use crate::values::{duration, patterns};
 
 /// The most searches for one download, and the size in bytes at which it ends earlier.
@@ -37,8 +38,10 @@ pub(crate) struct AuditRecords {
     /// If so: the value of `until` for the next page. During an upgrade, that may also follow an empty page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) next_until: Option<String>,
-    /// The names of nodes that did not answer, so their records are missing.
+    /// The names of nodes that did not answer, so their reads and their latest changes are missing.
     pub(crate) unreachable: Vec<String>,
+    /// From when the result is complete, and what may be missing. Releases before 0.17 do not say.
+    pub(crate) completeness: Option<AuditCompleteness>,
 }
 
 impl AuditRecords {
@@ -55,12 +58,42 @@ impl AuditRecords {
         }
         self
     }
+}
 
-    /// The records as lines under [`CSV_HEADER`], the newest first, after a line for each node whose records are missing.
-    pub(crate) fn csv_lines(&self) -> Vec<String> {
-        let missing =
-            |name: &String| csv_remark(&format!("The node {name} did not answer, so its records are missing."));
-        self.unreachable.iter().map(missing).chain(self.records.iter().rev().map(AuditRecord::to_csv)).collect()
+/// What the pages of a search have said about missing records, so that nothing is said twice.
+#[derive(Default)]
+pub(crate) struct ToldGaps {
+    gaps: Vec<AuditGap>,
+    /// A sentence for each gap.
+    pub(crate) sentences: Vec<String>,
+}
+
+impl ToldGaps {
+    /// Adds the gaps of a page, and returns the sentences that are new.
+    pub(crate) fn add(&mut self, page: &AuditRecords) -> &[String] {
+        let known = self.sentences.len();
+        if let Some(completeness) = &page.completeness {
+            for gap in &completeness.gaps {
+                if !self.gaps.iter().any(|told| told.repeats(gap)) {
+                    self.sentences.push(gap.sentence.clone());
+                    self.gaps.push(gap.clone());
+                }
+            }
+        } else {
+            for name in &page.unreachable {
+                let sentence = format!("The node {name} did not answer, so its records are missing.");
+                if !self.sentences.contains(&sentence) {
+                    self.sentences.push(sentence);
+                }
+            }
+        }
+        &self.sentences[known..]
+    }
+
+    /// A page as lines under [`CSV_HEADER`], the newest first, after a remark for each new gap.
+    pub(crate) fn csv_lines(&mut self, page: &AuditRecords) -> Vec<String> {
+        let remarks = self.add(page).iter().map(|sentence| csv_remark(sentence));
+        remarks.chain(page.records.iter().rev().map(AuditRecord::to_csv)).collect()
     }
 }
 
@@ -145,6 +178,7 @@ impl AuditQuery {
             action: action.map_err(|_| refused("action must be read, write or refused"))?,
             only_changes: self.only_changes,
             scope,
+            without_copies: false,
         })
     }
 }
@@ -202,34 +236,47 @@ pub(crate) async fn search_within(
     let wanted = asked.filter(scope_of(node, teams).await?)?;
     let limit = asked.limit.unwrap_or(FOUND_MAX);
     let mut newest = NewestRecords::new(limit);
-    newest.add_page(search(node, wanted.clone(), limit).await?);
 
     let members = node.consensus.members();
     let own = node.consensus.node_id();
-    let encoded = asked.encoded();
-    let others = members.iter().filter(|member| member.id != own).map(async |member| {
-        ask_peer(node, member, &encoded, wanted.scope.as_ref()).await.map_err(|error| {
-            tracing::debug!(%error, "a node did not search its audit log");
-            member.record.name.clone()
-        })
-    });
-    let mut unreachable = Vec::new();
-    for found in futures::future::join_all(others).await {
+    let encoded = format!("{}&copies=true", asked.encoded());
+    let searches = members
+        .iter()
+        .filter(|member| member.id != own)
+        .map(async |member| (&member.record.name, ask_peer(node, member, &encoded, wanted.scope.as_ref()).await));
+    let (here, mut pages) = futures::join!(search(node, wanted.clone(), limit), futures::future::join_all(searches));
+    pages.push((&node.config.name, Ok(here?)));
+    let mut coverage = ClusterCoverage::default();
+    for (name, found) in pages {
         match found {
-            Ok(AuditPage { records, next_until }) => {
+            Ok(mut page) => {
+                match page.coverage.take() {
+                    Some(answer) => coverage.answers.push(answer),
+                    None => coverage.not_recording.push(name.clone()),
+                }
                 // Earlier releases ignore some parameters.
-                let records = records.into_iter().filter_map(|record| wanted.select(record)).collect();
-                newest.add_page(AuditPage { records, next_until });
+                page.records = page.records.into_iter().filter_map(|record| wanted.select(record)).collect();
+                newest.add_page(page);
             }
-            Err(name) => unreachable.push(name),
+            Err(error) => {
+                tracing::debug!(%error, "a node did not search its audit log");
+                coverage.unreachable.push(name.clone());
+            }
         }
     }
 
-    let AuditPage { mut records, next_until } = newest.into_page();
+    let AuditPage { mut records, next_until, .. } = newest.into_page();
     for record in &mut records {
         record.sentence = Some(record.to_sentence());
     }
-    Ok(AuditRecords { records, is_cut: next_until.is_some(), next_until, unreachable })
+    let completeness = Some(coverage.completeness(&wanted, now_ms()));
+    Ok(AuditRecords {
+        records,
+        is_cut: next_until.is_some(),
+        next_until,
+        unreachable: coverage.unreachable,
+        completeness,
+    })
 }
 
 /// The result of a search as CSV, the newest record first. If there are too many, the last line says so.
@@ -239,9 +286,10 @@ pub(crate) async fn search_within(
 pub(crate) async fn export_csv(node: &Node, client: &Client, asked: &AuditQuery) -> Result<String, HttpError> {
     let mut asked = AuditQuery { limit: None, ..asked.clone() };
     let mut csv = format!("{CSV_HEADER}\n");
+    let mut told = ToldGaps::default();
     for _ in 0..EXPORT_PAGES_MAX {
         let found = search_all(node, client, &asked).await?;
-        for line in found.csv_lines() {
+        for line in told.csv_lines(&found) {
             csv.push_str(&line);
             csv.push('\n');
         }
@@ -295,7 +343,8 @@ pub(crate) async fn for_peer(
     scope: Option<AuditScope>,
 ) -> Result<AuditPage, HttpError> {
     let asked = AuditQuery::of(request)?;
-    search(node, asked.filter(scope)?, asked.limit.unwrap_or(FOUND_MAX)).await
+    let wanted = AuditFilter { without_copies: query(request, "copies").is_none(), ..asked.filter(scope)? };
+    search(node, wanted, asked.limit.unwrap_or(FOUND_MAX)).await
 }
 
 /// Searches this node's audit log for a node before 0.16, which only lets auditors ask. It takes an answer for complete
@@ -304,7 +353,7 @@ pub(crate) async fn for_earlier_peer(
     node: &Node,
     request: &HttpRequest,
 ) -> Result<Vec<AuditRecord<'static>>, HttpError> {
-    let wanted = AuditQuery::of(request)?.filter(None)?;
+    let wanted = AuditFilter { without_copies: true, ..AuditQuery::of(request)?.filter(None)? };
     let mut records = search(node, wanted, 2 * FOUND_MAX).await?.records;
     let excess = records.len().saturating_sub(FOUND_MAX);
     records.drain(..excess);
@@ -314,9 +363,15 @@ pub(crate) async fn for_earlier_peer(
 /// Searches this node's audit log.
 async fn search(node: &Node, wanted: AuditFilter, limit: usize) -> Result<AuditPage, HttpError> {
     let Some(log) = node.audit.clone() else { return Ok(AuditPage::default()) };
+    if let Some(auditing) = Auditing::of(node) {
+        auditing.catch_up().await;
+    }
     blocking_http(move || {
         log.search(&wanted, limit).map_err(|error| match error {
             SearchError::Busy => HttpError::busy(error.to_string()),
+            SearchError::Io(error) if error.kind() == std::io::ErrorKind::TimedOut => {
+                HttpError::busy(format!("{error}; try again later"))
+            }
             SearchError::Io(error) => {
                 tracing::error!(%error, "cannot read the audit log");
                 HttpError::internal()

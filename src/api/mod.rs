@@ -10,6 +10,7 @@ pub(crate) mod audit;
 pub(crate) mod blocks;
 pub(crate) mod cluster;
 pub(crate) mod deleted_images;
+pub(crate) mod deletions;
 pub(crate) mod documents;
 pub(crate) mod ended;
 pub(crate) mod follows;
@@ -67,6 +68,7 @@ pub(crate) fn configure(routes: &mut impl Routes) {
     retention::configure(routes);
     repositories::configure(routes);
     undo::configure(routes);
+    deletions::configure(routes);
     reporters::configure(routes);
     scanner::configure(routes);
     follows::configure(routes);

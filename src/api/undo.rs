@@ -1,5 +1,7 @@
 //! The HTTP API that takes changes back: those of an account, or the deletion of a repository.
 
+mod irreversible;
+
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::json::Object;
 use flotilla_raft::{Actor, RepositoryName, UnchangedRepository, level};
@@ -11,6 +13,7 @@ use super::documents::refused;
 use super::routes::Routes;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
+use crate::documents::scanner::SCANNER;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
@@ -72,7 +75,7 @@ impl UndoRequest {
         let by = bare(&self.by);
         let actor = match Actor::parse(by) {
             Actor::Other("") => return Err(refused("by: name an account, such as robot:ci")),
-            Actor::Retention => by.to_owned(),
+            Actor::Retention | Actor::Other(SCANNER) => by.to_owned(),
             Actor::Eviction => {
                 return Err(refused("by: what was evicted is fetched again by the next pull, and needs no undo"));
             }
@@ -114,14 +117,18 @@ async fn undo_changes(
     require_upgrade(&node).await?;
     // This node has caught up now, and may have learned that the client owns less.
     check_again(&request).await?;
-    let incident = asked.incident(client(&request)?.confined_to(Permission::Admin).map(OwnedScope::of))?;
+    let teams = client(&request)?.confined_to(Permission::Admin);
+    let owned = teams.clone().map(OwnedScope::of);
+    let is_dry_run = asked.dry_run;
+    let incident = blocking_http(move || asked.incident(owned)).await?;
     let is_in_future = *incident.times_ms.start() > node.consensus.now_ms();
     let unnamed = AuditOperation { account: incident.actor.clone(), ..AuditOperation::unnamed(AuditVerb::Undo) };
     notes.set([unnamed.clone()]);
-    let mut report = undo::undo(&node.consensus, &node.maintenance, incident, asked.dry_run, None).await?;
-    if !asked.dry_run {
+    let mut report = undo::undo(&node.consensus, &node.maintenance, incident.clone(), is_dry_run, None).await?;
+    if !is_dry_run {
         notes.set(operations(&report, &unnamed));
     }
+    irreversible::add_to(&mut report, &node, teams.as_ref(), &incident).await;
     if is_in_future {
         report.warnings.push("since is in the future: a time without an offset is UTC".to_owned());
     }

@@ -18,9 +18,10 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::api::{self, Node, Query, if_not_admin};
-use super::documents::{reviving, tell_warnings, texts};
+use super::documents::{reviving, texts};
 use super::output::{complain, say_empty, table};
 use super::password::ask;
+use super::preview::{tell_notes, tell_warnings};
 use crate::access::passwords::hashed;
 use crate::access::{ADMINS, Login};
 use crate::api::account::{AccountChanged, PasswordChange, Profile};
@@ -147,6 +148,7 @@ impl UserCommand {
                     let changes = create(&query.node, &User::new(name.clone(), groups, hashed(&password)?)).await?;
                     new.show(&query, &name, &password, format!("created user {name}"))?;
                     changes.iter().for_each(tell_warnings);
+                    changes.iter().for_each(tell_notes);
                     Ok(())
                 }
                 Self::List(query) => list_users(&query).await,

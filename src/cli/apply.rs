@@ -13,9 +13,10 @@ use serde_json::json;
 use similar::TextDiff;
 
 use super::api::{self, NoAnswer, Node};
-use super::documents::{reviving, show_changes, tell_warnings, text_at, texts_at};
+use super::documents::{reviving, show_changes, show_changes_after, text_at, texts_at};
 use super::lockout::{self, PendingChange, rollback_command};
 use super::output::{Format, complain, say, say_lines};
+use super::preview::{ShownPreview, tell_warnings};
 use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without};
 use super::teams::{self, TeamOwner};
 use super::{confirm, input, retention};
@@ -41,8 +42,9 @@ const LISTED_MAX: usize = 20;
 ///
 /// Each replaces the whole document with its name; other documents only change with --prune. In a terminal, the command asks before
 /// it removes immutable tags, quotas, retention rules, access rules, or parts of an enforced policy, before it
-/// stops images that run in Kubernetes from starting again, before it applies retention rules that delete something, and before it
-/// locks out the account in use. The owners of a team can apply its access rules, retention rules and robots.
+/// stops images that run in Kubernetes from starting again, before it applies retention rules that delete something, before it
+/// replaces what an owner wrote, and before it locks out the account in use.
+/// The owners of a team can apply its access rules, retention rules and robots.
 ///
 /// Example: `flotilla apply -f settings.yaml --diff`
 #[derive(Debug, Default, clap::Args)]
@@ -280,7 +282,7 @@ impl Apply {
         let all_names = Vec::from_iter(all_names);
         let body =
             if documents.is_empty() { "[]".to_owned() } else { join(documents.iter().map(|it| it.text.clone())) };
-        let PrunePlan { changes: planned, refusal } = match source {
+        let PrunePlan { changes: mut planned, refusal } = match source {
             Some(source) => self.plan(source, &body, revision).await?,
             None => PrunePlan::default(),
         };
@@ -329,6 +331,9 @@ impl Apply {
             }
         }
 
+        let preview =
+            if source.is_some() || pending.is_empty() { ShownPreview::of(&planned) } else { self.preview(&body).await };
+        is_asked |= preview.needs_confirmation();
         is_asked |= show_stopped(&self.node, deciding).await;
         let changes_retention = !new_rules.is_empty() || !deleted_rules.is_empty();
         is_asked |= retention::show_deletions(&self.node, new_rules, &deleted_rules).await;
@@ -341,6 +346,7 @@ impl Apply {
             match confirm::ask("Apply this?", self.is_piped()).await? {
                 Some(is_confirmed) => ensure!(is_confirmed, "Nothing was changed"),
                 None if self.diff => {
+                    preview.remove_from(&mut planned);
                     planned.iter().for_each(tell_warnings);
                     // On both streams, because a job may keep only one of them.
                     let names = Vec::from_iter(pending.into_iter().map(|change| change.name));
@@ -367,11 +373,18 @@ impl Apply {
                 self.node.send(Method::PUT, "/api/v1/documents", fill).await?
             }
         };
-        show_changes(response, self.format).await?;
+        show_changes_after(&preview, response, self.format).await?;
         if changes_retention {
             retention::warn_of_deletions(&self.node).await;
         }
         Ok(())
+    }
+
+    async fn preview(&self, body: &str) -> ShownPreview {
+        let fill = |request| {
+            reviving(request, self.revive_secrets).query(&[("edit", self.if_match.is_some())]).body(body.to_owned())
+        };
+        ShownPreview::ask(&self.node, fill).await
     }
 
     async fn plan(&self, source: &PruneSource, body: &str, revision: u64) -> anyhow::Result<PrunePlan> {

@@ -1,6 +1,5 @@
 //! `flotilla audit`: who did what.
 
-use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use clap::ValueEnum as _;
@@ -12,7 +11,7 @@ use super::image_names::{self, Digestible};
 use super::input;
 use super::output::{self, complain};
 use crate::access::audit::{AuditAction, CSV_HEADER};
-use crate::api::audit::{AuditQuery, AuditRecords};
+use crate::api::audit::{AuditQuery, AuditRecords, ToldGaps};
 use crate::values::escape;
 
 /// Search the audit logs of all nodes, and print who did what.
@@ -103,7 +102,7 @@ impl Audit {
         } else if found.records.is_empty() {
             self.explain_empty();
         }
-        warn_of_nodes(&found.unreachable);
+        self.tell_completeness(&found, ToldGaps::default().add(&found));
         Ok(())
     }
 
@@ -114,18 +113,40 @@ impl Audit {
         if found.records.is_empty() && !found.is_cut {
             self.explain_empty();
         }
-        let mut unreachable = BTreeSet::new();
+        let mut told = ToldGaps::default();
         loop {
-            found.csv_lines().into_iter().for_each(output::say);
-            unreachable.extend(found.unreachable);
+            told.csv_lines(&found).into_iter().for_each(output::say);
+
             if found.next_until.is_none() {
                 break;
             }
             asked.until = found.next_until;
             found = self.search(&asked).await?;
         }
-        warn_of_nodes(&Vec::from_iter(unreachable));
+        self.tell_completeness(&found, &told.sentences);
         Ok(())
+    }
+
+    fn tell_completeness(&self, found: &AuditRecords, gaps: &[String]) {
+        // Without logins, there is no log, which has been explained.
+        if found.records.is_empty() && !self.query.node.has_login() {
+            return;
+        }
+        for gap in gaps {
+            complain(format_args!("warning: {gap}"));
+        }
+        match &found.completeness {
+            Some(completeness) => {
+                let verdict = if gaps.is_empty() { "nothing is missing in this period; " } else { "" };
+                complain(format_args!(
+                    "note: {verdict}the log is complete since {}",
+                    output::time(&completeness.since)
+                ));
+            }
+            None => {
+                complain("warning: this node runs an earlier release, which cannot tell whether records are missing")
+            }
+        }
     }
 
     fn explain_empty(&self) {
@@ -164,16 +185,10 @@ fn hint_at_path(pattern: &str) -> Option<String> {
     Some(format!("{name} is one repository; for all below it, write --repository '{name}/**'"))
 }
 
-fn warn_of_nodes(unreachable: &[String]) {
-    for name in unreachable {
-        complain(format_args!("warning: {name} did not answer, so its records are missing"));
-    }
-}
-
 fn table(found: &AuditRecords) -> String {
     let mut table = output::table(["time", "node", "address", "status", "what happened", "allowed by"]);
     for record in &found.records {
-        let status = record.status.to_string();
+        let status = if record.is_request() { record.status.to_string() } else { "-".to_owned() };
         let sentence = record.sentence.as_deref().unwrap_or_default();
         let permission = record.permission().unwrap_or_else(|| "-".to_owned());
         table.add_row([&*record.time, &record.node, &record.address, &status, sentence, &permission]);

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::api::{self, Node};
 use super::lockout::{self, PendingChange};
 use super::output::{Format, complain, say, say_document, say_empty, table, time};
+use super::preview::{ShownPreview, tell_notes, tell_warnings};
 use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without};
 use super::teams::{self, TeamOwner};
 use super::{confirm, input, kinds, retention};
@@ -354,11 +355,16 @@ impl Rollback {
                 Some(text) => show_removed_rules(&self.node, &self.document, text).await?,
                 None => false,
             };
+            let mut preview = ShownPreview::default();
             let mut has_risk = false;
             let mut deciding = Vec::new();
             if let Some(text) = text {
                 // A node accepts no source in the text of an owner.
-                has_risk = show_risks(&self.node, &self.document, Some(without_source(&text))).await;
+                let bare = without_source(&text);
+                preview =
+                    ShownPreview::ask(&self.node, |request| reviving(request, self.revive_secrets).body(bare.clone()))
+                        .await;
+                has_risk = show_risks(&self.node, &self.document, Some(bare)).await;
                 if decides_on_pods(&self.document) {
                     deciding.push((self.document.clone(), text));
                 }
@@ -369,7 +375,7 @@ impl Rollback {
                 warn_of_copy(&self.node, &self.document).await?;
                 return self.format.report(&json!({ "changes": [] }));
             }
-            if (removes || has_risk || stops) && !self.yes {
+            if (removes || has_risk || stops || preview.needs_confirmation()) && !self.yes {
                 ensure!(confirm::ask("Restore it?", false).await? != Some(false), "Nothing was changed");
             }
             let fill = |request: RequestBuilder| {
@@ -379,7 +385,7 @@ impl Rollback {
                     None => request,
                 }
             };
-            show_changes(self.node.send(Method::POST, &path, fill).await?, self.format).await
+            show_changes_after(&preview, self.node.send(Method::POST, &path, fill).await?, self.format).await
         })
     }
 
@@ -425,6 +431,8 @@ impl Delete {
             let policies = if is_signer { texts(&self.node, Some("policy"), None).await? } else { Vec::new() };
             let empty = format!("kind: {}", self.document.kind_text());
             let removes = show_removed_rules(&self.node, &self.document, &empty).await?;
+            let fill = |request: RequestBuilder| request.query(&[("delete", self.document.as_str())]).body("[]");
+            let preview = ShownPreview::ask(&self.node, fill).await;
             let is_cluster = self.document.kind() == DocumentKind::Cluster;
             if is_cluster {
                 complain(format_args!(
@@ -439,10 +447,11 @@ impl Delete {
                 warn_of_copy(&self.node, &self.document).await?;
                 return self.format.report(&json!({ "changes": [] }));
             }
-            if (removes || is_cluster || has_risk || stops) && !self.yes {
+            if (removes || is_cluster || has_risk || stops || preview.needs_confirmation()) && !self.yes {
                 ensure!(confirm::ask("Delete it?", false).await? != Some(false), "Nothing was changed");
             }
-            show_changes(self.node.send(Method::DELETE, &path, |request| request).await?, self.format).await
+            show_changes_after(&preview, self.node.send(Method::DELETE, &path, |request| request).await?, self.format)
+                .await
         })
     }
 }
@@ -511,16 +520,15 @@ pub(super) fn reviving(request: RequestBuilder, revive_secrets: bool) -> Request
 
 /// Prints the response to a change.
 pub(super) async fn show_changes(answer: Response, format: Format) -> anyhow::Result<()> {
-    let changes = answer.json().await?;
-    format.report(&changes)?;
-    tell_changes(&changes)
+    show_changes_after(&ShownPreview::default(), answer, format).await
 }
 
-/// Prints the warnings about a document.
-pub(super) fn tell_warnings(ChangedDocument { document, warnings, .. }: &ChangedDocument) {
-    for warning in warnings {
-        complain(format_args!("warning: {document}: {}", warning.trim_start_matches(&format!("{document}: "))));
-    }
+/// Prints the response to a change, without what its preview has said.
+pub(super) async fn show_changes_after(preview: &ShownPreview, answer: Response, format: Format) -> anyhow::Result<()> {
+    let mut changes: DocumentChanges = answer.json().await?;
+    format.report(&changes)?;
+    preview.remove_from(&mut changes.changes);
+    tell_changes(&changes)
 }
 
 /// Prints changes for people.
@@ -537,9 +545,7 @@ pub(super) fn tell_changes(
             DocumentResult::Skipped => "skipped",
         };
         say(format_args!("{document} {result} (revision {revision})"));
-        for note in &change.notes {
-            complain(format_args!("note: {document}: {note}"));
-        }
+        tell_notes(change);
     }
     for follower in unconfirmed_followers {
         complain(format_args!(

@@ -45,6 +45,7 @@ mod node_setup;
 mod output;
 mod password;
 mod policy;
+mod preview;
 mod progress;
 mod promote;
 #[cfg(test)]

@@ -13,15 +13,15 @@ use serde_json::json;
 
 use super::api::{self, Node, Query};
 use super::confirm::Consent;
-use super::documents::texts;
 use super::image_names::{self, if_earlier_release};
 use super::output::{complain, counted, prompt, say_answer, say_empty, table, time};
+use super::preview::warn_of_deletions;
 use super::{tag, undo, unused};
 use crate::api::follows::FollowList;
 use crate::api::repositories::{Repositories, RepositoryDeleted, Sort};
 use crate::api::undo::{DeletedRepositories, RestorableRepository};
-use crate::documents::signer::Signer;
 use crate::registry::image::ImageName;
+use crate::registry::maintenance::PlannedDeletion;
 use crate::values::timestamp::whole_days;
 
 const DELETED: &str = "/api/v1/deleted-repositories";
@@ -246,20 +246,7 @@ impl Delete {
     }
 
     async fn delete(&self, name: &RepositoryName) -> anyhow::Result<()> {
-        if name.holds_scans() {
-            complain(format_args!(
-                "warning: {name} holds the scanner's results. Without them, every image is judged as if it were new, and may be denied"
-            ));
-        }
-        // Whoever may delete a repository need not be allowed to read the signers.
-        for text in texts(&self.query.node, Some("signer"), None).await.unwrap_or_default() {
-            if let Some(signer) = Signer::parse(&text).ok().filter(|signer| signer.repository.as_ref() == Some(name)) {
-                complain(format_args!(
-                    "warning: {name} holds the signatures of signer/{}, which would no longer count",
-                    signer.name
-                ));
-            }
-        }
+        warn_of_deletions(&self.query.node, [(name.clone(), PlannedDeletion::default())].into()).await;
         if self.dry_run {
             return self.show_plan(name).await;
         }

@@ -308,6 +308,20 @@ impl Issuer {
         });
         json!([self.url, self.audience, self.username, groups.collect::<Vec<_>>()]).to_string()
     }
+
+    /// Who gets into which group, in words.
+    pub(super) fn group_members(&self) -> Vec<(String, &str)> {
+        let mut members = Vec::new();
+        for (group, conditions) in &self.groups {
+            let claims =
+                Vec::from_iter(conditions.iter().map(|(claim, pattern)| format!("{claim}={:?}", pattern.as_str())));
+            members.push((
+                format!("user:{}/* from {} with {}", self.name, self.url, claims.join(" and ")),
+                group.as_str(),
+            ));
+        }
+        members
+    }
 }
 
 /// The [`Issuer::redirect_note`] for the text of a document, or that it has no `login`; `None` for other kinds.

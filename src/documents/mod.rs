@@ -8,6 +8,7 @@
 //! A document **never** acts by itself: it takes effect in the folder of its feature, or in `flotilla_raft::rules`.
 
 pub(crate) mod access;
+pub(crate) mod access_review;
 pub(crate) mod account;
 pub(crate) mod account_changes;
 mod alias;
@@ -50,6 +51,7 @@ pub(crate) mod restoring;
 pub(crate) mod retention;
 pub(crate) mod retention_copy;
 pub(crate) mod revocations;
+pub(crate) mod rights;
 pub(crate) mod scan_limit;
 pub(crate) mod scanner;
 #[cfg(test)]

@@ -32,7 +32,7 @@ use super::record::{AuditDetails, Record, RequestBody, RequestMetrics, ResponseB
 use super::route::{Availability, Route, is_action, is_page};
 use super::socket::Socket;
 use super::unsent::UnsentShare;
-use crate::access::audit::AuditLog;
+use crate::access::audit::{AuditLog, RequestReceipts};
 use crate::access::fairness::{Holder, PoolClient, Pools};
 use crate::access::{Access, Client, decode_basic};
 use crate::documents::access::Permission;
@@ -406,7 +406,8 @@ pub(crate) async fn guard(
         }
         match guard.admit(&mut request, route, &mut record).await {
             Ok(Admitted { actor, pool_client }) => {
-                actor::on_behalf_of(actor, pool_client.scope(handle(request, next))).await
+                let handler = RequestReceipts::collect(record.receipts.clone(), actor.clone(), handle(request, next));
+                actor::on_behalf_of(actor, pool_client.scope(handler)).await
             }
             Err(error) => (Some(request.into_parts().0), error.error_response()),
         }

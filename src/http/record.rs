@@ -38,7 +38,7 @@ use super::readiness::InFlight;
 use super::request::text;
 use super::route::{MANIFEST, is_page};
 use super::unsent::UnsentShare;
-use crate::access::audit::{AuditLog, AuditOperation, AuditRecord, AuditVerb, abbreviated};
+use crate::access::audit::{AuditLog, AuditOperation, AuditRecord, AuditVerb, RequestReceipts, abbreviated};
 use crate::access::fairness::connections::InUse;
 use crate::access::{Client, Reason};
 use crate::documents::access::Permission;
@@ -224,6 +224,8 @@ pub(super) struct Record {
     /// What the handler has stated. For a change, they are shared from the start, so that a client cannot keep them out of
     /// the log by disconnecting.
     operations: Option<OperationNotes>,
+    /// Set for an audited request that may change something.
+    pub(super) receipts: Option<RequestReceipts>,
     request_id: HeaderValue,
     status: u16,
     body: Option<RequestBody>,
@@ -246,6 +248,7 @@ impl Record {
             path: request.uri().path().to_owned(),
             client: request.peer_addr(),
             audit: None,
+            receipts: None,
             operations: if request.method().is_safe() { None } else { Some(OperationNotes::of(request.request())) },
             request_id,
             status: CLIENT_DISCONNECTED,
@@ -268,6 +271,9 @@ impl Record {
     /// Makes this request part of the audit log.
     pub(super) fn audit(&mut self, details: AuditDetails) {
         self.audit = Some(Box::new(details));
+        if !self.method.is_safe() {
+            self.receipts = Some(RequestReceipts::default());
+        }
     }
 
     /// Changes what the audit log will say about this request.
@@ -490,6 +496,8 @@ impl Record {
             operations,
             omitted_operations,
             dry_run: is_dry_run,
+            effects: Vec::new(),
+            part: 0,
             sentence: None,
             status: self.status,
             received_bytes: received,
@@ -510,7 +518,7 @@ impl Record {
                 record.allowed_by = Reason::Owner.name();
             }
         }
-        details.log.add(&record);
+        details.log.add_request(record, self.receipts.as_ref().map(RequestReceipts::take).unwrap_or_default());
     }
 }
 

@@ -127,6 +127,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/retention/preview", CaughtUp, &[("POST", ADMIN)]).also_for_owners().search(),
         Resource::new("/api/v1/retention/run", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/documents", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN)]).also_for_owners(),
+        Resource::new("/api/v1/documents/preview", CaughtUp, &[("POST", ADMIN)]).also_for_owners(),
         Resource::new("/api/v1/documents/sync", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/documents/config-map", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/documents/{kind}/{name}", CaughtUp, &[("GET", AUDIT), ("DELETE", ADMIN)])
@@ -144,6 +145,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/repositories/{repository}/tags/{tag}/rollback", CaughtUp, &[("POST", MANAGE)]),
         Resource::new("/api/v1/repositories", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/repositories/{repository}", CaughtUp, &[("DELETE", MANAGE)]),
+        Resource::new("/api/v1/deletions/{repository}/preview", CaughtUp, &[("POST", MANAGE)]).search(),
         Resource::new("/api/v1/unused-images", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
         Resource::new("/api/v1/deleted-repositories", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/deleted-repositories/{repository}/restore", CaughtUp, &[("POST", MANAGE)]),

@@ -3,6 +3,7 @@
 //!
 //! It **never** opens a port or decides in which order the parts start: `server/` does.
 
+pub(crate) mod auditing;
 pub(crate) mod cluster;
 pub(crate) mod health;
 pub(crate) mod scanning;

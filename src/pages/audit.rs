@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use super::layout::{Page, Section};
 use super::ui::{self, Heading, Icon, Tone};
 use crate::access::audit::{AuditOperation, AuditRecord, AuditVerb};
-use crate::api::audit::{AuditQuery, export_csv, search_all};
+use crate::api::audit::{AuditQuery, AuditRecords, export_csv, search_all};
 use crate::documents::access::Permission;
 use crate::http::error::HttpError;
 use crate::http::operations::OperationNotes;
@@ -70,12 +70,26 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         (filters(&request, &action, &since))
         @if node.audit.is_none() {
             (ui::note(Tone::Info, html! { "There is no audit log, because clients need not log in (" code { "auth = off" } ")." }))
+        } @else {
+            (completeness(&found))
         }
-        @for name in &found.unreachable { (ui::note(Tone::Warning, format!("{name} did not answer, so its records are missing."))) }
         @if found.records.is_empty() { (nothing(found.is_cut)) } @else { (table(&found.records, node.consensus.now_ms())) }
         @if !found.records.is_empty() || next.is_some() { (ui::pager(summary, None, next)) }
     };
     Ok(Page::new("Audit log", Section::Audit, &client).show(&content))
+}
+
+/// From when a search is complete, and what may be missing.
+pub(super) fn completeness(found: &AuditRecords) -> Markup {
+    let Some(completeness) = &found.completeness else { return html! {} };
+    html! {
+        @if !completeness.gaps.is_empty() {
+            (ui::notice(Tone::Warning, &html! { @for gap in &completeness.gaps { p { (gap.sentence) } } }))
+        }
+        @if let Some(since) = timestamp::parse(&completeness.since) {
+            p.muted { "The log is complete since " (ui::moment(since)) "." }
+        }
+    }
 }
 
 /// A short table of who did what and when, the newest first.

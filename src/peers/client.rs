@@ -257,6 +257,17 @@ impl PeerClient {
         answer.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
     }
 
+    /// Offers records of changes, and returns which ones the peer has. Releases before 0.17 answer 404.
+    pub(crate) async fn offer_changes<T: DeserializeOwned>(
+        &self,
+        peer: &Member,
+        offer: &impl serde::Serialize,
+    ) -> Result<T, PeerError> {
+        let request = self.control.post(self.url(peer, format_args!("/audit/changes")));
+        let answer = self.send(peer, request.json(offer).timeout(CONTROL_TIMEOUT)).await?;
+        answer.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
+    }
+
     /// The newest records in the audit log of a peer before 0.16 that match a query.
     pub(crate) async fn audit<T: DeserializeOwned>(&self, peer: &Member, query: &str) -> Result<T, PeerError> {
         self.read(peer, &format!("/audit?{query}"), CONTROL_TIMEOUT).await

@@ -226,7 +226,7 @@ pub(crate) struct AuditConfig {
     #[arg(default_value = "false")]
     pub(crate) stdout: bool,
 
-    /// Maximum size of all audit files together. The oldest records are deleted first
+    /// Maximum size of all audit files together. Changes get up to half of it, and reads never displace them
     #[arg(id = "audit.max_size", long = "audit-max-size", value_name = "SIZE", default_value = "1GiB")]
     #[arg(value_parser = values::size)]
     #[serde(serialize_with = "values::write_size")]

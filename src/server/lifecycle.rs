@@ -15,13 +15,14 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
-use crate::access::audit::AuditLog;
+use crate::access::audit::{AuditLog, note_interruption};
 use crate::api::documents::declared;
 use crate::blobs::Blobs;
 use crate::documents::{self, Document};
 use crate::http::certificate::{CertificateSource, PortCertificate};
 use crate::http::readiness::Readiness;
 use crate::kubernetes::{Controller, Failover, Installation, Kubernetes, Notice};
+use crate::node::auditing::Auditing;
 use crate::node::cluster::recovery::StartRequest;
 use crate::node::cluster::surplus::{self, Shrinking};
 use crate::node::cluster::{founding, recovery};
@@ -57,9 +58,6 @@ const LAST_RESPONSES_WITHIN: Duration = Duration::from_millis(50);
 
 /// How often to check whether something else fills the disk.
 const RESERVE_CHECKED_EVERY: Duration = Duration::from_secs(1);
-
-/// How often the audit log is told the time by which its records expire.
-const AUDIT_EXPIRED_EVERY: Duration = Duration::from_secs(10);
 
 /// The contents of an opened data directory.
 struct OpenedDataDir {
@@ -185,7 +183,11 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
     let blobs = Blobs::new(consensus.clone(), disk, config.clone(), PeerClient::new(&dialer)?);
     let node = web::Data::new(Node::new(blobs, secret, certificates, audit, kubernetes, installation));
 
+    if let Some(auditing) = Auditing::of(&node) {
+        auditing.start(&node).await?;
+    }
     drop(exit_guard);
+
     let ports = Ports::serve(&node, peer_listener).await?;
     match first_policies {
         Ok(None) => {}
@@ -238,6 +240,8 @@ fn open_start_files(config: &Config) -> anyhow::Result<StartFiles> {
     if config.auth != Auth::Off {
         let started = AuditLog::start(&config.data_dir.join("audit"), &config.name, &config.audit);
         audit = Some(started.context("cannot start the audit log")?);
+    } else {
+        note_interruption(&config.data_dir.join("audit")).context("cannot note the gap in the audit log")?;
     }
     Ok(StartFiles { secret, certificates, audit, first_policies: first_policies(&config.admission) })
 }
@@ -264,24 +268,12 @@ async fn join_at_next_start(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Lets audit records expire, but not by a date to which the clocks have just jumped.
-async fn expire_audit_records(node: web::Data<Node>) -> anyhow::Result<()> {
-    let trusted_ms = node.consensus.timeline()?.trusted_ms();
-    if let Some(audit) = &node.audit {
-        audit.expire_as_of(std::time::UNIX_EPOCH + Duration::from_millis(trusted_ms));
-    }
-    Ok(())
-}
-
 /// Starts the tasks that do not need a cluster, and the task that finds the cluster and then starts the other tasks.
 fn start_tasks(node: &web::Data<Node>) {
     let Node { tasks, config, consensus, certificates, .. } = node.get_ref();
     tasks.every("disk reserve", RESERVE_CHECKED_EVERY, config, |config| async move {
         blocking(move || reserve::hold(&config.data_dir).map(drop)).await?
     });
-    if node.audit.is_some() {
-        tasks.every("audit expiry", AUDIT_EXPIRED_EVERY, node, expire_audit_records);
-    }
     health::watch(node);
     node.guard.pools().connections.start(tasks);
     node.admission.start(tasks);
@@ -633,10 +625,10 @@ async fn stop(node: &Node, ports: Ports, is_graceful: bool) {
         // Each call has its own, short deadline.
         webhooks.stop(true).await;
     }
+    if let Some(auditing) = Auditing::of(node) {
+        auditing.finish().await;
+    }
     consensus.shutdown().await;
     ports.peers.stop(false).await;
-    if let Some(audit) = node.audit.clone() {
-        let _ = blocking(move || audit.close()).await;
-    }
     tracing::info!("stopped");
 }

@@ -88,3 +88,9 @@ pub(super) fn is_blank(letter: char) -> bool {
 pub(crate) fn list(text: &str) -> Vec<&str> {
     bare(text).split(',').map(bare).filter(|element| !element.is_empty()).collect()
 }
+
+/// The first of some items, separated by commas, as in `a, b and 3 more`.
+pub(crate) fn first_of(items: &[impl ToString], max: usize) -> String {
+    let named = Vec::from_iter(items.iter().take(max).map(ToString::to_string)).join(", ");
+    if items.len() > max { format!("{named} and {} more", items.len() - max) } else { named }
+}

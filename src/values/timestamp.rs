@@ -8,6 +8,11 @@ pub(crate) fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
+/// The time of [`now`] in milliseconds.
+pub(crate) fn now_ms() -> u64 {
+    now().as_millis() as u64
+}
+
 thread_local! {
     /// The last second that was formatted, since the Unix epoch, and its text. A busy node ends many requests in each.
     static LAST_SECOND: RefCell<(u64, String)> = const { RefCell::new((u64::MAX, String::new())) };

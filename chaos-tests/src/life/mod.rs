@@ -178,6 +178,9 @@ async fn run(operations: &[Operation], setup: Setup, keeps_logs: bool) -> Result
             break;
         }
     }
+    if result.is_ok() {
+        result = probes::audited::check(&mut life).await.context(Rule::Audited);
+    }
     if keeps_logs {
         result = life.world.registry.cluster.judged(result);
     }

@@ -20,7 +20,7 @@ words! {
 words! {
     /// An account, as `flotilla undo --by` names it.
     Actor {
-        Client = "anonymous",
+        Client = "robot:life",
         Retention = "retention",
     }
 }
@@ -94,7 +94,7 @@ pub(super) enum Operation {
     Import,
     /// `restore`: exports, imports into an empty registry, and continues there.
     Restore,
-    /// `undo anonymous 5` takes back what the account did in the last five steps. `undo anonymous 5 but 2` spares the last two.
+    /// `undo robot:life 5` takes back what the account did in the last five steps. `undo robot:life 5 but 2` spares the last two.
     Undo { by: Actor, steps: usize, spared: usize },
     /// `follow`: starts a second site, which is compared after each further step.
     Follow,

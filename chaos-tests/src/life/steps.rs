@@ -10,7 +10,7 @@ use super::model::{Model, Past, Pod};
 use super::names::{Architecture, Manifest, Reference, Repository, Tag};
 use super::observed::Life;
 use super::operation::{Actor, Operation, Scope};
-use super::probes::{blocked, clocks, forecasts, promoted, served, undo, withheld};
+use super::probes::{audited, blocked, clocks, forecasts, promoted, served, undo, withheld};
 use super::rules::{self, Rule, restored};
 use super::stand_ins::FILLER;
 use super::world::{Review, World};
@@ -134,7 +134,10 @@ impl Life {
             Operation::Export | Operation::Restore if self.is_emptied() => Ok(()),
             Operation::Export => self.export().await.map(drop).context(Rule::Restored),
             Operation::Import => self.import().await.context(Rule::Restored),
-            Operation::Restore => self.restore().await.context(Rule::Restored),
+            Operation::Restore => {
+                audited::check(self).await.context(Rule::Audited)?;
+                self.restore().await.context(Rule::Restored)
+            }
             Operation::Undo { by, steps, spared } => undo::recent(self, by, steps, spared).await,
             Operation::Follow => self.start_standby().await,
             Operation::Reverse => undo::reverse(self).await,

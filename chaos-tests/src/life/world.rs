@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -20,7 +21,7 @@ use super::names::{Architecture, Manifest, Reference, Repository, Tag};
 use super::stand_ins::{Served, StandIn};
 use crate::client::{Client, Reply, Way};
 use crate::cluster::{Cluster, Options, binary};
-use crate::fixture::SOON;
+use crate::fixture::{SOON, flotilla, robot_token};
 use crate::image::sha256;
 use crate::process::Process;
 use crate::wait::until_ok;
@@ -38,6 +39,9 @@ const COMMAND_LIMIT: Duration = Duration::from_secs(90);
 
 /// The name of the second Kubernetes cluster.
 pub(super) const REMOTE: &str = "remote";
+
+/// The token of `robot:life`, which sends the requests. It is the same in a registry that is restored.
+static TOKEN: LazyLock<String> = LazyLock::new(robot_token);
 
 pub(super) struct World {
     pub(super) registry: Registry,
@@ -94,6 +98,19 @@ pub(super) struct Pull {
 /// Formats a time as the nodes do, so that the texts can be compared.
 pub(super) fn rfc3339(time_ms: u64) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time_ms)).to_string()
+}
+
+/// Lets the robot, the reporter and the second site in. Logins are only on because there is no audit log without them.
+async fn admit(cluster: &Cluster) -> Result<()> {
+    let hash = sha256(TOKEN.as_bytes()).replace("sha256:", "");
+    let robot = json!({"kind": "robot", "name": "life", "groups": ["admins"], "tokens": [{"sha256": hash}]});
+    let file = cluster.folder().join("access.yaml").display().to_string();
+    fs::write(&file, format!("{robot}\n---\n{{kind: access, rules: [{{who: [anonymous], may: admin}}]}}"))?;
+    let secret = cluster.secret_file().display().to_string();
+    let (done, said) =
+        flotilla(&["apply", "-f", &file, "--url", &cluster.node(0).url, "--secret-file", &secret]).await?;
+    ensure!(done, "{said}");
+    Ok(())
 }
 
 impl World {
@@ -233,9 +250,16 @@ impl World {
 
 impl Registry {
     async fn start(nodes: usize, clocks: bool, kubeconfig: PathBuf) -> Result<Self> {
-        let options = Options::with_args(["--kubeconfig", &kubeconfig.display().to_string()]);
-        let cluster = Cluster::start(Options { nodes, webhooks: true, clocks, ..options }).await?;
-        Ok(Self { client: cluster.client(), webhooks: cluster.api_server()?, cluster, commands: AtomicUsize::new(0) })
+        let options =
+            Options::with_args(["--kubeconfig", &kubeconfig.display().to_string(), "--audit-max-age", "3650d"]);
+        let cluster = Cluster::start(Options { nodes, webhooks: true, clocks, auth: true, ..options }).await?;
+        admit(&cluster).await?;
+        Ok(Self {
+            client: cluster.client().logged_in("life", &TOKEN),
+            webhooks: cluster.api_server()?,
+            cluster,
+            commands: AtomicUsize::new(0),
+        })
     }
 
     async fn set_clocks(&self, ahead: Duration) -> Result<()> {
@@ -278,7 +302,7 @@ impl Registry {
         let node = &nodes[self.commands.fetch_add(1, Ordering::Relaxed) % nodes.len()];
         let mut command = Command::new(binary()?);
         node.share_clock(command.as_std_mut());
-        command.args(arguments).env("FLOTILLA_URL", &node.url).env("FLOTILLA_SECRET_FILE", self.cluster.secret_file());
+        command.args(arguments).env("FLOTILLA_URL", &node.url).env("FLOTILLA_USER", format!("life:{}", *TOKEN));
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
         child.stdin.take().context("standard input")?.write_all(input.as_bytes()).await?;

@@ -15,6 +15,7 @@ use crate::answer::Answer;
 use crate::command::{Command, Proposal};
 use crate::member::NodeId;
 use crate::network::{Call, CallError, ProposeReply};
+use crate::receipts::{OpenReceipt, Receipt, ReceiptObserver};
 
 /// How often to check, during a call to the leader, whether it still leads.
 const LEADER_WATCHED_EVERY: Duration = Duration::from_millis(100);
@@ -26,6 +27,11 @@ const LEVEL_TIMEOUT: Duration = Duration::from_secs(10);
 const APPLIED_EVERYWHERE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Consensus {
+    /// Reports the proposals of this node from now on. Only the first call has an effect.
+    pub fn observe_proposals(&self, observer: ReceiptObserver) {
+        let _ = self.inner.observer.set(observer);
+    }
+
     /// Proposes a command to the leader, which may be this node. Retries under the same request id until the command is
     /// applied, for up to ten seconds. Gives up after two seconds without a quorum.
     pub async fn propose(&self, request_id: Uuid, command: Command) -> Result<Answer, ProposeError> {
@@ -36,6 +42,7 @@ impl Consensus {
             actor: actor::current().to_string(),
             command,
         });
+        let mut open = OpenReceipt::new(&self.inner.observer, &proposal);
         let mut sent = false;
         let began = Instant::now();
         let attempts = async {
@@ -51,6 +58,12 @@ impl Consensus {
             answer = tokio::time::timeout(ELECTION_TIMEOUT, attempts) => answer.ok().flatten(),
             () = self.touch_lost() => None,
         };
+        match &answer {
+            Some(Answer { revision, result: Ok(_) }) => open.receipt = Some(Receipt::Applied(*revision)),
+            None if sent => {}
+            _ => open.receipt = None,
+        }
+        drop(open);
         self.inner.latencies.proposal.observe(began.elapsed());
         if let Some(Answer { revision, result: Ok(_) }) = &answer
             && !self.wait_for_second_zone(&proposal.command, *revision).await

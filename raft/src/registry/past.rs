@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use flotilla_storage::{Digest, Keyspace, StorageError};
+use uuid::Uuid;
 
 use super::{Registry, digest_after};
+use crate::answer::Answer;
 use crate::cursor::Place;
 use crate::names::{RepositoryName, Tag};
 use crate::records::{Change, Changed, FormerManifest, ManifestRecord, TagVersion};
-use crate::state_machine::journal::{CHANGES, envelopes};
+use crate::state_machine::journal::{CHANGES, REQUESTS, envelopes};
 use crate::state_machine::keys;
 use crate::state_store::AppliedRow;
 
@@ -186,7 +188,6 @@ impl Registry {
 
     /// Up to `limit` changes after a position, in order. Leaves out the changes that are reported only to followers.
     pub fn changes(&self, after: Place, limit: usize) -> Result<Vec<(Place, Change)>, StorageError> {
-        let is_reported = |change: &Change| !matches!(change.what, Changed::TagRenew | Changed::LateBlob);
         let mut changes = self.changes_where(after, limit, is_reported)?;
         let clock_history = self.clock_history()?;
         for (place, change) in &mut changes {
@@ -199,6 +200,41 @@ impl Registry {
     /// Followers recognize the history by their times, so a reset of the clock does not correct these.
     pub fn all_changes(&self, after: Place, limit: usize) -> Result<Vec<(Place, Change)>, StorageError> {
         self.changes_where(after, limit, |_| true)
+    }
+
+    /// The changes of one revision, without those that are reported only to followers.
+    pub fn changes_at(&self, revision: u64) -> Result<Vec<Change>, StorageError> {
+        let mut changes = Vec::new();
+        let mut row_before = CHANGES.before(revision);
+        while let Some((key, row)) = self.stored_rows(&CHANGES.rows(), row_before.as_deref(), 1)?.pop() {
+            for envelope in envelopes(&row) {
+                let (place, change): (Place, Change) = self.decoded(self.close_if_damaged(envelope)?)?;
+                if place.revision > revision {
+                    return Ok(changes);
+                }
+                if place.revision == revision && is_reported(&change) {
+                    changes.push(change);
+                }
+            }
+            row_before = Some(key);
+        }
+        Ok(changes)
+    }
+
+    /// The answers to at least the proposals that were applied after a revision, by request id; `None` if some of them
+    /// are no longer remembered.
+    pub fn answers_after(&self, revision: u64) -> Result<Option<BTreeMap<Uuid, Answer>>, StorageError> {
+        let mut answers = BTreeMap::new();
+        let mut row_before = REQUESTS.before(revision);
+        while let Some((key, row)) = self.stored_rows(&REQUESTS.rows(), row_before.as_deref(), 1)?.pop() {
+            for envelope in envelopes(&row) {
+                let (id, answer): (Uuid, Answer) = self.decoded(self.close_if_damaged(envelope)?)?;
+                answers.insert(id, answer);
+            }
+            row_before = Some(key);
+        }
+        let floor: u64 = self.row(&keys::request_floor())?.unwrap_or(0);
+        Ok(if revision < floor { None } else { Some(answers) })
     }
 
     /// The last revision whose changes may have been forgotten; 0 if no change has been.
@@ -249,4 +285,9 @@ impl Registry {
             }
         }
     }
+}
+
+/// Whether a change is also reported to others than followers.
+fn is_reported(change: &Change) -> bool {
+    !matches!(change.what, Changed::TagRenew | Changed::LateBlob)
 }

@@ -30,6 +30,9 @@ pub(super) fn count(state: &mut State<'_>, report: &PullReport) -> Applied {
                 let Some(mut counts) = counts_of(state, repository, digest)? else { continue };
                 let added = counts.add_requests(time_ms, *requests);
                 state.put(keys::pull_counts(repository, digest), &counts)?;
+                if requests.pulls() == 0 {
+                    continue;
+                }
                 // The `GET` of a platform belongs to the pull of its index. A `HEAD` begins a pull.
                 let added = if state.is_in_index(repository, digest)? { requests.heads } else { added };
                 add_to_repository(state, repository, time_ms, added)?;

@@ -1,10 +1,11 @@
 //! Records as CSV, for spreadsheets. Each is one line, and no cell is a formula.
 
+use super::operation::{AuditOperation, AuditVerb};
 use super::record::AuditRecord;
 use crate::values::escape;
 
 /// The first line.
-pub(crate) const CSV_HEADER: &str = "time,who,what,names,digest,status,allowed_by,authenticated_by,address,user_agent,method,path,revision,node,request_id";
+pub(crate) const CSV_HEADER: &str = "time,who,what,names,digest,status,allowed_by,authenticated_by,address,user_agent,method,path,revision,node,request_id,effects";
 
 impl AuditRecord<'_> {
     /// The record as a line under [`CSV_HEADER`], without the line end.
@@ -18,7 +19,13 @@ impl AuditRecord<'_> {
                 names.push(&operation.name);
             }
         }
-        let cells: [&str; 15] = [
+        for effect in self.effects.iter().filter(|effect| effect.verb != AuditVerb::AddManifest) {
+            if !names.contains(&effect.name.as_str()) {
+                names.push(&effect.name);
+            }
+        }
+        let effects = Vec::from_iter(self.effects.iter().map(effect_text));
+        let cells: [&str; 16] = [
             &self.time,
             &self.who,
             &self.sentence.clone().unwrap_or_else(|| self.to_sentence()),
@@ -34,8 +41,21 @@ impl AuditRecord<'_> {
             &self.revision.map(|revision| revision.to_string()).unwrap_or_default(),
             &self.node,
             &self.request_id,
+            &effects.join(" | "),
         ];
         cells.map(cell).join(",")
+    }
+}
+
+/// An effect as `REVISION VERB NAME`, followed by the manifests of a tag before and after, or by a right.
+fn effect_text(effect: &AuditOperation) -> String {
+    let verb = serde_json::json!(effect.verb);
+    let start =
+        format!("{} {} {}", effect.revision.unwrap_or_default(), verb.as_str().unwrap_or_default(), effect.name);
+    match (&effect.right, effect.previous.as_deref(), effect.digest.as_deref()) {
+        (Some(right), ..) => format!("{start} {}", right.to_string().replace('|', "¦")),
+        (None, None, None) => start,
+        (None, before, after) => format!("{start} {} {}", before.unwrap_or("none"), after.unwrap_or("none")),
     }
 }
 

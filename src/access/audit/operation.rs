@@ -5,6 +5,8 @@ use std::fmt::Display;
 use flotilla_raft::RepositoryName;
 use serde::{Deserialize, Serialize};
 
+use crate::documents::rights::RightChange;
+
 /// One thing that a request did. If the request has failed, one that it was meant to do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -30,6 +32,18 @@ pub(crate) struct AuditOperation {
     /// The revision to which a tag or a document was rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) to_revision: Option<u64>,
+    /// For an effect: its revision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) revision: Option<u64>,
+    /// For an effect on a tag: its manifest afterwards, unless it was deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) digest: Option<String>,
+    /// For an effect on a tag: its manifest before, unless it is new.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) previous: Option<String>,
+    /// For the effect `change_right`: who has gained or lost what.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) right: Option<Box<RightChange>>,
 }
 
 impl AuditOperation {
@@ -43,6 +57,10 @@ impl AuditOperation {
             teams: Vec::new(),
             account: None,
             to_revision: None,
+            revision: None,
+            digest: None,
+            previous: None,
+            right: None,
         }
     }
 
@@ -55,6 +73,12 @@ impl AuditOperation {
     pub(crate) fn with_manifest(mut self, digest: impl Display) -> Self {
         self.manifests.push(abbreviated(&digest.to_string()).to_owned());
         self
+    }
+
+    /// The manifests that an effect concerns, the one that it has brought first.
+    pub(super) fn digests(&self) -> impl Iterator<Item = &str> {
+        let in_name = self.name.split_once('@').map(|(_, digest)| digest);
+        [self.digest.as_deref(), self.previous.as_deref(), in_name].into_iter().flatten()
     }
 
     /// The repository in its name, if the verb concerns repositories.
@@ -90,6 +114,7 @@ pub(crate) enum AuditVerb {
     /// A tag was set or deleted. Earlier releases did not record which.
     ChangeTag,
     RollBackTag,
+    AddManifest,
     DeleteManifest,
     DeleteBlob,
     DeleteRepository,
@@ -129,10 +154,13 @@ pub(crate) enum AuditVerb {
     EndAllTokens,
     /// The new document of a user has another password.
     SetPassword,
+    /// A new version of a document gives somebody a right, or takes one away.
+    ChangeRight,
     ReadDocument,
     /// Documents were sent, and none of them has changed.
     KeepDocuments,
     PreviewDocuments,
+    PreviewDeletion,
 
     LogIn,
     LogOut,
@@ -202,6 +230,7 @@ impl AuditVerb {
                 | Self::ReadDocument
                 | Self::KeepDocuments
                 | Self::PreviewDocuments
+                | Self::PreviewDeletion
                 | Self::LogIn
                 | Self::LogOut
                 | Self::CheckLogin
@@ -222,7 +251,7 @@ impl AuditVerb {
     }
 
     /// Whether the name of its operation is a repository, or something in one.
-    pub(super) fn concerns_repository(self) -> bool {
+    pub(crate) fn concerns_repository(self) -> bool {
         matches!(
             self,
             Self::Push
@@ -231,6 +260,7 @@ impl AuditVerb {
                 | Self::DeleteTag
                 | Self::ChangeTag
                 | Self::RollBackTag
+                | Self::AddManifest
                 | Self::DeleteManifest
                 | Self::DeleteBlob
                 | Self::DeleteRepository
@@ -255,11 +285,11 @@ impl AuditVerb {
 
     /// Whether it says more about a document that another operation of the same request has changed.
     pub(super) fn is_detail(self) -> bool {
-        matches!(self, Self::AddToken | Self::EndToken | Self::EndAllTokens | Self::SetPassword)
+        matches!(self, Self::AddToken | Self::EndToken | Self::EndAllTokens | Self::SetPassword | Self::ChangeRight)
     }
 
     /// Whether the name of its operation is a document.
-    pub(super) fn concerns_document(self) -> bool {
+    pub(crate) fn concerns_document(self) -> bool {
         matches!(
             self,
             Self::CreateDocument
@@ -272,6 +302,7 @@ impl AuditVerb {
                 | Self::EndToken
                 | Self::EndAllTokens
                 | Self::SetPassword
+                | Self::ChangeRight
                 | Self::ReadDocument
         )
     }

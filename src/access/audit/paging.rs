@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::coverage::LogCoverage;
 use super::record::AuditRecord;
 use crate::values::timestamp::{self, rfc3339};
 
@@ -20,6 +21,8 @@ pub(crate) struct AuditPage {
     pub(crate) records: Vec<AuditRecord<'static>>,
     /// If records were left out: they are all before this time, and those of the page are not.
     pub(crate) next_until: Option<String>,
+    /// `None` if the node keeps no records of changes, as releases before 0.17.
+    pub(crate) coverage: Option<LogCoverage>,
 }
 
 impl AuditPage {
@@ -32,14 +35,14 @@ impl AuditPage {
             // Otherwise, the next page would be the same.
             Some(time) if is_cut && oldest == newest => time.to_owned(),
             Some(time) if is_cut => just_after(time),
-            _ => return Self { records, next_until: None },
+            _ => return Self { records, next_until: None, coverage: None },
         };
         records.retain(|record| *record.time >= *next_until);
-        Self { records, next_until: Some(next_until) }
+        Self { records, next_until: Some(next_until), coverage: None }
     }
 }
 
-/// Keeps the newest of the records that it gets, in whatever order they come.
+/// Keeps the newest of the records that it gets, in whatever order they come, and only one copy of each change.
 pub(crate) struct NewestRecords {
     limit: usize,
     by_time: BTreeMap<String, Vec<AuditRecord<'static>>>,
@@ -63,15 +66,22 @@ impl NewestRecords {
             return;
         }
         let same_time = self.by_time.entry(record.time.to_string()).or_default();
+        if let Some(position) = same_time.iter().position(|known| known.is_copy_of(&record)) {
+            // A node that has gone back to an earlier release drops the effects.
+            if same_time[position].effects.len() >= record.effects.len() {
+                return;
+            }
+            self.count -= weight(&same_time.remove(position));
+        }
         if same_time.len() < SAME_TIME_MAX {
+            self.count += weight(&record);
             same_time.push(record);
-            self.count += 1;
         }
         while self.count > self.limit
             && self.by_time.len() > 1
             && let Some((time, oldest)) = self.by_time.pop_first()
         {
-            self.count -= oldest.len();
+            self.count -= oldest.iter().map(weight).sum::<usize>();
             self.next_until = Some(just_after(&time));
         }
     }
@@ -82,7 +92,7 @@ impl NewestRecords {
             && *time > *self.begins_at()
         {
             self.by_time = self.by_time.split_off(&time);
-            self.count = self.by_time.values().map(Vec::len).sum();
+            self.count = self.by_time.values().flatten().map(weight).sum();
             self.next_until = Some(time);
         }
         for record in page.records {
@@ -94,11 +104,16 @@ impl NewestRecords {
     pub(crate) fn into_page(self) -> AuditPage {
         let mut records = Vec::with_capacity(self.count);
         for mut same_time in self.by_time.into_values() {
-            same_time.sort_by(|one, other| one.node.cmp(&other.node));
+            same_time.sort_by(|one, other| one.node.cmp(&other.node).then(one.revision.cmp(&other.revision)));
             records.append(&mut same_time);
         }
-        AuditPage { records, next_until: self.next_until }
+        AuditPage { records, next_until: self.next_until, coverage: None }
     }
+}
+
+/// For how many records one counts, so that a page of large ones fits into memory.
+fn weight(record: &AuditRecord<'_>) -> usize {
+    1 + record.effects.len() / 20
 }
 
 /// The next millisecond. Times are compared as text, so a damaged one only has to get longer.

@@ -9,10 +9,13 @@ use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
 
+use super::gaps::{Gap, GapCause, Gaps};
 use crate::access::fairness::{Holder, PoolUsage, Shortage};
 use crate::process::config::AuditConfig;
 use crate::values::timestamp::rfc3339;
@@ -75,6 +78,34 @@ pub(super) fn files(dir: &Path) -> io::Result<Vec<(SystemTime, PathBuf)>> {
     Ok(files)
 }
 
+/// What one directory of requests gets of the audit log, and where it reports what it loses.
+#[derive(Clone)]
+pub(super) struct LogShare {
+    pub(super) config: AuditConfig,
+    pub(super) node: String,
+    /// Set if all records have this account.
+    pub(super) account: Option<&'static str>,
+    /// The size of the changes, in bytes.
+    pub(super) changes_bytes: Arc<AtomicU64>,
+    pub(super) gaps: Gaps,
+    pub(super) shortage: Shortage,
+}
+
+impl LogShare {
+    /// Half of what the changes leave, in bytes.
+    pub(super) fn max_size(&self) -> u64 {
+        let all = self.config.max_size.as_u64();
+        (all - self.changes_bytes.load(Ordering::Relaxed).min(all / 2)) / 2
+    }
+
+    /// Notes that records are deleted from the file that was last written at this time.
+    fn note_deletion(&self, modified: SystemTime) {
+        let until_ms = modified.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let gap = Gap::new(GapCause::ReadsDeleted, &self.node, 0, until_ms);
+        self.gaps.add(Gap { account: self.account.map(str::to_owned), ..gap });
+    }
+}
+
 /// Deletes old records of one log.
 #[derive(Default)]
 pub(super) struct Pruner {
@@ -85,21 +116,16 @@ pub(super) struct Pruner {
 impl Pruner {
     /// Deletes what is too much, or too old at the time `as_of`, and reports the clients whose records were deleted first.
     /// Does blocking I/O.
-    pub(super) fn prune(
-        &mut self,
-        dir: &Path,
-        config: &AuditConfig,
-        as_of: Option<SystemTime>,
-        shortage: &Shortage,
-    ) -> io::Result<()> {
+    pub(super) fn prune(&mut self, dir: &Path, share: &LogShare, as_of: Option<SystemTime>) -> io::Result<()> {
         for (modified, path) in files(dir)? {
             let age = as_of.and_then(|as_of| as_of.duration_since(modified).ok());
-            if age.is_some_and(|age| age > config.max_age) && !begins_with(&path, CURRENT) {
+            if age.is_some_and(|age| age > share.config.max_age) && !begins_with(&path, CURRENT) {
+                share.note_deletion(modified);
                 fs::remove_file(path)?;
             }
         }
         self.written.retain(|path, _| path.exists());
-        let max_size = config.max_size.as_u64();
+        let max_size = share.max_size();
         // Each round removes a file, or at least a hundredth of one.
         loop {
             let mut all = files(dir)?;
@@ -110,13 +136,14 @@ impl Pruner {
                 return Ok(());
             }
             all.retain(|(_, path)| !begins_with(path, CURRENT));
-            let Some((_, oldest)) = all.first() else { return Ok(()) };
-            match self.remove_from_largest(&all, max_size / FILES) {
-                Ok(Some(holder)) => shortage.note(&holder),
+            let Some((modified, oldest)) = all.first() else { return Ok(()) };
+            match self.remove_from_largest(&all, share) {
+                Ok(Some(holder)) => share.shortage.note(&holder),
                 other => {
                     if let Err(error) = other {
                         tracing::warn!(%error, dir = %dir.display(), "cannot keep the audit records of smaller clients");
                     }
+                    share.note_deletion(*modified);
                     fs::remove_file(oldest)?;
                 }
             }
@@ -124,7 +151,7 @@ impl Pruner {
     }
 
     /// If a client has more than a quarter of these files, removes its records from the oldest one, and returns it.
-    fn remove_from_largest(&mut self, all: &[(SystemTime, PathBuf)], file_max: u64) -> io::Result<Option<Holder>> {
+    fn remove_from_largest(&mut self, all: &[(SystemTime, PathBuf)], share: &LogShare) -> io::Result<Option<Holder>> {
         let mut pool_usage = PoolUsage::default();
         let mut total = 0;
         for (_, path) in all {
@@ -141,7 +168,8 @@ impl Pruner {
         let Some(position) = all.iter().position(|(_, path)| has_records(path)) else { return Ok(None) };
         let (modified, path) = &all[position];
         let before = position.checked_sub(1).map(|position| all[position].1.as_path());
-        let target = kept_file(path, before, *modified, file_max);
+        let target = kept_file(path, before, *modified, share.max_size() / FILES);
+        share.note_deletion(*modified);
         self.written.remove(path);
         self.written.remove(&target);
         keep_others(path, &target, largest, *modified)?;
@@ -224,10 +252,8 @@ pub(super) fn sender(who: &str, has_login: bool, address: &str) -> Option<Holder
 
 #[cfg(test)]
 mod tests {
-    use bytesize::ByteSize;
-
+    use super::super::tests::share;
     use super::*;
-    use crate::access::fairness::Pool;
 
     const MAX_SIZE: u64 = 20_000;
 
@@ -235,8 +261,7 @@ mod tests {
     /// subjects of the problems.
     fn left(who: impl Fn(u64, u64) -> String) -> (String, Vec<String>) {
         let folder = tempfile::tempdir().expect("a folder");
-        let shortage = Shortage::of(Pool::AuditLog);
-        let config = AuditConfig { stdout: false, max_size: ByteSize::b(MAX_SIZE), max_age: Duration::from_secs(3600) };
+        let share = share(MAX_SIZE);
         let mut pruner = Pruner::default();
         let began = SystemTime::now() - Duration::from_secs(60);
         for number in 0..50 {
@@ -248,12 +273,12 @@ mod tests {
                 writeln!(file, "{record}").expect("written");
             }
             file.set_modified(began + Duration::from_secs(number)).expect("dated");
-            pruner.prune(folder.path(), &config, None, &shortage).expect("pruned");
+            pruner.prune(folder.path(), &share, None).expect("pruned");
         }
         let files = files(folder.path()).expect("listed");
         let text: String = files.iter().map(|(_, path)| fs::read_to_string(path).expect("read")).collect();
         assert!((MAX_SIZE * 3 / 4..=MAX_SIZE).contains(&(text.len() as u64)), "{} bytes", text.len());
-        (text, shortage.problems().into_iter().map(|problem| problem.subject).collect())
+        (text, share.shortage.problems().into_iter().map(|problem| problem.subject).collect())
     }
 
     #[test]
@@ -266,14 +291,13 @@ mod tests {
     #[test]
     fn a_flood_in_the_current_file_pushes_out_no_older_records() {
         let folder = tempfile::tempdir().expect("a folder");
-        let shortage = Shortage::of(Pool::AuditLog);
-        let config = AuditConfig { stdout: false, max_size: ByteSize::b(MAX_SIZE), max_age: Duration::from_secs(3600) };
+        let share = share(MAX_SIZE);
         let record = |who| format!("{}\n", serde_json::json!({"who": who, "address": "::1", "authenticated_by": "a"}));
         let older = folder.path().join("audit-1.jsonl");
         fs::write(&older, record("user:alice")).expect("written");
         fs::write(folder.path().join(CURRENT), record("robot:ci").repeat(1000)).expect("written");
-        Pruner::default().prune(folder.path(), &config, None, &shortage).expect("pruned");
-        assert!(older.exists() && shortage.problems().is_empty());
+        Pruner::default().prune(folder.path(), &share, None).expect("pruned");
+        assert!(older.exists() && share.shortage.problems().is_empty());
     }
 
     #[test]

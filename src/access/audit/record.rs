@@ -1,12 +1,15 @@
 //! The record of one request, and its line in the audit log.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::operation::{AuditOperation, abbreviated};
+use crate::values::timestamp;
 
-/// A request to the client port.
+/// A request to the client port. Without a `method`, it is a change that the nodes have made by themselves, or a further
+/// `part` of a record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct AuditRecord<'a> {
@@ -57,6 +60,12 @@ pub(crate) struct AuditRecord<'a> {
     /// How many further operations the request had.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) omitted_operations: u64,
+    /// What has happened to tags, manifests, documents and rights.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) effects: Vec<AuditOperation>,
+    /// From 1 on, this only has further effects of the record with the same `request_id`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) part: u64,
     /// Whether the client only asked what would happen.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) dry_run: bool,
@@ -80,11 +89,89 @@ pub(crate) struct AuditRecord<'a> {
 }
 
 impl AuditRecord<'_> {
+    /// The record without its borrows.
+    pub(super) fn into_owned(self) -> AuditRecord<'static> {
+        fn owned<T: ToOwned + ?Sized + 'static>(value: Cow<'_, T>) -> Cow<'static, T> {
+            Cow::Owned(value.into_owned())
+        }
+        AuditRecord {
+            time: owned(self.time),
+            node: owned(self.node),
+            request_id: owned(self.request_id),
+            who: owned(self.who),
+            groups: owned(self.groups),
+            address: owned(self.address),
+            method: owned(self.method),
+            path: owned(self.path),
+            tags: owned(self.tags),
+            also: owned(self.also),
+            manifests: owned(self.manifests),
+            authenticated_by: self.authenticated_by.map(owned),
+            login: self.login.map(owned),
+            user_agent: self.user_agent.map(owned),
+            repository: self.repository.map(owned),
+            digest: self.digest.map(owned),
+            allowed_by: self.allowed_by.map(owned),
+            ..self
+        }
+    }
+
+    /// Sets the effects, and fills the fields about the repository in the path that the request has left empty.
+    pub(super) fn set_effects(&mut self, effects: Vec<AuditOperation>) {
+        if let Some(repository) = &self.repository
+            && self.tags.is_empty()
+        {
+            let prefix = format!("{repository}:");
+            self.tags =
+                effects.iter().filter_map(|effect| Some(effect.name.strip_prefix(&prefix)?.to_owned())).collect();
+        }
+        self.revision = self.revision.or_else(|| effects.last()?.revision);
+        self.effects = effects;
+        if self.digest.is_none() {
+            self.digest = self.main_digest().map(|digest| digest.to_owned().into());
+        }
+    }
+
+    /// The image that all affected tags have got or lost, or else the only affected manifest. Signatures do not count.
+    pub(super) fn main_digest(&self) -> Option<&str> {
+        let is_of_tag = |effect: &&AuditOperation| !effect.name.contains('@') && !effect.name.contains(":sha256-");
+        let mut digests =
+            BTreeSet::from_iter(self.effects.iter().filter(is_of_tag).filter_map(|it| it.digests().next()));
+        if digests.is_empty() {
+            digests.extend(self.effects.iter().filter_map(|effect| effect.digests().next()));
+        }
+        if digests.len() == 1 { digests.pop_first() } else { None }
+    }
+
+    /// Its time in milliseconds since the Unix epoch.
+    pub(super) fn time_ms(&self) -> u64 {
+        timestamp::parse(&self.time).unwrap_or_default().as_millis() as u64
+    }
+
+    /// Whether it describes a request, and not only effects or a loss.
+    pub(crate) fn is_request(&self) -> bool {
+        !self.method.is_empty()
+    }
+
+    /// Whether both are copies of one change.
+    pub(super) fn is_copy_of(&self, other: &AuditRecord<'_>) -> bool {
+        self.request_id == other.request_id
+            && self.time == other.time
+            && self.node == other.node
+            && self.who == other.who
+            && self.method == other.method
+            && self.path == other.path
+            && self.revision == other.revision
+            && self.status == other.status
+            && (self.is_change() || other.is_change())
+    }
+
     /// Whether a manifest or blob was sent, received, tagged or asked for.
     pub(super) fn is_about(&self, digest: &str) -> bool {
         let stated = self.operations.iter().flat_map(|operation| &operation.manifests);
         self.digest.as_deref() == Some(digest)
             || self.path.ends_with(digest)
+            || self.effects.iter().flat_map(AuditOperation::digests).any(|other| other == digest)
             || self.manifests.iter().chain(stated).any(|manifest| manifest == abbreviated(digest))
     }
 
@@ -106,6 +193,16 @@ impl AuditRecord<'_> {
     pub(super) fn has_unknown_outcome(&self) -> bool {
         self.status >= 499
     }
+}
+
+/// The time of a line, without parsing it.
+pub(super) fn time_in(line: &str) -> Option<&str> {
+    Some(line.strip_prefix(r#"{"time":""#)?.split_once('"')?.0)
+}
+
+/// Whether a line is for a read, without parsing it. In a text from a client, the quotes would be escaped.
+pub(super) fn is_read(line: &str) -> bool {
+    line.contains(r#""method":"GET""#) || line.contains(r#""method":"HEAD""#)
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -164,7 +261,8 @@ impl Lines {
             self.text.push(b']');
             quotes += 2 + 2 * list.len();
         }
-        let has_rare_fields = record.rule.is_some() || !record.operations.is_empty() || record.dry_run;
+        let has_rare_fields =
+            record.rule.is_some() || !record.operations.is_empty() || !record.effects.is_empty() || record.dry_run;
         if has_rare_fields || needs_escapes(&self.text[start..], quotes) {
             self.text.truncate(start);
             let json = serde_json::to_string(record).expect("a record is always JSON");

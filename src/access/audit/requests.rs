@@ -12,9 +12,9 @@ use super::record::AuditRecord;
 const WHOLE_PATH_MAX: usize = 500;
 
 impl AuditRecord<'_> {
-    /// What the request did, or was meant to do. Only empty for a record that reports lost ones.
+    /// What the request did, or was meant to do. Only empty for a record without a request.
     pub(crate) fn operations(&self) -> Cow<'_, [AuditOperation]> {
-        if !self.operations.is_empty() || self.is_gap() {
+        if !self.operations.is_empty() || !self.is_request() {
             return Cow::Borrowed(&self.operations);
         }
         let mut found = Vec::new();
@@ -40,7 +40,7 @@ impl AuditRecord<'_> {
 
     /// Whether the request has changed something, or may have. Lost records count, because they may have been changes.
     pub(crate) fn is_change(&self) -> bool {
-        if self.is_gap() {
+        if self.is_gap() || !self.effects.is_empty() {
             return true;
         }
         // A node that is not ready fails before it has looked at the client.
@@ -143,7 +143,8 @@ impl AuditRecord<'_> {
             ("POST", ["documents", kind, name, "rollback"]) => {
                 named(AuditVerb::RollBackDocument, &format!("{kind}/{name}"))
             }
-            ("POST", ["retention" | "running", "preview"]) => unnamed(AuditVerb::PreviewDocuments),
+            ("POST", ["retention" | "running" | "documents", "preview"]) => unnamed(AuditVerb::PreviewDocuments),
+            ("POST", ["deletions", .., "preview"]) => named(AuditVerb::PreviewDeletion, repository),
             ("PUT", ["settings"]) => named(AuditVerb::ApplyDocument, "settings/default"),
             ("PUT", ["policies", name]) => named(AuditVerb::ApplyDocument, &format!("policy/{name}")),
             ("DELETE", ["policies", name]) => named(AuditVerb::DeleteDocument, &format!("policy/{name}")),

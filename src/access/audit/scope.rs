@@ -42,7 +42,8 @@ impl AuditScope {
             let has_worked = record.status < 400;
             operations.extend(record.operations().iter().filter_map(|operation| self.part_of(operation, has_worked)));
         }
-        if !is_whole && operations.is_empty() {
+        let effects = Vec::from_iter(record.effects.iter().filter_map(|effect| self.part_of(effect, true)));
+        if !is_whole && operations.is_empty() && effects.is_empty() {
             return None;
         }
 
@@ -66,6 +67,8 @@ impl AuditScope {
             dry_run: record.dry_run,
             manifests: record.manifests,
             operations,
+            effects,
+            part: record.part,
             ..AuditRecord::default()
         };
         if is_inside {
@@ -78,6 +81,7 @@ impl AuditScope {
             confined.sent_bytes = record.sent_bytes;
             confined.duration_ms = record.duration_ms;
         } else {
+            confined.digest = confined.main_digest().map(|digest| digest.to_owned().into());
             let visible = BTreeSet::from_iter(confined.operations.iter().flat_map(|operation| &operation.manifests));
             confined.manifests.to_mut().retain(|manifest| visible.contains(manifest));
         }
@@ -90,7 +94,9 @@ impl AuditScope {
         if operation.verb.concerns_document() {
             part.teams.retain(|team| self.teams.contains(team));
             let is_theirs = !part.teams.is_empty() || self.documents.contains(&part.name);
-            return is_theirs.then_some(part);
+            // The groups of a robot, and rules for former paths, may be those of others.
+            let is_hidden = part.right.as_ref().is_some_and(|right| !right.is_within(&self.paths));
+            return (is_theirs && !is_hidden).then_some(part);
         }
         if !operation.verb.concerns_repository() {
             return None;

@@ -8,11 +8,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use flotilla_raft::Actor;
 use flotilla_raft::rules::GlobMatcher;
 
+use super::AuditLog;
+use super::changes::ChangeReader;
 use super::lines::each_block_from_the_end;
 use super::operation::{AuditVerb, abbreviated, repository_in};
 use super::paging::{AuditPage, NewestRecords};
+use super::pruning::files;
+use super::record::{AuditRecord, is_read, time_in};
 use super::scope::AuditScope;
-use super::{AuditLog, AuditRecord, Log, files};
+use super::writer::Log;
 use crate::values::timestamp::rfc3339;
 
 /// How long a search waits for others.
@@ -40,9 +44,47 @@ impl AuditLog {
     /// A file cannot be read, or other searches take too long.
     pub(crate) fn search(&self, wanted: &AuditFilter, limit: usize) -> Result<AuditPage, SearchError> {
         let mut newest = NewestRecords::new(limit);
-        self.0.known.search(wanted, &mut newest)?;
-        self.0.anonymous.search(wanted, &mut newest)?;
-        Ok(newest.into_page())
+        // The runs are read first, and the gaps last, so that neither claims more than was searched.
+        let mut coverage = self.0.changes.coverage()?;
+        let is_adopting = self.0.changes.adopt_after_ms()?.is_some();
+        let digests = wanted.digests.iter().map(|digest| abbreviated(digest)).collect();
+        let only_node = wanted.without_copies.then(|| self.node());
+        self.0.changes.read(&mut ChangeSearch { wanted, digests, only_node, newest: &mut newest })?;
+        if !wanted.only_changes || is_adopting {
+            self.0.known.search(wanted, &mut newest)?;
+            self.0.anonymous.search(wanted, &mut newest)?;
+        }
+        coverage.gaps = self.0.gaps.all();
+        Ok(AuditPage { coverage: Some(coverage), ..newest.into_page() })
+    }
+}
+
+struct ChangeSearch<'a> {
+    wanted: &'a AuditFilter,
+    /// The abbreviated digests of the filter.
+    digests: HashSet<&'a str>,
+    only_node: Option<&'a str>,
+    newest: &'a mut NewestRecords,
+}
+
+impl ChangeReader for ChangeSearch<'_> {
+    fn wants(&self, oldest_ms: u64, newest_ms: u64) -> bool {
+        self.wanted.action != Some(AuditAction::Read)
+            && *rfc3339(newest_ms) >= *self.newest.begins_at().max(&self.wanted.since)
+            && self.wanted.until.as_ref().is_none_or(|until| rfc3339(oldest_ms) < *until)
+    }
+
+    fn read(&mut self, json: &str) -> bool {
+        if time_in(json).is_some_and(|time| time < self.newest.begins_at() || !self.wanted.includes_time(time)) {
+            return true;
+        }
+        let Ok(found) = self.wanted.record_in(json, &self.digests) else { return false };
+        if let Some(record) = found
+            && self.only_node.is_none_or(|node| record.node == node)
+        {
+            self.newest.add(record);
+        }
+        true
     }
 }
 
@@ -75,7 +117,7 @@ impl Log {
                             continue;
                         }
                     }
-                    if let Some(record) = wanted.record_in(line, &digests) {
+                    if let Ok(Some(record)) = wanted.record_in(line, &digests) {
                         newest.add(record);
                     }
                 }
@@ -99,16 +141,6 @@ fn keep_manifests(record: &mut AuditRecord<'_>, digests: &HashSet<&str>) {
     }
 }
 
-/// The time of a line, without parsing it.
-fn time_in(line: &str) -> Option<&str> {
-    Some(line.strip_prefix(r#"{"time":""#)?.split_once('"')?.0)
-}
-
-/// Whether a line is for a read, without parsing it. In a text from a client, the quotes would be escaped.
-fn is_read(line: &str) -> bool {
-    line.contains(r#""method":"GET""#) || line.contains(r#""method":"HEAD""#)
-}
-
 /// Whether a line may be about one of these abbreviated digests. That is much faster than parsing it.
 fn may_mention(line: &str, digests: &HashSet<&str>) -> bool {
     let mut named = line.match_indices("sha").filter_map(|(start, _)| line.get(start..start + 19));
@@ -130,6 +162,8 @@ pub(crate) struct AuditFilter {
     pub(crate) only_changes: bool,
     /// What the client may see, if it is an owner without the permission `audit`.
     pub(crate) scope: Option<AuditScope>,
+    /// Whether the changes of other nodes are left out. A release before 0.17 would show them twice.
+    pub(crate) without_copies: bool,
 }
 
 /// A kind of request.
@@ -155,16 +189,16 @@ impl AuditFilter {
     }
 
     /// As [`Self::select`] for a line, which is only parsed if it may match. `digests` are the abbreviated ones.
-    fn record_in(&self, line: &str, digests: &HashSet<&str>) -> Option<AuditRecord<'static>> {
+    fn record_in(&self, line: &str, digests: &HashSet<&str>) -> serde_json::Result<Option<AuditRecord<'static>>> {
         let cannot_match = (self.only_changes && is_read(line))
             || (!digests.is_empty() && !may_mention(line, digests))
             || self.scope.as_ref().is_some_and(|scope| !scope.may_be_in(line));
         if cannot_match {
-            return None;
+            return Ok(None);
         }
-        let mut record = serde_json::from_str::<AuditRecord<'static>>(line).ok()?;
+        let mut record = serde_json::from_str::<AuditRecord<'static>>(line)?;
         keep_manifests(&mut record, digests);
-        self.select(record)
+        Ok(self.select(record))
     }
 
     fn includes_time(&self, time: &str) -> bool {
@@ -174,7 +208,9 @@ impl AuditFilter {
     fn matches(&self, record: &AuditRecord<'_>) -> bool {
         let is_repository = |glob: &GlobMatcher| {
             let mut images = Vec::from_iter(record.also.iter().map(String::as_str));
-            for operation in record.operations.iter().filter(|operation| operation.verb.concerns_repository()) {
+            for operation in
+                record.operations.iter().chain(&record.effects).filter(|operation| operation.verb.concerns_repository())
+            {
                 images.push(&operation.name);
                 images.extend(operation.source.as_deref());
             }
@@ -184,7 +220,9 @@ impl AuditFilter {
         // Also somebody who tried to log in under this name.
         let is_who = |who: &String| {
             let user = Actor::parse(who).user().unwrap_or(who);
+            // The command line also writes `user:` before a name such as `retention`.
             *who == record.who
+                || (user == record.who && !matches!(Actor::parse(user), Actor::Operator | Actor::Anonymous))
                 || Actor::parse(&record.who) == Actor::User(user)
                 || record.login.as_deref() == Some(user)
         };

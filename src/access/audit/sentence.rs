@@ -1,5 +1,7 @@
 //! Says in one sentence what a record means. Sentences are never stored, so their words can change.
 
+use std::collections::BTreeSet;
+
 use flotilla_raft::actor::ANONYMOUS;
 
 use super::operation::{AuditOperation, AuditVerb};
@@ -25,6 +27,7 @@ impl AuditRecord<'_> {
         let did = clauses(&operations, |wording| wording.past);
         let to_do = clauses(&operations, |wording| wording.infinitive);
         let mut sentence = match self.status {
+            _ if !self.is_request() => who,
             ..=399 if self.is_dry_run() => format!("{who} made a dry run of a request to {to_do}"),
             ..=399 if self.may_be_dry_run() => format!("{who} {did}, or made a dry run of that"),
             ..=399 => format!("{who} {did}"),
@@ -43,6 +46,7 @@ impl AuditRecord<'_> {
             403 => format!("{who} was not allowed to {to_do}"),
             status => format!("{who} failed to {to_do}: {}", failure(status)),
         };
+        sentence.push_str(&self.effects_text(&operations));
         if self.dry_run && self.status >= 400 {
             sentence.push_str(" (a dry run)");
         }
@@ -50,6 +54,34 @@ impl AuditRecord<'_> {
             sentence.push_str(&format!(" (the record leaves out {} more)", self.omitted_operations));
         }
         sentence + "."
+    }
+
+    /// The end of the sentence: the effects that the `operations` do not imply.
+    fn effects_text(&self, operations: &[AuditOperation]) -> String {
+        let has_worked = self.is_request() && self.status < 400;
+        let named = BTreeSet::from_iter(operations.iter().map(|operation| operation.name.as_str()));
+        let is_implied =
+            |effect: &AuditOperation| effect.verb == AuditVerb::AddManifest || named.contains(effect.name.as_str());
+        let unsaid = self.effects.iter().filter(|effect| effect.right.is_none() && !(has_worked && is_implied(effect)));
+        let did = clauses(&Vec::from_iter(unsaid.cloned()), |wording| wording.past);
+        let mut text = match (self.is_request(), did.is_empty()) {
+            (true, true) => String::new(),
+            (true, false) if has_worked => format!(", which {did}"),
+            (true, false) => format!(", but in fact {did}"),
+            (false, true) => " also changed rights".to_owned(),
+            (false, false) if self.part > 0 => format!(" also {did}"),
+            (false, false) => format!(" {did}"),
+        };
+        let mut rights = Vec::from_iter(self.effects.iter().filter_map(|effect| effect.right.as_deref()));
+        rights.sort_by_key(|right| !right.concerns_administrators());
+        let mut listed = Vec::from_iter(rights.iter().take(LISTED_MAX).map(ToString::to_string));
+        if rights.len() > LISTED_MAX {
+            listed.push(format!("{} more rights change", rights.len() - LISTED_MAX));
+        }
+        if !listed.is_empty() {
+            text.push_str(&format!(": {}", escape::line(&joined(&listed, ", and "))));
+        }
+        text
     }
 
     /// Why the request was allowed, in words; `None` if it was refused or needs no permission.
@@ -67,6 +99,13 @@ impl AuditRecord<'_> {
             other => other,
         };
         Some(words.to_owned())
+    }
+}
+
+impl AuditOperation {
+    /// What was done, as in `removed the node n3`.
+    pub(crate) fn to_clause(&self) -> String {
+        clause(&[self], |wording| wording.past)
     }
 }
 
@@ -187,6 +226,7 @@ fn wording(verb: AuditVerb) -> VerbWording {
         AuditVerb::DeleteTag => words("deleted", "delete", "the tag(s) {}"),
         AuditVerb::ChangeTag => words("changed", "change", "the tag(s) {}"),
         AuditVerb::RollBackTag => words("rolled", "roll", "the tag(s) {} back"),
+        AuditVerb::AddManifest => words("added", "add", "the manifest(s) {}"),
         AuditVerb::DeleteManifest => words("deleted", "delete", "the manifest(s) {}"),
         AuditVerb::DeleteBlob => words("deleted", "delete", "the blob(s) {}"),
         AuditVerb::DeleteRepository => words("deleted", "delete", "the repository {}"),
@@ -219,10 +259,12 @@ fn wording(verb: AuditVerb) -> VerbWording {
         AuditVerb::EndToken => words("ended", "end", "an earlier token of {}"),
         AuditVerb::EndAllTokens => words("ended", "end", "all earlier tokens of {}"),
         AuditVerb::SetPassword => words("changed", "change", "the password(s) of {}"),
+        AuditVerb::ChangeRight => words("changed", "change", "rights in {}"),
         AuditVerb::ReadDocument => words("read", "read", "the document(s) {}"),
         AuditVerb::KeepDocuments => words("applied", "apply", "documents without changing any"),
         AuditVerb::PreviewDocuments => words("previewed", "preview", "the effect of documents"),
 
+        AuditVerb::PreviewDeletion => words("previewed", "preview", "a deletion in {}"),
         AuditVerb::LogIn => words("logged", "log", "in"),
         AuditVerb::LogOut => words("logged", "log", "out"),
         AuditVerb::CheckLogin => words("checked", "check", "their login"),

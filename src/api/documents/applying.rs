@@ -1,6 +1,6 @@
 //! Turns documents into one change: compares them with those in force, and proposes what differs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use actix_web::ResponseError as _;
@@ -17,6 +17,7 @@ use tokio::sync::Mutex;
 use super::copies::{CopyChanges, CopyHandling};
 use super::{ChangedDocument, DocumentResult, refused};
 use crate::api::{propose, require_level};
+use crate::documents::access_review::{AccessReview, ChangeAuthor};
 use crate::documents::delegation::{has_teams, is_retention};
 use crate::documents::follow::Follow;
 use crate::documents::in_force::{DocumentError, InForce};
@@ -184,12 +185,14 @@ pub(crate) struct Terms {
     pub(super) is_dry_run: bool,
     /// Whether they are all documents of a source, such as a directory in Git.
     pub(super) is_sync: bool,
+    /// Whether they were made from the versions in force.
+    pub(super) is_edit: bool,
 }
 
 impl Terms {
     /// The terms for documents that were read at a revision, and must not have changed since.
     pub(crate) fn since(revision: u64, is_dry_run: bool) -> Self {
-        Self { unchanged_since: Some(revision), is_dry_run, ..Self::default() }
+        Self { unchanged_since: Some(revision), is_dry_run, is_edit: true, ..Self::default() }
     }
 
     fn secrets(self) -> SecretTerms {
@@ -247,6 +250,7 @@ pub(super) async fn plan(
     let members = node.consensus.members();
     let now_ms = node.consensus.now_ms();
     let applied = node.consensus.applied_index();
+    let actor = flotilla_raft::actor::current();
     blocking_http(move || {
         let mut documents = documents;
         let mut kept = Vec::new();
@@ -353,9 +357,38 @@ pub(super) async fn plan(
             change.warnings.extend(teams.warnings(name, None)?);
             changes.push(change);
         }
+        if !terms.is_restored {
+            let author = ChangeAuthor {
+                name: &actor,
+                owned: owned.as_ref(),
+                has_read: terms.is_edit || terms.expected.is_some(),
+            };
+            add_consequences(
+                &AccessReview::of(&registry, &in_force, author, &differing, &gone)?,
+                &differing,
+                &mut changes,
+            )?;
+        }
         Ok::<_, HttpError>((changes, differing))
     })
     .await
+}
+
+/// Adds to each change what it means for who has access. Does blocking I/O.
+fn add_consequences(
+    review: &AccessReview<'_>,
+    put: &[Document],
+    changes: &mut [ChangedDocument],
+) -> Result<(), StorageError> {
+    let texts = BTreeMap::from_iter(put.iter().map(|document| (&document.name, document.text.as_str())));
+    for change in changes.iter_mut().filter(|change| change.result.is_made()) {
+        let found = review.consequences(&change.document, texts.get(&change.document).copied())?;
+        change.needs_confirmation = !found.warnings.is_empty();
+        change.rights = found.rights;
+        change.warnings.extend(found.warnings);
+        change.notes.extend(found.notes);
+    }
+    Ok(())
 }
 
 async fn put_once(

@@ -6,9 +6,8 @@ use flotilla_raft::{DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 
 use super::{ChangedDocument, DocumentResult};
-use crate::access::audit::{AuditOperation, AuditVerb};
+use crate::access::audit::{AccountEffects, AuditOperation, AuditVerb};
 use crate::documents::Document;
-use crate::documents::account::{Robot, RobotToken, User};
 use crate::http::operations::OperationNotes;
 use crate::node::Node;
 use crate::process::blocking::blocking;
@@ -88,24 +87,9 @@ impl ChangedAccount {
     fn describe(&self, registry: &Registry, operations: &mut Vec<AuditOperation>) -> Result<(), StorageError> {
         let before = self.text_at(registry, self.revisions[0])?;
         let after = self.text_at(registry, self.revisions[1])?;
-        if self.name.kind() == DocumentKind::User {
-            let before = before.and_then(|text| User::parse(&text).ok());
-            let after = after.and_then(|text| User::parse(&text).ok());
-            if before.zip(after).is_some_and(|(before, after)| before.password != after.password) {
-                operations.push(AuditOperation::new(AuditVerb::SetPassword, &self.name));
-            }
-            return Ok(());
-        }
-
-        let before = before.and_then(|text| Robot::parse(&text).ok());
-        let after = after.and_then(|text| Robot::parse(&text).ok());
-        let mut teams = Vec::from_iter(before.iter().chain(&after).filter_map(|robot| robot.team.clone()));
-        teams.dedup();
-        if let Some(after) = after {
-            let earlier = before.map(|robot| robot.tokens).unwrap_or_default();
-            for verb in token_changes(&earlier, &after.tokens) {
-                operations.push(AuditOperation { teams: teams.clone(), ..AuditOperation::new(verb, &self.name) });
-            }
+        let AccountEffects { teams, verbs } = AccountEffects::between(&self.name, before.as_deref(), after.as_deref());
+        for verb in verbs {
+            operations.push(AuditOperation { teams: teams.clone(), ..AuditOperation::new(verb, &self.name) });
         }
         operations[self.position].teams = teams;
         Ok(())
@@ -113,37 +97,5 @@ impl ChangedAccount {
 
     fn text_at(&self, registry: &Registry, revision: u64) -> Result<Option<String>, StorageError> {
         Ok(registry.document_at(&self.name, revision)?.and_then(|(_, version)| version.text))
-    }
-}
-
-fn token_changes(before: &[RobotToken], after: &[RobotToken]) -> Vec<AuditVerb> {
-    let has = |tokens: &[RobotToken], token: &RobotToken| tokens.iter().any(|other| other.hash() == token.hash());
-    let mut verbs = Vec::new();
-    if after.iter().any(|token| !has(before, token)) {
-        verbs.push(AuditVerb::AddToken);
-    }
-    let kept = before.iter().filter(|token| has(after, token)).count();
-    if kept < before.len() {
-        verbs.push(if kept == 0 { AuditVerb::EndAllTokens } else { AuditVerb::EndToken });
-    }
-    verbs
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn tokens(digits: &str) -> Vec<RobotToken> {
-        digits.chars().map(|digit| RobotToken { sha256: digit.to_string().repeat(64), expires: None }).collect()
-    }
-
-    #[test]
-    fn a_rotation_is_told_apart_from_a_revocation() {
-        let changes = |before: &str, after: &str| token_changes(&tokens(before), &tokens(after));
-        assert_eq!(changes("", "a"), [AuditVerb::AddToken]);
-        assert_eq!(changes("a", "ab"), [AuditVerb::AddToken]);
-        assert_eq!(changes("ab", "bc"), [AuditVerb::AddToken, AuditVerb::EndToken]);
-        assert_eq!(changes("ab", "c"), [AuditVerb::AddToken, AuditVerb::EndAllTokens]);
-        assert!(changes("ab", "BA").is_empty());
     }
 }

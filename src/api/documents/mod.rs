@@ -8,6 +8,7 @@ pub(crate) mod editing;
 mod file_warnings;
 mod idle;
 pub(super) mod owners;
+mod preview;
 mod sync;
 pub(crate) mod unconfirmed;
 
@@ -24,8 +25,8 @@ use super::routes::Routes;
 use crate::documents::access::Permission;
 use crate::documents::account::is_account;
 use crate::documents::revocations::shown_text;
+use crate::documents::rights::RightChange;
 use crate::documents::source::is_empty_list;
-use crate::documents::team_review::TeamReview;
 use crate::documents::teams::Teams;
 use crate::documents::{CHANGE_MAX, Document, parse_stored};
 use crate::http::body::read_body;
@@ -58,6 +59,7 @@ pub(crate) fn configure(routes: &mut impl Routes) {
     routes
         .service(list_documents)
         .service(put_documents)
+        .service(preview::preview_documents)
         .service(sync::sync_documents)
         .service(declared::apply_config_map)
         .service(get_document)
@@ -126,7 +128,13 @@ pub(crate) struct ChangedDocument {
     /// The revision of the version in force, or of the deletion.
     pub(crate) revision: u64,
     pub(crate) result: DocumentResult,
-    /// The parts of the document that have no effect for now.
+    /// Who gains or loses which right.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) rights: Vec<RightChange>,
+    /// Whether a person should read the warnings before the change is made.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) needs_confirmation: bool,
+    /// The parts of the document that have no effect for now, and effects that its author may not expect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
     /// What else its author needs to know, such as the redirect URI of an issuer.
@@ -142,7 +150,17 @@ pub(crate) struct ChangedDocument {
 
 impl ChangedDocument {
     fn new(document: DocumentName, revision: u64, result: DocumentResult) -> Self {
-        Self { document, revision, result, warnings: Vec::new(), notes: Vec::new(), text: None, ends_secrets: false }
+        Self {
+            document,
+            revision,
+            result,
+            rights: Vec::new(),
+            needs_confirmation: false,
+            warnings: Vec::new(),
+            notes: Vec::new(),
+            text: None,
+            ends_secrets: false,
+        }
     }
 
     fn skipped(document: DocumentName, revision: u64, reason: String) -> Self {
@@ -381,20 +399,12 @@ async fn delete_document(
     if !copies.results.is_empty() {
         return Ok(removed(&node, &request, end_copies(&node, copies).await?).await);
     }
-    let registry = node.consensus.registry().clone();
-    let in_force = node.documents.clone();
-    let gone = document.clone();
-    let warnings = blocking_http(move || {
-        let mut warnings = in_force.deletion_warnings(&registry, &gone, &[])?;
-        warnings.extend(TeamReview::of(&registry, &in_force, &[], std::slice::from_ref(&gone))?.warnings(&gone, None)?);
-        Ok::<_, StorageError>(warnings)
-    })
-    .await?;
+    let (mut changes, _) = applying::plan(&node, Vec::new(), vec![document.clone()], Terms::default(), None).await?;
     let condition = expected.map(DocumentCondition::At);
     let delete = || commit(&node, Vec::new(), vec![document.clone()], condition, Terms::default());
     let revision = replanning(delete).await?;
-    let deletion = ChangedDocument { warnings, ..ChangedDocument::new(document, revision, DocumentResult::Deleted) };
-    Ok(removed(&node, &request, vec![deletion]).await)
+    changes.iter_mut().for_each(|change| change.revision = revision);
+    Ok(removed(&node, &request, changes).await)
 }
 
 /// Lists the versions of a document, newest first.

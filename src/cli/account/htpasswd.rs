@@ -10,8 +10,8 @@ use serde_json::json;
 use super::{if_not_admin, name, send_accounts};
 use crate::api::documents::{DocumentChanges, DocumentResult, DocumentVersions};
 use crate::cli::api::Query;
-use crate::cli::documents::tell_warnings;
 use crate::cli::output::complain;
+use crate::cli::preview::{tell_notes, tell_warnings};
 use crate::cli::teams::TeamOwner;
 use crate::documents::account::{User, is_bcrypt, is_name, user_name};
 use crate::documents::join;
@@ -68,6 +68,7 @@ impl Import {
             let response = send_accounts(&query.node, join(texts), None, revive_secrets).await?;
             for change in response.json::<DocumentChanges>().await?.changes {
                 tell_warnings(&change);
+                tell_notes(&change);
                 if change.result == DocumentResult::Skipped {
                     skipped.push(change.document.name().to_owned());
                 }

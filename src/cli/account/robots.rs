@@ -1,5 +1,6 @@
 //! `flotilla robot`: accounts for programs.
 
+use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use crate::access::token::new_robot_token;
 use crate::api::documents::DocumentVersions;
 use crate::cli::api::{self, Node, Query, if_not_admin};
 use crate::cli::confirm::NoQuestion;
-use crate::cli::documents::tell_warnings;
 use crate::cli::output::{complain, progress, say_empty, table, time};
+use crate::cli::preview::{tell_notes, tell_warnings};
 use crate::cli::teams::{self, TeamOwner};
 use crate::documents::access::AccessRules;
 use crate::documents::account::{Robot, RobotToken};
@@ -145,6 +146,10 @@ impl AddRobot {
             let document = serde_saphyr::to_string(&robot)?;
             if !query.json {
                 complain(format_args!("token: {token}"));
+                // Scripts take all of standard error for the token, and the document has the date.
+                if std::io::stderr().is_terminal() {
+                    tell_expiry(&robot);
+                }
             }
             created["document"] = json!(document);
             return query.show(&created, |_| document.trim_end().to_owned());
@@ -153,7 +158,9 @@ impl AddRobot {
         let changes = create(&query.node, &robot).await.map_err(|error| explain_refusal(error, &name))?;
         let of_team = team.as_ref().map_or_else(String::new, |team| format!(" of the team {team}"));
         query.show(&created, |_| format!("created robot {name}{of_team}\ntoken: {token}"))?;
+        tell_expiry(&robot);
         changes.iter().for_each(tell_warnings);
+        changes.iter().for_each(tell_notes);
         if let Some(team) = &team {
             suggest_rule(&query.node, &name, team).await;
         }
@@ -223,6 +230,7 @@ impl Token {
         let changes = replace(&query.node, &robot, &text, revision).await?;
         let ended = if revoke { format!("ended all earlier tokens of {name}\n") } else { String::new() };
         query.show(&created, |_| format!("{ended}token: {token}"))?;
+        tell_expiry(&robot);
         if keeps_previous {
             complain("note: the previous token stays valid. To end it, run this command with --revoke");
         }
@@ -290,6 +298,13 @@ async fn readable_robots(node: &Node) -> anyhow::Result<Vec<Robot>> {
         }
     }
     Ok(robots)
+}
+
+/// Says when the newest token of a robot expires.
+fn tell_expiry(robot: &Robot) {
+    if let Some(token) = robot.tokens.last() {
+        complain(format_args!("note: this token {}", expiry(token)));
+    }
 }
 
 fn expiry(token: &RobotToken) -> String {

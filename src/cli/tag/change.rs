@@ -1,8 +1,10 @@
 //! `flotilla tag move`, and the transactions that change tags.
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use anyhow::{Context as _, ensure};
+use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 use reqwest::Method;
 
@@ -10,11 +12,13 @@ use super::name::{TagArgument, TagName};
 use crate::api::image_names::unknown_host;
 use crate::api::transaction::{Change as TagChange, TagsChanged, Transaction};
 use crate::cli::api::Node;
-use crate::cli::confirm::NoQuestion;
+use crate::cli::confirm::{self, Consent};
 use crate::cli::image_names::{self, has_host, if_earlier_release};
 use crate::cli::input;
 use crate::cli::output::Format;
+use crate::cli::preview::warn_of_deletions;
 use crate::registry::image::{ImageName, Pointer};
+use crate::registry::maintenance::PlannedDeletion;
 
 /// Change several tags at once: all of them or none
 ///
@@ -30,7 +34,7 @@ pub(in crate::cli) struct Move {
     dry_run: bool,
 
     #[command(flatten)]
-    _yes: NoQuestion,
+    consent: Consent,
 
     #[command(flatten)]
     format: Format,
@@ -91,16 +95,26 @@ impl Change {
 
 impl Move {
     pub(super) async fn run(self) -> anyhow::Result<()> {
-        change_all(&self.node, &self.changes, self.dry_run, self.format).await
+        change_all(&self.node, &self.changes, self.dry_run, self.consent, self.format).await
     }
 }
 
 /// Changes tags together, and prints that.
-pub(super) async fn change_all(node: &Node, changes: &[Change], dry_run: bool, format: Format) -> anyhow::Result<()> {
+pub(super) async fn change_all(
+    node: &Node,
+    changes: &[Change],
+    dry_run: bool,
+    consent: Consent,
+    format: Format,
+) -> anyhow::Result<()> {
     let mut body = Transaction { changes: Vec::new(), dry_run };
+    let mut deletions = BTreeMap::<RepositoryName, PlannedDeletion>::new();
     for change in changes {
         let name = change.tag.resolve_to_change(node).await.context("No tag was changed")?;
         let digest = change.digest(node, &name).await.context("No tag was changed")?;
+        if digest.is_none() {
+            deletions.entry(name.repository.clone()).or_default().tags.push(name.tag.clone());
+        }
         body.changes.push(TagChange {
             original: None,
             repository: name.repository.to_string(),
@@ -109,6 +123,9 @@ pub(super) async fn change_all(node: &Node, changes: &[Change], dry_run: bool, f
             if_match: name.expected.map(|digest| format!("\"{digest}\"")),
             if_none_match: None,
         });
+    }
+    if warn_of_deletions(node, deletions).await && !dry_run && !consent.yes {
+        ensure!(confirm::ask("Delete it anyway?", false).await? != Some(false), "No tag was changed");
     }
     format.show(&send(node, &body).await?, |TagsChanged { revision, .. }| {
         let line = |TagChange { repository, tag, digest, .. }: &TagChange| match digest {

@@ -1,5 +1,7 @@
 //! `flotilla tag delete`: deletes tags, or images with all their tags.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, ensure};
 use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
@@ -15,7 +17,9 @@ use crate::cli::api::{LONG_TIMEOUT, Node};
 use crate::cli::confirm::{self, Consent};
 use crate::cli::image_names;
 use crate::cli::output::{Format, complain, counted, say};
+use crate::cli::preview::warn_of_deletions;
 use crate::registry::image::ImageName;
+use crate::registry::maintenance::PlannedDeletion;
 
 /// How many tags of an image are named. The JSON output has all.
 const NAMED_MAX: usize = 20;
@@ -23,7 +27,7 @@ const NAMED_MAX: usize = 20;
 /// Delete tags, or images with all their tags. `flotilla tag rollback` restores a tag with its image
 ///
 /// Tags are deleted together or not at all, and their images stay available by digest. Images are deleted one after the other.
-/// If one of them has tags, the command names these and asks.
+/// If one of them has tags, the command names these and asks. It warns of what is in use, and then asks in a terminal.
 ///
 /// Example: `flotilla tag delete ci/web:build-17`
 #[derive(Debug, clap::Args)]
@@ -70,7 +74,7 @@ impl DeleteTags {
             return self.delete_images().await;
         }
         ensure!(changes.len() == self.names.len(), "Nothing was deleted: name either tags or digests, but not both");
-        change::change_all(&self.node, &changes, self.dry_run, self.format).await
+        change::change_all(&self.node, &changes, self.dry_run, self.consent, self.format).await
     }
 
     async fn delete_images(&self) -> anyhow::Result<()> {
@@ -85,6 +89,11 @@ impl DeleteTags {
         if self.dry_run || is_asked {
             images.iter().for_each(|image| say(format_args!("This would delete {}.", image.described())));
         }
+        let mut deletions = BTreeMap::<RepositoryName, PlannedDeletion>::new();
+        for image in &images {
+            deletions.entry(image.repository.clone()).or_default().digests.push(image.digest);
+        }
+        let has_warnings = warn_of_deletions(&self.node, deletions).await;
         if self.dry_run {
             complain("note: a dry run does not check whether an image is blocked, or is a platform of an index");
             return self.format.report(&json!({ "images": images, "dry_run": true }));
@@ -92,6 +101,8 @@ impl DeleteTags {
         if is_asked {
             let answer = confirm::ask("Delete the tags, too?", false).await?;
             ensure!(answer.context("Nothing was deleted: add --yes to delete the tags, too")?, "Nothing was deleted");
+        } else if has_warnings && !self.consent.yes {
+            ensure!(confirm::ask("Delete it anyway?", false).await? != Some(false), "Nothing was deleted");
         }
 
         for image in &images {

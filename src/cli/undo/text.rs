@@ -44,7 +44,9 @@ pub(super) fn plan(report: &UndoReport) -> String {
         conflicts(report),
         pushed(&report.pushed),
         section(["changed document", "to roll it back", ""], documents.collect(), usize::MAX),
-        if report.is_empty() && !(report.conflicts.is_empty() && report.documents.is_empty()) {
+        if report.is_empty()
+            && !(report.conflicts.is_empty() && report.documents.is_empty() && report.leftovers.is_empty())
+        {
             "There is nothing else to undo.".to_owned()
         } else if report.is_empty() {
             "There is nothing to undo.".to_owned()
@@ -57,11 +59,14 @@ pub(super) fn plan(report: &UndoReport) -> String {
 
 /// What is left alone; empty if nothing is.
 pub(super) fn conflicts(report: &UndoReport) -> String {
-    section(
-        ["left alone", "why"],
-        report.conflicts.iter().map(|one| [shortened(&one.name), one.reason.clone()]).collect(),
-        FINDINGS_MAX,
-    )
+    let mut rows = Vec::new();
+    for one in &report.leftovers {
+        rows.push([shortened(&one.name), one.reason.clone(), one.command.clone().unwrap_or_default()]);
+    }
+    let limit = rows.len() + FINDINGS_MAX;
+    rows.extend(report.conflicts.iter().map(|one| [shortened(&one.name), one.reason.clone(), String::new()]));
+    let has_commands = report.leftovers.iter().any(|one| one.command.is_some());
+    section(["left alone", "why", if has_commands { "what to run" } else { "" }], rows, limit)
 }
 
 /// The line that reports a finished undo.

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use flotilla_raft::second_site::HistoryMark;
 use flotilla_raft::{RepositoryName, Tag};
+use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
 use crate::pages::ui::Icon;
@@ -12,6 +13,7 @@ use crate::pages::ui::Icon;
 #[derive(Clone)]
 pub(in crate::pages) enum PageAction {
     DeleteTags { repository: RepositoryName, tags: Vec<Tag> },
+    DeleteTagsOf { repository: RepositoryName, tags: Vec<Tag>, image: Digest },
     RestoreTag { repository: RepositoryName, tag: Tag },
     RollBackTag { repository: RepositoryName, tag: Tag, revision: u64 },
     Promote { repository: RepositoryName, reference: String },
@@ -29,6 +31,9 @@ impl PageAction {
     pub(super) fn form(&self) -> ActionForm {
         match self {
             Self::DeleteTags { repository, tags } => ActionKind::DeleteTags.of(repository).with_tags(tags),
+            Self::DeleteTagsOf { repository, tags, image } => {
+                ActionKind::DeleteTags.of(repository).with_tags(tags).with("image", image)
+            }
             Self::RestoreTag { repository, tag } => ActionKind::RestoreTags.of(repository).with("tags", tag),
             Self::RollBackTag { repository, tag, revision } => {
                 ActionKind::RollBackTag.of(repository).with("tag", tag).with("revision", revision)
@@ -50,7 +55,7 @@ impl PageAction {
     /// The icon and the words of its button. They never contain a name, because strangers choose those.
     pub(super) fn label(&self) -> (Icon, &'static str) {
         match self {
-            Self::DeleteTags { .. } | Self::DeleteRobot { .. } => (Icon::Delete, "Delete"),
+            Self::DeleteTags { .. } | Self::DeleteTagsOf { .. } | Self::DeleteRobot { .. } => (Icon::Delete, "Delete"),
             Self::RestoreTag { .. } | Self::RestoreRepository { .. } => (Icon::Undo, "Restore"),
             Self::RollBackTag { .. } => (Icon::Undo, "Roll back"),
             Self::Promote { .. } => (Icon::Promote, "Promote"),
@@ -171,7 +176,8 @@ impl ActionKind {
     /// The fields that say what it does. Its plan must show the effect of each, because a link can set them.
     pub(super) fn fields(self) -> &'static [&'static str] {
         match self {
-            Self::DeleteTags | Self::RestoreTags => &["tags"],
+            Self::DeleteTags => &["tags", "image"],
+            Self::RestoreTags => &["tags"],
             Self::RollBackTag => &["tag", "revision"],
             Self::Promote => &["repository", "image", "to"],
             Self::DeleteRepository | Self::RestoreRepository | Self::RevertMembers => &[],

@@ -1,9 +1,7 @@
 //! Changes the members of a team, which are the rules of its access document. The groups of accounts never change here.
 
-use std::collections::BTreeSet;
-
-use flotilla_raft::Actor;
 use flotilla_raft::actor::ANONYMOUS;
+use flotilla_raft::{Actor, DocumentKind};
 use maud::{Markup, html};
 
 use super::dialogs::{ActionPlan, choice, text_field};
@@ -14,6 +12,7 @@ use super::team::{TeamDocuments, warnings_of};
 use crate::api::documents::{DocumentChanges, Terms, editing};
 use crate::documents::access::Permission;
 use crate::documents::members::{self, TeamMember};
+use crate::documents::rights::RightChange;
 use crate::documents::teams::Team;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::pages::addresses;
@@ -33,18 +32,9 @@ const KINDS: [(&str, &str); 5] = [
 ];
 
 /// A change of a team's access document. A text is `None` while there is no document.
-#[derive(Clone)]
 pub(super) struct RulesChange {
     pub(super) before: Option<String>,
     pub(super) after: Option<String>,
-}
-
-/// One permission of one client for one pattern.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct MemberRight {
-    who: String,
-    may: Permission,
-    pattern: String,
 }
 
 /// The fields for a new member.
@@ -78,14 +68,13 @@ pub(super) fn patterns_field(step: &ActionStep<'_>, team: &Team) -> Markup {
 /// What the change of members would do.
 pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
     let documents = TeamDocuments::of(step).await?;
-    let (change, changes) = carry_out(step, &documents, true).await?;
-    let table = change.table().await?;
+    let (_, changes) = carry_out(step, &documents, true).await?;
     let facts = html! {
         p {
             "This changes the access rules of the team " strong { (documents.team.name) } ", from the next request on."
             @if step.kind == ActionKind::RemoveMember { " Rights that come from other rules, or from owning a team, stay." }
         }
-        (table)
+        (rights_table(&changes))
     };
     Ok(ActionPlan { warnings: warnings_of(&changes), ..ActionPlan::new(facts, "You can undo this.") })
 }
@@ -197,41 +186,27 @@ impl RulesChange {
         })
         .await
     }
-
-    /// Every right that is given or taken. It is read from the texts, so it cannot differ from what is applied.
-    pub(super) async fn table(&self) -> Result<Markup, HttpError> {
-        let Self { before, after } = self.clone();
-        blocking_http(move || {
-            let before = rights(before.as_deref())?;
-            let after = rights(after.as_deref())?;
-            if before == after {
-                return Ok(html! { p { "Nobody gets or loses a permission." } });
-            }
-            let head = html! { th { "Member" } th { "Change" } th { "Repositories" } };
-            let rows = html! {
-                @for right in after.difference(&before) { (row(right, Tone::Good, "Gets")) }
-                @for right in before.difference(&after) { (row(right, Tone::Bad, "Loses")) }
-            };
-            Ok::<_, HttpError>(ui::flowing_table("Permissions that change", &head, &rows))
-        })
-        .await
-    }
 }
 
-fn rights(text: Option<&str>) -> Result<BTreeSet<MemberRight>, HttpError> {
-    let mut rights = BTreeSet::new();
-    let found = text.map(members::of).transpose().map_err(invalid)?;
-    for TeamMember { who, may, repositories } in found.unwrap_or_default() {
-        rights.extend(repositories.into_iter().map(|pattern| MemberRight { who: who.clone(), may, pattern }));
+/// Every permission that some changes give or take.
+pub(super) fn rights_table(changes: &DocumentChanges) -> Markup {
+    let of_rules = changes.changes.iter().filter(|change| change.document.kind() == DocumentKind::Access);
+    let rights = Vec::from_iter(of_rules.flat_map(|change| &change.rights));
+    if rights.is_empty() {
+        return html! { p { "Nobody gets or loses a permission." } };
     }
-    Ok(rights)
+    let head = html! { th { "Member" } th { "Change" } th { "Repositories" } };
+    let rows = html! { @for right in rights {
+        @if right.gained { (row(right, Tone::Good, "Gets")) } @else { (row(right, Tone::Bad, "Loses")) }
+    } };
+    ui::flowing_table("Permissions that change", &head, &rows)
 }
 
-fn row(right: &MemberRight, tone: Tone, change: &str) -> Markup {
+fn row(right: &RightChange, tone: Tone, change: &str) -> Markup {
     html! { tr {
         td.wrap { @if right.who == ANONYMOUS { strong { "Everyone, without a login" } } @else { (ui::account(&right.who)) } }
-        td { (ui::badge(tone, None, format!("{change} {}", right.may))) }
-        td.wrap { code { (right.pattern) } }
+        td { (ui::badge(tone, None, format!("{change} {}", right.right))) }
+        td.wrap { code { (right.target) } }
     } }
 }
 

@@ -15,11 +15,12 @@ use crate::api::documents::editing;
 use crate::cache::Fetcher;
 use crate::documents::access::Permission;
 use crate::http::error::{Code, HttpError};
+use crate::http::guard::checked_repository;
 use crate::http::request::client;
 use crate::node::Node;
 use crate::pages::ui::Icon;
 use crate::process::blocking::blocking;
-use crate::registry::view::View;
+use crate::registry::view::{Repository, View};
 use crate::second_site::SecondSites;
 
 /// The most tags of one action. Their names have to fit into an address.
@@ -29,6 +30,8 @@ pub(super) const TAGS_MAX: usize = 50;
 pub(in crate::pages) struct Offers {
     /// Whether it can use any.
     is_enabled: bool,
+    /// Whether the page is about a deleted repository, whose tags only return with it.
+    pub(in crate::pages) is_deleted: bool,
     client: Arc<Client>,
     rules: Arc<Rules>,
     fetcher: Fetcher,
@@ -49,8 +52,14 @@ impl Offers {
             Some(team) if is_enabled => editing::managed_elsewhere(node, team).await?,
             _ => BTreeMap::new(),
         };
+        let mut is_deleted = false;
+        if is_enabled && checked_repository(request).is_some() {
+            let repository = Repository::of(request)?;
+            is_deleted = !repository.exists()? && repository.deletion()?.is_some();
+        }
         Ok(Self {
             is_enabled,
+            is_deleted,
             client: client(request)?,
             rules: node.consensus.rules(),
             fetcher: node.fetcher.clone(),
@@ -75,7 +84,7 @@ impl Offers {
             return false;
         }
         match action {
-            PageAction::DeleteTags { repository, tags } => {
+            PageAction::DeleteTags { repository, tags } | PageAction::DeleteTagsOf { repository, tags, .. } => {
                 (1..=TAGS_MAX).contains(&tags.len())
                     && self.may_manage(repository)
                     && tags.iter().all(|tag| self.rules.immutable(repository, tag).is_none())
@@ -105,7 +114,7 @@ impl Offers {
     }
 
     fn may_set_tags(&self, repository: &RepositoryName) -> bool {
-        self.may_manage(repository) && self.fetcher.check_push(repository).is_ok()
+        !self.is_deleted && self.may_manage(repository) && self.fetcher.check_push(repository).is_ok()
     }
 
     fn looks_after(&self, team: &str) -> bool {

@@ -12,9 +12,10 @@ use super::kinds::{ActionKind, PageAction};
 use super::results::ActionResult;
 use super::step::{ActionStep, outdated};
 use crate::api::repositories::delete_whole;
-use crate::api::undo;
+use crate::api::{deletions, undo};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::pages::{addresses, ui};
+use crate::registry::maintenance::PlannedDeletion;
 use crate::registry::undo::UndoReport;
 use crate::registry::view::{Repository, View};
 
@@ -47,7 +48,9 @@ pub(super) async fn plan_deletion(step: &ActionStep<'_>) -> Result<ActionPlan, H
             dd { @if tags.len() == COUNTED_MAX { "At least " } (tag_list(&tags)) }
         }
     };
-    Ok(ActionPlan::new(facts, format!("You can undo this until {}.", step.kept_until(repository.name()))))
+    let undo = format!("You can undo this until {}.", step.kept_until(repository.name()));
+    let warnings = deletions::warnings(step.node, step.request, PlannedDeletion::default()).await?;
+    Ok(ActionPlan { warnings, ..ActionPlan::new(facts, undo) })
 }
 
 /// Deletes the repository so that it can be restored.

@@ -52,6 +52,8 @@ pub(super) struct ActionResult {
 pub(super) struct NewToken {
     pub(super) robot: String,
     pub(super) token: String,
+    /// Since the Unix epoch.
+    pub(super) expires: Option<Duration>,
 }
 
 impl ActionResult {
@@ -113,12 +115,13 @@ fn page(request: &HttpRequest, result: &ActionResult) -> Result<HttpResponse, Ht
     Ok(Page::new(&result.title, Section::Other, &client).show(&content))
 }
 
-fn instructions(request: &HttpRequest, NewToken { robot, token }: &NewToken) -> Markup {
+fn instructions(request: &HttpRequest, NewToken { robot, token, expires }: &NewToken) -> Markup {
     let url = public_url(request);
     let host = escape::argument(url.split_once("://").map_or("", |(_, host)| host));
     let content = html! {
         p { "Copy it now, because it is only shown this once. Keep it secret, like a password." }
         pre.command #token { code { (token) } }
+        p { @if let Some(end) = expires { "It expires on " (ui::moment(*end)) "." } @else { "It never expires." } }
         p { "To log in with it:" }
         (ui::command(format!("echo {token} | docker login {host} -u {robot} --password-stdin")))
     };

@@ -8,7 +8,7 @@ use maud::{Markup, html};
 
 use super::dialogs::{ActionPlan, choice, text_field};
 use super::kinds::PageAction;
-use super::members::{PERMISSIONS, RulesChange, patterns_field};
+use super::members::{PERMISSIONS, RulesChange, patterns_field, rights_table};
 use super::results::{ActionResult, NewToken};
 use super::step::{ActionStep, invalid};
 use super::team::{TeamDocuments, warnings_of};
@@ -52,7 +52,7 @@ struct RobotChange {
     /// How many of those still work afterwards.
     kept_tokens: usize,
     rules: Option<RulesChange>,
-    /// Whether rules of the team that this change leaves alone name the robot. Not looked up for a new token.
+    /// For a new robot: whether the rules of the team name it already.
     has_other_rules: bool,
 }
 
@@ -93,13 +93,9 @@ pub(super) async fn plan(step: &ActionStep<'_>, action: RobotAction) -> Result<A
     let documents = TeamDocuments::of(step).await?;
     let change = RobotChange::of(step, action, &documents).await?;
     let changes = change.apply(&documents, true).await?;
-    let table = match &change.rules {
-        Some(rules) => rules.table().await?,
-        None => html! {},
-    };
     let (summary, undo) = match action {
         RobotAction::Add if change.has_other_rules => (
-            "This creates a robot, and shows its token once. The team's rules already name it, so it gets their permissions.",
+            "This creates a robot, and shows its token once.",
             "You can delete the robot later. That also takes it out of those rules, unless they come from Git or from another site.",
         ),
         RobotAction::Add if change.rules.is_none() => (
@@ -113,11 +109,6 @@ pub(super) async fn plan(step: &ActionStep<'_>, action: RobotAction) -> Result<A
             "This creates a token, and shows it once.",
             "This cannot be undone: a token that has ended never works again.",
         ),
-        RobotAction::Delete if change.has_other_rules => (
-            "This deletes a robot. Programs that use its tokens can no longer log in. The rules that name it stay, because \
-             they come from Git or from another site. Remove them there, or a later robot with this name gets its permissions.",
-            "This cannot be undone: a token that has ended never works again.",
-        ),
         RobotAction::Delete => (
             "This deletes a robot. Programs that use its tokens can no longer log in.",
             "This cannot be undone: a token that has ended never works again.",
@@ -126,7 +117,7 @@ pub(super) async fn plan(step: &ActionStep<'_>, action: RobotAction) -> Result<A
     let facts = html! {
         p { (summary) }
         (change.details(&documents.team.name))
-        (table)
+        @if change.rules.is_some() { (rights_table(&changes)) }
     };
     Ok(ActionPlan { warnings: warnings_of(&changes), ..ActionPlan::new(facts, undo) })
 }
@@ -149,7 +140,8 @@ pub(super) async fn run(step: &ActionStep<'_>, action: RobotAction) -> Result<Ac
     if action == RobotAction::Add && !change.has_other_rules {
         result.undo = Some(PageAction::DeleteRobot { team, robot: robot.clone() }.form());
     }
-    result.token = change.token.map(|token| NewToken { robot, token });
+    let expires = change.robot.and_then(|robot| robot.tokens.last()?.expires_at());
+    result.token = change.token.map(|token| NewToken { robot, token, expires });
     Ok(result)
 }
 
@@ -216,9 +208,9 @@ impl RobotChange {
             let change = RulesChange::removing(documents, Actor::Robot(name.name()).to_string()).await?;
             rules = (change.before != change.after).then_some(change);
         }
-        let has_other_rules = rules.is_none() && is_member(documents, &name).await?;
+
         let earlier_tokens = working_tokens(step, &robot).await?;
-        Ok(Self { name, robot: None, token: None, earlier_tokens, kept_tokens: 0, rules, has_other_rules })
+        Ok(Self { name, robot: None, token: None, earlier_tokens, kept_tokens: 0, rules, has_other_rules: false })
     }
 
     async fn apply(&self, documents: &TeamDocuments<'_>, is_dry_run: bool) -> Result<DocumentChanges, HttpError> {

@@ -11,10 +11,12 @@ use super::kinds::{ActionKind, PageAction};
 use super::offers::TAGS_MAX;
 use super::results::ActionResult;
 use super::step::{ActionStep, invalid};
+use crate::api::deletions;
 use crate::api::tags::{restore_tags, roll_back};
 use crate::api::transaction::change_tags;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::pages::{addresses, ui};
+use crate::registry::maintenance::PlannedDeletion;
 use crate::registry::oci::rollback::RestorableTag;
 use crate::registry::view::Repository;
 
@@ -46,7 +48,9 @@ pub(super) async fn plan_deletion(step: &ActionStep<'_>) -> Result<ActionPlan, H
         true => "This repository is a cache, so the next pull fetches a tag again.".to_owned(),
         false => format!("You can undo this until {}.", step.kept_until(repository.name())),
     };
-    Ok(ActionPlan::new(facts, undo))
+    let deletion = PlannedDeletion { tags: tags_of(&transitions), digests: Vec::new() };
+    let warnings = deletions::warnings(step.node, step.request, deletion).await?;
+    Ok(ActionPlan { warnings, ..ActionPlan::new(facts, undo) })
 }
 
 /// Deletes all of the tags, or none.
@@ -148,6 +152,11 @@ async fn deletions(step: &ActionStep<'_>, repository: &Repository) -> Result<Vec
         let Some(digest) = step.unchanged_tag(repository, &tag).await? else {
             return Err(missing(format!("{repository} has no tag {tag}")));
         };
+        if !step.field("image").is_empty() && step.field("image") != digest.to_string() {
+            return Err(HttpError::conflict(format!(
+                "the tag {tag} has moved to another image since the list was shown"
+            )));
+        }
         transitions.push(TagTransition { tag, before: Some(digest), after: None, revision: 0 });
     }
     Ok(transitions)

@@ -45,7 +45,12 @@ pub(super) async fn of_deleted_tag(named: &RequestedImage<'_>) -> Result<Option<
     if history.is_empty() {
         return Ok(None);
     }
-    let restore = PageAction::RestoreTag { repository: named.repository.name().clone(), tag: tag.clone() };
+    let repository = named.repository.name().clone();
+    let restore = if named.offers.is_deleted {
+        PageAction::RestoreRepository { repository }
+    } else {
+        PageAction::RestoreTag { repository, tag: tag.clone() }
+    };
     let heading = Heading {
         crumbs: addresses::crumbs_through(named.repository.name()),
         buttons: Some(named.offers.button(&restore)),

@@ -1,6 +1,5 @@
 //! The tab about what has recently changed in a team.
 
-use flotilla_raft::level;
 use maud::{Markup, html};
 
 use super::overview::TeamOverview;
@@ -9,8 +8,8 @@ use crate::documents::teams::Teams;
 use crate::http::error::HttpError;
 use crate::node::Node;
 use crate::pages::addresses::ROWS;
-use crate::pages::audit::changes_table;
-use crate::pages::ui::{self, Icon, Tone};
+use crate::pages::audit::{changes_table, completeness};
+use crate::pages::ui::{self, Icon};
 
 /// How many days are searched.
 const DAYS: u64 = 7;
@@ -24,16 +23,8 @@ pub(super) async fn tab(node: &Node, overview: &TeamOverview) -> Result<Markup, 
     let asked = AuditQuery { since, only_changes: true, limit: Some(ROWS), ..AuditQuery::default() };
     let found = search_within(node, Some(&Teams::from(overview.team.clone())), &asked).await?;
 
-    // Earlier releases cannot confine a search to a team.
-    let reason = if node.consensus.level() < level::TEAMS {
-        "has not been upgraded yet or cannot be reached"
-    } else {
-        "did not answer"
-    };
     let content = html! {
-        @for name in &found.unreachable {
-            (ui::note(Tone::Warning, format!("The node {name} {reason}, so its records are missing.")))
-        }
+        (completeness(&found))
         @if found.records.is_empty() {
             (ui::empty(Icon::Log, "No changes were found", &html! { p { "Pushes, deletions and new members appear here." } }))
         } @else {

@@ -89,7 +89,7 @@ fn row(view: &View, offers: &Offers, image: &UnusedImage, now_ms: u64) -> Markup
     let delete = if tags.is_empty() {
         html! {}
     } else {
-        offers.button(&PageAction::DeleteTags { repository, tags })
+        offers.button(&PageAction::DeleteTagsOf { repository, tags, image: image.digest })
     };
     html! { tr {
         td.name {

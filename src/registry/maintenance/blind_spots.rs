@@ -25,12 +25,20 @@ pub(super) struct BlindSpot {
     pub(super) reason: String,
     /// The names and the remedy, for clients that may audit; empty if there is nothing to add.
     pub(super) detail: String,
+    /// It hides no pull after this time, in milliseconds since the Unix epoch.
+    pub(super) until_ms: u64,
 }
 
 impl BlindSpot {
     /// A reason that applies to all repositories.
     pub(super) fn everywhere(reason: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self { scope: None, except: FollowScope::default(), reason: reason.into(), detail: detail.into() }
+        Self {
+            scope: None,
+            except: FollowScope::default(),
+            reason: reason.into(),
+            detail: detail.into(),
+            until_ms: u64::MAX,
+        }
     }
 
     /// The node could not find out what runs in its own Kubernetes cluster.
@@ -45,6 +53,7 @@ impl BlindSpot {
             except: record.standing.caches.clone().unwrap_or_default(),
             reason: reason.into(),
             detail: format!("see {}", record.name),
+            until_ms: u64::MAX,
         }
     }
 
@@ -125,7 +134,9 @@ impl Maintenance {
             Some(gap) => too_recent("this registry was off or has been restored", gap.until_ms),
             None => too_recent("this registry has been installed or upgraded recently", counted_ms),
         };
-        let mut spots = Vec::from_iter(shortage.map(|reason| BlindSpot::everywhere(reason, "")));
+        let until_ms = gap.map_or(counted_ms, |gap| gap.until_ms);
+        let mut spots =
+            Vec::from_iter(shortage.map(|reason| BlindSpot { until_ms, ..BlindSpot::everywhere(reason, "") }));
 
         for record in registry.follows()? {
             if !record.role.takes_pushes() {
@@ -134,7 +145,7 @@ impl Maintenance {
             } else if let Some(since_ms) = self.taken_over_ms(&record)?
                 && let Some(reason) = too_recent("this site has taken over from another one", since_ms)
             {
-                spots.push(BlindSpot::of_follow(&record, reason));
+                spots.push(BlindSpot { until_ms: since_ms, ..BlindSpot::of_follow(&record, reason) });
             }
         }
         Ok(spots)

@@ -8,7 +8,9 @@ mod collect;
 mod companions;
 mod confirmation;
 mod delete_repository;
+mod deletion_warnings;
 mod error;
+mod image_use;
 mod in_use;
 mod notice;
 mod overview;
@@ -42,6 +44,7 @@ use in_use::ListPermissions;
 use scrub::Scrub;
 
 pub(crate) use collect::CollectionRun;
+pub(crate) use deletion_warnings::PlannedDeletion;
 pub(crate) use error::CollectError;
 pub(crate) use overview::UntaggedSearch;
 pub(crate) use pull_tally::Requester;

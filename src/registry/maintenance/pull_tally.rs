@@ -85,7 +85,8 @@ impl PullTally {
         }
     }
 
-    /// Forgets the latest requests of a client for these manifests, because they have turned out to belong to a push.
+    /// Stops counting the latest requests of a client for these manifests, because they seem to belong to a push. That
+    /// is only a guess, so their time still counts as that of the last pull.
     pub(crate) fn take_back(&self, repository: &RepositoryName, digests: &[Digest], requester: &Requester) {
         let mut manifests = self.manifests.lock();
         for digest in digests {
@@ -94,9 +95,6 @@ impl PullTally {
                 && known.last_requester == *requester
             {
                 known.all = known.all.minus(std::mem::take(&mut known.of_last_requester));
-                if known.all.pulls() == 0 {
-                    manifests.remove(&key);
-                }
             }
         }
     }
@@ -157,7 +155,10 @@ impl PullTally {
     async fn propose(&self, consensus: &Consensus, entries: &mut Vec<TallyEntry>) -> anyhow::Result<()> {
         while let Some(entry) = entries.last() {
             let registry = consensus.registry().clone();
-            let requested = entry.manifests.clone();
+            let mut requested = entry.manifests.clone();
+            if consensus.level() < level::UNCOUNTED_PULLS {
+                requested.retain(|manifest| manifest.requests.pulls() > 0);
+            }
             let manifests = blocking(move || without_attachments(&registry, requested)).await??;
             if !manifests.is_empty() {
                 let report = PullReport::Node { time_ms: entry.time_ms, manifests };

@@ -1,17 +1,15 @@
 //! Finds the images that nobody has pulled or pushed for 30 days, and that nothing runs. It only lists them.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, Instant};
 
-use flotilla_raft::second_site::FollowScope;
 use flotilla_raft::{ManifestRecord, Registry, RepositoryName, Tag, WholeState as _, paging};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 
-use super::blind_spots::{BlindSpot, UNUSED_AFTER_MS};
-use super::in_use::InUse;
-use super::{CollectError, Maintenance};
+use super::Maintenance;
+use super::image_use::{ImageUse, UseEvidence};
 use crate::access::fairness;
 use crate::documents::access::Permission;
 use crate::http::error::{HttpError, blocking_in_turn};
@@ -75,21 +73,6 @@ pub(crate) struct UnusedImage {
     pub(crate) last_pulled: Option<String>,
 }
 
-impl UnusedImages {
-    /// The answer if there are blind spots. Only clients that may audit get the details.
-    fn unknown(spots: &[BlindSpot], may_audit: bool) -> Self {
-        let mut reasons = BTreeSet::new();
-        for BlindSpot { reason, detail, .. } in spots {
-            reasons.insert(if may_audit && !detail.is_empty() {
-                format!("{reason} ({detail})")
-            } else {
-                reason.clone()
-            });
-        }
-        Self { unused: None, cannot_tell: reasons.into_iter().collect() }
-    }
-}
-
 impl UnusedList {
     fn keep_largest(&mut self) {
         self.images.sort_by_key(|image| Reverse(image.bytes));
@@ -109,34 +92,11 @@ impl Maintenance {
         is_wanted: impl Fn(&RepositoryName) -> bool + Send + 'static,
     ) -> Result<UnusedImages, HttpError> {
         let turn = fairness::turn().await?;
-        let mut spots = Vec::new();
-        // A node that is cut off still serves pulls, and only has their counts in memory.
-        for member in self.consensus.members().iter().filter(|member| !self.consensus.reachable(member.id)) {
-            spots.push(BlindSpot::everywhere("a node has not reported its latest pulls", member.record.name.clone()));
-        }
-        match self.report_pulls().await {
-            Ok(()) => {}
-            Err(CollectError::Pulls(error)) => {
-                spots.push(BlindSpot::everywhere("a node has not reported its latest pulls", format!("{error:#}")));
-            }
-            Err(error) => return Err(error.into()),
-        }
-        let in_use = match self.recently_in_use().await {
-            Ok(in_use) => in_use,
-            Err(CollectError::Kubernetes(error)) => {
-                spots.push(BlindSpot::of_kubernetes(format!("{error:#}")));
-                InUse::default()
-            }
-            Err(error) => return Err(error.into()),
-        };
-        let followers = self.followers().states().await?;
-        spots.extend(self.blind_spots_of_others(&followers).await?);
-        spots.extend(self.blind_spots_of_counts().await?);
-
+        let mut evidence = self.use_evidence(SEARCH_TIMEOUT).await?;
         let within = view.client().confined_to(Permission::Audit).map(|teams| teams.paths());
         let view = view.clone();
         let registry = self.consensus.registry().clone();
-        let since_ms = self.consensus.agreed_now_ms().saturating_sub(UNUSED_AFTER_MS);
+
         blocking_in_turn(turn, move || {
             let may_audit = within.is_none();
             let mut repositories = Vec::new();
@@ -146,22 +106,16 @@ impl Maintenance {
                     repositories.push(name);
                 }
             }
-            spots.retain(|spot| spot.applies_everywhere() || repositories.iter().any(|name| spot.applies_to(name)));
-            if !spots.is_empty() {
-                return Ok(UnusedImages::unknown(&spots, may_audit));
+            evidence
+                .spots
+                .retain(|spot| spot.applies_everywhere() || repositories.iter().any(|name| spot.applies_to(name)));
+            if !evidence.spots.is_empty() {
+                return Ok(UnusedImages { unused: None, cannot_tell: evidence.doubts(may_audit) });
             }
-
-            let search = UnusedSearch {
-                registry: &registry,
-                since_ms,
-                running: in_use.manifests(&registry)?,
-                followed: followers.into_iter().map(|follower| follower.scope).collect(),
-                deadline: Instant::now() + SEARCH_TIMEOUT,
-            };
+            let search = UnusedSearch { registry: &registry, evidence, deadline: Instant::now() + SEARCH_TIMEOUT };
             let Some(list) = search.list(&repositories)? else {
-                let spot =
-                    BlindSpot::everywhere("there are too many images to search in time: name fewer repositories", "");
-                return Ok(UnusedImages::unknown(&[spot], may_audit));
+                let reason = "there are too many images to search in time: name fewer repositories";
+                return Ok(UnusedImages { unused: None, cannot_tell: vec![reason.to_owned()] });
             };
             Ok::<_, StorageError>(UnusedImages { unused: Some(list), cannot_tell: Vec::new() })
         })
@@ -172,11 +126,7 @@ impl Maintenance {
 /// What decides whether an image is unused. Its methods block.
 struct UnusedSearch<'a> {
     registry: &'a Registry,
-    /// A pull or a push after this time makes an image used, in milliseconds since the Unix epoch.
-    since_ms: u64,
-    running: HashSet<(RepositoryName, Digest)>,
-    /// The repositories that other sites follow.
-    followed: Vec<FollowScope>,
+    evidence: UseEvidence,
     deadline: Instant,
 }
 
@@ -197,7 +147,7 @@ impl UnusedSearch<'_> {
                     return Ok(None);
                 }
                 let (digest, Some(record)) = manifest? else { continue };
-                if record.time_ms > self.since_ms || !self.is_image(repository, &digest)? {
+                if record.time_ms > self.evidence.since_ms || !self.is_image(repository, &digest)? {
                     continue;
                 }
                 let Some(ImageWithBlobs { image, blobs }) = self.if_unused(repository, digest)? else { continue };
@@ -235,22 +185,15 @@ impl UnusedSearch<'_> {
 
     /// Describes an image, unless it or one of its platforms is in use.
     fn if_unused(&self, repository: &RepositoryName, digest: Digest) -> Result<Option<ImageWithBlobs>, StorageError> {
-        let is_followed = self.followed.iter().any(|scope| scope.covers(repository.as_str()));
+        let ImageUse::Idle { last_pull_ms } = self.evidence.use_of(self.registry, repository, digest)? else {
+            return Ok(None);
+        };
         let mut pushed_ms: u64 = 0;
-        let mut pulled_ms: Option<u64> = None;
         let mut blobs = BTreeMap::<Digest, u64>::new();
         for (part, record) in ImageGraph::new(self.registry, repository).manifests(digest)? {
-            if self.running.contains(&(repository.clone(), part)) {
-                return Ok(None);
-            }
-            // A follower may not have counted for 30 days, but every follower reports its last pulls for retention.
-            if is_followed && self.registry.pulled_ms(repository, &part)? > Some(self.since_ms) {
-                return Ok(None);
-            }
             let Some(record) = record else { continue };
-            pulled_ms = pulled_ms.max(self.registry.pull_counts(repository, &part)?.last_ms());
             pushed_ms = pushed_ms.max(self.pushed_ms(repository, &part, &record)?);
-            if pulled_ms > Some(self.since_ms) || pushed_ms > self.since_ms {
+            if pushed_ms > self.evidence.since_ms {
                 return Ok(None);
             }
             blobs.extend(self.registry.blobs_of(repository, &record)?);
@@ -262,7 +205,7 @@ impl UnusedSearch<'_> {
             tags: self.registry.tags_of(repository, &digest, None, TAGS_MAX)?.into_iter().map(String::from).collect(),
             bytes: blobs.values().sum(),
             pushed: rfc3339(pushed_ms),
-            last_pulled: pulled_ms.map(rfc3339),
+            last_pulled: last_pull_ms.map(rfc3339),
         };
         Ok(Some(ImageWithBlobs { image, blobs }))
     }

@@ -108,6 +108,15 @@ impl ManifestHistory {
     }
 }
 
+/// A change of a tag such as `sha256-….sig`.
+pub(super) struct CompanionChange {
+    pub(super) repository: RepositoryName,
+    pub(super) revision: u64,
+    pub(super) previous: Option<Digest>,
+    /// The new manifest, if the change is part of the incident.
+    pub(super) pushed: Option<Digest>,
+}
+
 /// What an incident has touched.
 #[derive(Default)]
 pub(super) struct Touched {
@@ -116,6 +125,8 @@ pub(super) struct Touched {
     pub(super) manifests: BTreeMap<(RepositoryName, Digest), ManifestHistory>,
     /// For each manifest that the incident has added, the repositories that got it from then on, from any account.
     pub(super) spread: BTreeMap<Digest, BTreeSet<RepositoryName>>,
+    /// For each companion tag that the incident has set: its changes in all repositories from then on, by any account.
+    pub(super) companions: BTreeMap<Tag, Vec<CompanionChange>>,
     /// Some other accounts that made changes at the same time.
     pub(super) other_accounts: BTreeSet<String>,
     /// A repository that the account has changed, but that the incident does not cover.
@@ -156,7 +167,7 @@ impl Touched {
     }
 
     fn add(&mut self, incident: &Incident, revision: u64, change: Change) {
-        let Change { what, repository, tag, digest, actor, time_ms, notes, .. } = change;
+        let Change { what, repository, tag, digest, previous, actor, time_ms, notes, .. } = change;
         if incident.hides(&repository) {
             return;
         }
@@ -176,6 +187,11 @@ impl Touched {
         }
 
         if let Some(tag) = tag {
+            let pushed = if is_included { digest } else { None };
+            if (pushed.is_some() && tag.companion_of().is_some()) || self.companions.contains_key(&tag) {
+                let change = CompanionChange { repository: repository.clone(), revision, previous, pushed };
+                self.companions.entry(tag.clone()).or_default().push(change);
+            }
             if is_included {
                 self.tags.insert((repository, tag), revision);
             }

@@ -6,6 +6,8 @@
 //!
 //! The undo of an owner **never** changes or names anything outside the paths and documents of their teams.
 
+mod accounts;
+mod copies;
 mod dates;
 mod documents;
 mod incident;
@@ -30,7 +32,7 @@ use crate::values::timestamp::rfc3339;
 pub(crate) use incident::{Incident, OwnedScope};
 use incident::{Touched, account};
 use plan::UndoPlan;
-pub(crate) use summary::{PushedKind, PushedManifest, Reversal, UndoReport};
+pub(crate) use summary::{PushedKind, PushedManifest, Reversal, UndoLeftover, UndoReport};
 
 /// The most steps in one log entry, because other entries wait while it is applied.
 const STEPS_PER_ENTRY: usize = 200;
@@ -131,7 +133,7 @@ async fn make_plan(
         let mut plan = UndoPlan::of(registry, &rules, &incident)?;
         // A repository is restored by revisions.
         if incident.actor.is_some() {
-            plan.report.documents = documents::changed_by(registry, &in_force, &incident)?;
+            documents::add_to(&mut plan.report, registry, &in_force, &incident)?;
             plan.report.warnings.extend(dates::warning(registry, &consensus.timeline()?, &incident)?);
         }
         if let Some(owned) = &incident.owned {

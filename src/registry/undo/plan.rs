@@ -9,9 +9,9 @@ use flotilla_raft::{
 use flotilla_storage::{Digest, StorageError};
 
 use super::incident::{Incident, ManifestHistory, PAGE, Touched, account};
-use super::pushed;
 use super::summary::{PushedManifest, RevertedTag, UndoConflict, UndoReport};
 use super::versions::Untouched;
+use super::{copies, pushed};
 use crate::http::error::HttpError;
 use crate::registry::image::ImageGraph;
 use crate::registry::maintenance::PlannedTags;
@@ -398,6 +398,7 @@ impl UndoPlanner<'_> {
     /// Adds to the report what the account has done that an undo does not revert.
     fn describe_account(&mut self) -> Result<(), StorageError> {
         self.plan.report.pushed = self.pushed_manifests()?;
+        self.plan.report.leftovers = copies::leftovers(self.registry, self.touched, &self.plan.report)?;
         self.warn_of_restored_images();
         self.warn_of_short_history()?;
         if self.incident.owned.is_none() {

@@ -30,7 +30,10 @@ pub(crate) struct UndoReport {
     pub(crate) conflicts: Vec<UndoConflict>,
     /// The manifests that the account has pushed.
     pub(crate) pushed: Vec<PushedManifest>,
-    /// The documents that it has changed. They stay as they are.
+    /// What else of its work stays in force, apart from documents.
+    #[serde(default)]
+    pub(crate) leftovers: Vec<UndoLeftover>,
+    /// The documents that it has changed. They stay as they are. One that needs several commands has an entry for each.
     pub(crate) documents: Vec<TouchedDocument>,
     pub(crate) warnings: Vec<String>,
     /// Why the plan cannot be carried out; null if it can.
@@ -62,6 +65,17 @@ pub(crate) struct UndoConflict {
     /// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
     pub(crate) name: String,
     pub(crate) reason: String,
+}
+
+/// Something that the account has caused, and that an undo does not end.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct UndoLeftover {
+    /// A tag, a manifest, an account, a node or a site.
+    pub(crate) name: String,
+    pub(crate) reason: String,
+    /// The command that ends it; null if there is none.
+    pub(crate) command: Option<String>,
 }
 
 /// A manifest that the account has added to a repository.
@@ -96,7 +110,7 @@ pub(crate) enum PushedKind {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TouchedDocument {
     pub(crate) document: String,
-    /// The command that returns it to what it was before.
+    /// A command that returns it to what it was before, or ends a password or token that the account has made.
     pub(crate) command: String,
     /// Somebody else who has changed it since, and whose change that command would take back as well.
     pub(crate) changed_since_by: Option<String>,

@@ -28,7 +28,7 @@ pub(super) async fn call(
     }
 }
 
-async fn read_message(mut body: web::Payload) -> Result<BytesMut, String> {
+pub(super) async fn read_message(mut body: web::Payload) -> Result<BytesMut, String> {
     let mut message = BytesMut::new();
     while let Some(piece) = body.next().await {
         let piece = piece.map_err(|error| error.to_string())?;

@@ -9,12 +9,13 @@ use flotilla_storage::Digest;
 use uuid::Uuid;
 
 use super::{blobs, raft};
-use crate::access::audit::AuditScope;
+use crate::access::audit::{AuditScope, ChangeOffer};
 use crate::http::error::HttpError;
 use crate::http::request::query;
 use crate::node::scanning::notes::NodeNotes;
 use crate::node::{Node, cluster, health};
 use crate::peers::client::COUNT_HEADER;
+use crate::process::blocking::blocking;
 use crate::registry::oci;
 use crate::{api, cache};
 
@@ -54,6 +55,8 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         .route("/peer/v1/leaving", get().to(is_leaving))
         // The zone that this node should have, and its room for the blobs that zones would move to it.
         .route("/peer/v1/zone", get().to(zone))
+        // The copies of the changes in the audit log.
+        .route("/peer/v1/audit/changes", post().to(accept_changes))
         // This node's part of what an operator asks of the whole cluster.
         .route("/peer/v1/scrub", get().to(scrub))
         .route("/peer/v1/scrub", post().to(start_scrub))
@@ -109,6 +112,13 @@ async fn report_pulls(node: Data<Node>) -> impl Responder {
 
 async fn audit(node: Data<Node>, request: HttpRequest) -> impl Responder {
     api::audit::for_earlier_peer(&node, &request).await.map(Json)
+}
+
+async fn accept_changes(node: Data<Node>, body: actix_web::web::Payload) -> Result<HttpResponse, HttpError> {
+    let body = raft::read_message(body).await.map_err(HttpError::unavailable)?;
+    let Some(log) = node.audit.clone() else { return Ok(HttpResponse::NotFound().finish()) };
+    let held = blocking(move || log.changes().accept(serde_json::from_slice::<ChangeOffer>(&body)?)).await?;
+    Ok(HttpResponse::Ok().json(held.map_err(|error| HttpError::unavailable(error.to_string()))?))
 }
 
 async fn audit_page(node: Data<Node>, request: HttpRequest, scope: Json<Option<AuditScope>>) -> impl Responder {

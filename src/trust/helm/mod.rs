@@ -23,7 +23,7 @@ pub(crate) const ARCHIVE_TYPE: &str = "application/vnd.cncf.helm.chart.content.v
 const ENTRIES_MAX: usize = 10_000;
 
 /// How much of a README is read, in bytes. The Markdown parser cannot be interrupted, so this limits its work.
-const README_MAX: usize = 128 << 10;
+pub(crate) const README_MAX: usize = 128 << 10;
 
 /// How much of the values is read, in bytes.
 const VALUES_MAX: usize = 256 << 10;

@@ -101,7 +101,7 @@ impl Examiner {
 
     /// The size of a blob. Fails if the repository does not hold the blob. A manifest may name blobs of other
     /// repositories, so this check must come before any remembered result is used.
-    fn size(&self, repository: &RepositoryName, blob: &Digest) -> Result<u64, Unread> {
+    pub(super) fn size(&self, repository: &RepositoryName, blob: &Digest) -> Result<u64, Unread> {
         let link = self.registry().link(repository, blob)?;
         let link = link.ok_or_else(|| Unread(format!("the blob {blob} is not stored here")))?;
         Ok(link.size)

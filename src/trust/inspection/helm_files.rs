@@ -14,6 +14,9 @@ const ARCHIVE_MAX: u64 = 4 << 20;
 /// The memory for reading an archive, as a multiple of its size. It is unpacked as a stream.
 const ARCHIVE_MEMORY: usize = 4;
 
+/// The memory for parsing a README, in bytes. It does not depend on the size of the archive.
+const README_MEMORY: u64 = 16 << 20;
+
 impl Examiner {
     /// The README and the values of the chart with this manifest. `purpose` says what the caller does with them.
     ///
@@ -46,7 +49,8 @@ impl Examiner {
             return Err(because("the chart's archive is not stored here"));
         }
         self.shared.helm_files.get(&archive, &self.waiter, || {
-            let files = self.with_blob(repository.name(), &archive, ARCHIVE_MAX, ARCHIVE_MEMORY, HelmFiles::read)?;
+            let factor = ARCHIVE_MEMORY + (README_MEMORY / self.size(repository.name(), &archive)?.max(1)) as usize;
+            let files = self.with_blob(repository.name(), &archive, ARCHIVE_MAX, factor, HelmFiles::read)?;
             let files = files.ok_or_else(|| because("the chart's archive is too large"))?;
             let bytes = files.bytes();
             Ok((files, bytes))

@@ -1,9 +1,12 @@
 //! Who may do what: accounts, access tokens and access rules, on real nodes.
 
+mod complete_log;
 mod ended;
 mod hidden;
 mod https;
+mod leftovers;
 mod owners;
+mod previews;
 mod records;
 mod self_service;
 mod sign_on;
@@ -92,6 +95,7 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("POST", "/api/v1/retention/run", "admin"),
     ("GET", "/api/v1/repositories", "login"),
     ("DELETE", "/api/v1/repositories/{repository}", "manage"),
+    ("POST", "/api/v1/deletions/{repository}/preview", "manage"),
     ("GET", "/api/v1/unused-images", "audit"),
     ("GET", "/api/v1/deleted-repositories", "login"),
     ("POST", "/api/v1/deleted-repositories/{repository}/restore", "manage"),
@@ -122,6 +126,7 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("GET", "/api/v1/secret-files", "audit"),
     ("GET", "/api/v1/documents", "audit"),
     ("PUT", "/api/v1/documents", "admin"),
+    ("POST", "/api/v1/documents/preview", "admin"),
     ("POST", "/api/v1/documents/sync", "admin"),
     ("POST", "/api/v1/documents/config-map", "admin"),
     ("GET", "/api/v1/documents/{kind}/{name}", "audit"),
@@ -140,6 +145,7 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
 const FOR_OWNERS: &[&str] = &[
     "/api/v1/audit",
     "/api/v1/documents",
+    "/api/v1/documents/preview",
     "/api/v1/documents/{kind}/{name}",
     "/api/v1/documents/{kind}/{name}/history",
     "/api/v1/documents/{kind}/{name}/rollback",
@@ -627,4 +633,19 @@ fn the_command_line_explains_the_rules() -> Result<()> {
         ensure!(!done && said.contains("log in") && said.contains("--user"), "{said}");
         Ok(())
     })
+}
+
+/// Runs a command line with a login, which is `NAME:PASSWORD`. It must succeed. Returns its standard output and error.
+async fn run_as(cluster: &Cluster, login: &str, line: &str) -> Result<(String, String)> {
+    let mut command = tokio::process::Command::new(chaos_tests::cluster::binary()?);
+    command.args(line.split_whitespace().take_while(|word| *word != "#")).current_dir(cluster.folder());
+    let output = command.env("FLOTILLA_URL", cluster.urls().join(",")).env("FLOTILLA_USER", login).output().await?;
+    let errors = String::from_utf8(output.stderr)?;
+    ensure!(output.status.success(), "{line}: {errors}");
+    Ok((String::from_utf8(output.stdout)?, errors))
+}
+
+/// Creates a robot that may do everything, and returns its login.
+async fn administrator(cluster: &Cluster, name: &str) -> Result<String> {
+    Ok(format!("{name}:{}", add(cluster, &["robot", "add", name, "--group", "admins"]).await?))
 }

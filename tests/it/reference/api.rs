@@ -25,6 +25,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
             "resolve",
             "promotions",
             "undo",
+            "deletions",
             "deleted-repositories",
             "unused-images",
         ],

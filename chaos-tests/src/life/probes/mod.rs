@@ -1,5 +1,6 @@
 //! The rules that need requests of their own: they ask the registry, try what it has said, and compare.
 
+pub(super) mod audited;
 pub(super) mod blocked;
 pub(super) mod clocks;
 pub(super) mod forecasts;

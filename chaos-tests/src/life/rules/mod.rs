@@ -33,6 +33,7 @@ pub(super) enum Rule {
     Paused,
     Followed,
     Dated,
+    Audited,
 }
 
 impl fmt::Display for Rule {
@@ -50,6 +51,7 @@ impl fmt::Display for Rule {
             Self::Withheld => "a deleted repository must not be served",
             Self::Followed => "a second site must have what the first has",
             Self::Dated => "a jump of the clocks must be noticed, and a reset must correct its dates",
+            Self::Audited => "the audit log must have every change of a tag",
             Self::Paused => "retention must wait for a silent cluster",
         })
     }

@@ -21,8 +21,9 @@ use crate::cli::backup::layout::{BLOCK_TIMES, BLOCKED_TAGS, BLOCKS, DOCUMENTS, D
 use crate::cli::backup::store::Archive;
 use crate::cli::backup::{ended, roles};
 use crate::cli::block;
-use crate::cli::documents::{reviving, tell_warnings};
+use crate::cli::documents::reviving;
 use crate::cli::output::{complain, counted, say};
+use crate::cli::preview::tell_warnings;
 use crate::documents::block::{Block, DIGESTS_MAX};
 use crate::documents::former_tag::FormerTag;
 use crate::documents::parts::in_changes;

@@ -335,7 +335,11 @@ impl Generator {
 
     fn retain(&mut self) -> Vec<Attempt> {
         let document = self.own_retention();
-        vec![Legitimate.post("/api/v1/retention/preview", &document), Legitimate.apply(document)]
+        vec![
+            Legitimate.post("/api/v1/retention/preview", &document),
+            Legitimate.post("/api/v1/documents/preview", &document),
+            Legitimate.apply(document),
+        ]
     }
 }
 
@@ -346,6 +350,7 @@ impl Generator {
         let access = self.access(pattern);
         let retention = self.retention(pattern);
         vec![
+            Forbidden.post("/api/v1/documents/preview", &access),
             Forbidden.apply(self.bundled(access)),
             Forbidden.post("/api/v1/retention/preview", &retention),
             Forbidden.apply(self.bundled(retention)),
@@ -407,6 +412,7 @@ impl Generator {
             Forbidden.post(&rollback, json!({"revision": self.any_revision()})),
             Forbidden.post("/api/v1/documents/sync?source=git&force=true", self.own_access()),
             Forbidden.post(&preview, "[]"),
+            Forbidden.post(&preview.replacen("retention", "documents", 1), "[]"),
         ]
     }
 

@@ -1,0 +1,56 @@
+//! The HTTP API that says what a deletion of tags, images or a repository would mean.
+
+use actix_web::{HttpRequest, HttpResponse, post, web};
+use flotilla_raft::json::Object;
+use serde::{Deserialize, Serialize};
+
+use super::documents::refused;
+use super::routes::Routes;
+use crate::http::body::read_body;
+use crate::http::error::HttpError;
+use crate::node::Node;
+use crate::registry::maintenance::PlannedDeletion;
+use crate::registry::view::{Repository, View};
+
+/// The maximum size of a request body, in bytes.
+const BODY_MAX: u64 = 1 << 20;
+
+/// Registers the routes.
+pub(crate) fn configure(routes: &mut impl Routes) {
+    routes.service(preview_deletion);
+}
+
+/// What speaks against a deletion.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct DeletionPreview {
+    /// Empty if nothing does. The words may change with any release.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Says whether a deletion concerns images that run or were pulled lately, or attachments of other images. Changes nothing.
+#[cfg_attr(test, utoipa::path(
+    params(("repository" = String, Path, description = "The repository; may contain slashes")),
+    request_body = PlannedDeletion,
+    responses((status = 200, body = DeletionPreview)),
+))]
+#[post("/api/v1/deletions/{repository:.+}/preview")]
+async fn preview_deletion(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
+    let Object::<PlannedDeletion>(deletion) = serde_json::from_slice(&body).map_err(refused)?;
+    Ok(HttpResponse::Ok().json(DeletionPreview { warnings: warnings(&node, &request, deletion).await? }))
+}
+
+/// The warnings about a deletion in the repository of a request. Its route must need the permission `manage`.
+pub(crate) async fn warnings(
+    node: &Node,
+    request: &HttpRequest,
+    deletion: PlannedDeletion,
+) -> Result<Vec<String>, HttpError> {
+    node.maintenance.deletion_warnings(&View::of(request)?, Repository::of(request)?.name(), deletion).await
+}

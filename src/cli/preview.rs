@@ -1,0 +1,110 @@
+//! Prints what a node says about a change before it is made. The pages show the same.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_raft::{DocumentName, RepositoryName};
+use reqwest::{Method, RequestBuilder, StatusCode};
+use serde::de::DeserializeOwned;
+
+use super::api::{self, Node};
+use super::output::complain;
+use crate::api::deletions::DeletionPreview;
+use crate::api::documents::{ChangedDocument, DocumentChanges};
+use crate::registry::maintenance::PlannedDeletion;
+
+/// The most rights that are printed.
+const RIGHTS_MAX: usize = 30;
+
+/// What has been printed about a change of documents.
+#[derive(Default)]
+pub(super) struct ShownPreview {
+    warnings: BTreeSet<(DocumentName, String)>,
+}
+
+impl ShownPreview {
+    /// Asks a node about a change, and prints the answer. `fill` adds the documents to the request.
+    pub(super) async fn ask(node: &Node, fill: impl Fn(RequestBuilder) -> RequestBuilder) -> Self {
+        match request::<DocumentChanges>(node, "/api/v1/documents/preview", fill).await {
+            Ok(Some(planned)) => Self::of(&planned.changes),
+            Ok(None) => Self::default(),
+            Err(error) => {
+                complain(format_args!("note: cannot tell whose rights change: {error:#}"));
+                Self::default()
+            }
+        }
+    }
+
+    /// Prints the rights that change, and the warnings that a person should read first.
+    pub(super) fn of(planned: &[ChangedDocument]) -> Self {
+        let mut rights = Vec::new();
+        for change in planned {
+            rights.extend(change.rights.iter().map(|right| (&change.document, right)));
+        }
+        rights.sort_by_key(|(_, right)| !right.concerns_administrators());
+        for (document, right) in rights.iter().take(RIGHTS_MAX) {
+            complain(format_args!("{document}: {right}"));
+        }
+        if rights.len() > RIGHTS_MAX {
+            complain(format_args!("{} more rights change", rights.len() - RIGHTS_MAX));
+        }
+        let mut shown = Self::default();
+        for change in planned.iter().filter(|change| change.needs_confirmation) {
+            tell_warnings(change);
+            shown.warnings.extend(change.warnings.iter().map(|warning| (change.document.clone(), warning.clone())));
+        }
+        shown
+    }
+
+    /// Whether a person at a terminal should be asked.
+    pub(super) fn needs_confirmation(&self) -> bool {
+        !self.warnings.is_empty()
+    }
+
+    /// Removes the warnings that have been printed.
+    pub(super) fn remove_from(&self, changes: &mut [ChangedDocument]) {
+        for change in changes {
+            change.warnings.retain(|warning| !self.warnings.contains(&(change.document.clone(), warning.clone())));
+        }
+    }
+}
+
+/// Prints the warnings about a document.
+pub(super) fn tell_warnings(ChangedDocument { document, warnings, .. }: &ChangedDocument) {
+    for warning in warnings {
+        complain(format_args!("warning: {document}: {}", warning.trim_start_matches(&format!("{document}: "))));
+    }
+}
+
+/// Prints the notes about a document.
+pub(super) fn tell_notes(ChangedDocument { document, notes, .. }: &ChangedDocument) {
+    notes.iter().for_each(|note| complain(format_args!("note: {document}: {note}")));
+}
+
+/// Prints the warnings about deletions. Returns whether there are any.
+pub(super) async fn warn_of_deletions(node: &Node, deletions: BTreeMap<RepositoryName, PlannedDeletion>) -> bool {
+    let mut warnings = Vec::new();
+    for (repository, deletion) in deletions {
+        let path = format!("/api/v1/deletions/{repository}/preview");
+        match request::<DeletionPreview>(node, &path, |request| request.json(&deletion)).await {
+            Ok(preview) => warnings.extend(preview.into_iter().flat_map(|preview| preview.warnings)),
+            Err(error) => warnings.push(format!("cannot tell whether this is in use: {error:#}")),
+        }
+    }
+    warnings.dedup();
+    warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
+    !warnings.is_empty()
+}
+
+/// Sends a preview. Returns `None` if it is refused, because the change itself then gets the same refusal.
+async fn request<T: DeserializeOwned>(
+    node: &Node,
+    path: &str,
+    fill: impl Fn(RequestBuilder) -> RequestBuilder,
+) -> anyhow::Result<Option<T>> {
+    let response = node.open(Method::POST, path, |request| fill(request).timeout(api::RETRY_TIMEOUT)).await?;
+    match response.status() {
+        StatusCode::NOT_FOUND => anyhow::bail!("this node runs an earlier release"),
+        status if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => Ok(None),
+        _ => Ok(Some(api::accepted(response).await?.json().await?)),
+    }
+}
