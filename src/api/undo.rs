@@ -23,7 +23,7 @@ use crate::http::record::HandlerNotes;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
-use crate::registry::undo::{self, Incident, OwnedScope, UndoReport};
+use crate::registry::undo::{self, Incident, OtherLogins, OwnedScope, PushedKind, UndoReport};
 use crate::registry::view::{Repository, View};
 use crate::values::text::bare;
 use crate::values::timestamp::{now, rfc3339};
@@ -54,6 +54,9 @@ pub(crate) struct UndoRequest {
     /// Patterns such as `shop/**`; default: all.
     #[serde(default)]
     pub(crate) repositories: Vec<String>,
+    /// Whether to include the accounts whose passwords or tokens it has made, while these were valid.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) other_logins: bool,
     /// The `revision` of a dry run, to take back nothing that this has not shown.
     pub(crate) revision: Option<u64>,
     /// Whether to change nothing.
@@ -88,7 +91,14 @@ impl UndoRequest {
         let repositories = self.repositories.iter().map(|text| patterns::filter(text)).collect::<Result<_, _>>();
         let repositories = repositories.map_err(|reason| refused(format_args!("repositories: {reason}")))?;
         let revisions = 0..=self.revision.unwrap_or(u64::MAX);
-        Ok(Incident { actor: Some(actor), times_ms, revisions, repositories, owned })
+        Ok(Incident {
+            actor: Some(actor),
+            times_ms,
+            revisions,
+            repositories,
+            owned,
+            other_logins: self.other_logins.then(OtherLogins::new),
+        })
     }
 }
 
@@ -137,6 +147,14 @@ async fn undo_changes(
         let users = node.workloads.users_of(&View::of(&request)?, digests).await;
         report.pushed.iter_mut().for_each(|one| one.used_by = users.of(&[one.digest]));
         report.warnings.extend(users.failure);
+        if !client(&request)?.may(Permission::Audit, None) {
+            let running = node.maintenance.running_manifests().await.unwrap_or_default();
+            for one in report.pushed.iter_mut().filter(|one| running.contains(&(one.repository.clone(), one.digest))) {
+                if one.kind == PushedKind::Image {
+                    one.used_by = vec!["a workload".to_owned()];
+                }
+            }
+        }
     }
     Ok(respond(&node, &request, &report))
 }
@@ -279,6 +297,7 @@ pub(crate) async fn restore(
         revisions: deletion.began..=deletion.ended,
         repositories: vec![name],
         owned: None,
+        other_logins: None,
     };
     let condition = unchanged_since.map(|since| UnchangedRepository { repository: repository.name().clone(), since });
     undo::undo(&node.consensus, &node.maintenance, incident, is_dry_run, condition).await

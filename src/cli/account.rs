@@ -21,7 +21,7 @@ use super::api::{self, Node, Query, if_not_admin};
 use super::documents::{reviving, texts};
 use super::output::{complain, say_empty, table};
 use super::password::ask;
-use super::preview::{tell_notes, tell_warnings};
+use super::preview::{tell_effects, tell_notes, tell_warnings};
 use crate::access::passwords::hashed;
 use crate::access::{ADMINS, Login};
 use crate::api::account::{AccountChanged, PasswordChange, Profile};
@@ -210,7 +210,7 @@ impl Groups {
         let (text, revision) = current(&query.node, "user", &name).await?;
         let mut user = User::parse(&text)?;
         if change.apply(&name, &mut user.groups) {
-            replace(&query.node, &user, &text, revision).await?.iter().for_each(tell_warnings);
+            tell_effects(replace(&query.node, &user, &text, revision).await?);
         }
         show_groups(&query, &name, &user.groups)
     }

@@ -161,7 +161,9 @@ impl Apply {
             }
         }
         documents.iter().for_each(|document| say(format_args!("{} is valid", document.name)));
-        complain("note: nothing was applied, because --dry-run only checks the files");
+        complain(
+            "note: nothing was applied, because --dry-run only checks the files; --diff shows what they would change",
+        );
         self.format.report(&json!({ "valid": Vec::from_iter(documents.iter().map(|document| &document.name)) }))
     }
 

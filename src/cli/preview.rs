@@ -68,6 +68,12 @@ impl ShownPreview {
     }
 }
 
+/// Prints the rights and all warnings of changes that had no preview.
+pub(super) fn tell_effects(mut changes: Vec<ChangedDocument>) {
+    ShownPreview::of(&changes).remove_from(&mut changes);
+    changes.iter().for_each(tell_warnings);
+}
+
 /// Prints the warnings about a document.
 pub(super) fn tell_warnings(ChangedDocument { document, warnings, .. }: &ChangedDocument) {
     for warning in warnings {

@@ -191,11 +191,9 @@ impl<'a> AccessReview<'a> {
                     remarks.push(format!("{account} owns the team {}{}", team.name, robots.unwrap_or_default()));
                 }
             }
-            (Some(before), Some(after)) if gets_permanent_token(before, after) => found.warnings.push(format!(
-                "the new token never expires, unlike the one before it. For one that does, run `flotilla robot token {} \
-                 --revoke --expires 90d`",
-                name.name()
-            )),
+            (Some(before), Some(after)) if gets_permanent_token(before, after) => {
+                found.warnings.push("the new token never expires, unlike the one before it".to_owned());
+            }
             _ => {}
         }
         Ok(())

@@ -41,6 +41,11 @@ impl RightChange {
         self.right == "admin" || (self.right == MEMBER && self.target == ADMINS)
     }
 
+    /// Whether it may let somebody change images or documents.
+    pub(crate) fn may_allow_changes(&self) -> bool {
+        ["push", "manage", "admin", MEMBER, OWNER, TEAM_PATH].contains(&self.right.as_str())
+    }
+
     /// Whether it is a permission for repositories in these paths.
     pub(crate) fn is_within(&self, paths: &Paths) -> bool {
         ![MEMBER, TEAM_ROBOT].contains(&self.right.as_str()) && paths.covers(&self.target)

@@ -334,7 +334,7 @@ fn only_the_image_module_and_the_strict_parser_read_the_fields_of_manifests() ->
 #[test]
 fn commands_only_print_through_the_functions_that_escape() -> Result<()> {
     // The records of the audit log, the output of the drill's own command, one fixed sentence, and the log.
-    let accepted = ["access/audit", "cli/drill/run", "cli/output", "lib", "process/log"];
+    let accepted = ["access/audit/writer", "cli/drill/run", "cli/output", "lib", "process/log"];
     let prints = |code: &str| {
         let code = code.replace("().is_terminal()", "");
         ["print!(", "println!(", "io::stdout()", "io::stderr()", "(stdout()", "(stderr()", "comfy_table"]

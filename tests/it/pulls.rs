@@ -42,7 +42,7 @@ async fn is_counting(client: &Client) -> Result<()> {
 /// Checks the pulls of an image in the only repository, and that it has no others.
 async fn has_pulls(client: &Client, tag: &str, expected: u64) -> Result<()> {
     let image = json_at(client, &format!("/api/v1/inspection?image={APP}:{tag}")).await?;
-    ensure!(image["pulls"] == expected && image["last_pulled"].is_string() == (expected > 0), "{image}");
+    ensure!(image["pulls"] == expected && (image["last_pulled"].is_string() || expected == 0), "{image}");
     let list = json_at(client, "/api/v1/repositories").await?;
     ensure!(list["repositories"][0]["pulls"] == expected, "{list}");
     Ok(())

@@ -6,8 +6,8 @@ use flotilla_raft::Actor;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::filter::{AuditAction, AuditFilter};
 use super::gaps::{Gap, GapCause, Gaps};
-use super::search::{AuditAction, AuditFilter};
 use crate::values::timestamp::{rfc3339, to_second};
 
 /// How long a change may wait for its record before a search mentions that, in milliseconds.
@@ -24,6 +24,8 @@ pub(super) struct NodeRun {
     pub(super) last: u64,
     /// The holder has all changes from before this time.
     pub(super) through_ms: u64,
+    /// How often its node has set that time. Clocks can go back, so this says which description is newer.
+    pub(super) updates: u64,
     /// Whether the run has ended, and the holder has all of its changes.
     pub(super) is_closed: bool,
     /// When its node was found to be no longer a member.
@@ -33,7 +35,10 @@ pub(super) struct NodeRun {
 impl NodeRun {
     /// Takes over what another holder knows.
     pub(super) fn catch_up_with(&mut self, other: &Self) {
-        self.through_ms = self.through_ms.max(other.through_ms);
+        if other.updates > self.updates {
+            self.through_ms = other.through_ms;
+            self.updates = other.updates;
+        }
         self.is_closed |= other.is_closed;
     }
 }
@@ -181,6 +186,10 @@ fn described(gap: Gap) -> AuditGap {
         GapCause::Displaced => "they did not fit into audit.max_size".to_owned(),
         GapCause::NotRecorded => format!("the node {node} ran an earlier release, had auth = off, or lost its log"),
         GapCause::Restored => "the registry was restored from a backup, which has no audit log".to_owned(),
+        GapCause::OtherSite => "another site led, and has them in its own log".to_owned(),
+        GapCause::WrongClock => {
+            format!("the clock of the node {node} differed from the registry's, so they have a later date")
+        }
         GapCause::Unwritten => format!("the node {node} could not record them"),
         GapCause::Damaged => format!("a file of the node {node} is missing or damaged"),
         GapCause::Crashed => format!("the node {node} crashed or was lost before its last records were safe"),
@@ -191,7 +200,7 @@ fn described(gap: Gap) -> AuditGap {
     };
     let what = if cause.concerns_changes() { "Records" } else { "Reads, logins and refusals" };
     let whose = account.as_ref().map(|account| format!(" of {account}")).unwrap_or_default();
-    let end = to_second(until_ms.div_ceil(1000));
+    let end = to_second(until_ms / 1000);
     let period =
         if from_ms == 0 { format!("before {end}") } else { format!("from {} to {end}", to_second(from_ms / 1000)) };
     let sentence = format!("{what}{whose} {period} may be missing: {reason}.");

@@ -23,6 +23,10 @@ pub(crate) enum GapCause {
     NotRecorded,
     /// The registry was restored from a backup.
     Restored,
+    /// Another site took the pushes.
+    OtherSite,
+    /// The clock of a node differed from the time of the registry, so records have a later date.
+    WrongClock,
     /// A node could not record a change, or its effects.
     Unwritten,
     /// A file with changes is missing or unreadable.

@@ -12,6 +12,7 @@ mod changes;
 mod coverage;
 mod csv;
 mod effects;
+mod filter;
 mod gaps;
 mod lines;
 mod operation;
@@ -41,6 +42,7 @@ pub(crate) use changes::{ChangeOffer, ChangeStore, HeldChanges, note_interruptio
 pub(crate) use coverage::{AuditCompleteness, AuditGap, ClusterCoverage};
 pub(crate) use csv::{CSV_HEADER, csv_remark};
 pub(crate) use effects::AccountEffects;
+pub(crate) use filter::{AuditAction, AuditFilter};
 use gaps::Gaps;
 pub(crate) use operation::{AuditOperation, AuditVerb, abbreviated};
 pub(crate) use paging::{AuditPage, NewestRecords};
@@ -49,8 +51,8 @@ pub(crate) use pending::RequestReceipts;
 use pruning::LogShare;
 pub(crate) use record::AuditRecord;
 pub(crate) use scope::AuditScope;
-pub(crate) use search::{AuditAction, AuditFilter, FOUND_MAX, SearchError};
-use writer::{Log, WRITE_EVERY, stdout};
+pub(crate) use search::{FOUND_MAX, SearchError};
+use writer::{Log, WRITE_EVERY, start_printing};
 
 /// How long a request waits at most when its client is slowed down.
 const DELAY_MAX: Duration = Duration::from_secs(1);
@@ -78,7 +80,7 @@ struct Logs {
 impl AuditLog {
     /// Starts the threads that write. Changes get up to half of the maximum size. Does blocking I/O.
     pub(crate) fn start(dir: &Path, node: &str, config: &AuditConfig) -> std::io::Result<Self> {
-        let stdout = if config.stdout { Some(stdout()?) } else { None };
+        let stdout = if config.stdout { Some(start_printing()?) } else { None };
         let shortage = Shortage::of(Pool::AuditLog);
         let gaps = Gaps::default();
         let changes = ChangeStore::open(dir, node, config.max_size.as_u64() / 2, gaps.clone());

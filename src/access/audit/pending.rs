@@ -23,6 +23,9 @@ const EFFECTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a proposal without an answer is looked for while this node is in touch with a quorum.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// By how much the time of a record may differ from that of the registry, in milliseconds.
+const CLOCK_TOLERANCE_MS: u64 = 30_000;
+
 tokio::task_local! {
     static CURRENT: Option<(Arc<str>, RequestReceipts)>;
 }
@@ -99,6 +102,19 @@ impl PendingRecord {
         let after =
             |receipt: &Receipt| if let Receipt::Unanswered { after, .. } = receipt { Some(*after) } else { None };
         self.receipts.iter().filter_map(after).min()
+    }
+
+    /// If this node's clock differs from the time of the registry, gives the record the later of the two. With the earlier one,
+    /// searches would miss it, and it might expire at once. Returns that earlier time.
+    pub(super) fn correct_time(&mut self, registry_ms: u64) -> Option<u64> {
+        let expected_ms = registry_ms.saturating_sub(self.added.elapsed().as_millis() as u64);
+        if expected_ms.abs_diff(self.time_ms) < CLOCK_TOLERANCE_MS {
+            return None;
+        }
+        let earlier_ms = self.time_ms.min(expected_ms);
+        self.time_ms = self.time_ms.max(expected_ms);
+        self.record.time = rfc3339(self.time_ms).into();
+        Some(earlier_ms)
     }
 
     pub(super) fn is_done(&self) -> bool {

@@ -81,6 +81,14 @@ impl AuditLog {
         Ok(())
     }
 
+    /// Notes until when other sites have led. Does blocking I/O.
+    fn note_other_sites(&self, consensus: &Consensus) -> anyhow::Result<()> {
+        for record in consensus.registry().follows()?.iter().filter(|record| record.has_taken_over()) {
+            self.0.gaps.add(Gap::new(GapCause::OtherSite, "", 0, record.since_ms));
+        }
+        Ok(())
+    }
+
     /// Waits until a change has been added since the last call.
     pub(crate) async fn next_change(&self) {
         self.0.has_arrivals.notified().await;
@@ -92,7 +100,14 @@ impl AuditLog {
         let Some(mut pending) = self.0.pending.try_lock_for(Duration::from_secs(1)) else { return Ok(false) };
         let began_ms = now_ms();
         if pending.len() < PENDING_MAX || is_last {
-            pending.append(&mut self.0.arrived.lock());
+            let arrived = std::mem::take(&mut *self.0.arrived.lock());
+            let registry_ms = consensus.agreed_now_ms().max(consensus.registry().last_change_ms().unwrap_or_default());
+            for mut change in arrived {
+                if let Some(time_ms) = change.correct_time(registry_ms) {
+                    self.0.gaps.add(Gap::new(GapCause::WrongClock, self.node(), time_ms, time_ms));
+                }
+                pending.push(change);
+            }
         }
         let read = read_effects(consensus, &mut pending, if is_last { usize::MAX } else { ROUND_EFFECTS });
         let mut records = Vec::new();
@@ -111,6 +126,7 @@ impl AuditLog {
         self.0.changes.add(&records)?;
         self.0.changes.set_through(pending.iter().map(|change| change.time_ms).fold(began_ms, u64::min))?;
         read?;
+        self.note_other_sites(consensus)?;
         Ok(pending.is_empty())
     }
 

@@ -5,17 +5,14 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use flotilla_raft::Actor;
-use flotilla_raft::rules::GlobMatcher;
-
 use super::AuditLog;
 use super::changes::ChangeReader;
+use super::filter::{AuditAction, AuditFilter};
 use super::lines::each_block_from_the_end;
-use super::operation::{AuditVerb, abbreviated, repository_in};
+use super::operation::abbreviated;
 use super::paging::{AuditPage, NewestRecords};
 use super::pruning::files;
-use super::record::{AuditRecord, is_read, time_in};
-use super::scope::AuditScope;
+use super::record::time_in;
 use super::writer::Log;
 use crate::values::timestamp::rfc3339;
 
@@ -133,114 +130,6 @@ fn latest_time(modified: SystemTime) -> String {
     rfc3339(time.as_millis() as u64)
 }
 
-/// Removes the manifests that were read, except those that the search is for. An export has a thousand in each record.
-fn keep_manifests(record: &mut AuditRecord<'_>, digests: &HashSet<&str>) {
-    record.manifests.to_mut().retain(|manifest| digests.contains(manifest.as_str()));
-    for operation in record.operations.iter_mut().filter(|operation| operation.verb == AuditVerb::ReadManifests) {
-        operation.manifests.retain(|manifest| digests.contains(manifest.as_str()));
-    }
-}
-
-/// Whether a line may be about one of these abbreviated digests. That is much faster than parsing it.
-fn may_mention(line: &str, digests: &HashSet<&str>) -> bool {
-    let mut named = line.match_indices("sha").filter_map(|(start, _)| line.get(start..start + 19));
-    named.any(|digest| digests.contains(abbreviated(digest))) || line.contains("\"manifests\":")
-}
-
-/// The records that a search is for. `None` includes all.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct AuditFilter {
-    /// In RFC 3339 format, like the times of the records.
-    pub(crate) since: String,
-    pub(crate) until: Option<String>,
-    pub(crate) who: Option<String>,
-    pub(crate) repository: Option<GlobMatcher>,
-    pub(crate) action: Option<AuditAction>,
-    /// A record must have one of these digests. An empty list includes all records.
-    pub(crate) digests: Vec<String>,
-    /// Whether only [changes](AuditRecord::is_change) are wanted.
-    pub(crate) only_changes: bool,
-    /// What the client may see, if it is an owner without the permission `audit`.
-    pub(crate) scope: Option<AuditScope>,
-    /// Whether the changes of other nodes are left out. A release before 0.17 would show them twice.
-    pub(crate) without_copies: bool,
-}
-
-/// A kind of request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum AuditAction {
-    /// Something was read.
-    Read,
-    /// Something was changed, or would have been.
-    Write,
-    /// The client had no permission, or could not log in. Requests without a login are left out, because clients send one to
-    /// learn how to log in.
-    Refused,
-}
-
-impl AuditFilter {
-    /// What the client may see of a record, if that matches.
-    pub(crate) fn select(&self, record: AuditRecord<'static>) -> Option<AuditRecord<'static>> {
-        let visible = match &self.scope {
-            Some(scope) => scope.confine(record)?,
-            None => record,
-        };
-        self.matches(&visible).then_some(visible)
-    }
-
-    /// As [`Self::select`] for a line, which is only parsed if it may match. `digests` are the abbreviated ones.
-    fn record_in(&self, line: &str, digests: &HashSet<&str>) -> serde_json::Result<Option<AuditRecord<'static>>> {
-        let cannot_match = (self.only_changes && is_read(line))
-            || (!digests.is_empty() && !may_mention(line, digests))
-            || self.scope.as_ref().is_some_and(|scope| !scope.may_be_in(line));
-        if cannot_match {
-            return Ok(None);
-        }
-        let mut record = serde_json::from_str::<AuditRecord<'static>>(line)?;
-        keep_manifests(&mut record, digests);
-        Ok(self.select(record))
-    }
-
-    fn includes_time(&self, time: &str) -> bool {
-        time >= self.since.as_str() && self.until.as_deref().is_none_or(|until| time < until)
-    }
-
-    fn matches(&self, record: &AuditRecord<'_>) -> bool {
-        let is_repository = |glob: &GlobMatcher| {
-            let mut images = Vec::from_iter(record.also.iter().map(String::as_str));
-            for operation in
-                record.operations.iter().chain(&record.effects).filter(|operation| operation.verb.concerns_repository())
-            {
-                images.push(&operation.name);
-                images.extend(operation.source.as_deref());
-            }
-            record.repository.as_deref().is_some_and(|name| glob.is_match(name))
-                || images.into_iter().filter_map(repository_in).any(|name| glob.is_match(name.as_str()))
-        };
-        // Also somebody who tried to log in under this name.
-        let is_who = |who: &String| {
-            let user = Actor::parse(who).user().unwrap_or(who);
-            // The command line also writes `user:` before a name such as `retention`.
-            *who == record.who
-                || (user == record.who && !matches!(Actor::parse(user), Actor::Operator | Actor::Anonymous))
-                || Actor::parse(&record.who) == Actor::User(user)
-                || record.login.as_deref() == Some(user)
-        };
-        self.includes_time(&record.time)
-            && self.who.as_ref().is_none_or(is_who)
-            && self.repository.as_ref().is_none_or(is_repository)
-            && (self.digests.is_empty() || self.digests.iter().any(|digest| record.is_about(digest)))
-            && self.action.is_none_or(|action| match action {
-                AuditAction::Read => record.is_read(),
-                AuditAction::Write => !record.is_read(),
-                AuditAction::Refused => {
-                    record.status == 403 || (matches!(record.status, 401 | 429) && record.is_login())
-                }
-            })
-            && (!self.only_changes || record.is_change())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::borrow::Cow;
@@ -250,6 +139,7 @@ mod tests {
     use super::super::operation::AuditOperation;
     use super::super::tests::{config, record, request, scope};
     use super::*;
+    use crate::access::audit::{AuditRecord, AuditVerb};
 
     fn found(log: &AuditLog, since: u64, who: Option<&str>, repository: Option<&str>) -> Vec<String> {
         let since = record(since).time.into_owned();

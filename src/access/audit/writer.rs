@@ -71,7 +71,7 @@ pub(super) struct AuditState {
 }
 
 /// Starts a thread that writes lines to standard output. If nothing reads them there, it blocks, but not the log.
-pub(super) fn stdout() -> std::io::Result<SyncSender<Vec<u8>>> {
+pub(super) fn start_printing() -> std::io::Result<SyncSender<Vec<u8>>> {
     let (sender, lines) = sync_channel::<Vec<u8>>(STDOUT_WAITING_MAX);
     let write = move || lines.into_iter().all(|text| std::io::stdout().write_all(&text).is_ok());
     std::thread::Builder::new().name("audit-stdout".to_owned()).spawn(write)?;

@@ -29,8 +29,17 @@ pub(super) async fn add_to(report: &mut UndoReport, node: &Node, teams: Option<&
     {
         return;
     }
-    let searched = tokio::time::timeout(SEARCH_TIMEOUT, search(&mut report.leftovers, node, teams, incident)).await;
-    if !matches!(searched, Ok(Ok(true))) {
+    let all = async {
+        let mut is_complete = search(&mut report.leftovers, node, teams, incident).await?;
+        if incident.other_logins.is_some() {
+            for login in &report.other_logins {
+                let other = Incident { actor: Some(login.clone()), ..incident.clone() };
+                is_complete &= search(&mut report.leftovers, node, teams, &other).await?;
+            }
+        }
+        Ok::<_, HttpError>(is_complete)
+    };
+    if !matches!(tokio::time::timeout(SEARCH_TIMEOUT, all).await, Ok(Ok(true))) {
         report.warnings.push(format!(
             "erasures and changes to nodes or sites may be missing here, because the audit log has a gap or was not read to its \
              end: see `flotilla audit --changes --by {} --since {}`",

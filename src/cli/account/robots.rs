@@ -15,7 +15,7 @@ use crate::api::documents::DocumentVersions;
 use crate::cli::api::{self, Node, Query, if_not_admin};
 use crate::cli::confirm::NoQuestion;
 use crate::cli::output::{complain, progress, say_empty, table, time};
-use crate::cli::preview::{tell_notes, tell_warnings};
+use crate::cli::preview::{tell_effects, tell_notes, tell_warnings};
 use crate::cli::teams::{self, TeamOwner};
 use crate::documents::access::AccessRules;
 use crate::documents::account::{Robot, RobotToken};
@@ -148,7 +148,7 @@ impl AddRobot {
                 complain(format_args!("token: {token}"));
                 // Scripts take all of standard error for the token, and the document has the date.
                 if std::io::stderr().is_terminal() {
-                    tell_expiry(&robot);
+                    tell_expiry(&query, &robot);
                 }
             }
             created["document"] = json!(document);
@@ -158,7 +158,7 @@ impl AddRobot {
         let changes = create(&query.node, &robot).await.map_err(|error| explain_refusal(error, &name))?;
         let of_team = team.as_ref().map_or_else(String::new, |team| format!(" of the team {team}"));
         query.show(&created, |_| format!("created robot {name}{of_team}\ntoken: {token}"))?;
-        tell_expiry(&robot);
+        tell_expiry(&query, &robot);
         changes.iter().for_each(tell_warnings);
         changes.iter().for_each(tell_notes);
         if let Some(team) = &team {
@@ -230,7 +230,7 @@ impl Token {
         let changes = replace(&query.node, &robot, &text, revision).await?;
         let ended = if revoke { format!("ended all earlier tokens of {name}\n") } else { String::new() };
         query.show(&created, |_| format!("{ended}token: {token}"))?;
-        tell_expiry(&robot);
+        tell_expiry(&query, &robot);
         if keeps_previous {
             complain("note: the previous token stays valid. To end it, run this command with --revoke");
         }
@@ -259,7 +259,7 @@ impl RobotGroups {
             );
         }
         if change.apply(&name, &mut robot.groups) {
-            replace(&query.node, &robot, &text, revision).await?.iter().for_each(tell_warnings);
+            tell_effects(replace(&query.node, &robot, &text, revision).await?);
         }
         show_groups(&query, &name, &robot.groups)
     }
@@ -300,9 +300,11 @@ async fn readable_robots(node: &Node) -> anyhow::Result<Vec<Robot>> {
     Ok(robots)
 }
 
-/// Says when the newest token of a robot expires.
-fn tell_expiry(robot: &Robot) {
-    if let Some(token) = robot.tokens.last() {
+/// Says when the newest token of a robot expires. The JSON output has that already.
+fn tell_expiry(query: &Query, robot: &Robot) {
+    if !query.json
+        && let Some(token) = robot.tokens.last()
+    {
         complain(format_args!("note: this token {}", expiry(token)));
     }
 }

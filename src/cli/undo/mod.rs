@@ -45,6 +45,10 @@ pub(super) struct Undo {
     #[arg(long, value_name = "GLOB", value_parser = input::repositories)]
     repository: Vec<String>,
 
+    /// Include the accounts whose passwords or tokens it has made, while these were valid
+    #[arg(long)]
+    other_logins: bool,
+
     /// Also block the images that the account has pushed, except those that it only copied. Only for administrators
     #[arg(long)]
     block: bool,
@@ -99,6 +103,9 @@ impl Undo {
                 escape::argument(by)
             ));
         }
+        if !report.documents.is_empty() || report.leftovers.iter().any(|leftover| leftover.command.is_some()) {
+            complain("warning: the rest of what the account has made stays in force until you run the commands above");
+        }
         self.format.report(&report)?;
         blocked.context("the undo is done, but not all images are blocked: run this again")
     }
@@ -110,6 +117,7 @@ impl Undo {
             since: self.since.clone(),
             until: self.until.clone(),
             repositories: self.repository.clone(),
+            other_logins: self.other_logins,
             revision,
             dry_run: revision.is_none(),
         };

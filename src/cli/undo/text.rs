@@ -35,15 +35,15 @@ pub(super) fn plan(report: &UndoReport) -> String {
     let others =
         others.into_iter().flat_map(|(names, fate)| names.iter().map(|name| [shortened(name), fate.to_owned()]));
     let documents = report.documents.iter().map(|one| {
-        let note = one.changed_since_by.as_ref().map(|other| format!("also takes back a later change by {other}"));
+        let note = one.changed_since_by.as_ref().map(|other| format!("# also takes back a later change by {other}"));
         [one.document.clone(), one.command.clone(), note.unwrap_or_default()]
     });
     [
         section(["tag", "now", "after the undo"], tags.collect(), CHANGES_MAX),
         section(["repository or manifest", "after the undo"], others.collect(), CHANGES_MAX),
+        section(["changed document", "to roll it back", ""], documents.collect(), usize::MAX),
         conflicts(report),
         pushed(&report.pushed),
-        section(["changed document", "to roll it back", ""], documents.collect(), usize::MAX),
         if report.is_empty()
             && !(report.conflicts.is_empty() && report.documents.is_empty() && report.leftovers.is_empty())
         {
@@ -82,7 +82,7 @@ fn summary(report: &UndoReport, verbs: &SummaryVerbs) -> String {
         (deleted, "tag", verbs.delete),
         (report.restored.len(), "manifest", verbs.restore),
         (report.removed.len(), "attachment", verbs.delete),
-        (report.conflicts.len(), "change", verbs.leave_alone),
+        (report.conflicts.len() + report.leftovers.len(), "change", verbs.leave_alone),
     ];
     let mut parts = Vec::from_iter(
         counts

@@ -9,7 +9,6 @@ use flotilla_raft::{Registry, RepositoryName, WholeState};
 use flotilla_storage::{Digest, StorageError};
 
 use super::blind_spots::{BlindSpot, UNUSED_AFTER_MS};
-use super::in_use::InUse;
 use super::{CollectError, Maintenance};
 use crate::http::error::HttpError;
 use crate::process::blocking::blocking;
@@ -35,6 +34,13 @@ pub(super) enum ImageUse {
 }
 
 impl Maintenance {
+    /// The manifests that running images need.
+    pub(crate) async fn running_manifests(&self) -> Result<HashSet<(RepositoryName, Digest)>, CollectError> {
+        let in_use = self.recently_in_use().await?;
+        let registry = self.consensus.registry().clone();
+        Ok(blocking(move || in_use.manifests(&registry)).await??)
+    }
+
     /// Asks the other nodes and Kubernetes. Whatever does not answer within `timeout` becomes a blind spot.
     pub(super) async fn use_evidence(&self, timeout: Duration) -> Result<UseEvidence, HttpError> {
         const UNREPORTED: &str = "a node has not reported its latest pulls";
@@ -50,20 +56,19 @@ impl Maintenance {
             Ok(Err(error)) => return Err(error.into()),
             Err(_) => spots.push(BlindSpot::everywhere(UNREPORTED, LATE)),
         }
-        let mut in_use = InUse::default();
-        match tokio::time::timeout(timeout, self.recently_in_use()).await {
-            Ok(Ok(found)) => in_use = found,
+        let mut running = HashSet::new();
+        match tokio::time::timeout(timeout, self.running_manifests()).await {
+            Ok(Ok(found)) => running = found,
             Ok(Err(error)) => spots.push(BlindSpot::of_kubernetes(format!("{:#}", anyhow::Error::from(error)))),
             Err(_) => spots.push(BlindSpot::of_kubernetes(LATE.to_owned())),
         }
         let followers = self.followers().states().await?;
         spots.extend(self.blind_spots_of_others(&followers).await?);
         spots.extend(self.blind_spots_of_counts().await?);
-        let registry = self.consensus.registry().clone();
         Ok(UseEvidence {
             spots,
             since_ms: self.consensus.agreed_now_ms().saturating_sub(UNUSED_AFTER_MS),
-            running: blocking(move || in_use.manifests(&registry)).await??,
+            running,
             followed: followers.into_iter().map(|follower| follower.scope).collect(),
         })
     }

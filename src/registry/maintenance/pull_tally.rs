@@ -234,6 +234,6 @@ mod tests {
         tally.forget(&entries[0].manifests);
         assert_eq!(gets(), Some(1));
         tally.take_back(&app, &[digest], &requester("kubelet"));
-        assert!(tally.next_entries(6).is_empty());
+        assert_eq!(tally.next_entries(6)[0].manifests[0].requests.pulls(), 0, "only the time is reported");
     }
 }

@@ -10,7 +10,6 @@ use super::summary::UndoLeftover;
 use crate::documents::account::{Robot, User, account_secret, secrets_in};
 use crate::documents::scanner::{SCANNER, ScannerKeys};
 use crate::values::escape;
-use crate::values::timestamp::rfc3339;
 
 /// What brings a document back to an earlier text, apart from its secrets.
 pub(super) enum DocumentRemedy {
@@ -93,25 +92,9 @@ pub(super) fn renewal(name: &DocumentName, earlier: Option<&str>) -> String {
     }
 }
 
-/// The entry for an account or an issuer through which an incident could log in since a time.
-pub(super) fn gained_login(name: &DocumentName, since_ms: u64) -> UndoLeftover {
-    let since = rfc3339(since_ms);
-    let account = match name.kind() {
-        DocumentKind::Issuer => {
-            return UndoLeftover {
-                name: name.to_string(),
-                reason: "the account may have made changes as a user of this issuer".to_owned(),
-                command: Some(format!("flotilla audit --changes --since {since}")),
-            };
-        }
-        DocumentKind::Scanner => SCANNER.to_owned(),
-        kind => format!("{kind}:{}", name.name()),
-    };
-    UndoLeftover {
-        reason: "the account may have made changes under this name".to_owned(),
-        command: Some(format!("flotilla undo --by {account} --since {since}")),
-        name: account,
-    }
+/// The name under which the account in a document makes changes.
+pub(super) fn actor_of(name: &DocumentName) -> String {
+    if name.kind() == DocumentKind::Scanner { SCANNER.to_owned() } else { format!("{}:{}", name.kind(), name.name()) }
 }
 
 /// The entry for the personal tokens of an incident's user, of which the registry keeps no list. Does blocking I/O.

@@ -23,6 +23,9 @@ pub(super) fn leftovers(
             let history = touched.manifests.get(&(repository.clone(), manifest.digest));
             if history.is_none_or(|history| history.added_ms.is_none() || history.added_again_ms.is_some()) {
                 found.extend(copy_in(registry, repository, manifest)?);
+                if manifest.kind == PushedKind::Image {
+                    found.extend(promoted_tags(registry, touched, repository, manifest.digest)?);
+                }
             }
         }
     }
@@ -43,8 +46,8 @@ fn copy_in(
     let Some(record) = images.record(&manifest.digest)? else { return Ok(None) };
     let name = format!("{repository}@{}", manifest.digest);
     if record.subject.is_none() {
-        let prefix = format!("{repository}:");
-        let is_named = *repository == manifest.repository || manifest.tags.iter().any(|tag| tag.starts_with(&prefix));
+        let is_named =
+            *repository == manifest.repository || !registry.tags_of(repository, &manifest.digest, None, 1)?.is_empty();
         if is_named || manifest.kind != PushedKind::Image {
             return Ok(None);
         }
@@ -61,6 +64,28 @@ fn copy_in(
     }
     let command = Some(format!("flotilla tag delete {} --yes", names.join(" ")));
     Ok(Some(UndoLeftover { name, reason: "it is a copy of the account's attachment".to_owned(), command }))
+}
+
+fn promoted_tags(
+    registry: &Registry,
+    touched: &Touched,
+    repository: &RepositoryName,
+    image: Digest,
+) -> Result<Vec<UndoLeftover>, StorageError> {
+    let mut found = Vec::new();
+    for tag in registry.tags_of(repository, &image, None, PAGE)? {
+        let name = format!("{repository}:{tag}");
+        let mut command = format!("flotilla tag delete {name}");
+        let versions = registry.tag_history(repository, &tag, None, PAGE)?;
+        for ((replaced_at, _), (_, earlier)) in versions.iter().zip(versions.iter().skip(1)) {
+            if earlier.digest.is_some_and(|digest| !touched.spread.contains_key(&digest)) {
+                command = format!("flotilla tag rollback {name} --to {}", replaced_at - 1);
+                break;
+            }
+        }
+        found.push(UndoLeftover { name, reason: "it points at a pushed image".to_owned(), command: Some(command) });
+    }
+    Ok(found)
 }
 
 /// The tags with this name that have a signature of the incident. cosign keeps all signatures of an image in one manifest, so

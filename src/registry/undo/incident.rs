@@ -33,7 +33,12 @@ pub(crate) struct Incident {
     pub(crate) repositories: Vec<GlobMatcher>,
     /// Set if an owner asks, who must neither change nor learn anything beyond it.
     pub(crate) owned: Option<OwnedScope>,
+    /// If the changes under other names count as well: the logins that the account has gained. An undo finds them.
+    pub(crate) other_logins: Option<OtherLogins>,
 }
+
+/// Accounts, each with the revisions during which somebody else could log in as it.
+pub(crate) type OtherLogins = BTreeMap<String, RangeInclusive<u64>>;
 
 /// What belongs to an owner who is no administrator.
 #[derive(Clone)]
@@ -61,7 +66,11 @@ impl Incident {
             None => time_ms,
             Some(own) if own == actor::local(actor) => time_ms,
             Some(own) if own == actor::original(actor) => provenance.time_ms(time_ms),
-            Some(_) => return false,
+            Some(_) => {
+                let gained = self.other_logins.as_ref().and_then(|logins| logins.get(account(actor::original(actor))));
+                return self.revisions.contains(&revision)
+                    && gained.is_some_and(|revisions| revisions.contains(&revision));
+            }
         };
         self.revisions.contains(&revision) && self.times_ms.contains(&time_ms)
     }

@@ -11,6 +11,7 @@ mod copies;
 mod dates;
 mod documents;
 mod incident;
+mod openings;
 mod plan;
 mod pushed;
 mod quotas;
@@ -29,7 +30,7 @@ use crate::access::fairness;
 use crate::http::error::{HttpError, blocking_http};
 use crate::registry::maintenance::{CollectError, Maintenance};
 use crate::values::timestamp::rfc3339;
-pub(crate) use incident::{Incident, OwnedScope};
+pub(crate) use incident::{Incident, OtherLogins, OwnedScope};
 use incident::{Touched, account};
 use plan::UndoPlan;
 pub(crate) use summary::{PushedKind, PushedManifest, Reversal, UndoLeftover, UndoReport};
@@ -64,6 +65,9 @@ pub(crate) async fn undo(
 
     let last_revision = consensus.applied_index().min(*incident.revisions.end());
     incident.revisions = *incident.revisions.start()..=last_revision;
+    let registry = consensus.registry().clone();
+    let in_force = maintenance.documents().clone();
+    let incident = blocking_http(move || documents::with_other_logins(&registry, &in_force, incident)).await?;
     let mut plan = make_plan(consensus, maintenance, &incident).await?;
     check_retention(maintenance, &incident, &mut plan).await?;
     let UndoPlan { steps, report, .. } = plan;

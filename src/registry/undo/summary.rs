@@ -30,6 +30,9 @@ pub(crate) struct UndoReport {
     pub(crate) conflicts: Vec<UndoConflict>,
     /// The manifests that the account has pushed.
     pub(crate) pushed: Vec<PushedManifest>,
+    /// The other accounts as which it could log in. Their changes are only taken back with `other_logins`.
+    #[serde(default)]
+    pub(crate) other_logins: Vec<String>,
     /// What else of its work stays in force, apart from documents.
     #[serde(default)]
     pub(crate) leftovers: Vec<UndoLeftover>,

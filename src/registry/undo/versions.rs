@@ -74,6 +74,7 @@ mod tests {
             revisions: 0..=9,
             repositories: Vec::new(),
             owned: None,
+            other_logins: None,
         };
         let all = Vec::from_iter((1..).zip(versions.split(' ')).map(|(revision, word)| {
             let (actor, repeats) = word.split_once('=').unwrap_or((word, ""));

@@ -15,7 +15,7 @@ const DOCUMENTS: &str = "{kind: settings, history: 9d}
 ---
 {kind: retention, rules: [{repositories: 'old/**', keep_newest: 1}]}
 ---
-{kind: policy, name: lax, mode: warn, default: allow}
+{kind: policy, name: lax, mode: warn, default: approve}
 ---
 {kind: hook, name: leak, url: 'http://127.0.0.1:1/'}
 ---
@@ -71,7 +71,9 @@ async fn change_documents(cluster: &Cluster, thief: &Client, login: &str) -> Res
     }
     let scanner: Value = serde_json::from_str(&run_as(cluster, login, "get scanner --json").await?.0)?;
     let signer = json!({"kind": "signer", "name": "own", "key": scanner["documents"][0]["content"]["key"]});
-    thief.apply(&format!("{DOCUMENTS}---\n{signer}\n---\n{RULES}  - {{who: ['user:mole'], may: admin}}\n")).await?;
+    thief
+        .apply(&format!("{DOCUMENTS}---\n{signer}\n---\n{RULES}  - {{who: ['user:mole', anonymous], may: admin}}\n"))
+        .await?;
     Ok(clients)
 }
 
@@ -127,7 +129,12 @@ fn the_commands_of_an_undo_end_everything_that_an_account_has_made() -> Result<(
         let bad = image();
         thief.push("team/app", "v1", &bad, Way::Post).await?;
         thief.delete("/api/v1/repositories/team/erased?erase=true").await?.expect(&[200])?;
-        clients[0].push("team/app", "by-its-robot", &image(), Way::Post).await?;
+        run_as(cluster, &admin, "promote team/app:v1 prod/app").await?;
+        for tag in ["v1", "by-its-robot"] {
+            clients[0].push("team/app", tag, &image(), Way::Post).await?;
+        }
+        clients[1].apply("{kind: cluster, name: by-its-user}").await?;
+        cluster.client().push("team/app", "without-a-login", &image(), Way::Post).await?;
 
         let plan = undo_fully(cluster, &admin, "undo --by alice --since 1h").await?;
         for named in [&bad.digest[..19], "erased the repository team/erased", "flotilla user revoke alice"] {
@@ -138,6 +145,7 @@ fn the_commands_of_an_undo_end_everything_that_an_account_has_made() -> Result<(
         }
         let after = documents(cluster, &admin).await?;
         ensure!(after == before, "{after:#?}\n{plan}");
+        root.pull_manifest("prod/app", "v1", &release.digest).await.context(plan.clone())?;
         for pushed in [honest, released, blocked] {
             root.verify(&pushed).await.context(plan.clone())?;
         }

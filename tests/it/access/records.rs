@@ -32,7 +32,7 @@ fn every_request_is_recorded_with_its_client_and_the_rule() -> Result<()> {
         let records = until_ok(SOON, "all three are recorded", async || {
             let (done, said) = audit(&["--repository", "*/app"]).await?;
             ensure!(done, "{said}");
-            let found: Value = serde_json::from_str(&said)?;
+            let found: Value = serde_json::from_str(said.lines().next().unwrap_or_default())?;
             let records = found["records"].as_array().context("records")?.clone();
             let is_there = |who: &str, status: u64, path: &str| {
                 records.iter().any(|one| one["who"] == who && one["status"] == status && one["path"] == path)
@@ -136,14 +136,17 @@ fn changes_are_sentences_and_an_owner_only_gets_those_of_the_team() -> Result<()
         let hidden = work_in_two_teams(root, &follower).await?;
 
         let for_auditors = [
-            "user:root created the document access/default.",
-            "user:root changed the document access/default.",
+            "user:root created the document access/default: anonymous gains pull on public/**, robot:ci gains push on team/**, \
+             user:auditor gains the permission audit, user:follower gains follow on team/**, user:manager gains manage on team/**, \
+             and 3 more rights change.",
+            "user:root changed the document access/default: team:team gains the path team, and user:lead becomes an owner of the team team.",
             "user:root pushed team/app:v1.",
             "user:root pushed hidden/app:v1.",
             "user:root promoted team/app:v1 to hidden/prod:v1 and hidden/app:v1 to hidden/prod:v2.",
             "user:root deleted the tags team/app:v1 and hidden/prod:v2.",
-            "user:root created the documents robot/builder and robot/team.hidden, and gave robot/builder and robot/team.hidden a new token.",
-            "user:root deleted the document robot/builder.",
+            "user:root created the documents robot/builder and robot/team.hidden, and gave robot/builder and robot/team.hidden a new token: \
+             robot:builder becomes a robot of the team team.",
+            "user:root deleted the document robot/builder: robot:builder is no longer a robot of the team team.",
             "user:root pushed team/app:v2.",
         ];
         finds(root, "changes=true&who=root&limit=2", &for_auditors).await?;
@@ -181,7 +184,10 @@ fn changes_are_sentences_and_an_owner_only_gets_those_of_the_team() -> Result<()
         let connection = ["--url", &cluster.node(0).url, "--secret-file", secret.to_str().context("a path")?];
         let (done, csv) =
             flotilla(&[&["audit", "--changes", "--by", "root", "--csv"][..], &connection].concat()).await?;
-        ensure!(done && csv.lines().count() == 1 + for_auditors.len(), "{csv}");
+        ensure!(
+            done && csv.lines().filter(|line| !line.starts_with("flotilla: ")).count() == 1 + for_auditors.len(),
+            "{csv}"
+        );
         ensure!(for_auditors.iter().all(|sentence| csv.contains(sentence)), "{csv}");
         Ok(())
     })

@@ -89,9 +89,10 @@ impl ChangeFiles {
         coverage.gaps.into_iter().for_each(|gap| self.gaps.add(gap));
         for (id, run) in &coverage.runs {
             if !self.index.runs.contains_key(id) && run.through_ms > expired_ms {
-                self.index
-                    .runs
-                    .insert(*id, NodeRun { last: 0, through_ms: run.began_ms, is_closed: false, ..run.clone() });
+                self.index.runs.insert(
+                    *id,
+                    NodeRun { last: 0, updates: 0, through_ms: run.began_ms, is_closed: false, ..run.clone() },
+                );
                 self.must_save = true;
             }
         }

@@ -63,10 +63,15 @@ impl ChangeFiles {
 
     /// Measures the files again whose size is not the expected one.
     pub(super) fn check(&mut self) {
+        let mut shortened = BTreeSet::new();
         for mut segment in std::mem::take(&mut self.index.segments) {
             if segment.stored_bytes(&self.dir) != segment.bytes {
                 let text = self.read(&segment);
+                if (text.len() as u64) < segment.bytes {
+                    shortened.insert(segment.run);
+                }
                 segment.bytes = 0;
+                segment.last = 0;
                 text.split_terminator('\n').for_each(|line| segment.count(line));
             }
             // Without the index, the start of the node reports a gap.
@@ -77,6 +82,11 @@ impl ChangeFiles {
             if segment.bytes > 0 && segment.last > 0 {
                 self.index.segments.push(segment);
             }
+        }
+        // The other nodes then send the end of these runs again.
+        for id in shortened {
+            let newest = self.index.segments.iter().rfind(|segment| segment.run == id);
+            self.index.runs.entry(id).or_default().last = newest.map_or(0, |segment| segment.last);
         }
     }
 

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io;
 
+use flotilla_raft::pull_counts::DAY_MS;
 use flotilla_storage::durable_file;
 use uuid::Uuid;
 
@@ -30,23 +31,20 @@ impl SegmentUsage {
     }
 
     /// The account that has to give way, and its oldest segment. That is the largest of those that flood the log, or else
-    /// of all. An account floods the log if it has a quarter of the newest tenth.
+    /// of all. An account floods the log if it has filled a twentieth of it on one day.
     pub(super) fn next_to_delete(&self, mut segments: Vec<Segment>) -> Option<(String, Segment)> {
         segments.sort_by_key(|segment| Reverse((segment.newest_ms, segment.first)));
-        let tenth = segments.iter().map(|segment| segment.bytes).sum::<u64>() / 10;
+        let flood_bytes = segments.iter().map(|segment| segment.bytes).sum::<u64>() / 20;
         let mut totals = BTreeMap::<&String, u64>::new();
-        let mut newest = BTreeMap::<&String, u64>::new();
-        let mut seen: u64 = 0;
+        let mut days = BTreeMap::<(&String, u64), u64>::new();
         for segment in &segments {
             for (account, bytes) in self.0.get(&segment.key())? {
                 *totals.entry(account).or_default() += bytes;
-                if seen < tenth {
-                    *newest.entry(account).or_default() += bytes;
-                }
+                *days.entry((account, segment.newest_ms / DAY_MS)).or_default() += bytes;
             }
-            seen += segment.bytes;
         }
-        let floods = |account: &String| newest.get(account).is_some_and(|bytes| *bytes > tenth / 4);
+        days.retain(|_, bytes| *bytes > flood_bytes);
+        let floods = |account: &String| days.keys().any(|(flooding, _)| *flooding == account);
         let (account, _) = totals.into_iter().max_by_key(|(account, bytes)| (floods(account), *bytes))?;
         let has_account = |segment: &Segment| self.0.get(&segment.key()).is_some_and(|it| it.contains_key(account));
         Some((account.clone(), segments.into_iter().rfind(has_account)?))

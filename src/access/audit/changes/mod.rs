@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use flotilla_storage::durable_file;
 use parking_lot::{Mutex, MutexGuard};
 use uuid::Uuid;
 
@@ -32,9 +33,6 @@ use segment::{NumberedLine, Segment};
 /// The directory below that of the audit log.
 const DIR: &str = "changes";
 
-/// A file that says that the node has run without an audit log since its last run.
-const INTERRUPTED: &str = "interrupted";
-
 /// How long to wait for the files. If the disk hangs, threads must not pile up.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -50,6 +48,7 @@ const REWRITES_MAX: usize = 100;
 /// The changes that this node has. Its methods do blocking I/O, unless they say otherwise.
 pub(crate) struct ChangeStore {
     dir: PathBuf,
+    run_file: PathBuf,
     node: String,
     gaps: Gaps,
     bytes_max: u64,
@@ -78,8 +77,12 @@ struct UnwrittenChanges {
 
 /// Makes the next start with an audit log in this directory report a gap.
 pub(crate) fn note_interruption(audit_dir: &Path) -> io::Result<()> {
-    let dir = audit_dir.join(DIR);
-    if dir.exists() { std::fs::write(dir.join(INTERRUPTED), "") } else { Ok(()) }
+    durable_file::remove(&run_file(audit_dir)).map_err(io::Error::other)
+}
+
+/// The file with the id of the node's last run. It is outside the directory, so that an older copy of that is noticed.
+fn run_file(audit_dir: &Path) -> PathBuf {
+    audit_dir.with_extension("run")
 }
 
 impl ChangeStore {
@@ -90,7 +93,8 @@ impl ChangeStore {
         let began_ms = now_ms();
         let previous = files.index.runs.get(&files.index.own).cloned();
         let through_ms = previous.as_ref().map_or(0, |run| run.through_ms);
-        if dir.join(INTERRUPTED).exists() {
+        let run_file = run_file(audit_dir);
+        if previous.is_some() && !std::fs::read(&run_file).is_ok_and(|id| id == files.index.own.as_bytes()) {
             gaps.add(Gap::new(GapCause::NotRecorded, node, through_ms, began_ms));
         }
         files.index.adopt_after_ms.get_or_insert(through_ms);
@@ -100,6 +104,7 @@ impl ChangeStore {
             NodeRun { node: node.to_owned(), disk, began_ms, through_ms: began_ms, ..NodeRun::default() };
         Self {
             dir,
+            run_file,
             node: node.to_owned(),
             gaps,
             bytes_max,
@@ -120,8 +125,9 @@ impl ChangeStore {
         if has_state && self.previous.is_none() {
             self.gaps.add(Gap::new(GapCause::NotRecorded, &self.node, 0, self.began_ms));
         }
-        self.files()?.save()?;
-        flotilla_storage::durable_file::remove(&self.dir.join(INTERRUPTED)).map_err(io::Error::other)
+        let mut files = self.files()?;
+        files.save()?;
+        durable_file::write_atomically(&self.run_file, files.index.own.as_bytes()).map_err(io::Error::other)
     }
 
     fn files(&self) -> io::Result<MutexGuard<'_, ChangeFiles>> {
@@ -163,7 +169,9 @@ impl ChangeStore {
     /// Notes that all changes of this node before a time have been added.
     pub(super) fn set_through(&self, time_ms: u64) -> io::Result<()> {
         if !self.is_failing() {
-            self.files()?.own_run().through_ms = time_ms;
+            let mut files = self.files()?;
+            files.own_run().through_ms = time_ms;
+            files.own_run().updates += 1;
         }
         Ok(())
     }

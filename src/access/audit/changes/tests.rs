@@ -68,18 +68,24 @@ fn changes_pass_from_node_to_node_once_and_only_a_crash_leaves_a_gap() {
 fn a_flood_only_displaces_its_own_changes_and_the_gap_is_copied() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path(), "n1");
-    add(&store, "user:ann", 350);
+    for days_ago in (1..=70).rev() {
+        let time = rfc3339(now_ms() - days_ago * 24 * 60 * 60 * 1000).into();
+        store.add(&vec![AuditRecord { time, who: "user:ann".into(), ..AuditRecord::default() }; 5]).unwrap();
+    }
     for _ in 0..10 {
         add(&store, "robot:loop", 200);
         add(&store, "user:bob", 1);
         store.prune(&Shortage::of(Pool::AuditLog)).unwrap();
     }
+    // The flood has ended, and still gives way first.
+    add(&store, "user:bob", 50);
+    store.prune(&Shortage::of(Pool::AuditLog)).unwrap();
     assert!(store.files().unwrap().bytes() <= 100_000);
     store.close().unwrap();
     let other = start(dir.path(), "n2");
     copy(&store, &other);
     for store in [start(dir.path(), "n1"), other] {
-        assert_eq!([count(&store, "user:ann"), count(&store, "user:bob")], [350, 10]);
+        assert_eq!([count(&store, "user:ann"), count(&store, "user:bob")], [350, 60]);
         assert_eq!(causes(&store, "user:ann"), []);
         assert_eq!(causes(&store, "robot:loop"), [GapCause::Displaced]);
     }
