@@ -123,7 +123,7 @@ pub fn report(bytes: &[u8]) {
 
 /// The archive of a Helm chart, or a README that repeats these bytes, as it would to be small in an archive: little is kept.
 pub fn chart(bytes: &[u8]) {
-    const KEPT_MAX: usize = 2 << 20;
+    const KEPT_MAX: usize = 3 << 20;
     assert!(HelmFiles::read(bytes).bytes() <= KEPT_MAX);
     let text = String::from_utf8_lossy(bytes);
     let readme = Readme::parse(&text.repeat(README_MAX / text.len().max(1)));

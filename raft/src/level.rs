@@ -171,6 +171,15 @@ pub const SIGHTINGS: u32 = 10;
 /// A node may report a manifest without requests, which only sets the time of its last pull.
 pub const UNCOUNTED_PULLS: u32 = 10;
 
+/// A quota can be for a path, and the blobs of deleted images share the allowance of deleted repositories.
+pub const TEAM_QUOTAS: u32 = 10;
+
+/// Retention rules can select tags and count images. The state records the last tag of each manifest.
+pub const SELECTED_TAGS: u32 = 10;
+
+/// An issuer can take groups from a claim, and access rules can name them.
+pub const CLAIMED_GROUPS: u32 = 10;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

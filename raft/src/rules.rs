@@ -2,6 +2,7 @@
 //! validates the document sends the rules with it.
 
 mod glob;
+mod quota;
 
 use std::collections::BTreeMap;
 
@@ -10,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::names::{RepositoryName, Tag};
 pub use glob::{GlobError, GlobMatcher, glob, regex};
+use quota::QuotaIndex;
+pub use quota::{QUOTA_DEPTH, Quota};
 
 /// How long changes and earlier versions of tags are kept by default, in milliseconds: a week.
 const HISTORY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
@@ -124,7 +127,8 @@ pub struct SpaceRules {
 /// Repositories whose manifests are deleted when no tag points at them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retained {
-    /// The pattern for the repositories that the rule covers.
+    /// The pattern for the repositories that the rule covers. From [`crate::level::SELECTED_TAGS`] on, patterns for tags
+    /// may follow, each after a zero byte. The rule then only deletes manifests whose last tag matched one of them.
     pub repositories: String,
     /// How long deleted manifests are kept for history, in milliseconds, if that is less than elsewhere.
     pub history_ms: Option<u64>,
@@ -134,38 +138,27 @@ impl Retained {
     /// The [`Self::history_ms`] of a rule that leaves the history to the other rules, from [`crate::level::TEAMS`] on.
     /// No document can have this value.
     pub const NO_SAY: u64 = 0;
+
+    /// A rule for the manifests whose last tag matched one of `tags`, or for all if there are none.
+    pub fn new(repositories: &str, tags: &[GlobMatcher], history_ms: Option<u64>) -> Self {
+        let mut patterns = vec![repositories];
+        patterns.extend(tags.iter().map(GlobMatcher::as_str));
+        Self { repositories: patterns.join("\0"), history_ms }
+    }
+
+    /// The pattern for the repositories that the rule covers.
+    pub fn pattern(&self) -> &str {
+        self.repositories.split('\0').next().unwrap_or_default()
+    }
+
+    fn tag_patterns(&self) -> impl Iterator<Item = &str> {
+        self.repositories.split('\0').skip(1)
+    }
 }
 
 /// The patterns of [`SpaceRules::retained`] that are newer than the others, each with the time since which it is in
 /// force, in milliseconds since the Unix epoch.
 pub(crate) type LaterPatterns = BTreeMap<String, u64>;
-
-/// A limit for the size of repositories.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Quota {
-    /// A repository, or a path of at most [`QUOTA_DEPTH`] segments and `/**` for all repositories below it.
-    pub repositories: String,
-    /// The largest total size of the covered repositories, in bytes.
-    pub bytes: u64,
-}
-
-/// The most segments in the path of a quota.
-pub const QUOTA_DEPTH: usize = 3;
-
-impl Quota {
-    /// The path, if the quota is for all repositories below it.
-    pub fn folder(&self) -> Option<&str> {
-        self.repositories.strip_suffix("/**")
-    }
-
-    /// Whether the quota limits this repository.
-    pub fn covers(&self, repository: &RepositoryName) -> bool {
-        match self.folder() {
-            Some(path) => repository.as_str().strip_prefix(path).is_some_and(|rest| rest.starts_with('/')),
-            None => repository.as_str() == self.repositories,
-        }
-    }
-}
 
 /// An invalid pattern, with its position in the rules.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -186,7 +179,7 @@ pub struct Rules {
     replicas: Vec<RepositoryRule<usize>>,
     replace_lost_nodes: bool,
     retained: Vec<RepositoryRule<RetainedTerms>>,
-    quotas: Vec<Quota>,
+    quotas: QuotaIndex,
 }
 
 /// A rule about immutable tags, with its patterns compiled.
@@ -198,11 +191,21 @@ struct CompiledImmutableTags {
 }
 
 /// What a [`Retained`] says about its repositories.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct RetainedTerms {
+    /// The [`Retained::repositories`].
+    key: String,
+    /// Empty if the rule does not select tags.
+    tags: Vec<GlobMatcher>,
     history_ms: Option<u64>,
     /// Since when the rule is in force, in milliseconds since the Unix epoch.
     since_ms: u64,
+}
+
+impl RetainedTerms {
+    fn selects(&self, tag: &Tag) -> bool {
+        self.tags.iter().any(|pattern| pattern.is_match(tag.as_str()))
+    }
 }
 
 /// A compiled rule that sets a value for the repositories that match a pattern.
@@ -225,7 +228,7 @@ impl Default for Rules {
             replicas: Vec::new(),
             replace_lost_nodes: false,
             retained: Vec::new(),
-            quotas: Vec::new(),
+            quotas: QuotaIndex::default(),
         }
     }
 }
@@ -263,15 +266,22 @@ impl Rules {
     /// error names the first field that is not a valid pattern.
     pub fn with_space(self, space: &SpaceRules, since_ms: u64) -> Result<Self, InvalidRules> {
         let retained = compile_list("rules", &space.retained, |place, rule| {
-            compile_rule(place, &rule.repositories, RetainedTerms { history_ms: rule.history_ms, since_ms })
+            let tags = rule.tag_patterns().map(|pattern| compile_pattern(place, "tags", pattern));
+            let terms = RetainedTerms {
+                key: rule.repositories.clone(),
+                tags: tags.collect::<Result<_, _>>()?,
+                history_ms: rule.history_ms,
+                since_ms,
+            };
+            compile_rule(place, rule.pattern(), terms)
         })?;
-        Ok(Self { retained, quotas: space.quotas.clone(), ..self })
+        Ok(Self { retained, quotas: QuotaIndex::of(&space.quotas), ..self })
     }
 
     /// Sets the times of the rules about space that came later than the others.
     pub(crate) fn with_later_patterns(mut self, later: &LaterPatterns) -> Self {
         for rule in &mut self.retained {
-            if let Some(&since_ms) = later.get(rule.repositories.as_str()) {
+            if let Some(&since_ms) = later.get(&rule.value.key) {
                 rule.value.since_ms = since_ms;
             }
         }
@@ -300,24 +310,26 @@ impl Rules {
 
     /// When a manifest that has been untagged since `since_ms` is deleted, in milliseconds since the Unix epoch; `None`
     /// if it stays.
-    pub fn untagged_due_ms(&self, repository: &RepositoryName, since_ms: u64) -> Option<u64> {
+    pub fn untagged_due_ms(&self, repository: &RepositoryName, since_ms: u64, last_tag: Option<&Tag>) -> Option<u64> {
         if let Some(after_ms) = values_for(&self.collect_untagged, repository).next() {
             return Some(since_ms.max(self.since_ms).saturating_add(after_ms));
         }
-        let retained_ms = values_for(&self.retained, repository).map(|terms| terms.since_ms).max()?;
+        let applies = |terms: &&RetainedTerms| terms.tags.is_empty() || last_tag.is_some_and(|tag| terms.selects(tag));
+        let retained_ms = self.retained_in(repository).filter(applies).map(|terms| terms.since_ms).max()?;
         Some(since_ms.max(retained_ms).saturating_add(self.garbage_grace_ms))
     }
 
-    /// How long a manifest in a repository must be untagged before it is deleted, in milliseconds; `None` if it stays.
+    /// How long a manifest in a repository must be untagged before it is deleted, in milliseconds; `None` if all stay.
     pub fn untagged_after_ms(&self, repository: &RepositoryName) -> Option<u64> {
-        let by_retention = || values_for(&self.retained, repository).next().map(|_| self.garbage_grace_ms);
+        let by_retention = || self.retained_in(repository).next().map(|_| self.garbage_grace_ms);
         values_for(&self.collect_untagged, repository).next().or_else(by_retention)
     }
 
     /// By how much the rules for a repository shorten [`Rules::history_ms`] for deleted manifests, in milliseconds. If
     /// several rules cover the repository, the longest time applies.
     pub(crate) fn history_reduction_ms(&self, repository: &RepositoryName) -> u64 {
-        let times_ms = values_for(&self.retained, repository).map(|terms| terms.history_ms.unwrap_or(u64::MAX));
+        let for_all_tags = self.retained_in(repository).filter(|terms| terms.tags.is_empty());
+        let times_ms = for_all_tags.map(|terms| terms.history_ms.unwrap_or(u64::MAX));
         let kept_ms = times_ms.filter(|time_ms| *time_ms != Retained::NO_SAY).max();
         kept_ms.map_or(0, |kept_ms| self.history_ms.saturating_sub(kept_ms))
     }
@@ -329,17 +341,26 @@ impl Rules {
 
     /// Whether a rule that the owners of a team may have written covers a repository.
     pub(crate) fn is_retained_by_team(&self, repository: &RepositoryName) -> bool {
-        values_for(&self.retained, repository).any(|terms| terms.history_ms == Some(Retained::NO_SAY))
+        self.retained_in(repository).any(|terms| terms.history_ms == Some(Retained::NO_SAY))
+    }
+
+    /// Whether a rule with patterns for tags selects this one.
+    pub(crate) fn selects(&self, repository: &RepositoryName, tag: &Tag) -> bool {
+        self.retained_in(repository).any(|terms| terms.selects(tag))
+    }
+
+    fn retained_in(&self, repository: &RepositoryName) -> impl Iterator<Item = &RetainedTerms> {
+        self.retained.iter().filter(|rule| rule.repositories.is_match(repository.as_str())).map(|rule| &rule.value)
     }
 
     /// All quotas.
     pub fn all_quotas(&self) -> &[Quota] {
-        &self.quotas
+        &self.quotas.all
     }
 
     /// The quotas that cover a repository.
     pub fn quotas(&self, repository: &RepositoryName) -> impl Iterator<Item = &Quota> {
-        self.quotas.iter().filter(|quota| quota.covers(repository))
+        self.quotas.covering(repository)
     }
 
     /// How long changes and earlier versions of tags are kept, with the manifests that they name, in milliseconds.

@@ -5,12 +5,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::actor::OPERATOR;
+use flotilla_raft::actor::{ANONYMOUS, OPERATOR};
 use flotilla_raft::secrets::Fingerprint;
 use flotilla_raft::{Actor, DocumentKind, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
 
+use super::claimed_groups::ClaimedGroups;
 use super::token::Claims;
 use super::{ADMINS, LoginError};
 use crate::documents::access::{AccessRules, Permission, subjects};
@@ -19,7 +20,7 @@ use crate::documents::in_force::InForce;
 use crate::documents::issuer::{BrowserLogin, Issuer, TOKEN_LIFETIME_MAX};
 use crate::documents::revocations::Revocations;
 use crate::documents::scanner::SCANNER;
-use crate::documents::teams::Teams;
+use crate::documents::teams::{Team, Teams};
 use crate::peers::secret::Secret;
 
 /// The kinds of documents that are read here.
@@ -85,6 +86,7 @@ pub(super) struct Accounts {
     /// The issuers, each with the revision of its document.
     issuers: Vec<(u64, Arc<Issuer>)>,
     rules: Arc<AccessRules>,
+    pub(super) claimed_groups: ClaimedGroups,
     /// `None` if their document is unreadable.
     revocations: Option<Arc<Revocations>>,
 }
@@ -131,7 +133,8 @@ impl Accounts {
             documents.issuers(registry)?.into_iter().map(|issuer| (issuer.revision, issuer.content)).collect();
         let rules = documents.access(registry)?;
         let revocations = documents.revocations(registry)?;
-        let mut accounts = Self { cluster, changed, issuers, rules, revocations, ..Self::default() };
+        let claimed_groups = ClaimedGroups::of(&rules);
+        let mut accounts = Self { cluster, changed, issuers, rules, claimed_groups, revocations, ..Self::default() };
         let disabled = registry.disabled_secrets()?;
         for user in documents.users(registry)? {
             accounts.add_user(&user.content, user.revision, &disabled);
@@ -243,6 +246,19 @@ impl Accounts {
         if identity.is_of_team { Teams::default() } else { self.rules.teams().owned_by(&identity.subjects) }
     }
 
+    /// The teams with owners in whose paths a rule gives a client something by its name or by a group.
+    pub(super) fn memberships(&self, identity: &Identity) -> Vec<&Team> {
+        let own = Vec::from_iter(identity.subjects.iter().filter(|subject| *subject != ANONYMOUS).cloned());
+        let granted = self.rules.granted(&own);
+        let is_member = |team: &&Team| {
+            granted
+                .iter()
+                .any(|(may, pattern)| *may <= Permission::Manage && pattern.is_some_and(|it| team.paths.covers(it)))
+        };
+        let has_owners = |team: &&Team| team.owners.as_ref().is_some_and(|owners| !owners.is_empty());
+        self.rules.teams().iter().filter(has_owners).filter(is_member).collect()
+    }
+
     /// Whether there is no user, robot or issuer.
     pub(super) fn is_empty(&self) -> bool {
         self.known.is_empty() && self.issuers.is_empty()
@@ -276,8 +292,11 @@ impl Accounts {
         needed: Permission,
         repository: Option<&RepositoryName>,
     ) -> Vec<String> {
-        issuer
-            .groups_among(|group| self.reason(&Identity::new("", vec![group.to_owned()]), needed, repository).is_some())
+        let allows =
+            |group: &str| self.reason(&Identity::new("", vec![group.to_owned()]), needed, repository).is_some();
+        let mut groups = issuer.groups_among(allows);
+        groups.extend(self.claimed_groups.of_issuer(issuer).into_iter().filter(|group| allows(group)));
+        groups
     }
 
     /// The issuers with this URL. Each may accept another audience.

@@ -1,5 +1,6 @@
 //! The sender of a request, once it is identified.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_raft::second_site::FollowScope;
@@ -10,7 +11,9 @@ use super::accounts::{Accounts, Identity, Reason};
 use super::pass::Pass;
 use super::token::Scopes;
 use crate::documents::access::Permission;
-use crate::documents::teams::Teams;
+use crate::documents::issuer::Issuer;
+use crate::documents::teams::{Team, Teams};
+use crate::values::text::first_of;
 
 /// How a client logged in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -224,6 +227,41 @@ impl Client {
             }
             _ => near_miss,
         }
+    }
+
+    /// The teams with owners of which it is a member.
+    pub(crate) fn memberships(&self) -> Vec<&Team> {
+        self.accounts.iter().flat_map(|accounts| accounts.memberships(&self.identity)).collect()
+    }
+
+    /// The issuers with which people log in.
+    pub(crate) fn login_issuers(&self) -> Vec<&Issuer> {
+        self.accounts.iter().flat_map(|accounts| accounts.logins()).map(|(issuer, _)| issuer).collect()
+    }
+
+    /// How the refusal of its own request ends: where it may push instead, and whom it can ask.
+    pub(crate) fn way_out(&self, needed: Permission, repository: Option<&RepositoryName>) -> String {
+        const NAMED_MAX: usize = 6;
+        let is_there =
+            |team: &&Team| needed <= Permission::Manage && repository.is_some_and(|name| team.paths.contains(name));
+        let helpers = match self.memberships().into_iter().find(is_there) {
+            Some(team) => {
+                let owners = Vec::from_iter(team.owners.iter().flatten().cloned());
+                format!("the owners of the team {} can change its members: {}", team.name, first_of(&owners, NAMED_MAX))
+            }
+            None => "an administrator can change the access rules".to_owned(),
+        };
+        let granted = self.accounts.iter().flat_map(|accounts| accounts.granted(&self.identity));
+        let pushable = BTreeSet::from_iter(
+            granted.filter(|(may, _)| may.includes(Permission::Push)).filter_map(|(_, pattern)| pattern),
+        );
+        if needed != Permission::Push || pushable.is_empty() {
+            return helpers;
+        }
+        format!(
+            "it may push to {}; {helpers}",
+            first_of(&Vec::from_iter(pushable.into_iter().map(str::to_owned)), NAMED_MAX)
+        )
     }
 
     /// A repository that it may push to, for examples.

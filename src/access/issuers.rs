@@ -154,6 +154,10 @@ impl Issuers {
                 Ok(token) => match Person::of_token(issuer, token, Arrival::Password, |name| accounts.revoked_ms(name))
                 {
                     Ok(Person { identity, claims, .. }) => {
+                        // Access tokens carry the groups, and a claim may have hundreds.
+                        let mut groups = identity.groups;
+                        groups.retain(|group| !issuer.can_claim(group) || accounts.claimed_groups.contains(group));
+                        let identity = Identity::new(&identity.name, groups);
                         return Ok(TokenBearer { identity, unmet_claims: issuer.unmet_claims(&claims) });
                     }
                     Err(reason) => refusal = Some(LoginError::InvalidIdToken(reason)),

@@ -9,6 +9,7 @@
 
 mod accounts;
 pub(crate) mod audit;
+mod claimed_groups;
 mod client;
 mod discovery;
 pub(crate) mod fairness;

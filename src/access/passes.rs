@@ -43,13 +43,17 @@ impl Access {
         };
         let who = client.name().to_string();
         let now_ms = self.0.consensus.now_ms();
-        let groups = match accounts.issuer_of(&who) {
-            Some(issuer) => fingerprints(issuer, &client.identity.groups),
-            None => Vec::new(),
-        };
+        let mut groups = Vec::new();
+        let mut lacks_groups = client.lacks_groups;
+        if let Some(issuer) = accounts.issuer_of(&who) {
+            let (claimed, listed): (Vec<_>, Vec<_>) =
+                client.identity.groups.iter().cloned().partition(|group| issuer.can_claim(group));
+            groups = fingerprints(issuer, &listed);
+            lacks_groups |= !accounts.claimed_groups.write(claimed, &mut groups);
+        }
         let pass = Pass {
             groups,
-            lacks_groups: client.lacks_groups,
+            lacks_groups,
             source: token::source_tag(credential, &self.0.secret.get()),
             revoked_ms: accounts.revoked_ms(&who).ok_or(LoginError::Ended)?,
             issued_ms: now_ms,
@@ -132,7 +136,9 @@ impl Access {
         let identity = match (accounts.account(who), accounts.issuer_of(who)) {
             (Some(account), _) => account.identity.clone(),
             (None, Some(issuer)) if issuer.login.is_some() => {
-                let groups = groups_with(issuer, &pass.groups).ok_or(LoginError::Ended)?;
+                let (listed, claimed) = accounts.claimed_groups.read(issuer, &pass.groups);
+                let mut groups = groups_with(issuer, listed).ok_or(LoginError::Ended)?;
+                groups.extend(claimed);
                 Arc::new(Identity::new(who, groups))
             }
             _ => return Err(LoginError::Ended),

@@ -345,8 +345,9 @@ async fn explain(
     let repository_use = |place: Holding| {
         let uses = place.link.as_ref().map_or(0, |link| link.uses);
         let unused_blob = place.link.filter(|link| link.uses == 0);
-        let untagged_due_ms =
-            place.untagged_since_ms.and_then(|since_ms| rules.untagged_due_ms(&place.repository, since_ms));
+        let untagged_due_ms = place
+            .untagged_since_ms
+            .and_then(|since_ms| rules.untagged_due_ms(&place.repository, since_ms, place.last_tag.as_ref()));
         RepositoryUse {
             is_untagged: place.untagged_since_ms.is_some(),
             untagged_due_at: untagged_due_ms.map(rfc3339),

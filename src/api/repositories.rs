@@ -97,8 +97,8 @@ impl PathStorage {
             storage.paths.push(SizedPath { path: path.to_owned(), repositories, bytes });
             known.insert(path);
         }
-        for quota in rules.all_quotas().iter().filter(|quota| known.covers(&quota.repositories)) {
-            let Ok(name) = quota.folder().unwrap_or(&quota.repositories).parse::<RepositoryName>() else { continue };
+        for quota in rules.all_quotas().iter().filter(|quota| known.covers(quota.path())) {
+            let Ok(name) = quota.path().parse::<RepositoryName>() else { continue };
             if let Some(used_bytes) = view.used_bytes(quota, &name)? {
                 let repositories = quota.repositories.clone();
                 storage.quotas.push(QuotaUse { repositories, used_bytes, limit_bytes: quota.bytes });
@@ -112,21 +112,25 @@ impl PathStorage {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct QuotaUse {
-    /// A repository, or a path and `/**`.
+    /// A repository, `PATH/**` for all below a path, or `PATH{,/**}` for both.
     pub(crate) repositories: String,
     pub(crate) used_bytes: u64,
     pub(crate) limit_bytes: u64,
 }
 
 impl QuotaUse {
+    /// What it covers, for people.
+    pub(crate) fn name(&self) -> String {
+        Quota::in_words(&self.repositories)
+    }
+
     /// Reads the use of each quota from the state.
     pub(crate) fn of<'a>(
         registry: &Registry,
         quotas: impl IntoIterator<Item = &'a Quota>,
     ) -> Result<Vec<Self>, StorageError> {
         let read = |quota: &Quota| {
-            let path = quota.folder().unwrap_or(&quota.repositories).parse::<RepositoryName>();
-            let used_bytes = path.map_or(Ok(0), |path| registry.used_bytes(quota, &path))?;
+            let used_bytes = registry.used_bytes(quota)?;
             Ok(Self { repositories: quota.repositories.clone(), used_bytes, limit_bytes: quota.bytes })
         };
         quotas.into_iter().map(read).collect()

@@ -153,20 +153,38 @@ async fn preview_retention(
         return Err(refused("the body has no document with `kind: retention`"));
     }
     let freshness = node.catch_up().await?;
-    let teams = client(&request)?.confined_to(Permission::Admin);
+    let revision = node.consensus.applied_index();
+    Ok(at_revision(revision, freshness, &preview(&node, &request, documents, deleted).await?))
+}
+
+/// What the rules would delete after a change of documents. An owner must be allowed to make that change.
+async fn preview(
+    node: &Node,
+    request: &HttpRequest,
+    documents: Vec<Document>,
+    deleted: Vec<DocumentName>,
+) -> Result<RetentionPlan, HttpError> {
+    let teams = client(request)?.confined_to(Permission::Admin);
     if let Some(teams) = &teams {
         let documents = documents.clone();
         let deleted = deleted.clone();
-        owners::ask(&node, teams, move |ownership| Ok(ownership.check(&documents, &deleted)?)).await?;
+        owners::ask(node, teams, move |ownership| Ok(ownership.check(&documents, &deleted)?)).await?;
     }
-    let within = teams.map(|teams| teams.paths());
-    let rules = rules_for(&node, documents, deleted, within.as_ref()).await?;
-    let revision = node.consensus.applied_index();
+    plan_after(node, documents, deleted, teams.map(|teams| teams.paths()).as_ref()).await
+}
+
+/// What the rules would delete after a change of documents. The client must be allowed to know that for these paths.
+pub(crate) async fn plan_after(
+    node: &Node,
+    documents: Vec<Document>,
+    deleted: Vec<DocumentName>,
+    within: Option<&Paths>,
+) -> Result<RetentionPlan, HttpError> {
+    let rules = rules_for(node, documents, deleted, within).await?;
     let scans = node.inspector.old_scans(Some(rules.clone())).await?;
     let _turn = fairness::turn().await?;
     let expired = node.maintenance.expired_if(rules.clone(), PLAN_MAX, true).await;
-    let expired = expired.map_err(|error| explained(error, within.as_ref()))?;
-    Ok(at_revision(revision, freshness, &plan_of(&node, rules, expired, scans, within.as_ref()).await?))
+    plan_of(node, rules, expired.map_err(|error| explained(error, within))?, scans, within).await
 }
 
 /// Why there is no plan. Owners get no details, which name Kubernetes clusters and the documents of others.

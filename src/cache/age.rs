@@ -15,6 +15,7 @@ use crate::cache::client::RemoteError;
 use crate::process::blocking::blocking;
 use crate::registry::image::{Descent, Descriptor, ImageGraph, Manifest, Platform};
 use crate::registry::oci::extract::Reference;
+use crate::values::timestamp::is_plausible;
 use crate::values::{duration, timestamp};
 
 /// The largest configuration of an image that is read for a date, in bytes.
@@ -22,9 +23,6 @@ const DATED_BYTES: usize = 4 << 20;
 
 /// The most parts of an artifact, and images of an index, whose dates are read.
 const DATED_MAX: usize = 20;
-
-/// The beginning of 2013, before which there were no images. Reproducible builds write 1970, 1980 or 2000.
-const EARLIEST_DATE: Duration = Duration::from_secs(1_356_998_400);
 
 /// How long to wait until this node has applied a sighting.
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
@@ -201,8 +199,7 @@ impl Fetcher {
             serde_json::from_slice(&answer.read(&cached.upstream, DATED_BYTES).await?).unwrap_or_default();
         // The configuration of an image contains the digests of its layers, so its date is enough.
         if !dated.layers.is_empty() && config.rootfs.is_some_and(|rootfs| rootfs.diff_ids.len() == dated.layers.len()) {
-            let created = || UNIX_EPOCH.checked_add(duration::since_epoch(config.created.as_ref()?).ok()?);
-            return Ok(newest.or_else(|| created().filter(is_plausible)));
+            return Ok(newest.or_else(|| duration::plausible_date(config.created.as_ref()?)));
         }
         if dated.layers.len() > DATED_MAX {
             return Ok(None);
@@ -250,10 +247,6 @@ fn images_in(index: &Manifest) -> impl Iterator<Item = Digest> {
     let is_record =
         |entry: &&Descriptor| entry.attested().is_some() || entry.platform.as_ref().is_some_and(Platform::is_unknown);
     index.manifests.iter().filter(move |entry| !is_record(entry)).map(|entry| entry.digest)
-}
-
-fn is_plausible(time: &SystemTime) -> bool {
-    (UNIX_EPOCH + EARLIEST_DATE..SystemTime::now() + Duration::from_millis(AHEAD_MAX_MS)).contains(time)
 }
 
 /// Such a database is of no use once it is old, and no runtime can start it.

@@ -41,7 +41,6 @@ pub(super) type Full = HashMap<String, Instant>;
 #[derive(Clone)]
 struct Shortage {
     quota: Quota,
-    repository: RepositoryName,
     /// A manifest or blob, and its size in bytes.
     needed: Digest,
     size: u64,
@@ -70,11 +69,10 @@ impl Fetcher {
         let rules = self.0.consensus.rules();
         let mut quotas: Vec<_> = rules.quotas(&cached.repository).collect();
         // Whatever is deleted for a narrow quota also makes room in the others.
-        quotas.sort_by_key(|quota| Reverse(quota.repositories.len()));
+        quotas.sort_by_key(|quota| Reverse((quota.path().len(), quota.folder().is_none(), !quota.covers_own_name())));
         let full_for = if self.0.maintenance.asks_kubernetes() { FULL_FOR_IN_KUBERNETES } else { FULL_FOR };
         for quota in quotas {
-            let shortage =
-                Shortage { quota: quota.clone(), repository: cached.repository.clone(), needed: *needed, size };
+            let shortage = Shortage { quota: quota.clone(), needed: *needed, size };
             if !self.lacks(&shortage, size)? {
                 continue;
             }
@@ -95,13 +93,13 @@ impl Fetcher {
     }
 
     /// Whether `size` bytes more would exceed the quota.
-    fn lacks(&self, Shortage { quota, repository, .. }: &Shortage, size: u64) -> Result<bool, StorageError> {
-        Ok(self.0.consensus.registry().used_bytes(quota, repository)?.saturating_add(size) > quota.bytes)
+    fn lacks(&self, Shortage { quota, .. }: &Shortage, size: u64) -> Result<bool, StorageError> {
+        Ok(self.0.consensus.registry().used_bytes(quota)?.saturating_add(size) > quota.bytes)
     }
 
     /// Deletes images until there is room, if that is possible. Returns false if Kubernetes takes too long to say what runs.
     async fn evict_for(&self, shortage: &Shortage) -> Result<bool, StorageError> {
-        let Shortage { quota, repository, needed, size } = shortage;
+        let Shortage { quota, needed, size } = shortage;
         let maintenance = &self.0.maintenance;
         let max_wait = if maintenance.asks_kubernetes() { LISTED_WITHIN } else { Duration::MAX };
         let wanted = (quota.bytes / FREED_PART).max(*size);
@@ -111,7 +109,7 @@ impl Fetcher {
             let Ok(in_use) = tokio::time::timeout(max_wait, self.in_use()).await else { return Ok(false) };
             let Some(in_use) = in_use else { break };
             let (images, bytes) = self.unneeded(quota.clone(), *needed, in_use).await?;
-            let used = self.0.consensus.registry().used_bytes(quota, repository)?;
+            let used = self.0.consensus.registry().used_bytes(quota)?;
             // They would be deleted in vain.
             if images.len() < FOUND_MAX && used.saturating_add(*size) > quota.bytes.saturating_add(bytes) {
                 break;

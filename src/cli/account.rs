@@ -26,7 +26,7 @@ use crate::access::passwords::hashed;
 use crate::access::{ADMINS, Login};
 use crate::api::account::{AccountChanged, PasswordChange, Profile};
 use crate::api::documents::{ChangedDocument, DocumentChanges};
-use crate::documents::account::{User, is_name};
+use crate::documents::account::{User, check_name, is_name};
 use crate::documents::source::keeping_source;
 use crate::values::{password, text};
 pub(super) use robots::RobotCommand;
@@ -126,7 +126,7 @@ struct NewPassword {
 }
 
 fn name(text: &str) -> Result<String, &'static str> {
-    is_name(text).then(|| text.to_owned()).ok_or("expected lower-case letters, digits, '-' and '.'")
+    check_name(text).map(|()| text.to_owned())
 }
 
 fn local_user(text: &str) -> Result<String, &'static str> {

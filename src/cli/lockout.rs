@@ -190,7 +190,10 @@ impl AccountInUse {
         let new = issuers.find(|new| new.has_url(&old.url) && new.audience == old.audience)?;
         let (_, user) = self.name.split_once('/')?;
         // Whether its claims meet changed conditions is not known here.
-        let groups = new.groups_among(|group| self.groups.iter().any(|own| own == group));
+        let mut groups = new.groups_among(|group| self.groups.iter().any(|own| own == group));
+        if new.groups_claim == old.groups_claim {
+            groups.extend(self.groups.iter().filter(|group| new.can_claim(group)).cloned());
+        }
         Some(Self { name: new.full_name(user), groups, token: None, is_of_team: false })
     }
 

@@ -355,7 +355,7 @@ fn paths(all: &Repositories) -> String {
 fn quotas(all: &Repositories) -> String {
     let mut table = table(["quota", "used"]);
     for quota in &all.quotas {
-        table.add_row([&quota.repositories, &quota.to_string()]);
+        table.add_row([&quota.name(), &quota.to_string()]);
     }
     table.trim_fmt()
 }

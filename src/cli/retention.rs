@@ -178,6 +178,25 @@ pub(super) async fn warn_of_deletions(node: &Node) {
     }
 }
 
+/// Names what the rules in force will delete, after an import.
+pub(super) async fn name_deletions(node: &Node) {
+    match node.get::<RetentionPlan>(PLAN).await {
+        Ok((RetentionPlan { total: 0, untagged_total: 0, .. }, _)) => {}
+        Ok((found, _)) => {
+            let untagged = counted(found.untagged_total, "image");
+            complain(format_args!(
+                "warning: the rules in force will delete {}, and {untagged} without a tag",
+                counted(found.total, "tag")
+            ));
+            let listed = if found.total > 0 { plan(&found) } else { rest(&found) };
+            listed.trim_start_matches('\n').lines().for_each(progress);
+        }
+        Err(error) => complain(format_args!(
+            "note: cannot tell what retention will delete, so check `flotilla retention plan`: {error:#}"
+        )),
+    }
+}
+
 fn report(report: &RetentionReport) -> String {
     let tags = counted(report.deleted, "tag");
     match (report.deleted_scans, report.coverage) {

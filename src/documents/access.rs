@@ -8,9 +8,9 @@ use flotilla_raft::rules::{GlobMatcher, glob};
 use flotilla_raft::{Actor, RepositoryName, level};
 use serde::Deserialize;
 
-use super::account::is_name;
+use super::account::{check_name, is_name};
 use super::delegation::{Delegation, Part};
-use super::issuer::is_username;
+use super::issuer::{is_username, issuer_of_group};
 use super::references::References;
 #[cfg(test)]
 use super::stand_ins;
@@ -23,7 +23,7 @@ use crate::values::syntax::or_empty;
 const RULES_MAX: usize = 1000;
 
 /// The maximum number of names and patterns in one rule.
-const LIST_MAX: usize = 100;
+pub(super) const LIST_MAX: usize = 100;
 
 /// The group whose members may do everything.
 pub(crate) const ADMINS: &str = "admins";
@@ -116,7 +116,7 @@ pub(super) struct Written {
 #[serde(deny_unknown_fields)]
 struct WrittenRule {
     /// The clients: `anonymous` (everyone), `user:NAME`, `robot:NAME`, `group:NAME`, `user:ISSUER/NAME`,
-    /// `serviceaccount:NAMESPACE/NAME` or `serviceaccount:NAMESPACE/*`.
+    /// `group:ISSUER/NAME`, `serviceaccount:NAMESPACE/NAME` or `serviceaccount:NAMESPACE/*`.
     #[cfg_attr(test, schema(value_type = Vec<stand_ins::Subject>, min_items = 1))]
     who: Vec<String>,
     /// The permission. `push` includes `pull`, `manage` includes both, and `admin` includes everything. `audit` shows
@@ -216,6 +216,15 @@ impl AccessRules {
         self.0.iter().flat_map(|rule| &rule.who).chain(owners).map(String::as_str).collect()
     }
 
+    /// The groups named `ISSUER/NAME` among the [`Self::subjects`].
+    pub(crate) fn claimed_groups(&self) -> Vec<&str> {
+        let claimed = |subject| match Actor::parse(subject) {
+            Actor::Group(group) if issuer_of_group(group).is_some() => Some(group),
+            _ => None,
+        };
+        self.subjects().into_iter().filter_map(claimed).collect()
+    }
+
     /// Whether a client is named as an owner, or in a rule that allows more than to manage some of these paths.
     pub(crate) fn names_outside(&self, subject: &str, paths: &Paths) -> bool {
         let is_within = |rule: &Rule| {
@@ -227,6 +236,9 @@ impl AccessRules {
 
     /// The lowest level of the state at which all nodes know its permissions.
     pub(super) fn level(&self) -> u32 {
+        if !self.claimed_groups().is_empty() {
+            return level::CLAIMED_GROUPS;
+        }
         let level = |rule: &Rule| match rule.may {
             Permission::Report => level::REPORTERS,
             Permission::Follow | Permission::FollowAccounts => level::FOLLOWS,
@@ -340,6 +352,11 @@ fn check_owners(owners: &[String]) -> Result<(), String> {
     if owners.len() > LIST_MAX {
         return Err(format!("owners: at most {LIST_MAX} are allowed"));
     }
+    for (number, owner) in owners.iter().enumerate() {
+        if let Some(reason) = broken_rule(owner) {
+            return Err(format!("owners[{number}]: {reason}"));
+        }
+    }
     match owners.iter().position(|owner| owner == ANONYMOUS || !is_subject(owner)) {
         Some(number) => Err(format!(
             "owners[{number}]: expected group:NAME, user:NAME, user:ISSUER/NAME, robot:NAME or serviceaccount:NAMESPACE/NAME"
@@ -380,6 +397,9 @@ impl WrittenRule {
                      user:ISSUER/{name}"
                 ));
             }
+            if let Some(reason) = broken_rule(subject) {
+                return Err(format!("who[{number}]: {reason}"));
+            }
             return Err(format!(
                 "who[{number}]: expected anonymous, user:NAME, robot:NAME, group:NAME, user:ISSUER/NAME, \
                  serviceaccount:NAMESPACE/NAME or serviceaccount:NAMESPACE/*"
@@ -410,10 +430,21 @@ fn first_few(names: &[&str]) -> String {
     format!("{}{}", shown.join(", "), if shown.len() < names.len() { ", …" } else { "" })
 }
 
+/// What is wrong with the name of a local account or group.
+fn broken_rule(subject: &str) -> Option<&'static str> {
+    match Actor::parse(subject) {
+        Actor::User(name) | Actor::Group(name) | Actor::Robot(name) if !name.contains(['/', '@', ':']) => {
+            check_name(name).err()
+        }
+        _ => None,
+    }
+}
+
 fn is_subject(text: &str) -> bool {
     match Actor::parse(text) {
         Actor::Anonymous => true,
-        Actor::Robot(name) | Actor::Group(name) => is_name(name),
+        Actor::Robot(name) => is_name(name),
+        Actor::Group(name) => is_name(name) || issuer_of_group(name).is_some(),
         Actor::User(user) => match user.split_once('/') {
             Some((issuer, name)) => is_name(issuer) && is_username(name),
             None => is_name(user),
@@ -527,7 +558,7 @@ mod tests {
         for (rule, said) in [
             ("{who: [], may: pull, repositories: [a]}", "rules[0].who: name at least one"),
             ("{who: [alice], may: pull, repositories: [a]}", "rules[0].who[0]: expected anonymous, user:NAME"),
-            ("{who: ['group:a/b'], may: pull, repositories: [a]}", "rules[0].who[0]: expected anonymous, user:NAME"),
+            ("{who: ['group:A/b'], may: pull, repositories: [a]}", "rules[0].who[0]: expected anonymous, user:NAME"),
             ("{who: ['user:corp/'], may: pull, repositories: [a]}", "rules[0].who[0]: expected anonymous, user:NAME"),
             ("{who: ['user:a@b.example'], may: pull, repositories: [a]}", "write user:ISSUER/a@b.example"),
             ("{who: ['serviceaccount:a'], may: pull, repositories: [a]}", "rules[0].who[0]: expected"),

@@ -200,17 +200,14 @@ impl RobotToken {
 }
 
 fn check(name: &str, groups: &[String]) -> Result<(), InvalidDocument> {
-    const EXPECTED: &str = "expected lower-case letters, digits, '-' and '.'";
-    if !is_name(name) {
-        return Err(InvalidDocument(format!("name: {EXPECTED}")));
-    }
+    check_name(name).map_err(|reason| InvalidDocument(format!("name: {reason}")))?;
     if groups.len() > GROUPS_MAX {
         return Err(InvalidDocument(format!("groups: at most {GROUPS_MAX} are allowed")));
     }
-    match groups.iter().position(|group| !is_name(group)) {
-        Some(number) => Err(InvalidDocument(format!("groups[{number}]: {EXPECTED}"))),
-        None => Ok(()),
+    for (number, group) in groups.iter().enumerate() {
+        check_name(group).map_err(|reason| InvalidDocument(format!("groups[{number}]: {reason}")))?;
     }
+    Ok(())
 }
 
 /// Whether a document is an account. These contain hashes of passwords.
@@ -244,6 +241,20 @@ pub(crate) fn account_secret(name: &str, hash: &[u8]) -> AccountSecret {
 /// Whether a user, robot or group can have this name: the same names as documents have.
 pub(crate) fn is_name(name: &str) -> bool {
     !name.contains('/') && DocumentName::new(DocumentKind::User, name).is_ok()
+}
+
+/// Says which rule the name of an account, a group or a document breaks.
+pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
+    let is_allowed = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || "-.".contains(letter);
+    if is_name(name) {
+        Ok(())
+    } else if name.is_empty() || !name.chars().all(is_allowed) {
+        Err("expected lower-case letters, digits, '-' and '.'")
+    } else if name.split('.').any(|part| part.is_empty() || part.trim_matches('-') != part) {
+        Err("expected a letter or a digit at both ends, and on both sides of each '.'")
+    } else {
+        Err("expected at most 253 characters")
+    }
 }
 
 #[cfg(test)]

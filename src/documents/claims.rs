@@ -56,6 +56,15 @@ impl TrustedClaims {
         find(&self.claims, path)
     }
 
+    /// The text of a claim, or the texts in its list.
+    pub(super) fn texts(&self, path: &str) -> Vec<&str> {
+        match self.get(path) {
+            Some(Value::String(text)) => vec![text],
+            Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).collect(),
+            _ => Vec::new(),
+        }
+    }
+
     /// All claims, even an unverified address. Only for showing them.
     pub(crate) fn as_arrived(&self) -> Map<String, Value> {
         let mut claims = self.claims.clone();

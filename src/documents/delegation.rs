@@ -4,7 +4,7 @@ use flotilla_raft::{DocumentKind, DocumentName, level};
 use serde::{Deserialize, Deserializer};
 
 use super::InvalidDocument;
-use super::account::is_name;
+use super::account::check_name;
 use super::references::References;
 #[cfg(test)]
 use super::stand_ins;
@@ -68,7 +68,7 @@ impl Part {
         let mut teams = Teams::default();
         for (number, delegation) in delegations.into_iter().enumerate() {
             let refused = |reason: &str| InvalidDocument(format!("delegations[{number}].{reason}"));
-            if !teams.add(delegation.checked().map_err(refused)?) {
+            if !teams.add(delegation.checked().map_err(|reason| refused(&reason))?) {
                 return Err(refused("owners: all entries with this name need the same `owners` and `public`"));
             }
         }
@@ -101,16 +101,15 @@ impl Part {
 }
 
 impl Delegation {
-    fn checked(self) -> Result<Team, &'static str> {
+    fn checked(self) -> Result<Team, String> {
         let Self { name, path, owners, public } = self;
-        if !is_name(&name) || name == DEFAULT {
-            return Err("name: expected the name of another document");
+        if name == DEFAULT {
+            return Err("name: expected the name of another document".to_owned());
         }
-        if !name::repository(&path).is_ok_and(|parsed| parsed.as_str() == path) {
-            return Err("path: expected a path without patterns, such as team/web");
-        }
+        check_name(&name).map_err(|reason| format!("name: {reason}"))?;
+        check_path(&path)?;
         if public.is_some() && owners.is_none() {
-            return Err("public: this only says what owners may do; add `owners`, or remove it");
+            return Err("public: this only says what owners may do; add `owners`, or remove it".to_owned());
         }
         Ok(Team {
             name,
@@ -118,6 +117,18 @@ impl Delegation {
             owners: owners.map(|owners| owners.into_iter().collect()),
             may_publish: public.unwrap_or(false),
         })
+    }
+}
+
+/// Checks the field `path` of a delegation or a quota.
+pub(super) fn check_path(path: &str) -> Result<(), String> {
+    let expected = "path: expected a path without patterns, such as team/web";
+    match name::repository(path) {
+        Ok(parsed) if parsed.as_str() == path => Ok(()),
+        Ok(parsed) => Err(format!("{expected}: write {parsed}")),
+        Err(_) if path.contains('*') => Err(expected.to_owned()),
+        Err(_) if path.trim_matches('/') != path => Err(format!("{expected}: remove the / at its beginning or end")),
+        Err(reason) => Err(format!("{expected}: {reason}")),
     }
 }
 

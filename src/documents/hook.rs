@@ -5,7 +5,7 @@ use flotilla_raft::{RepositoryName, Tag, level};
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
-use super::account::is_name;
+use super::account::check_name;
 use super::issuer::is_file_name;
 #[cfg(test)]
 use super::stand_ins;
@@ -168,9 +168,7 @@ impl Hook {
 
 impl WrittenHook {
     fn checked(self) -> Result<Hook, String> {
-        if !is_name(&self.name) {
-            return Err("name: expected lower-case letters, digits, '-' and '.'".to_owned());
-        }
+        check_name(&self.name).map_err(|reason| format!("name: {reason}"))?;
         for (field, file) in [
             ("url_file", &self.url_file),
             ("authorization_file", &self.authorization_file),

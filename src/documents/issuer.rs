@@ -12,13 +12,13 @@ use reqwest::Url;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::account::is_name;
+use super::account::{check_name, is_name};
 use super::claims::{EMAIL, Mismatch, TrustedClaims};
 #[cfg(test)]
 use super::stand_ins;
 use super::{InvalidDocument, authorities, yaml};
 use crate::values::patterns::compile_pattern;
-use crate::values::syntax::or_empty;
+use crate::values::syntax::{or_empty, present};
 use crate::values::{duration, url};
 
 /// The maximum number of groups, and of conditions for one of them.
@@ -58,6 +58,10 @@ pub(super) struct Written {
     /// The groups that clients belong to, depending on their claims.
     #[serde(default, deserialize_with = "or_empty")]
     groups: Vec<WrittenGroup>,
+    /// A claim whose values are groups, such as `groups`. Access rules refer to them as `group:ISSUER/NAME`. Changing this
+    /// ends the sessions and tokens of the issuer's clients.
+    #[serde(default, deserialize_with = "present")]
+    groups_claim: Option<String>,
     /// Lets people log in with a browser. Write `{}` for a public client with the defaults. Of the issuer's tokens, only
     /// the ID tokens of this client are then accepted as passwords.
     login: Option<WrittenLogin>,
@@ -122,6 +126,8 @@ pub(crate) struct Issuer {
     username: String,
     /// Groups, with the patterns that some claims must match.
     groups: Vec<(String, Vec<(String, GlobMatcher)>)>,
+    /// The claim whose values are further groups.
+    pub(crate) groups_claim: Option<String>,
     /// `None` if people cannot log in with a browser.
     pub(crate) login: Option<BrowserLogin>,
 }
@@ -152,11 +158,9 @@ impl Issuer {
     /// # Errors
     /// It is invalid. The message contains the field.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
-        let Written { name, url, audience, ca, username, groups, login, .. } =
+        let Written { name, url, audience, ca, username, groups, groups_claim, login, .. } =
             yaml(text).map_err(advice::with_right_field)?;
-        if !is_name(&name) {
-            return Err(InvalidDocument("name: expected lower-case letters, digits, '-' and '.'".to_owned()));
-        }
+        check_name(&name).map_err(|reason| InvalidDocument(format!("name: {reason}")))?;
         let url = crate::values::text::bare(&url).to_owned();
         if !is_safe(&url) {
             let expected = "expected https://host/path, exactly as in the tokens' claim `iss`";
@@ -166,6 +170,9 @@ impl Issuer {
             return Err(InvalidDocument("audience: must not be empty, such as the name of this registry".to_owned()));
         }
         authorities::check(ca.as_deref(), true).map_err(|reason| InvalidDocument(format!("ca: {reason}")))?;
+        if groups_claim.as_ref().is_some_and(|claim| claim.trim().is_empty()) {
+            return Err(InvalidDocument("groups_claim: name a claim such as groups, or remove the field".to_owned()));
+        }
         if groups.len() > LIST_MAX {
             return Err(InvalidDocument(format!("groups: at most {LIST_MAX} are allowed")));
         }
@@ -174,7 +181,7 @@ impl Issuer {
         });
         let login = login.map(WrittenLogin::checked).transpose();
         let login = login.map_err(|reason| InvalidDocument(format!("login.{reason}")))?;
-        Ok(Self { groups: groups.collect::<Result<_, _>>()?, name, url, audience, ca, username, login })
+        Ok(Self { groups: groups.collect::<Result<_, _>>()?, name, url, audience, ca, username, groups_claim, login })
     }
 
     /// The full name of a client with these claims, such as `user:corp/alice`.
@@ -214,7 +221,27 @@ impl Issuer {
     pub(crate) fn groups(&self, claims: &TrustedClaims) -> Vec<String> {
         let matches = |(path, pattern): &(String, GlobMatcher)| claims.matches(path, pattern);
         let groups = self.groups.iter().filter(|(_, conditions)| conditions.iter().all(matches));
-        groups.map(|(name, _)| name.clone()).collect()
+        let values = self.groups_claim.iter().flat_map(|path| claims.texts(path));
+        let claimed = BTreeSet::from_iter(values.filter(|value| is_claimed_name(value)));
+        groups
+            .map(|(name, _)| name.clone())
+            .chain(claimed.iter().map(|value| format!("{}/{value}", self.name)))
+            .collect()
+    }
+
+    /// Whether a group is one of those that it takes from a claim.
+    pub(crate) fn can_claim(&self, group: &str) -> bool {
+        self.groups_claim.is_some() && issuer_of_group(group) == Some(&self.name)
+    }
+
+    /// Whether it names its clients by their e-mail addresses.
+    pub(crate) fn names_by_email(&self) -> bool {
+        self.username == EMAIL
+    }
+
+    /// Whether it names its clients by the claim `sub`, which few people know.
+    pub(crate) fn names_by_id(&self) -> bool {
+        self.username == subject()
     }
 
     /// The groups that a client with these claims is not in.
@@ -297,7 +324,7 @@ impl Issuer {
     }
 
     fn group_claims(&self) -> impl Iterator<Item = &String> {
-        self.groups.iter().flat_map(|(_, conditions)| conditions).map(|(path, _)| path)
+        self.groups.iter().flat_map(|(_, conditions)| conditions).map(|(path, _)| path).chain(&self.groups_claim)
     }
 
     /// What this document says about the clients in these groups. While it stays the same, so do their names and groups.
@@ -306,18 +333,23 @@ impl Issuer {
             let conditions = conditions.iter().map(|(claim, pattern)| (claim, pattern.as_str()));
             (name, conditions.collect::<Vec<_>>())
         });
-        json!([self.url, self.audience, self.username, groups.collect::<Vec<_>>()]).to_string()
+        let terms = json!([self.url, self.audience, self.username, groups.collect::<Vec<_>>()]);
+        format!("{terms}{}", self.groups_claim.as_deref().unwrap_or_default())
     }
 
     /// Who gets into which group, in words.
-    pub(super) fn group_members(&self) -> Vec<(String, &str)> {
+    pub(super) fn group_members(&self) -> Vec<(String, String)> {
         let mut members = Vec::new();
         for (group, conditions) in &self.groups {
             let claims =
                 Vec::from_iter(conditions.iter().map(|(claim, pattern)| format!("{claim}={:?}", pattern.as_str())));
+            members
+                .push((format!("user:{}/* from {} with {}", self.name, self.url, claims.join(" and ")), group.clone()));
+        }
+        if let Some(claim) = &self.groups_claim {
             members.push((
-                format!("user:{}/* from {} with {}", self.name, self.url, claims.join(" and ")),
-                group.as_str(),
+                format!("user:{}/* from {} with {claim}=NAME", self.name, self.url),
+                format!("{}/NAME", self.name),
             ));
         }
         members
@@ -370,9 +402,7 @@ pub(super) fn is_file_name(name: &str) -> bool {
 
 impl WrittenGroup {
     fn compiled(self) -> Result<(String, Vec<(String, GlobMatcher)>), String> {
-        if !is_name(&self.name) {
-            return Err("name: expected lower-case letters, digits, '-' and '.'".to_owned());
-        }
+        check_name(&self.name).map_err(|reason| format!("name: {reason}"))?;
         // Public issuers give a token to anyone.
         if self.claims.is_empty() || self.claims.len() > LIST_MAX {
             return Err(format!("claims: name 1 to {LIST_MAX} claims that the members' tokens must have"));
@@ -404,6 +434,17 @@ pub(crate) fn is_username(name: &str) -> bool {
     // Other characters may be invisible, so that two names look the same.
     let is_visible = |letter: char| letter.is_alphanumeric() || letter.is_ascii_punctuation();
     (1..=NAME_MAX).contains(&name.len()) && name.chars().all(is_visible)
+}
+
+/// The issuer of a group that is named `ISSUER/NAME`; `None` for any other group.
+pub(crate) fn issuer_of_group(group: &str) -> Option<&str> {
+    let (issuer, name) = group.split_once('/')?;
+    (is_name(issuer) && is_claimed_name(name)).then_some(issuer)
+}
+
+/// Whether a value of a claim can name a group. Unlike users, groups often have spaces in their names.
+fn is_claimed_name(name: &str) -> bool {
+    name.len() <= NAME_MAX && name.split(' ').all(is_username) && !name.contains(INVISIBLE_LETTERS)
 }
 
 #[cfg(test)]

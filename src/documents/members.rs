@@ -3,14 +3,14 @@
 //! A change edits the text, so that it keeps its comments and its style. The result is parsed again, and if it does not say
 //! exactly what was wanted, the document is written anew.
 
-mod editing;
+pub(super) mod editing;
 #[cfg(test)]
 mod tests;
 
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::access::{AccessRules, Permission};
+use super::access::{AccessRules, LIST_MAX, Permission};
 use super::source::MARK;
 use super::{InvalidDocument, yaml};
 use crate::values::syntax::or_empty;
@@ -37,7 +37,7 @@ pub(crate) fn of(text: &str) -> Result<Vec<TeamMember>, InvalidDocument> {
     Ok(members)
 }
 
-/// The text of a team's access document with one more rule, unless it has that member already. The client's other rules
+/// The text of a team's access document with one more member, in an equal rule if there is one. The client's other rules
 /// stay. `text` is `None` if there is no document yet.
 ///
 /// # Errors
@@ -46,7 +46,8 @@ pub(crate) fn with(team: &str, text: Option<&str>, member: &TeamMember) -> Resul
     let rule = MemberRule { who: vec![member.who.clone()], may: member.may, repositories: member.repositories.clone() };
     let alone = TeamRules { name: team.to_owned(), rules: vec![rule.clone()] }.written();
     // The number of the rule would mean nothing to somebody who has filled in a form.
-    AccessRules::read(&alone, true).map_err(|invalid| InvalidDocument(invalid.0.replacen("rules[0].", "", 1)))?;
+    AccessRules::read(&alone, true)
+        .map_err(|invalid| InvalidDocument(invalid.0.replacen("rules[0].", "", 1).replacen("who[0]", "name", 1)))?;
     let text = text.unwrap_or(&alone);
     let mut wanted = TeamRules::parse(text)?;
     if wanted.name != team {
@@ -56,6 +57,13 @@ pub(crate) fn with(team: &str, text: Option<&str>, member: &TeamMember) -> Resul
         return Ok(text.to_owned());
     }
 
+    let is_equal = |other: &MemberRule| {
+        other.may == rule.may && other.repositories == rule.repositories && other.who.len() < LIST_MAX
+    };
+    if let Some(number) = wanted.rules.iter().position(is_equal) {
+        wanted.rules[number].who.push(member.who.clone());
+        return wanted.text(text, |text| editing::with_client(text, number, &quoted(&member.who)));
+    }
     let entry = if text.contains("\"kind\"") { rule.as_json() } else { rule.as_yaml() };
     wanted.rules.push(rule);
     wanted.text(text, |text| editing::with_rule(text, &entry))
@@ -172,10 +180,11 @@ fn source_comments(text: &str) -> Vec<&str> {
 }
 
 /// A list that is valid in YAML and in JSON.
-fn list(texts: &[String]) -> String {
+pub(super) fn list(texts: &[String]) -> String {
     format!("[{}]", Vec::from_iter(texts.iter().map(|text| quoted(text))).join(", "))
 }
 
-fn quoted(text: &str) -> String {
+/// A text that is valid in YAML and in JSON.
+pub(super) fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }

@@ -223,7 +223,7 @@ impl Document {
                 let retention = RetentionRules::read(padded, is_new).map_err(|invalid| at(&invalid))?;
                 references.repositories = retention.patterns();
                 let (name, part_level) = retention.part.describe(kind, &mut references);
-                level = part_level.max(retention.level());
+                level = part_level.max(retention.level);
                 space = Some(Box::new(retention.space));
                 (name, None)
             }
@@ -252,6 +252,13 @@ impl Document {
                     references.define("login", [&issuer.name]);
                 }
                 references.define("group", issuer.group_names());
+                if issuer.groups_claim.is_some() {
+                    level = level::CLAIMED_GROUPS;
+                    references.define("groups-claim", [&issuer.name]);
+                }
+                if issuer.names_by_email() {
+                    references.define("email", [&issuer.name]);
+                }
                 references.files = named_files::of_issuer(&issuer);
                 (format!("{kind}/{}", issuer.name), None)
             }

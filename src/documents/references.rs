@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use flotilla_raft::{Actor, DocumentKind, DocumentName, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 
+use super::issuer::issuer_of_group;
 use super::named_files::NamedFile;
 use crate::values::name::looks_like_host;
 use crate::values::registry_host::host_of;
@@ -25,7 +26,8 @@ const SUGGESTION: &str = "; did you mean ";
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct References {
     /// `user:NAME`, `robot:NAME`, `group:NAME`, `issuer:NAME`, `signer:NAME`, and `registry:NAME` for each name of this registry,
-    /// `login:NAME` for each issuer with `login`, `cache:PATTERN` for each upstream, and `path:DOCUMENT:PATH` for each delegation.
+    /// `login:NAME`, `groups-claim:NAME` and `email:NAME` for each issuer with `login`, with `groups_claim` and with
+    /// `username: email`, `cache:PATTERN` for each upstream, and `path:DOCUMENT:PATH` for each delegation.
     defines: Vec<String>,
     /// The clients in access rules and the signers in policies, each after its place.
     pub(super) clients: Vec<(String, String)>,
@@ -48,6 +50,16 @@ impl References {
         let names =
             self.repositories.iter().filter_map(|(place, it)| Some((place, it.parse::<RepositoryName>().ok()?)));
         for (place, name) in names.take(LOOKUPS_MAX) {
+            // A whole path is written as two patterns: in one access rule, or in two retention rules.
+            let all_below = format!("{name}/**");
+            let is_retention = self.clients.is_empty();
+            if self
+                .repositories
+                .iter()
+                .any(|(other, pattern)| *pattern == all_below && (is_retention || other == place))
+            {
+                continue;
+            }
             if let Some(below) = repositories_in(registry, &format!("{name}/"), 1)?.pop()
                 && registry.tags(&name, None, 1)?.is_empty()
             {
@@ -76,7 +88,7 @@ impl References {
     pub(super) fn losing_issuer(&self, issuer: &str) -> Vec<String> {
         let mut warnings = Vec::new();
         for (place, client) in &self.clients {
-            if Actor::parse(client).issuer() == Some(issuer) {
+            if issuer_in(client) == Some(issuer) {
                 warnings.push(format!("{place}: {}", about_deleted_issuer(issuer)));
             }
         }
@@ -195,18 +207,32 @@ impl Defined {
             .collect()
     }
 
+    /// Why an issuer that exists can give nobody this name or this group.
+    fn impossible(&self, client: &str) -> Option<String> {
+        let issuer = issuer_in(client)?;
+        match Actor::parse(client) {
+            Actor::Group(group) if !self.0.contains(&format!("groups-claim:{issuer}")) => {
+                Some(format!("nobody can be in the group {group} until issuer/{issuer} has a `groups_claim`"))
+            }
+            Actor::User(user) if !user.contains('@') && self.0.contains(&format!("email:{issuer}")) => {
+                Some(format!("nobody can be {user} because issuer/{issuer} names people by their e-mail addresses"))
+            }
+            _ => None,
+        }
+    }
+
     fn missing(&self, client: &str) -> Option<String> {
         let actor = Actor::parse(client);
         if let Actor::ServiceAccount(_) = actor {
             return None;
         }
-        let (kind, name) = match actor.issuer() {
+        let (kind, name) = match issuer_in(client) {
             Some(issuer) => ("issuer", issuer),
             None => client.split_once(':')?,
         };
         let wanted = format!("{kind}:{name}");
         if self.0.contains(&wanted) {
-            return None;
+            return self.impossible(client);
         }
         if self.0.contains(&format!("deleted:{wanted}")) {
             return Some(about_deleted_issuer(name));
@@ -222,7 +248,15 @@ impl Defined {
         let advice = similar
             .map_or_else(String::new, |similar| format!("{SUGGESTION}{}?", similar.trim_start_matches("signer:")));
         Some(match kind {
-            "group" => format!("nobody is in the group {name} yet{advice}"),
+            "group" => match self.after("groups-claim:".to_owned()).next() {
+                Some(issuer) if advice.is_empty() => {
+                    format!("nobody is in the group {name} yet; for a group of the issuer, write group:{issuer}/{name}")
+                }
+                _ => format!("nobody is in the group {name} yet{advice}"),
+            },
+            "user" if advice.is_empty() && self.after("email:".to_owned()).next().is_some() => {
+                format!("there is no user {name} yet; name a person who logs in with an issuer by their e-mail address")
+            }
             "user" if advice.is_empty() && self.after("login:".to_owned()).next().is_some() => {
                 format!(
                     "there is no user {name} yet; for a person who logs in with an issuer, write user:ISSUER/{name}"
@@ -233,6 +267,14 @@ impl Defined {
             }
             _ => format!("there is no {kind} {name} yet{advice}"),
         })
+    }
+}
+
+/// The issuer in the name of a user or a group.
+fn issuer_in(client: &str) -> Option<&str> {
+    match Actor::parse(client) {
+        Actor::Group(group) => issuer_of_group(group),
+        other => other.issuer(),
     }
 }
 

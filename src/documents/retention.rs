@@ -1,12 +1,15 @@
 //! The documents `retention/NAME`: which tags are kept, and how large repositories may become. They delete nothing in
 //! repositories that no rule covers.
 
+pub(crate) mod form;
+mod keeping;
+
 use std::time::Duration;
 
 use bytesize::ByteSize;
 use flotilla_raft::rules::{GlobMatcher, QUOTA_DEPTH, Quota, Retained, SpaceRules};
 use flotilla_raft::second_site::FollowScope;
-use flotilla_raft::{RepositoryName, Tag, level};
+use flotilla_raft::{RepositoryName, level};
 use serde::Deserialize;
 
 use super::delegation::{self, Delegation, Part};
@@ -16,12 +19,17 @@ use super::stand_ins;
 use super::teams::{Paths, Teams};
 use super::{InvalidDocument, check_time, yaml};
 use crate::values::patterns::{self, Names, compile_pattern};
-use crate::values::syntax::or_empty;
+use crate::values::syntax::{or_empty, present};
 use crate::values::timestamp;
 use crate::values::{duration, size};
 
+pub(crate) use keeping::{CountedUnit, Kept, TagRule};
+
+/// The maximum number of quotas: two for each delegation.
+const QUOTAS_MAX: usize = 2000;
+
 /// The maximum number of rules, and of tag patterns in one of them.
-const LIST_MAX: usize = 100;
+pub(crate) const LIST_MAX: usize = 100;
 
 /// The most tags of a repository that a rule can keep because they are the newest.
 const NEWEST_MAX: usize = 10_000;
@@ -39,8 +47,8 @@ pub(super) struct Written {
     name: Option<String>,
     /// Only in the default document: the named documents, with their paths.
     delegations: Option<Vec<Delegation>>,
-    /// Which tags to keep. A tag stays if any rule keeps it, and nothing is deleted in repositories that no rule
-    /// covers. Each rule needs at least one of the `keep_` fields.
+    /// Which tags to keep. A tag is deleted if some rules select it, and none of these keeps it.
+    /// Each rule needs at least one of the `keep_` fields.
     #[serde(default, deserialize_with = "or_empty")]
     rules: Vec<WrittenRule>,
     /// How many scans of each image to keep. These rules delete no tags, and nothing but scans.
@@ -57,6 +65,15 @@ struct WrittenRule {
     /// The repositories that the rule covers.
     #[cfg_attr(test, schema(value_type = stand_ins::Glob))]
     repositories: String,
+    /// Only decide about the tags that match this pattern, or one in this list; default: all. Of the images without a tag,
+    /// the rule then only deletes those whose last tag matched.
+    #[serde(default, deserialize_with = "one_or_several")]
+    #[cfg_attr(test, schema(schema_with = tags_schema))]
+    tags: Option<Vec<String>>,
+    /// What `keep_newest` counts; default: `tags`. With `images`, the newest images keep all their selected tags.
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(inline))]
+    count: Option<CountedUnit>,
     /// Keep this many tags in each repository: those that were pushed or moved last.
     #[serde(default)]
     #[cfg_attr(test, schema(default = usize::default))]
@@ -96,12 +113,39 @@ struct WrittenScanRule {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct WrittenQuota {
-    /// A repository, or `PATH/**` for all repositories below a path together.
-    repositories: String,
+    /// The repository with this name and all below it together, as in a delegation.
+    #[serde(default, deserialize_with = "present")]
+    path: Option<String>,
+    /// Instead of `path`: only one repository, or with `PATH/**` only those below a path.
+    repositories: Option<String>,
     /// Their maximum size. Beyond it, pushes are refused.
     #[serde(deserialize_with = "size::deserialize")]
     #[cfg_attr(test, schema(value_type = stand_ins::SizeText))]
     limit: ByteSize,
+}
+
+/// Reads a text, or a list of them. An empty field must not select all tags, so it is refused.
+fn one_or_several<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<String>>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a pattern in quotes, such as \"pr-*\", or a list of them")]
+    enum WrittenTags {
+        One(String),
+        Several(Vec<String>),
+    }
+    Ok(Some(match WrittenTags::deserialize(deserializer)? {
+        WrittenTags::One(pattern) => vec![pattern],
+        WrittenTags::Several(patterns) => patterns,
+    }))
+}
+
+#[cfg(test)]
+fn tags_schema() -> utoipa::openapi::OneOfBuilder {
+    use utoipa::PartialSchema;
+    let description = "Only decide about the tags that match this pattern, or one in this list; default: all.";
+    utoipa::openapi::OneOfBuilder::new()
+        .item(String::schema())
+        .item(Vec::<String>::schema())
+        .description(Some(description))
 }
 
 fn optional_duration<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
@@ -111,12 +155,14 @@ fn optional_duration<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Resul
 /// The rules of a document, or those in force of all of them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RetentionRules {
-    rules: Vec<Rule>,
+    rules: Vec<TagRule>,
     /// How many scans are kept in which repositories; `None` if the document does not have the field.
     scans: Option<Vec<(GlobMatcher, usize)>>,
     /// The rules that every node must apply in the same way.
     pub(crate) space: SpaceRules,
     pub(super) part: Part,
+    /// The level of the state from which on all nodes understand its rules.
+    pub(super) level: u32,
     /// The paths outside which nothing is looked at; `None` for no such limit.
     within: Option<Paths>,
     /// The paths in which nothing is looked at.
@@ -124,29 +170,9 @@ pub(crate) struct RetentionRules {
     /// If the document is a copy from another site: the repositories for which it counts.
     copied_for: Option<FollowScope>,
     /// The rules of copies that reach beyond these repositories. They only decide about tags.
-    narrowed: Vec<(FollowScope, Rule)>,
+    narrowed: Vec<(FollowScope, TagRule)>,
     /// Tags that were imported after this time, in milliseconds since the Unix epoch, are left alone.
     imports_until_ms: Option<u64>,
-}
-
-#[derive(Debug, Clone)]
-struct Rule {
-    repositories: GlobMatcher,
-    newest: usize,
-    keep_for: Option<Duration>,
-    keep_pulled: Option<Duration>,
-    tags: Vec<GlobMatcher>,
-}
-
-/// What all rules for a repository keep together.
-pub(crate) struct Kept<'a> {
-    /// How many of the newest tags.
-    pub(crate) newest: usize,
-    /// Tags whose manifest was pulled within this time.
-    pub(crate) pulled: Option<Duration>,
-    /// Tags that were imported after this time, in milliseconds since the Unix epoch, stay and displace no other.
-    pub(crate) imports_until_ms: Option<u64>,
-    rules: Vec<&'a Rule>,
 }
 
 impl RetentionRules {
@@ -174,31 +200,38 @@ impl RetentionRules {
         if part.name.is_some() && !quotas.is_empty() {
             return Err(InvalidDocument("quotas: only the document without a name can have them".into()));
         }
-        for (count, list) in
-            [(rules.len(), "rules"), (scans.iter().flatten().count(), "scans"), (quotas.len(), "quotas")]
-        {
-            if count > LIST_MAX {
-                return Err(InvalidDocument(format!("{list}: at most {LIST_MAX} are allowed")));
+        for (list, count, limit) in [
+            ("rules", rules.len(), LIST_MAX),
+            ("scans", scans.iter().flatten().count(), LIST_MAX),
+            ("quotas", quotas.len(), QUOTAS_MAX),
+        ] {
+            if count > limit {
+                return Err(InvalidDocument(format!("{list}: at most {limit} are allowed")));
             }
         }
-        let retained = rules.iter().map(|rule| Retained {
-            repositories: rule.repositories.clone(),
-            history_ms: rule.history.map(|history| u64::try_from(history.as_millis()).unwrap_or(u64::MAX)),
-        });
-        let retained = retained.collect();
+        let level = if rules.iter().any(|rule| rule.tags.is_some() || rule.count.is_some()) {
+            level::SELECTED_TAGS
+        } else if quotas.len() > LIST_MAX || quotas.iter().any(|quota| quota.path.is_some()) {
+            level::TEAM_QUOTAS
+        } else if scans.is_some() {
+            level::OLD_SCANS
+        } else {
+            level::FIRST
+        };
+
         let rules = rules.into_iter().enumerate().map(|(number, rule)| {
             rule.compiled(is_new).map_err(|reason| InvalidDocument(format!("rules[{number}].{reason}")))
         });
         let quotas = quotas.into_iter().enumerate().map(|(number, quota)| {
             quota.checked().map_err(|reason| InvalidDocument(format!("quotas[{number}].{reason}")))
         });
-        let rules = rules.collect::<Result<_, _>>()?;
+        let (rules, retained) = rules.collect::<Result<_, _>>()?;
         let scan_rule = |(number, rule): (usize, WrittenScanRule)| {
             rule.compiled().map_err(|reason| InvalidDocument(format!("scans[{number}].{reason}")))
         };
         let scans = scans.map(|scans| scans.into_iter().enumerate().map(scan_rule).collect()).transpose()?;
         let space = SpaceRules { retained, quotas: quotas.collect::<Result<_, _>>()? };
-        Ok(Self { rules, scans, space, part, copied_for: scope_of(text), ..Self::default() })
+        Ok(Self { rules, scans, space, part, level, copied_for: scope_of(text), ..Self::default() })
     }
 
     /// The rules of the default document, and then those of the others within their paths. `teams` are those of the
@@ -216,11 +249,11 @@ impl RetentionRules {
             let scans = scans.iter().flatten().filter(|(pattern, _)| counts(pattern.as_str()));
             merged.scans.get_or_insert_default().extend(scans.cloned());
             for (rule, retained) in rules.iter().zip(&space.retained) {
-                if !team.paths.covers(&retained.repositories) {
+                if !team.paths.covers(retained.pattern()) {
                     continue;
                 }
                 if let Some(scope) = copied_for
-                    && !is_followed(&retained.repositories)
+                    && !is_followed(retained.pattern())
                 {
                     merged.narrowed.push((scope.clone(), rule.clone()));
                     continue;
@@ -270,15 +303,11 @@ impl RetentionRules {
 
     /// The patterns for repositories, each after its place.
     pub(super) fn patterns(&self) -> Vec<(String, String)> {
-        let rules = super::numbered("rules", &self.space.retained, |rule| &rule.repositories);
+        let rules = Vec::from_iter(self.space.retained.iter().map(|rule| rule.pattern().to_owned()));
+        let rules = super::numbered("rules", &rules, |pattern| pattern);
         let scans = Vec::from_iter(self.scans.iter().flatten().map(|(pattern, _)| pattern.as_str().to_owned()));
         let scans = super::numbered("scans", &scans, |pattern| pattern);
         [rules, scans, super::numbered("quotas", &self.space.quotas, |quota| &quota.repositories)].concat()
-    }
-
-    /// The level of the state from which on all nodes understand its rules.
-    pub(super) fn level(&self) -> u32 {
-        if self.scans.is_some() { level::OLD_SCANS } else { level::FIRST }
     }
 
     /// The rules whose patterns are within some paths: each pattern, and what is kept there in full sentences.
@@ -290,7 +319,7 @@ impl RetentionRules {
                 let history = timestamp::duration(Duration::from_millis(history_ms));
                 words.push_str(&format!(" Deleted images can be restored for up to {history}."));
             }
-            described.push((retained.repositories.clone(), words));
+            described.push((retained.pattern().to_owned(), words));
         }
         for (pattern, newest) in self.scans.iter().flatten() {
             let scans = if *newest == 1 { "scan".to_owned() } else { format!("{newest} scans") };
@@ -319,57 +348,7 @@ impl RetentionRules {
         let narrowed = self.narrowed.iter().filter(|(scope, _)| scope.covers(repository.as_str()));
         let all = self.rules.iter().chain(narrowed.map(|(_, rule)| rule));
         let rules: Vec<_> = all.filter(|rule| rule.repositories.is_match(repository.as_str())).collect();
-        let newest = rules.iter().map(|rule| rule.newest).max()?;
-        let pulled = rules.iter().filter_map(|rule| rule.keep_pulled).max();
-        Some(Kept { newest, pulled, imports_until_ms: self.imports_until_ms, rules })
-    }
-}
-
-impl Rule {
-    fn in_words(&self) -> String {
-        let mut kept = Vec::new();
-        match self.newest {
-            0 => {}
-            1 => kept.push("the newest tag".to_owned()),
-            newest => kept.push(format!("the newest {newest} tags")),
-        }
-        if let Some(time) = self.keep_for {
-            kept.push(format!("tags pushed in the last {}", timestamp::duration(time)));
-        }
-        if let Some(time) = self.keep_pulled {
-            kept.push(format!("tags pulled in the last {}", timestamp::duration(time)));
-        }
-        if !self.tags.is_empty() {
-            let patterns = Vec::from_iter(self.tags.iter().map(|tags| tags.as_str()));
-            kept.push(format!("tags named {}", patterns.join(" or ")));
-        }
-        format!("Keeps {}.", kept.join(", and "))
-    }
-}
-
-impl Kept<'_> {
-    /// Whether a rule keeps a tag because of its name or its age, which is the time since it last moved.
-    pub(crate) fn includes(&self, tag: &Tag, age: Duration) -> bool {
-        self.rules.iter().any(|rule| {
-            rule.keep_for.is_some_and(|keep_for| age < keep_for)
-                || rule.tags.iter().any(|pattern| pattern.is_match(tag.as_str()))
-        })
-    }
-
-    /// Why other tags are deleted.
-    pub(crate) fn reason(&self) -> String {
-        let newest = match self.newest {
-            0 => None,
-            1 => Some("not the newest tag".to_owned()),
-            newest => Some(format!("not among the newest {newest} tags")),
-        };
-        let keep_for = self.rules.iter().filter_map(|rule| rule.keep_for).max();
-        let pushed = keep_for.map(|time| format!("not pushed for {}", timestamp::duration(time)));
-        let pulled = self.pulled.map(|time| format!("not pulled for {}", timestamp::duration(time)));
-        let patterns: Vec<_> = self.rules.iter().flat_map(|rule| &rule.tags).map(|tags| tags.as_str()).collect();
-        let name = (!patterns.is_empty()).then(|| format!("not named {}", patterns.join(" or ")));
-        let reasons: Vec<_> = [newest, pushed, pulled, name].into_iter().flatten().collect();
-        reasons.join(" and ")
+        Kept::by(rules, self.imports_until_ms)
     }
 }
 
@@ -385,13 +364,21 @@ impl WrittenScanRule {
 
 impl WrittenQuota {
     fn checked(self) -> Result<Quota, String> {
-        let Self { repositories, limit } = self;
+        let Self { path, repositories, limit } = self;
+        let repositories = match (path, repositories) {
+            (Some(path), None) => {
+                delegation::check_path(&path)?;
+                return Ok(Quota::for_path(&path, limit.as_u64()));
+            }
+            (None, Some(repositories)) => repositories,
+            _ => return Err("path: a quota needs either this or `repositories`".to_owned()),
+        };
         let path = repositories.strip_suffix("/**").unwrap_or(&repositories);
         let is_name = path.parse::<RepositoryName>().is_ok();
         if !is_name || (path != repositories && path.split('/').count() > QUOTA_DEPTH) {
             return Err(format!(
                 "repositories: {repositories:?} must be the name of a repository, or a path of at most {QUOTA_DEPTH} \
-                 segments followed by /**"
+                 segments followed by /**. `path` takes any path"
             ));
         }
         Ok(Quota { repositories, bytes: limit.as_u64() })
@@ -399,8 +386,21 @@ impl WrittenQuota {
 }
 
 impl WrittenRule {
-    fn compiled(self, is_new: bool) -> Result<Rule, String> {
-        let Self { repositories, keep_newest, keep_for, keep_pulled, keep_tags, history } = self;
+    fn compiled(self, is_new: bool) -> Result<(TagRule, Retained), String> {
+        let Self { repositories, tags, count, keep_newest, keep_for, keep_pulled, keep_tags, history } = self;
+        if tags.is_some() && history.is_some() {
+            return Err("history: this applies to whole repositories, so a rule with `tags` cannot have it".to_owned());
+        }
+        if count.is_some() && keep_newest == 0 {
+            return Err("count: this only says what keep_newest counts; set that, or remove it".to_owned());
+        }
+        let selected = tags.as_deref().map(selection).transpose()?.unwrap_or_default();
+        let history_ms = history.map(|history| u64::try_from(history.as_millis()).unwrap_or(u64::MAX));
+        let retained = Retained::new(&repositories, &selected, history_ms);
+        if retained.pattern() != repositories {
+            return Err("repositories: remove the control characters".to_owned());
+        }
+
         if keep_newest == 0 && keep_for.is_none() && keep_pulled.is_none() && keep_tags.is_empty() {
             return Err(
                 "keep_newest: this rule would keep nothing; set keep_newest, keep_for, keep_pulled or keep_tags"
@@ -423,8 +423,20 @@ impl WrittenRule {
         let tags = tags.map_err(|reason| format!("keep_tags: {reason}"))?;
         let repositories = patterns::compile(Names::Repositories, &repositories, is_new)
             .map_err(|reason| format!("repositories: {reason}"))?;
-        Ok(Rule { repositories, newest: keep_newest, keep_for, keep_pulled, tags })
+        let unit = count.unwrap_or_default();
+        Ok((TagRule { repositories, selected, unit, newest: keep_newest, keep_for, keep_pulled, tags }, retained))
     }
+}
+
+/// Compiles the `tags` of a rule.
+fn selection(tags: &[String]) -> Result<Vec<GlobMatcher>, String> {
+    if !(1..=LIST_MAX).contains(&tags.len()) || tags.iter().any(|pattern| pattern.contains('\0')) {
+        return Err(format!(
+            "tags: name 1 to {LIST_MAX} patterns such as pr-*, or remove the field to select all tags"
+        ));
+    }
+    let compiled = tags.iter().map(|pattern| patterns::compile(Names::Tags, pattern.trim(), true));
+    compiled.collect::<Result<_, _>>().map_err(|reason| format!("tags: {reason}"))
 }
 
 /// Compiles a stored pattern for tags to keep. If it can match nothing, nobody knows which tags it should protect. Then it
@@ -436,6 +448,8 @@ fn kept(pattern: &str) -> Result<GlobMatcher, String> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_raft::Tag;
+
     use super::*;
 
     const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -457,7 +471,7 @@ mod tests {
         let web = name("ci/web");
         let other = name("ci/other");
         let web = rules.kept(&web).expect("covered");
-        assert_eq!(web.newest, 20);
+        assert!(web.reason().starts_with("not among the newest 20 tags"));
         assert!(web.includes(&tag("v1"), DAY * 90) && web.includes(&tag("main"), DAY * 29));
         assert!(!web.includes(&tag("main"), DAY * 30));
         assert!(!rules.kept(&other).expect("covered").includes(&tag("main"), DAY));

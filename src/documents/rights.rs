@@ -138,7 +138,7 @@ impl GrantedRights {
             }
             DocumentKind::Issuer => {
                 for (members, group) in Issuer::parse(text).ok()?.group_members() {
-                    rights.add(members, MEMBER, group);
+                    rights.add(members, MEMBER, &group);
                 }
             }
             _ => {}

@@ -203,7 +203,7 @@ impl<'a> TeamReview<'a> {
                 {
                     warnings.push(format!(
                         "the quota for {path}/** does not limit the repository {path} itself, to which the owners of {} can \
-                         push: add a quota with `repositories: {path}`",
+                         push: write `path: {path}` instead",
                         team.name
                     ));
                 }

@@ -8,6 +8,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{ACCEPT_RANGES, ALLOW, CONTENT_RANGE, ETAG, HeaderName, HeaderValue, RETRY_AFTER};
 use actix_web::{HttpResponse, ResponseError};
 use bytesize::ByteSize;
+use flotilla_raft::rules::Quota;
 use flotilla_raft::{InvalidName, ProposeError, ReadError, Refusal};
 use flotilla_storage::{Digest, ParseDigestError, StorageError};
 use serde::Serialize;
@@ -359,10 +360,11 @@ impl From<Refusal> for HttpError {
                 let limit = ByteSize(limit_bytes);
                 let left = ByteSize(limit_bytes.saturating_sub(used_bytes));
                 let needed = ByteSize(needed_bytes);
+                let name = Quota::in_words(&repositories);
                 let message = format!(
-                    "this needs {needed}, but only {left} of the quota for {repositories} ({limit}) are left. Ask an \
-                     administrator; untagged images count until `collect_untagged` deletes them, deleted ones until \
-                     their history expires or `flotilla repository delete --erase` ends it, and unfinished pushes for an hour"
+                    "this needs {needed}, but only {left} of the quota for {name} ({limit}) are left. Delete images, not \
+                     only their tags, or ask an administrator. What was deleted counts as far as it exceeds another \
+                     {limit}, and unfinished pushes count for an hour"
                 );
                 let detail = json!({ "quota": repositories, "limit_bytes": limit_bytes, "used_bytes": used_bytes });
                 Self::new(StatusCode::FORBIDDEN, Code::Denied, message).detail(detail)

@@ -233,6 +233,11 @@ pub(crate) static PAGES: &[Resource] = {
             .also_for_owners(),
         Resource::new("/ui/actions/revert-members/{team}", CaughtUp, &[("GET", ADMIN), ("POST", ADMIN)])
             .also_for_owners(),
+        Resource::new("/ui/actions/delete-images/{repository}", CaughtUp, &[("GET", MANAGE), ("POST", MANAGE)]),
+        Resource::new("/ui/actions/set-retention/{team}", CaughtUp, &[("GET", ADMIN), ("POST", ADMIN)])
+            .also_for_owners(),
+        Resource::new("/ui/actions/remove-retention/{team}", CaughtUp, &[("GET", ADMIN), ("POST", ADMIN)])
+            .also_for_owners(),
         Resource::new("/ui/actions/result", CaughtUp, &[("GET", OPEN)]).personal(),
     ]
 };

@@ -39,7 +39,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         (warnings(&client))
         div.columns {
             div.stack {
-                (ui::card("Who you are", &html! {}, &profile(&Profile::of(&client))))
+                (ui::card("Who you are", &html! {}, &profile(&Profile::of(&client), &client)))
                 @if let Some(login) = explained_login(&node, &request, &client) { (claims::explained(&login)) }
             }
             div.stack { (credentials(&request, &client)) }
@@ -62,7 +62,7 @@ fn warnings(client: &Client) -> Markup {
     }
 }
 
-fn profile(Profile { name, groups, permissions, teams, .. }: &Profile) -> Markup {
+fn profile(Profile { name, groups, permissions, teams, .. }: &Profile, client: &Client) -> Markup {
     html! { dl {
         dt { "Name in access rules" }
         dd { code { (name) } }
@@ -72,6 +72,11 @@ fn profile(Profile { name, groups, permissions, teams, .. }: &Profile) -> Markup
         dd {
             @if permissions.is_empty() { "Nothing yet. An administrator can add your name or a group to the access rules." }
             @for permission in permissions { div { (permission) } }
+        }
+        @let memberships = client.memberships();
+        @if !memberships.is_empty() {
+            dt { "Whom to ask" }
+            dd { @for team in memberships { (ui::owners(team)) } }
         }
         @if !teams.is_empty() {
             dt { "Teams that you own" }
@@ -94,9 +99,10 @@ fn credentials(request: &HttpRequest, client: &Client) -> Markup {
             p { a href=(of_login(ACCOUNT)) { "Log in on the login page" } " to create one." }
         }
     };
+    let user = client.actor().user().unwrap_or_default();
     let password = html! {
         p { "This command changes it, and ends your tokens:" }
-        (ui::command("flotilla user password"))
+        (ui::flotilla_command(&public_url(request), &format!("user password --user {}", escape::argument(user))))
     };
     let revocation = html! {
         p {

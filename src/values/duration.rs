@@ -1,11 +1,12 @@
 //! Durations, such as `7d` or `1h 30m`, and points in time.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::de::Error as _;
 use serde::{Deserialize as _, Deserializer};
 
 use super::text::bare;
+use super::timestamp::is_plausible;
 
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let text = bare(text);
@@ -60,4 +61,9 @@ pub(crate) fn end_of_date(text: &str) -> String {
     Some(format!("{}T23:59:59.999Z", bare(text)))
         .filter(|end| date_or_time(end).is_ok())
         .unwrap_or_else(|| text.to_owned())
+}
+
+/// Reads the date of an image; `None` unless it is [plausible](is_plausible).
+pub(crate) fn plausible_date(text: &str) -> Option<SystemTime> {
+    SystemTime::UNIX_EPOCH.checked_add(since_epoch(text).ok()?).filter(is_plausible)
 }

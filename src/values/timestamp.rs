@@ -3,6 +3,8 @@
 use std::cell::RefCell;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use flotilla_raft::clock::AHEAD_MAX_MS;
+
 /// The time since the Unix epoch, by the clock of this machine.
 pub(crate) fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
@@ -88,6 +90,13 @@ pub(crate) fn ago(time: &str) -> String {
 pub(crate) fn expiry(ends: Duration) -> String {
     let verb = if ends > now() { "expires" } else { "expired" };
     format!("{verb} at {}", humantime::format_rfc3339_seconds(UNIX_EPOCH + ends))
+}
+
+/// Whether an image can have been made at this time. There were none before 2013, and reproducible builds write 1970, 1980
+/// or 2000.
+pub(crate) fn is_plausible(time: &SystemTime) -> bool {
+    const EARLIEST: Duration = Duration::from_secs(1_356_998_400);
+    (UNIX_EPOCH + EARLIEST..SystemTime::now() + Duration::from_millis(AHEAD_MAX_MS)).contains(time)
 }
 
 #[cfg(test)]

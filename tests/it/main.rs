@@ -55,6 +55,7 @@ mod members;
 mod memory;
 mod mixed_releases;
 mod moving;
+mod moving_in;
 mod named_files;
 mod node_setup;
 mod object_stores;

@@ -46,6 +46,9 @@ words! {
         Pulled = "keep-pulled",
         V1 = "keep-v1",
         ShortHistory = "short-history",
+        Images = "count-images",
+        /// It only selects the tags `v*`. Such a rule cannot have a short history.
+        Versions = "only-versions",
     }
 }
 
@@ -81,12 +84,22 @@ impl Documents {
         self.retention.as_ref().is_some_and(|rule| rule.clauses.contains(&clause))
     }
 
+    /// Whether the retention rule decides about a tag.
+    pub(super) fn selects(&self, tag: Tag) -> bool {
+        tag.is_version() || !self.has(Clause::Versions)
+    }
+
+    /// Whether it depends on its last tag whether a manifest is deleted.
+    pub(super) fn collects_by_last_tag(&self) -> bool {
+        self.has(Clause::Versions) && !self.collects_untagged
+    }
+
     pub(super) fn is_immutable(&self, tag: Tag) -> bool {
         self.has_immutable_tags && tag.is_version()
     }
 
     pub(super) fn history(&self) -> Hours {
-        if self.has(Clause::ShortHistory) { SHORT_HISTORY } else { HISTORY }
+        if self.has(Clause::ShortHistory) && !self.has(Clause::Versions) { SHORT_HISTORY } else { HISTORY }
     }
 
     /// After which time a manifest without a tag is deleted, if at all.
@@ -143,6 +156,9 @@ impl Documents {
                     Clause::For => rule["keep_for"] = hours(KEEP),
                     Clause::Pulled => rule["keep_pulled"] = hours(KEEP),
                     Clause::V1 => rule["keep_tags"] = json!(["v1"]),
+                    Clause::Images => rule["count"] = json!("images"),
+                    Clause::Versions => rule["tags"] = json!("v*"),
+                    Clause::ShortHistory if self.has(Clause::Versions) => {}
                     Clause::ShortHistory => rule["history"] = hours(SHORT_HISTORY),
                 }
             }

@@ -56,6 +56,8 @@ pub(super) struct Past {
     pub(super) last_undo: Option<(usize, Reversal)>,
     /// What was deleted with its repository, and has not come back.
     pub(super) withheld: BTreeSet<Place>,
+    /// The revisions of the versions of tags from before a deletion of their repository.
+    pub(super) withheld_versions: BTreeSet<u64>,
     pub(super) withheld_blobs: BTreeSet<(Repository, Blob)>,
 }
 
@@ -258,13 +260,35 @@ impl Model {
     /// Whether a tag is immutable, or the retention rule keeps it for its name, its age or its rank.
     pub(super) fn rule_keeps(&self, repository: Repository, tag: Tag) -> bool {
         let documents = &self.documents;
-        let newest = documents.retention.as_ref().map_or(usize::MAX, |rule| rule.newest);
+        if !documents.selects(tag) {
+            return matches!(tag, Tag::Release(_));
+        }
         let moved = self.past.moved.get(&(repository, tag));
         documents.is_immutable(tag)
-            || self.held.releases(repository).into_iter().take(newest).any(|one| one == tag)
+            || self.is_among_newest(repository, tag)
             || (documents.has(Clause::V1) && tag == Tag::Release("v1"))
             || (documents.has(Clause::For) && self.is_within(moved, KEEP))
             || (documents.has(Clause::Pulled) && self.is_within_keep_pulled(moved))
+    }
+
+    fn is_among_newest(&self, repository: Repository, tag: Tag) -> bool {
+        let newest = self.documents.retention.as_ref().map_or(usize::MAX, |rule| rule.newest);
+        let unit = |one: Tag| {
+            (self.held.tag(repository, one), if self.documents.has(Clause::Images) { None } else { Some(one) })
+        };
+        let mut kept = BTreeSet::new();
+        for one in self.held.releases(repository) {
+            if self.documents.selects(one) && kept.len() < newest {
+                kept.insert(unit(one));
+            }
+        }
+        matches!(tag, Tag::Release(_)) && kept.contains(&unit(tag))
+    }
+
+    /// The tags that have ever named a manifest, or an index with it.
+    pub(super) fn former_tags(&self, (repository, manifest): Place) -> Vec<Tag> {
+        let versions = self.named.iter().filter(|(of, _, named)| *of == repository && named.tree().contains(&manifest));
+        versions.map(|(_, tag, _)| *tag).collect()
     }
 
     /// The versions of a tag that its history still has.

@@ -207,6 +207,7 @@ impl Life {
         let reply = self.world.registry.client.send(Method::POST, &path, &headers, body.into()).await?;
         let is_promised = model.is_within(Some(&version.since), model.documents.history())
             && model.held.keeps((repository, version.manifest))
+            && !model.past.withheld_versions.contains(&version.revision)
             && !model.past.withheld.contains(&(repository, version.manifest));
         let reply = reply.expect(if is_promised { &[200] } else { &[200, 404, 410] }).context(Rule::Protected)?;
         if reply.status == 200 {
@@ -262,7 +263,7 @@ impl Life {
         self.pull_filler(size_bytes).await?;
         let mut retention = self.model.documents.retention();
         let limit = format!("{}B", self.cached_bytes().await? + MARGIN_BYTES);
-        retention["quotas"] = json!([{"repositories": "hub/**", "limit": limit}]);
+        retention["quotas"] = json!([{"path": "hub", "limit": limit}]);
         self.world.registry.client.apply(&retention.to_string()).await?;
         self.world.registry.plan_retention().await?;
         // Eviction spares what was pulled since the last report.

@@ -52,9 +52,11 @@ impl Registry {
         Ok(self.row(&keys::deleted_size(repository.as_str()))?.unwrap_or(0))
     }
 
-    /// The size of a deleted blob that a repository keeps, in bytes; 0 if it keeps no such blob.
-    pub fn shelved_bytes(&self, repository: &RepositoryName, digest: &Digest) -> Result<u64, StorageError> {
-        if self.stored(&keys::shelved(repository, digest))?.is_none() {
+    /// The size of a blob that a repository only keeps for deleted images, in bytes; 0 for any other.
+    pub fn set_aside_bytes(&self, repository: &RepositoryName, digest: &Digest) -> Result<u64, StorageError> {
+        if self.stored(&keys::shelved(repository, digest))?.is_none()
+            && self.stored(&keys::dormant(repository, digest))?.is_none()
+        {
             return Ok(0);
         }
         Ok(self.row::<BlobRecord>(&keys::blob(digest))?.map_or(0, |blob| blob.size))

@@ -3,11 +3,11 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::{Registry, digest_after};
-use crate::level;
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Candidate, FormerManifest, LinkRecord, ManifestRecord};
 use crate::rules::{PUSH_MS, Quota, Rules};
 use crate::state_machine::keys;
+use crate::{Tag, level};
 
 /// A manifest without a tag that a rule deletes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +45,8 @@ pub struct Holding {
     /// If the digest is a manifest that no tag and no other manifest uses: since when it has been untagged, in
     /// milliseconds since the Unix epoch.
     pub untagged_since_ms: Option<u64>,
+    /// See [`Registry::last_tag`].
+    pub last_tag: Option<Tag>,
     /// The record of the manifest, if it was deleted and is kept for history.
     pub former: Option<FormerManifest>,
     /// Whether the digest is a deleted blob that is kept for deleted manifests.
@@ -102,7 +104,7 @@ impl Registry {
             let digest = digest_after(key, prefix.len(), "key of a manifest")?;
             let Some(record) = self.scanned::<ManifestRecord>(key, value)? else { return Ok(()) };
             let since_ms = self.untagged_since_ms(repository, &digest, &record)?;
-            let due_ms = rules.untagged_due_ms(repository, since_ms);
+            let due_ms = rules.untagged_due_ms(repository, since_ms, self.last_tag(repository, &digest)?.as_ref());
             if let Some(due_ms) = due_ms
                 && self.is_untagged(repository, &digest, &record)?
                 && self.blocked_by(&digest)?.is_none()
@@ -126,6 +128,11 @@ impl Registry {
             return Ok(None);
         }
         self.untagged_since_ms(repository, digest, record).map(Some)
+    }
+
+    /// The tag that a manifest lost last, or that it has from a deleted image that it belonged to.
+    pub fn last_tag(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Tag>, StorageError> {
+        self.row(&keys::last_tag(repository, digest))
     }
 
     /// When a manifest last lost a tag, or else the time in its record, in milliseconds since the Unix epoch.
@@ -210,6 +217,7 @@ impl Registry {
             let holding = Holding {
                 link: self.link(&repository, digest)?,
                 manifest: manifest.is_some(),
+                last_tag: self.last_tag(&repository, digest)?,
                 untagged_since_ms,
                 former: self.former_manifest(&repository, digest)?,
                 is_shelved: self.stored(&keys::shelved(&repository, digest))?.is_some(),

@@ -8,6 +8,7 @@ use crate::level;
 use crate::names::RepositoryName;
 use crate::records::{LinkRecord, RepositoryRecord, RepositorySize, TotalSize};
 use crate::rules::{Quota, Rules};
+use crate::state_machine::quotas::Growth;
 use crate::state_machine::{all_measured, exceeded, keys, used};
 
 /// How many deletions of repositories one scan finds.
@@ -84,8 +85,8 @@ impl Registry {
         digest: &Digest,
         size: u64,
     ) -> Result<Option<Refusal>, StorageError> {
-        let may_be_signature = false;
-        let refusal = exceeded(rules, repository, size, may_be_signature, |key| self.row(key), |key| self.row(key))?;
+        let growth = Growth { new_bytes: size, ..Growth::default() };
+        let refusal = exceeded(rules, repository, growth, |key| self.row(key), |key| self.row(key))?;
         // A blob that the repository already holds needs no more room, and a restore meets no quota.
         if refusal.is_some() && (self.link(repository, digest)?.is_some() || self.is_pending(repository)?) {
             return Ok(None);
@@ -100,8 +101,8 @@ impl Registry {
         repository: &RepositoryName,
         size: u64,
     ) -> Result<bool, StorageError> {
-        let may_be_signature = true;
-        let refusal = exceeded(rules, repository, size, may_be_signature, |key| self.row(key), |key| self.row(key))?;
+        let growth = Growth { new_bytes: size, may_be_signature: true, ..Growth::default() };
+        let refusal = exceeded(rules, repository, growth, |key| self.row(key), |key| self.row(key))?;
         Ok(refusal.is_none())
     }
 
@@ -117,9 +118,15 @@ impl Registry {
         Ok(is_found)
     }
 
-    /// The size of the repositories that a quota covers, in bytes. `repository` must be one of those repositories.
-    pub fn used_bytes(&self, quota: &Quota, repository: &RepositoryName) -> Result<u64, StorageError> {
-        used(quota, repository, |key| self.row(key), |key| self.row(key))
+    /// How many bytes count towards a quota.
+    pub fn used_bytes(&self, quota: &Quota) -> Result<u64, StorageError> {
+        self.used_bytes_after(quota, 0)
+    }
+
+    /// How many bytes would count towards a quota if some of its deleted content came back.
+    pub fn used_bytes_after(&self, quota: &Quota, returning_bytes: u64) -> Result<u64, StorageError> {
+        let others = used(quota, returning_bytes, |key| self.row(key), |key| self.row(key))?;
+        Ok(others.saturating_add(returning_bytes))
     }
 
     /// Whether a manifest came from another registry.

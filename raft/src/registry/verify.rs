@@ -127,6 +127,7 @@ impl Registry {
         if number_keys.iter().any(|known| key == known)
             || key.starts_with(&keys::kind_revisions())
             || key.starts_with(&keys::deleted_size(""))
+            || key.starts_with(&keys::dormant_size(""))
         {
             self.verify_as::<u64>(key, stored)
         } else if is(keys::applied()) {
@@ -143,6 +144,8 @@ impl Registry {
             self.verify_as::<SpaceRecord>(key, stored)
         } else if is(keys::later_patterns()) {
             self.verify_as::<crate::rules::LaterPatterns>(key, stored)
+        } else if key.starts_with(&keys::last_tags()) {
+            self.verify_as::<Tag>(key, stored)
         } else if is(keys::layout()) {
             self.verify_as::<ClusterLayout>(key, stored)
         } else if is(keys::total_size()) {

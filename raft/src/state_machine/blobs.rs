@@ -2,7 +2,8 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, clock, history, keys, shelf, sizes, uses};
+use super::quotas::Growth;
+use super::{Applied, State, clock, history, keys, quotas, shelf, sizes, uses};
 use crate::answer::{Outcome, Refusal};
 use crate::command::Body;
 use crate::level;
@@ -97,8 +98,8 @@ fn over_quota(
     size: u64,
 ) -> Result<Option<Refusal>, StorageError> {
     // Only the manifest that follows shows whether a blob belongs to a signature.
-    let may_be_signature = true;
-    let refusal = sizes::over_quota(state, repository, size, may_be_signature)?;
+    let growth = Growth { new_bytes: size, may_be_signature: true, ..Growth::default() };
+    let refusal = quotas::refusal(state, repository, growth)?;
     if refusal.is_some() && state.exists(&keys::link(repository, digest))? {
         return Ok(None);
     }

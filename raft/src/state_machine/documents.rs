@@ -7,7 +7,7 @@ use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 
 use super::document_room::{displaced, is_deleted};
-use super::{Applied, Reader, State, blocks, cursors, garbage, keys, long_rows, other_clusters, read_only};
+use super::{Applied, Reader, State, blocks, cursors, garbage, keys, long_rows, other_clusters, read_only, sizes};
 use crate::actor;
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentBatch, DocumentChange, DocumentCondition};
@@ -139,6 +139,7 @@ fn write_rules(
         state.replace(keys::rules(), &record)?;
     }
     if let Some(space) = space {
+        sizes::fit_to_quotas(state, &space.quotas)?;
         write_space_rules(state, changes, space)?;
     }
     if rules.is_some() || space.is_some() {

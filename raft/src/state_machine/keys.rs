@@ -264,6 +264,26 @@ pub(crate) fn deleted_size(repositories: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"deleted-size/", repositories.as_bytes()])
 }
 
+/// The row with the size of the [`dormant`] blobs of `repositories`, as for [`deleted_size`].
+pub(crate) fn dormant_size(repositories: &str) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"dormant-size/", repositories.as_bytes()])
+}
+
+/// The mark of a linked blob whose images have all been deleted.
+pub(crate) fn dormant(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"dormant/", repository.as_str().as_bytes(), NAME_END, &digest.to_key()])
+}
+
+/// The prefix of all [`last_tag`] rows.
+pub(crate) fn last_tags() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"last-tag/"])
+}
+
+/// The row with the tag that a manifest lost last.
+pub(crate) fn last_tag(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    [&last_tags()[..], repository.as_str().as_bytes(), NAME_END, &digest.to_key()].concat()
+}
+
 /// The prefix of a repository's [`shelved`] blobs.
 pub(crate) fn shelf(repository: &RepositoryName) -> Vec<u8> {
     repository_prefix(Keyspace::Shelf, repository)
@@ -462,7 +482,12 @@ pub(crate) fn snapshot_marker() -> Vec<u8> {
 
 /// The row with the counts and the size of a repository.
 pub(crate) fn repository(repository: &RepositoryName) -> Vec<u8> {
-    key(Keyspace::Repository, &[repository.as_str().as_bytes()])
+    repository_named(repository.as_str())
+}
+
+/// The key of a [`repository`], or the prefix of those whose names begin like this.
+pub(crate) fn repository_named(name: &str) -> Vec<u8> {
+    key(Keyspace::Repository, &[name.as_bytes()])
 }
 
 /// The prefix of a repository's tags.

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 
 use super::blobs::{bytes_missing, record_body};
-use super::{Applied, State, blobs, blocks, clock, history, keys, listings, read_only, sizes, tags, uses};
+use super::quotas::Growth;
+use super::{
+    Applied, State, blobs, blocks, clock, history, keys, last_tags, listings, quotas, read_only, sizes, tags, uses,
+};
 use crate::answer::{Collected, Outcome, Refusal};
 use crate::command::{Body, ManifestPut};
 use crate::document_kind::DocumentKind;
@@ -106,14 +109,19 @@ fn new_manifest_refusal(
         return Ok(Some(refusal));
     }
     let is_attached = put.subject.is_some() || put.tags.iter().any(|tag| tag.companion_of().is_some());
-    sizes::over_quota(state, &put.repository, put.size, is_attached)
+    let mut growth = Growth { new_bytes: put.size, returning_bytes: 0, may_be_signature: is_attached };
+    // A cache has only made room for the manifest, and catches up with its next pull.
+    if !is_fetched && state.exists(&keys::dormant_size(put.repository.as_str()))? {
+        growth.returning_bytes = quotas::dormant_bytes(state, &put.repository, &new_record(put, state))?;
+    }
+    quotas::refusal(state, &put.repository, growth)
 }
 
 /// Updates the rows of a manifest that the repository already holds, and that is stored again.
 fn renew(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool) -> Result<(), StorageError> {
     if put.tags.is_empty()
         && state.level()? >= level::RETENTION
-        && state.rules().untagged_due_ms(&put.repository, state.time_ms()).is_some()
+        && state.rules().untagged_after_ms(&put.repository).is_some()
     {
         // Restart the time until its collection: the client may be about to push an index that names the manifest.
         state.put(keys::untagged(&put.repository, &put.digest), &state.time_ms())?;
@@ -302,6 +310,7 @@ pub(super) fn remove(
     }
     state.delete_long(key)?;
     state.delete(keys::untagged(repository, digest));
+    last_tags::pass_on(state, repository, digest, &record)?;
     let optional_rows =
         [keys::pulled(repository, digest), keys::fetched(repository, digest), keys::postponed(repository, digest)];
     for row in optional_rows {
@@ -370,7 +379,9 @@ pub(super) fn collect_untagged(state: &mut State<'_>, repository: &RepositoryNam
         }
 
         let since_ms = state.get(&keys::untagged(repository, digest))?.unwrap_or(record.time_ms);
-        let due_ms = state.rules().untagged_due_ms(repository, state.restore()?.restored_ms().max(since_ms));
+        let since_ms = state.restore()?.restored_ms().max(since_ms);
+        let last_tag = state.get(&keys::last_tag(repository, digest))?;
+        let due_ms = state.rules().untagged_due_ms(repository, since_ms, last_tag.as_ref());
         let is_due = due_ms.is_some_and(|due_ms| due_ms <= now_ms);
         let has_subject = match &record.subject {
             Some(subject) => state.exists(&keys::manifest(repository, subject))?,

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, keys, sizes, tags, undo};
+use super::quotas::Growth;
+use super::{Applied, State, keys, quotas, sizes, tags, undo};
 use crate::answer::{Outcome, Refusal};
 use crate::command::TagRollback;
 use crate::records::{FormerManifest, RepositoryDeletion, TagVersion};
@@ -101,7 +102,7 @@ fn refusal(state: &State<'_>, rollback: &TagRollback, revival: &mut Revival) -> 
         revived.insert(keys::manifest(repository, part));
         returning.insert(*part);
         for blob in former.record.named() {
-            if state.exists(&keys::shelved(repository, &blob))? {
+            if quotas::is_set_aside(state, repository, &blob)? {
                 returning.insert(blob);
             }
         }
@@ -116,7 +117,7 @@ fn refusal(state: &State<'_>, rollback: &TagRollback, revival: &mut Revival) -> 
     }
     let returning_bytes = sizes::total_bytes(state, returning)?;
     let may_be_signature = tag.companion_of().is_some();
-    sizes::over_quota_after_revival(state, repository, returning_bytes, may_be_signature)
+    quotas::refusal(state, repository, Growth { new_bytes: 0, returning_bytes, may_be_signature })
 }
 
 /// The record of a deleted manifest. If the record lacks the entry among the referrers, that is taken from the command.

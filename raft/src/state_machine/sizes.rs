@@ -9,12 +9,10 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, Keyspace, StorageError};
+use serde::de::DeserializeOwned;
 
-use super::{State, keys, read_only};
-use crate::answer::Refusal;
-use crate::document_kind::DocumentKind;
+use super::{State, keys};
 use crate::level;
 use crate::names::RepositoryName;
 use crate::pull_counts::DAY_MS;
@@ -27,12 +25,6 @@ const MEASURED_MAX: usize = if cfg!(test) { 5 } else { 200 };
 
 /// The keyspaces that are measured, in key order.
 const MEASURED_KEYSPACES: [Keyspace; 2] = [Keyspace::Manifest, Keyspace::Link];
-
-/// By how many bytes signatures may exceed a quota.
-const SIGNATURES_ROOM: u64 = 16 << 20;
-
-/// The largest blob or manifest that may exceed a quota as a part of a signature, in bytes.
-const SIGNATURE_MAX: u64 = 256 << 10;
 
 /// The resolution of a repository's time of the last push. It saves a write for most pushes of a tag that moves often.
 const PUSHED_STEP_MS: u64 = 60 * 1000;
@@ -191,7 +183,7 @@ fn resize(state: &mut State<'_>, repository: &RepositoryName, delta: SizeDelta) 
     state.put(key, &record)?;
 
     if delta.bytes != 0 {
-        for path in folders(repository) {
+        for path in folders(state.rules(), repository) {
             let key = keys::folder(path);
             let size: u64 = state.get(&key)?.unwrap_or(0);
             match size.saturating_add_signed(delta.bytes) {
@@ -210,108 +202,85 @@ pub(super) fn count_deleted(
     repository: &RepositoryName,
     change: impl Fn(u64) -> u64,
 ) -> Result<(), StorageError> {
-    let mut scopes: Vec<String> = folders(repository).map(|path| format!("{path}/**")).collect();
+    count(state, keys::deleted_size, repository, change)
+}
+
+/// Changes a size that has a row for a repository, and one for each folder above it.
+pub(super) fn count(
+    state: &mut State<'_>,
+    key_of: fn(&str) -> Vec<u8>,
+    repository: &RepositoryName,
+    change: impl Fn(u64) -> u64,
+) -> Result<(), StorageError> {
+    let mut scopes = Vec::from_iter(folders(state.rules(), repository).iter().map(|path| format!("{path}/**")));
     scopes.push(repository.to_string());
     for scope in scopes {
-        let key = keys::deleted_size(&scope);
+        let key = key_of(&scope);
         let old_bytes: u64 = state.get(&key)?.unwrap_or(0);
-        match change(old_bytes) {
-            0 => state.delete(key),
-            bytes => state.put(key, &bytes)?,
+        set(state, key, change(old_bytes))?;
+    }
+    Ok(())
+}
+
+fn set(state: &mut State<'_>, key: Vec<u8>, bytes: u64) -> Result<(), StorageError> {
+    if bytes > 0 {
+        return state.put(key, &bytes);
+    }
+    state.delete(key);
+    Ok(())
+}
+
+/// The paths above a repository whose sizes are recorded: `a` and `a/b` for `a/b/c`.
+fn folders<'a>(rules: &Rules, repository: &'a RepositoryName) -> Vec<&'a str> {
+    let name = repository.as_str();
+    let mut paths = Vec::from_iter(name.match_indices('/').map(|(end, _)| &name[..end]));
+    paths.retain(|path| !is_deep(path) || rules.quotas(repository).any(|quota| quota.folder() == Some(path)));
+    paths
+}
+
+fn is_deep(path: &str) -> bool {
+    path.split('/').count() > QUOTA_DEPTH
+}
+
+/// Adds up the sizes of the deep paths that are about to get a quota, and forgets those that lose theirs.
+pub(super) fn fit_to_quotas(state: &mut State<'_>, quotas: &[Quota]) -> Result<(), StorageError> {
+    let deep_paths = |quotas: &[Quota]| {
+        BTreeSet::from_iter(quotas.iter().filter_map(Quota::folder).filter(|path| is_deep(path)).map(str::to_owned))
+    };
+    let before = deep_paths(state.rules().all_quotas());
+    let after = deep_paths(quotas);
+    for path in before.difference(&after) {
+        state.delete(keys::folder(path));
+        state.delete(keys::deleted_size(&format!("{path}/**")));
+        state.delete(keys::dormant_size(&format!("{path}/**")));
+    }
+    for path in after.difference(&before) {
+        let below = format!("{path}/");
+        let held = sum(state, &keys::repository_named(&below), |record: RepositoryRecord| record.size.bytes)?;
+        set(state, keys::folder(path), held)?;
+        for key_of in [keys::deleted_size, keys::dormant_size] {
+            let bytes = sum(state, &key_of(&below), |bytes: u64| bytes)?;
+            set(state, key_of(&format!("{path}/**")), bytes)?;
         }
     }
     Ok(())
 }
 
-/// The paths above a repository that may have a quota: `a` and `a/b` for `a/b/c`.
-fn folders(repository: &RepositoryName) -> impl Iterator<Item = &str> {
-    let name = repository.as_str();
-    name.match_indices('/').take(QUOTA_DEPTH).map(|(end, _)| &name[..end])
-}
-
-/// The refusal if a quota does not let a repository hold `bytes` more. A follower's copies are exempt, because their
-/// source has already applied its quotas.
-pub(super) fn over_quota(
+/// Adds up the rows of single repositories whose keys have a prefix.
+fn sum<T: DeserializeOwned>(
     state: &State<'_>,
-    repository: &RepositoryName,
-    bytes: u64,
-    may_be_signature: bool,
-) -> Result<Option<Refusal>, StorageError> {
-    let refusal =
-        exceeded(state.rules(), repository, bytes, may_be_signature, |key| state.get(key), |key| state.get(key))?;
-    if refusal.is_some() && state.is_pending(repository)? {
-        return Ok(None);
-    }
-    if refusal.is_some() && read_only::is_copy(state, repository)? && !Bug::QuotaStopsCopies.is_planted() {
-        return Ok(None);
-    }
-    Ok(refusal)
-}
-
-/// The refusal if a quota does not let a repository bring back `bytes` of its deleted content. These bytes then no
-/// longer count as deleted.
-pub(super) fn over_quota_after_revival(
-    state: &State<'_>,
-    repository: &RepositoryName,
-    bytes: u64,
-    may_be_signature: bool,
-) -> Result<Option<Refusal>, StorageError> {
-    let read_number = |key: &[u8]| {
-        let stored: Option<u64> = state.get(key)?;
-        if key.starts_with(&keys::deleted_size("")) {
-            return Ok(stored.map(|deleted| deleted.saturating_sub(bytes)));
-        }
-        Ok(stored)
-    };
-    exceeded(state.rules(), repository, bytes, may_be_signature, read_number, |key| state.get(key))
-}
-
-/// The refusal if a quota does not let a repository hold `bytes` more. `read_number` and `read_record` each read a row.
-///
-/// Once the cluster has had a signer, signatures may exceed a quota a little. Otherwise an image that just fits could
-/// not be signed, and so could not run.
-pub(crate) fn exceeded(
-    rules: &Rules,
-    repository: &RepositoryName,
-    bytes: u64,
-    may_be_signature: bool,
-    read_number: impl Fn(&[u8]) -> Result<Option<u64>, StorageError>,
-    read_record: impl Fn(&[u8]) -> Result<Option<RepositoryRecord>, StorageError>,
-) -> Result<Option<Refusal>, StorageError> {
-    for quota in rules.quotas(repository) {
-        let used_bytes = used(quota, repository, &read_number, &read_record)?;
-        let excess = used_bytes.saturating_add(bytes).saturating_sub(quota.bytes);
-        if excess == 0 {
-            continue;
-        }
-        let is_small_signature = may_be_signature && bytes <= SIGNATURE_MAX && excess <= SIGNATURES_ROOM;
-        let is_tolerated = is_small_signature && read_number(&keys::kind_revision(DocumentKind::Signer))?.is_some();
-        if !is_tolerated {
-            return Ok(Some(Refusal::QuotaExceeded {
-                repositories: quota.repositories.clone(),
-                limit_bytes: quota.bytes,
-                used_bytes,
-                needed_bytes: bytes,
-            }));
-        }
-    }
-    Ok(None)
-}
-
-/// The size of the repositories that a quota covers, in bytes. `repository` must be one of them. Deleted content only
-/// counts as far as it exceeds the quota by itself.
-pub(crate) fn used(
-    quota: &Quota,
-    repository: &RepositoryName,
-    read_number: impl Fn(&[u8]) -> Result<Option<u64>, StorageError>,
-    read_record: impl Fn(&[u8]) -> Result<Option<RepositoryRecord>, StorageError>,
+    prefix: &[u8],
+    bytes_of: impl Fn(T) -> u64,
 ) -> Result<u64, StorageError> {
-    let held = match quota.folder() {
-        Some(path) => read_number(&keys::folder(path))?.unwrap_or(0),
-        None => read_record(&keys::repository(repository))?.unwrap_or_default().size.bytes,
-    };
-    let deleted = read_number(&keys::deleted_size(&quota.repositories))?.unwrap_or(0);
-    Ok(held.saturating_add(deleted.saturating_sub(quota.bytes)))
+    let mut total = 0_u64;
+    let mut last = None;
+    while let Some((key, _)) = state.first_after(prefix, last.as_deref())? {
+        if !key.ends_with(b"/**") {
+            total = total.saturating_add(state.get(&key)?.map_or(0, &bytes_of));
+        }
+        last = Some(key);
+    }
+    Ok(total)
 }
 
 /// Whether a link or a manifest is included in the size of its repository.

@@ -3,7 +3,7 @@
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, clock, history, keys};
+use super::{Applied, State, clock, history, keys, last_tags};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{Condition, ImportedTag, TagChange};
 use crate::level;
@@ -116,9 +116,10 @@ fn leave(
     state.delete(keys::tag_of(repository, &former.digest, tag));
     history::keep_pair(state, repository, &former.digest, tag, former.revision)?;
     history::keep_push(state, repository, tag, former)?;
+    last_tags::record(state, repository, &former.digest, tag)?;
     let now_ms = state.time_ms();
     // The time is only needed if a rule collects the untagged manifests of this repository.
-    if state.rules().untagged_due_ms(repository, now_ms).is_some() {
+    if state.rules().untagged_after_ms(repository).is_some() {
         state.put(keys::untagged(repository, &former.digest), &now_ms)?;
     }
     Ok(())

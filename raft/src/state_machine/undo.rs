@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_storage::{Digest, StorageError};
 
 use super::manifests::Keep;
-use super::{Applied, State, blobs, blocks, history, keys, manifests, repositories, sizes, tags};
+use super::{Applied, State, blobs, blocks, history, keys, manifests, quotas, repositories, sizes, tags};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{UnchangedRepository, UndoAction, UndoStep};
 use crate::level;
@@ -65,7 +65,7 @@ fn quota_refusal(state: &State<'_>, steps: &[UndoStep]) -> Result<Option<Refusal
         let digests = returning.entry(repository).or_default();
         digests.insert(*digest);
         for blob in former.record.named() {
-            if looked_up.insert((repository, blob)) && state.exists(&keys::shelved(repository, &blob))? {
+            if looked_up.insert((repository, blob)) && quotas::is_set_aside(state, repository, &blob)? {
                 digests.insert(blob);
             }
         }
@@ -78,7 +78,8 @@ fn quota_refusal(state: &State<'_>, steps: &[UndoStep]) -> Result<Option<Refusal
         for quota in state.rules().quotas(repository) {
             let needed_bytes = needed_by_quota.entry(quota.repositories.as_str()).or_default();
             *needed_bytes = needed_bytes.saturating_add(bytes);
-            let used_bytes = sizes::used(quota, repository, |key| state.get(key), |key| state.get(key))?;
+            let returning_bytes = if state.level()? >= level::TEAM_QUOTAS { *needed_bytes } else { 0 };
+            let used_bytes = quotas::used(quota, returning_bytes, |key| state.get(key), |key| state.get(key))?;
             if used_bytes.saturating_add(*needed_bytes) > quota.bytes {
                 return Ok(Some(Refusal::QuotaExceeded {
                     repositories: quota.repositories.clone(),

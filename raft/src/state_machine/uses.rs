@@ -3,7 +3,7 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, history, keys, pull_counts, shelf, sizes};
+use super::{Applied, State, history, keys, pull_counts, quotas, shelf, sizes};
 use crate::answer::{Outcome, Refusal};
 use crate::command::Body;
 use crate::level;
@@ -25,6 +25,7 @@ pub(super) fn begin_uses(
                     let queued = Candidate::Link(repository.clone(), digest);
                     state.delete(keys::candidate(link.unused_since_ms, &queued));
                 }
+                quotas::unmark(state, repository, &digest, &link)?;
                 link.uses += 1;
                 state.put(key, &link)?;
             }
@@ -42,6 +43,7 @@ fn end_uses(state: &mut State<'_>, repository: &RepositoryName, manifest: &Manif
         match state.get::<LinkRecord>(&key)? {
             Some(mut link) => {
                 link.uses = link.uses.saturating_sub(1);
+                quotas::mark_if_dormant(state, repository, &digest, &link)?;
                 if link.uses == 0 {
                     link.unused_since_ms = state.time_ms();
                     enqueue(state, link.unused_since_ms, &Candidate::Link(repository.clone(), digest));
@@ -117,6 +119,7 @@ pub(super) fn link_ends(
     digest: &Digest,
     link: &LinkRecord,
 ) -> Result<(), StorageError> {
+    quotas::unmark(state, repository, digest, link)?;
     match link.uses {
         0 => state.delete(keys::candidate(link.unused_since_ms, &Candidate::Link(repository.clone(), *digest))),
         uses => count_unlinked_uses(state, repository, &[*digest], uses as i64)?,
@@ -216,6 +219,7 @@ fn count_former_uses(
         let key = keys::link(repository, &digest);
         if let Some(mut link) = state.get::<LinkRecord>(&key)? {
             link.former_uses = link.former_uses.saturating_add_signed(change);
+            quotas::mark_if_dormant(state, repository, &digest, &link)?;
             state.put(key, &link)?;
         }
     }

@@ -191,12 +191,12 @@ impl AuditRecord<'_> {
         let repository = self.repository.as_deref().unwrap_or_default();
         vec![match action {
             "delete-tags" | "restore-tags" | "roll-back-tag" => AuditOperation::unnamed(AuditVerb::ChangeTag),
+            "delete-images" => AuditOperation::unnamed(AuditVerb::DeleteManifest),
             "promote" => AuditOperation::unnamed(AuditVerb::Promote),
             "delete-repository" => AuditOperation::new(AuditVerb::DeleteRepository, repository),
             "restore-repository" => AuditOperation::new(AuditVerb::RestoreRepository, repository),
-            "add-robot" | "renew-token" | "delete-robot" | "add-member" | "remove-member" | "revert-members" => {
-                AuditOperation::unnamed(AuditVerb::ApplyDocument)
-            }
+            "add-robot" | "renew-token" | "delete-robot" | "add-member" | "remove-member" | "revert-members"
+            | "set-retention" | "remove-retention" => AuditOperation::unnamed(AuditVerb::ApplyDocument),
             _ => return Vec::new(),
         }]
     }

@@ -105,7 +105,8 @@ pub(crate) async fn managed_elsewhere(node: &Node, team: &str) -> Result<BTreeMa
     let second_sites = node.second_sites.clone();
     let team = team.to_owned();
     blocking_http(move || {
-        let mut names = Vec::from_iter(DocumentName::new(DocumentKind::Access, &team).ok());
+        let kinds = [DocumentKind::Access, DocumentKind::Retention];
+        let mut names = Vec::from_iter(kinds.into_iter().filter_map(|kind| DocumentName::new(kind, &team).ok()));
         for robot in in_force.robots(&registry)? {
             if robot.content.team.as_ref() == Some(&team) {
                 names.push(DocumentName::new(DocumentKind::Robot, &robot.content.name)?);

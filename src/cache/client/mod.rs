@@ -8,6 +8,7 @@
 mod addresses;
 mod challenge;
 mod error;
+mod harbor;
 mod keychain;
 mod lists;
 mod login;
@@ -20,6 +21,7 @@ mod response;
 mod sending;
 
 pub(crate) use error::{Fault, RemoteError};
+pub(crate) use harbor::HarborPage;
 pub(crate) use lists::{Paged, RemoteReferrer};
 pub(crate) use metrics::Metrics;
 pub(crate) use repository::{RemoteManifest, RemoteRepository};

@@ -99,6 +99,36 @@ impl RemoteClient {
         result
     }
 
+    /// Reads a path of a registry's own API, outside `/v2/`. Such an API treats a client as anonymous instead of asking for a
+    /// login, so the password for `image` is sent at once. Without an image, none is sent.
+    pub(super) async fn get_outside(
+        &self,
+        upstream: &Upstream,
+        path: &str,
+        image: Option<&str>,
+    ) -> Result<Response, RemoteError> {
+        let mut login = None;
+        if let Some(image) = image {
+            let secret = self
+                .keychain
+                .find(upstream, image, None)
+                .await
+                .map_err(|error| self.cannot_log_in(upstream, &error))?;
+            if let Some(Ok(RemoteLogin::Password(password))) = &secret {
+                login = Some(Authorization::basic(password));
+            }
+        }
+        let request = RemoteRequest {
+            upstream,
+            method: Method::GET,
+            headers: HeaderMap::new(),
+            image: String::new(),
+            scope: String::new(),
+        };
+        let answer = self.attempt(&request, &format!("{}{path}", upstream.url()), login).await?;
+        accepted(answer, upstream, path.split('?').next().unwrap_or_default()).await
+    }
+
     /// Repeats the last failed request to each registry, because clients may only ask other nodes from now on. A registry
     /// that limits requests gets none.
     pub(crate) async fn check_outages(&self) {

@@ -1,12 +1,14 @@
 //! `flotilla import`: pushes the images of an archive or of another registry.
 
 mod copying;
+mod dates;
 mod deleted;
 mod documents;
 mod opening;
 mod options;
 mod present;
 mod provider;
+mod remote_images;
 mod repair;
 mod restore;
 mod source;
@@ -19,13 +21,13 @@ use anyhow::{anyhow, ensure};
 use flotilla_raft::rules::glob;
 
 use super::catalog::Catalog;
-use super::layout::{Destination, EVERYTHING, MARK};
+use super::layout::{EVERYTHING, MARK};
 use super::lineage;
 use super::missing::Missing;
 use crate::api::restore::RestoreStatus;
 use crate::cli::output::{complain, counted, say};
 use crate::cli::progress::{Amount, ProgressBar};
-use crate::cli::{api, image_names};
+use crate::cli::{api, image_names, retention};
 use opening::ImportPlan;
 use present::Present;
 use provider::Provider;
@@ -137,10 +139,7 @@ impl Import {
         // Before another registry is read, which may take long: without a login, this fails at once.
         let (registry, indexes) = self.present(provider).await?;
         if let Provider::Registry(other) = provider {
-            let mut tags = other.all_tags(&self.repository, indexes).await?;
-            // So that each run gets further if the other registry limits its requests.
-            tags.sort_by_cached_key(|tag| registry.tags.contains_key(tag));
-            images.extend(tags.into_iter().map(|(repository, tag)| (Destination { repository, tag: Some(tag) }, None)));
+            images.extend(self.list_other(other, &source.missing, &registry, indexes).await?);
         }
         if self.everything && !documents.has_all() && source.annotation(EVERYTHING).is_none() {
             complain(format_args!("{provider} has no users, access rules, policies or settings"));
@@ -164,10 +163,20 @@ impl Import {
         let ImportPlan { source, images, documents, .. } = plan;
         self.apply_blocks_of(&source, &documents, &images).await?;
         let progress = ProgressBar::start("imported", Amount::Images(images.len() as u64));
-        let images = self.copy_all(&source, registry, images, &progress).await;
+        let mut images = self.copy_all(&source, registry, images, &progress).await;
+        if let Provider::Registry(other) = &source.provider {
+            let displaced = remote_images::displaced(other, &source.missing, registry, &images).await;
+            images.extend(self.copy_all(&source, registry, displaced, &progress).await);
+        }
         drop(progress);
+        if let Provider::Registry(other) = &source.provider {
+            self.add_dates(other, registry, &mut images).await?;
+        }
         let changed = self.change_tags(&source, registry, images, self.present_tags().await?).await?;
         self.tell_result(&source, registry, &changed);
+        if !self.dry_run && (changed.count > 0 || !registry.imported.lock().is_empty()) {
+            retention::name_deletions(&self.node).await;
+        }
         if self.everything {
             self.apply_documents(&source, documents).await?;
         } else if documents.has_all() {

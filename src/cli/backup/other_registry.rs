@@ -1,11 +1,13 @@
 //! Another registry, whose images are imported while it runs.
 
-use std::collections::{BTreeMap, HashMap};
+mod harbor;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -56,6 +58,8 @@ pub(super) struct OtherRegistry {
     upstream: Upstream,
     /// Manifests that were read before. Many registries limit how many manifests a client may read.
     manifests: Mutex<HashMap<Digest, Bytes>>,
+    /// When Harbor says that each tag was pushed, and with which image.
+    pushes: Mutex<HashMap<(RepositoryName, Tag), (Digest, SystemTime)>>,
     missing: Missing,
     /// When it last had what was asked for.
     provided: Mutex<Instant>,
@@ -63,6 +67,16 @@ pub(super) struct OtherRegistry {
     was_reached: AtomicBool,
     /// Why it is no longer asked for referrers. GHCR limits these requests separately, so images are still copied.
     referrers_limit: OnceLock<RemoteError>,
+}
+
+/// What a registry lists.
+#[derive(Default)]
+pub(super) struct RemoteContents {
+    pub(super) repositories: BTreeSet<RepositoryName>,
+    pub(super) tags: BTreeSet<(RepositoryName, Tag)>,
+    /// The images without a tag. Only Harbor lists them.
+    pub(super) untagged: BTreeSet<(RepositoryName, Digest)>,
+    pub(super) is_harbor: bool,
 }
 
 impl OtherRegistry {
@@ -86,6 +100,7 @@ impl OtherRegistry {
             client: Arc::new(RemoteClient::new(Arc::new([upstream.clone()]), Observed::default(), None)),
             upstream,
             manifests: Mutex::default(),
+            pushes: Mutex::default(),
             missing,
             provided: Mutex::new(Instant::now()),
             was_reached: AtomicBool::new(false),
@@ -93,35 +108,38 @@ impl OtherRegistry {
         })
     }
 
-    /// All tags in the repositories that match a glob. `indexes` are known already, and are not read again.
+    /// What the repositories that match a glob contain. `indexes` are known already, and are not read again.
     ///
     /// # Errors
     /// The registry has no list of its repositories, or does not answer.
-    pub(super) async fn all_tags(
+    pub(super) async fn contents(
         &self,
         pattern: &str,
         indexes: HashMap<Digest, Bytes>,
-    ) -> anyhow::Result<Vec<(RepositoryName, Tag)>> {
+    ) -> anyhow::Result<RemoteContents> {
         *self.manifests.lock() = indexes;
+        let mut contents = RemoteContents { is_harbor: self.is_harbor().await, ..RemoteContents::default() };
+        let repositories = self.repositories(pattern, contents.is_harbor).await?;
+        contents.repositories = repositories.iter().filter_map(|name| name.parse().ok()).collect();
+        let tags = stream::iter(repositories).map(|name| self.tags(name)).buffer_unordered(LOOKUPS);
+        contents.tags = tags.flat_map(stream::iter).collect().await;
+        if contents.is_harbor {
+            self.add_artifacts(&mut contents).await;
+        }
+        Ok(contents)
+    }
+
+    async fn repositories(&self, pattern: &str, is_harbor: bool) -> anyhow::Result<Vec<String>> {
         let wanted = glob(pattern).with_context(|| format!("{pattern} is not a valid pattern"))?;
         let mut repositories = Vec::new();
         // A plain name needs no list, which some registries do not have.
         if let Some((fixed, _)) = pattern.split_once(['*', '?', '[', '{']) {
             let folder = fixed.trim_end_matches(|letter| letter != '/');
-            let (names, listed) = self
-                .list(REPOSITORIES_MAX, async |list| self.client.repositories(&self.upstream, folder, list).await)
-                .await;
-            repositories = names;
-            match self.judged(None, listed).await.context("cannot list _catalog") {
-                Err(error) if error.is::<NoAnswer>() => return Err(error),
-                Err(error) if repositories.is_empty() && error.is::<GaveUp>() => return Err(error),
-                Err(error) if repositories.is_empty() => {
-                    bail!("{error:#}. If {self} does not list its repositories, name one with --repository")
-                }
-                listed => {
-                    self.missing.or_note("the rest of the list of repositories", listed);
-                }
-            }
+            let of_harbor = if is_harbor { self.harbor_repositories(fixed).await } else { None };
+            repositories = match of_harbor {
+                Some(names) => names,
+                None => self.catalog(folder).await?,
+            };
             repositories.retain(|name| wanted.is_match(name));
             repositories.sort();
             repositories.dedup();
@@ -132,8 +150,25 @@ impl OtherRegistry {
             !repositories.is_empty(),
             "{self} lists no repository that matches {pattern}. Some registries do not list all: name one with --repository"
         );
-        let tags = stream::iter(repositories).map(|name| self.tags(name)).buffer_unordered(LOOKUPS);
-        Ok(tags.flat_map(stream::iter).collect().await)
+        Ok(repositories)
+    }
+
+    /// At least the repositories below a folder, as far as they can be listed.
+    async fn catalog(&self, folder: &str) -> anyhow::Result<Vec<String>> {
+        let (names, listed) = self
+            .list(REPOSITORIES_MAX, async |list| self.client.repositories(&self.upstream, folder, list).await)
+            .await;
+        match self.judged(None, listed).await.context("cannot list _catalog") {
+            Err(error) if error.is::<NoAnswer>() => Err(error),
+            Err(error) if names.is_empty() && error.is::<GaveUp>() => Err(error),
+            Err(error) if names.is_empty() => {
+                bail!("{error:#}. If {self} does not list its repositories, name one with --repository")
+            }
+            listed => {
+                self.missing.or_note("the rest of the list of repositories", listed);
+                Ok(names)
+            }
+        }
     }
 
     /// The tags of a repository, as far as they can be listed and imported.
@@ -157,7 +192,16 @@ impl OtherRegistry {
 
     /// Whether the registry has a manifest.
     pub(super) async fn has(&self, repository: &RepositoryName, digest: &Digest) -> anyhow::Result<bool> {
-        Ok(optional(self.resolve(repository, Reference::Digest(*digest)).await)?.is_some())
+        Ok(self.find(repository, digest).await?.is_some())
+    }
+
+    /// Describes a manifest; `None` if the registry does not have it.
+    pub(super) async fn find(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> anyhow::Result<Option<Descriptor>> {
+        optional(self.resolve(repository, Reference::Digest(*digest)).await)
     }
 
     /// The manifest that a tag or a digest names.

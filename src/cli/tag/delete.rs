@@ -20,6 +20,7 @@ use crate::cli::output::{Format, complain, counted, say};
 use crate::cli::preview::warn_of_deletions;
 use crate::registry::image::ImageName;
 use crate::registry::maintenance::PlannedDeletion;
+use crate::registry::oci::manifests::PLATFORMS_KEPT;
 
 /// How many tags of an image are named. The JSON output has all.
 const NAMED_MAX: usize = 20;
@@ -35,6 +36,10 @@ pub(in crate::cli) struct DeleteTags {
     /// Tags as REPOSITORY:TAG, or images as REPOSITORY@DIGEST with at least 12 digits
     #[arg(value_name = "IMAGE", required = true, value_parser = tag_or_image)]
     names: Vec<ImageName>,
+
+    /// With an index, also delete those of its platforms that have no tag and are in no other index
+    #[arg(long)]
+    platforms: bool,
 
     /// Only show what would be deleted
     #[arg(long)]
@@ -107,9 +112,15 @@ impl DeleteTags {
 
         for image in &images {
             let ImageDeletion { repository, digest, tags } = image;
-            let path = format!("/v2/{repository}/manifests/{digest}");
+            let query = if self.platforms { "?platforms=true" } else { "" };
+            let path = format!("/v2/{repository}/manifests/{digest}{query}");
             let response = self.node.send(Method::DELETE, &path, |request| request.timeout(LONG_TIMEOUT)).await;
-            response.with_context(|| format!("cannot delete {repository}@{digest}"))?;
+            let response = response.with_context(|| format!("cannot delete {repository}@{digest}"))?;
+            if response.headers().contains_key(PLATFORMS_KEPT.as_str()) {
+                complain(
+                    "note: its platforms stay without a tag, and count for quotas. --platforms deletes them with their index",
+                );
+            }
             say(format_args!("Deleted {}.", image.described()));
             match tags.first() {
                 Some(tag) => say(format_args!(

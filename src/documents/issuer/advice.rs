@@ -69,7 +69,7 @@ impl Issuer {
         if !unmet_claims.is_empty() {
             let claims = unmet_claims.join("`, `");
             format!("{identity}; compare `{claims}` in its token with `groups` in `flotilla get issuer/{name}`")
-        } else if self.login.is_some() && !self.groups.is_empty() {
+        } else if self.login.is_some() && (!self.groups.is_empty() || self.groups_claim.is_some()) {
             format!("{identity}; the page /ui/account shows why, and new groups need a new login and a new token")
         } else {
             identity
@@ -90,7 +90,7 @@ pub(super) fn with_right_field(InvalidDocument(reason): InvalidDocument) -> Inva
         }
         "scopes" | "tokenlifetime" => "it belongs below `login`",
         "issuer" | "issuerurl" | "discoveryurl" => "the issuer's address belongs in `url`",
-        "groupsclaim" => "write `groups: [{name: GROUP, claims: {CLAIM: VALUE}}]`",
+        "groupsclaim" => "write `groups_claim: CLAIM`, beside `url`",
         _ => return InvalidDocument(reason),
     };
     InvalidDocument(format!("{reason}; {advice}"))

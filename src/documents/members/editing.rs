@@ -1,10 +1,10 @@
-//! Adds entries to the lists in the text of an access document, and removes them. This knows the usual ways to write YAML,
+//! Adds entries to the lists in the text of a document with `rules`, and removes them. This knows the usual ways to write YAML,
 //! not all, so the caller must parse the result. All lines must end with `\n`.
 
 use std::ops::Range;
 
 /// The text with one more rule at the end. `rule` is a single line in flow style.
-pub(super) fn with_rule(text: &str, rule: &str) -> Option<String> {
+pub(in crate::documents) fn with_rule(text: &str, rule: &str) -> Option<String> {
     let outline = outline(text);
     let is_flow = outline.trim_start().starts_with('{');
     let Some(value) = value_of(&outline, "rules", 0..outline.len()) else {
@@ -16,23 +16,22 @@ pub(super) fn with_rule(text: &str, rule: &str) -> Option<String> {
     };
     let as_block = |text: &str| inserted(text, value + text.get(value..)?.find('\n')?, &format!("\n  - {rule}"));
     let Some(list) = WrittenList::at(&outline, value) else { return as_block(text) };
-    match (list.entries.last(), list.brackets) {
-        (Some(last), None) => {
-            let indentation = " ".repeat(indentation(&outline[last.clone()]));
-            inserted(text, last.end, &format!("{indentation}- {rule}\n"))
-        }
-        (Some(last), Some(_)) => {
-            let before = &outline[line_start(&outline, last.start)..last.start];
-            let gap = if before.trim().is_empty() { format!("\n{before}") } else { " ".to_owned() };
-            inserted(text, last.end, &format!(",{gap}{rule}"))
-        }
-        (None, Some(brackets)) if is_flow => inserted(text, brackets.start + 1, rule),
-        (None, brackets) => as_block(&removed(text, value..brackets?.end)?),
+    match list.brackets {
+        _ if !list.entries.is_empty() => list.with(text, &outline, rule),
+        Some(brackets) if is_flow => inserted(text, brackets.start + 1, rule),
+        brackets => as_block(&removed(text, value..brackets?.end)?),
     }
 }
 
+/// The text with one more client in the `who` of a rule.
+pub(super) fn with_client(text: &str, number: usize, client: &str) -> Option<String> {
+    let outline = outline(text);
+    let rule = rules(&outline)?.entries.get(number)?.clone();
+    WrittenList::at(&outline, value_of(&outline, "who", rule)?)?.with(text, &outline, client)
+}
+
 /// The text without the rule with this number.
-pub(super) fn without_rule(text: &str, number: usize) -> Option<String> {
+pub(in crate::documents) fn without_rule(text: &str, number: usize) -> Option<String> {
     let outline = outline(text);
     rules(&outline)?.without(text, &outline, number)
 }
@@ -109,6 +108,18 @@ impl WrittenList {
             start = end;
         }
         Self { entries, brackets: None }
+    }
+
+    /// The text with another entry after the last one.
+    fn with(&self, text: &str, outline: &str, entry: &str) -> Option<String> {
+        let last = self.entries.last()?;
+        if self.brackets.is_none() {
+            let indentation = " ".repeat(indentation(&outline[last.clone()]));
+            return inserted(text, last.end, &format!("{indentation}- {entry}\n"));
+        }
+        let before = &outline[line_start(outline, last.start)..last.start];
+        let gap = if before.trim().is_empty() { format!("\n{before}") } else { " ".to_owned() };
+        inserted(text, last.end, &format!(",{gap}{entry}"))
     }
 
     fn without(&self, text: &str, outline: &str, number: usize) -> Option<String> {

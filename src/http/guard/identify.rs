@@ -130,8 +130,19 @@ impl Guard {
         if let Some(reason) = Box::pin(self.access.role(&client.identity, needed, repository)).await? {
             return Ok(PermittedClient { client, reason: Some(reason) });
         }
+        // A push begins with `HEAD`, whose response has no room for a reason. This makes the client go on to a request whose
+        // refusal says where it may push.
+        let is_misdirected_push = client.has_token()
+            && client.has_scope(Permission::Push, repository)
+            && client.is_permitted(Permission::Push, None);
+        if is_misdirected_push
+            && *request.method() == Method::HEAD
+            && matches!(route, Route::Blob(..) | Route::Manifest(..))
+        {
+            return Err(HttpError::not_found(Code::Denied, format!("{} may not {what}", client.name())));
+        }
         let hint = client.refusal_hint(needed, repository);
-        let message = format!("{} may not {what}{hint}; an administrator can change the access rules", client.name());
+        let message = format!("{} may not {what}{hint}; {}", client.name(), client.way_out(needed, repository));
         Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
     }
 

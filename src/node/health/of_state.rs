@@ -1,6 +1,7 @@
 //! Problems in the replicated state, which all nodes see alike.
 
 use bytesize::ByteSize;
+use flotilla_raft::rules::Quota;
 use flotilla_raft::{Actor, BLOCKS_MAX, DOCUMENTS_MAX, DocumentName, DocumentRoom, OWNED_MAX, WholeState as _, level};
 use flotilla_storage::StorageError;
 
@@ -117,12 +118,17 @@ fn document_limits(names: &[DocumentName], level: u32) -> Vec<Problem> {
 fn quotas(node: &Node) -> Result<Vec<Problem>, StorageError> {
     let mut found = Vec::new();
     for quota in node.consensus.rules().all_quotas() {
-        let Ok(covered) = quota.repositories.replace("**", "any").parse() else { continue };
-        let used = node.consensus.registry().used_bytes(quota, &covered)?;
+        let below = if quota.folder().is_some() { "/any" } else { "" };
+        let Ok(covered) = format!("{}{below}", quota.path()).parse() else { continue };
+        let used = node.consensus.registry().used_bytes(quota)?;
         // A cache is meant to be full: it evicts images by itself.
         if used > quota.bytes - quota.bytes / 10 && node.fetcher.check_push(&covered).is_ok() {
-            let message =
-                format!("{} uses {} of its quota of {}", quota.repositories, ByteSize(used), ByteSize(quota.bytes));
+            let message = format!(
+                "{} uses {} of its quota of {}",
+                Quota::in_words(&quota.repositories),
+                ByteSize(used),
+                ByteSize(quota.bytes)
+            );
             let remedy = "Delete images, or raise the limit in the document that `flotilla get retention` prints";
             found.push(Problem::new(ProblemKind::QuotaNearlyFull, &quota.repositories, message, remedy));
         }

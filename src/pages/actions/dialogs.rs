@@ -141,10 +141,15 @@ pub(super) fn text_field(label: &str, name: &str, value: &str, hint: &str) -> Ma
 
 /// A labelled choice among values, each with its words. The first is the default.
 pub(super) fn choice(step: &ActionStep<'_>, label: &str, name: &str, options: &[(&str, &str)]) -> Markup {
+    choice_from(step.field(name), label, name, options)
+}
+
+/// A [`choice`] that begins with the value `chosen`.
+pub(super) fn choice_from(chosen: &str, label: &str, name: &str, options: &[(&str, &str)]) -> Markup {
     html! { label {
         (label)
         select name=(name) {
-            @for (value, words) in options { option value=(value) selected[*value == step.field(name)] { (words) } }
+            @for (value, words) in options { option value=(value) selected[*value == chosen] { (words) } }
         }
     } }
 }

@@ -13,7 +13,8 @@ use crate::pages::ui::Icon;
 #[derive(Clone)]
 pub(in crate::pages) enum PageAction {
     DeleteTags { repository: RepositoryName, tags: Vec<Tag> },
-    DeleteTagsOf { repository: RepositoryName, tags: Vec<Tag>, image: Digest },
+    DeleteImage { repository: RepositoryName, image: Digest },
+    DeleteUntagged { repository: RepositoryName },
     RestoreTag { repository: RepositoryName, tag: Tag },
     RollBackTag { repository: RepositoryName, tag: Tag, revision: u64 },
     Promote { repository: RepositoryName, reference: String },
@@ -24,6 +25,9 @@ pub(in crate::pages) enum PageAction {
     DeleteRobot { team: String, robot: String },
     AddMember { team: String },
     RemoveMember { team: String, who: String },
+    AddRetention { team: String },
+    EditRetention { team: String, rule: String },
+    RemoveRetention { team: String, rule: String },
 }
 
 impl PageAction {
@@ -31,9 +35,8 @@ impl PageAction {
     pub(super) fn form(&self) -> ActionForm {
         match self {
             Self::DeleteTags { repository, tags } => ActionKind::DeleteTags.of(repository).with_tags(tags),
-            Self::DeleteTagsOf { repository, tags, image } => {
-                ActionKind::DeleteTags.of(repository).with_tags(tags).with("image", image)
-            }
+            Self::DeleteImage { repository, image } => ActionKind::DeleteImages.of(repository).with("images", image),
+            Self::DeleteUntagged { repository } => ActionKind::DeleteImages.of(repository).with("untagged", 1),
             Self::RestoreTag { repository, tag } => ActionKind::RestoreTags.of(repository).with("tags", tag),
             Self::RollBackTag { repository, tag, revision } => {
                 ActionKind::RollBackTag.of(repository).with("tag", tag).with("revision", revision)
@@ -49,13 +52,16 @@ impl PageAction {
             Self::DeleteRobot { team, robot } => ActionKind::DeleteRobot.of(team).with("robot", robot),
             Self::AddMember { team } => ActionKind::AddMember.of(team),
             Self::RemoveMember { team, who } => ActionKind::RemoveMember.of(team).with("who", who),
+            Self::AddRetention { team } => ActionKind::SetRetention.of(team),
+            Self::EditRetention { team, rule } => ActionKind::SetRetention.of(team).with("rule", rule),
+            Self::RemoveRetention { team, rule } => ActionKind::RemoveRetention.of(team).with("rule", rule),
         }
     }
 
     /// The icon and the words of its button. They never contain a name, because strangers choose those.
     pub(super) fn label(&self) -> (Icon, &'static str) {
         match self {
-            Self::DeleteTags { .. } | Self::DeleteTagsOf { .. } | Self::DeleteRobot { .. } => (Icon::Delete, "Delete"),
+            Self::DeleteTags { .. } | Self::DeleteImage { .. } | Self::DeleteRobot { .. } => (Icon::Delete, "Delete"),
             Self::RestoreTag { .. } | Self::RestoreRepository { .. } => (Icon::Undo, "Restore"),
             Self::RollBackTag { .. } => (Icon::Undo, "Roll back"),
             Self::Promote { .. } => (Icon::Promote, "Promote"),
@@ -63,7 +69,10 @@ impl PageAction {
             Self::AddRobot { .. } => (Icon::Add, "Add robot"),
             Self::RenewToken { .. } => (Icon::Key, "New token"),
             Self::AddMember { .. } => (Icon::Add, "Add member"),
-            Self::RemoveMember { .. } => (Icon::Delete, "Remove"),
+            Self::RemoveMember { .. } | Self::RemoveRetention { .. } => (Icon::Delete, "Remove"),
+            Self::DeleteUntagged { .. } => (Icon::Delete, "Delete images without a tag"),
+            Self::AddRetention { .. } => (Icon::Add, "Add rule"),
+            Self::EditRetention { .. } => (Icon::Clock, "Edit"),
         }
     }
 }
@@ -84,10 +93,13 @@ pub(super) enum ActionKind {
     RemoveMember,
     /// Takes back the last change of a team's members.
     RevertMembers,
+    DeleteImages,
+    SetRetention,
+    RemoveRetention,
 }
 
 impl ActionKind {
-    pub(super) const ALL: [Self; 12] = [
+    pub(super) const ALL: [Self; 15] = [
         Self::DeleteTags,
         Self::RestoreTags,
         Self::RollBackTag,
@@ -100,6 +112,9 @@ impl ActionKind {
         Self::AddMember,
         Self::RemoveMember,
         Self::RevertMembers,
+        Self::DeleteImages,
+        Self::SetRetention,
+        Self::RemoveRetention,
     ];
 
     /// Its segment in a path.
@@ -117,6 +132,9 @@ impl ActionKind {
             Self::AddMember => "add-member",
             Self::RemoveMember => "remove-member",
             Self::RevertMembers => "revert-members",
+            Self::DeleteImages => "delete-images",
+            Self::SetRetention => "set-retention",
+            Self::RemoveRetention => "remove-retention",
         }
     }
 
@@ -125,7 +143,8 @@ impl ActionKind {
         let subject = match self {
             Self::Promote => "",
             Self::DeleteTags | Self::RestoreTags | Self::RollBackTag => "/{repository:.+}",
-            Self::DeleteRepository | Self::RestoreRepository => "/{repository:.+}",
+            Self::DeleteImages | Self::DeleteRepository | Self::RestoreRepository => "/{repository:.+}",
+            Self::SetRetention | Self::RemoveRetention => "/{team}",
             Self::AddRobot | Self::RenewToken | Self::DeleteRobot => "/{team}",
             Self::AddMember | Self::RemoveMember | Self::RevertMembers => "/{team}",
         };
@@ -152,6 +171,9 @@ impl ActionKind {
             Self::AddMember => "Add a member",
             Self::RemoveMember => "Remove a member",
             Self::RevertMembers => "Undo the last change of members",
+            Self::DeleteImages => "Delete images",
+            Self::SetRetention => "Set a retention rule",
+            Self::RemoveRetention => "Remove a retention rule",
         }
     }
 
@@ -170,6 +192,9 @@ impl ActionKind {
             Self::AddMember => "Add member",
             Self::RemoveMember => "Remove member",
             Self::RevertMembers => "Undo",
+            Self::DeleteImages => "Delete images",
+            Self::SetRetention => "Save rule",
+            Self::RemoveRetention => "Remove rule",
         }
     }
 
@@ -186,17 +211,30 @@ impl ActionKind {
             Self::DeleteRobot => &["robot"],
             Self::AddMember => &["kind", "name", "may", "patterns"],
             Self::RemoveMember => &["who"],
+            Self::DeleteImages => &["images"],
+            Self::SetRetention => {
+                &["rule", "patterns", "tags", "keep_newest", "count", "keep_for", "keep_pulled", "keep_tags"]
+            }
+            Self::RemoveRetention => &["rule"],
         }
     }
 
     /// Whether it takes something away.
     pub(super) fn is_destructive(self) -> bool {
-        matches!(self, Self::DeleteTags | Self::DeleteRepository | Self::DeleteRobot | Self::RemoveMember)
+        matches!(
+            self,
+            Self::DeleteTags
+                | Self::DeleteRepository
+                | Self::DeleteRobot
+                | Self::RemoveMember
+                | Self::DeleteImages
+                | Self::RemoveRetention
+        )
     }
 
     /// Whether it asks for something before it shows its plan.
     pub(super) fn has_inputs(self) -> bool {
-        matches!(self, Self::Promote | Self::AddRobot | Self::RenewToken | Self::AddMember)
+        matches!(self, Self::Promote | Self::AddRobot | Self::RenewToken | Self::AddMember | Self::SetRetention)
     }
 }
 

@@ -6,9 +6,11 @@ use maud::{Markup, html};
 
 use super::dialogs::{ActionPlan, choice, text_field};
 use super::kinds::ActionKind;
+use super::member_names;
+use super::member_names::NewMember;
 use super::results::ActionResult;
 use super::step::{ActionStep, invalid};
-use super::team::{TeamDocuments, warnings_of};
+use super::team::{TeamDocuments, warnings_about};
 use crate::api::documents::{DocumentChanges, Terms, editing};
 use crate::documents::access::Permission;
 use crate::documents::members::{self, TeamMember};
@@ -43,7 +45,7 @@ pub(super) async fn inputs(step: &ActionStep<'_>) -> Result<Markup, HttpError> {
     documents.check_changeable(&documents.access)?;
     let team = &documents.team;
     let kinds = Vec::from_iter(KINDS.into_iter().filter(|(kind, _)| *kind != ANONYMOUS || team.may_publish));
-    let hint = "Such as carol. With single sign-on, ISSUER/NAME; for a ServiceAccount, NAMESPACE/NAME.";
+    let hint = &member_names::hint(step)?;
     Ok(html! {
         p { "Give somebody access to repositories of the team " strong { (team.name) } "." }
         (choice(step, "Kind", "kind", &kinds))
@@ -55,7 +57,7 @@ pub(super) async fn inputs(step: &ActionStep<'_>) -> Result<Markup, HttpError> {
 
 /// The field for the repositories of a permission. It begins with all of the team's.
 pub(super) fn patterns_field(step: &ActionStep<'_>, team: &Team) -> Markup {
-    let all = Vec::from_iter(team.paths.iter().map(|path| format!("{path}/**"))).join(" ");
+    let all = team.paths.patterns().join(" ");
     let value = if step.field("patterns").is_empty() { all.as_str() } else { step.field("patterns") };
     text_field(
         "Repositories",
@@ -76,7 +78,7 @@ pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError>
         }
         (rights_table(&changes))
     };
-    Ok(ActionPlan { warnings: warnings_of(&changes), ..ActionPlan::new(facts, "You can undo this.") })
+    Ok(ActionPlan { warnings: warnings(step, &changes)?, ..ActionPlan::new(facts, "You can undo this.") })
 }
 
 /// Changes the members.
@@ -86,7 +88,7 @@ pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError
     let team = &documents.team.name;
     let (title, sentence) = match step.kind {
         ActionKind::AddMember => {
-            ("Member added", format!("You added {} to the team {team}.", spoken(&new_subject(step))))
+            ("Member added", format!("You added {} to the team {team}.", spoken(&NewMember::of(step)?.who)))
         }
         ActionKind::RemoveMember => {
             ("Member removed", format!("You removed {} from the team {team}.", spoken(step.field("who"))))
@@ -94,11 +96,19 @@ pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError
         _ => ("Change undone", format!("The members of the team {team} are as they were before the last change.")),
     };
     let mut result = ActionResult::new(title, sentence, changes.revision(), addresses::of_team(team));
-    result.warnings = warnings_of(&changes);
+    result.warnings = warnings(step, &changes)?;
     if change.after.is_some() {
         result.undo = Some(ActionKind::RevertMembers.of(team));
     }
     Ok(result)
+}
+
+fn warnings(step: &ActionStep<'_>, changes: &DocumentChanges) -> Result<Vec<String>, HttpError> {
+    if step.kind != ActionKind::AddMember {
+        return Ok(warnings_about(changes, ""));
+    }
+    let NewMember { who, doubt } = NewMember::of(step)?;
+    Ok(doubt.into_iter().chain(warnings_about(changes, &who)).collect())
 }
 
 async fn carry_out(
@@ -111,7 +121,7 @@ async fn carry_out(
         return revert(step, documents, is_dry_run).await;
     }
     let change = match step.kind {
-        ActionKind::AddMember => RulesChange::adding(step, documents, new_subject(step)).await?,
+        ActionKind::AddMember => RulesChange::adding(step, documents, NewMember::of(step)?.who).await?,
         _ => RulesChange::removing(documents, step.field("who").to_owned()).await?,
     };
     if change.before == change.after {
@@ -208,18 +218,6 @@ fn row(right: &RightChange, tone: Tone, change: &str) -> Markup {
         td { (ui::badge(tone, None, format!("{change} {}", right.right))) }
         td.wrap { code { (right.target) } }
     } }
-}
-
-/// The new member, as access rules name it.
-fn new_subject(step: &ActionStep<'_>) -> String {
-    let kind = step.field("kind");
-    let name = step.field("name");
-    match name.split_once(':') {
-        _ if kind == ANONYMOUS => ANONYMOUS.to_owned(),
-        // People copy names from rules and from the audit log.
-        Some((written, _)) if written == kind => name.to_owned(),
-        _ => format!("{kind}:{name}"),
-    }
 }
 
 /// A client in a sentence, as in `the group support`.

@@ -4,16 +4,21 @@
 //! so sending a form twice does nothing. It **never** proposes a command itself: it calls the function of the API.
 
 mod dialogs;
+mod images;
 mod kinds;
+mod member_names;
 mod members;
 mod offers;
 mod promotion;
 mod repositories;
 mod results;
+mod retention;
 mod robots;
 mod step;
 mod tags;
 mod team;
+
+use std::collections::HashMap;
 
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, web};
 use maud::Markup;
@@ -23,6 +28,7 @@ use crate::http::error::HttpError;
 use crate::http::guard::check_again;
 use crate::http::operations::OperationNotes;
 use crate::http::record::HandlerNotes;
+use crate::http::request::query_all;
 use crate::node::Node;
 use dialogs::ActionPlan;
 use kinds::ActionKind;
@@ -49,7 +55,11 @@ pub(super) fn configure(routes: &mut web::ServiceConfig) {
 async fn show(kind: ActionKind, node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     check_enabled(&node, &request).await?;
     node.consensus.read_barrier().await?;
-    let fields = form_urlencoded::parse(request.query_string().as_bytes()).into_owned().collect();
+    let mut fields = HashMap::from_iter(form_urlencoded::parse(request.query_string().as_bytes()).into_owned());
+    // Each box that was ticked has this name.
+    if let Some(images) = fields.get_mut("images") {
+        *images = query_all(&request, "images").join(",");
+    }
     let step = ActionStep::new(kind, &node, &request, fields, node.consensus.applied_index())?;
     let page = ask_or_confirm(&step).await;
     // A dry run has left these, but somebody who only looks at a page has not tried to change anything.
@@ -106,6 +116,7 @@ async fn inputs(step: &ActionStep<'_>) -> Result<Markup, HttpError> {
         ActionKind::AddRobot => robots::inputs_to_add(step).await,
         ActionKind::RenewToken => robots::inputs_to_renew(step).await,
         ActionKind::AddMember => members::inputs(step).await,
+        ActionKind::SetRetention => retention::inputs(step).await,
         _ => Err(HttpError::internal()),
     }
 }
@@ -115,6 +126,8 @@ async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
     match step.kind {
         ActionKind::DeleteTags => Box::pin(tags::plan_deletion(step)).await,
         ActionKind::RestoreTags | ActionKind::RollBackTag => Box::pin(tags::plan_return(step)).await,
+        ActionKind::DeleteImages => Box::pin(images::plan(step)).await,
+        ActionKind::SetRetention | ActionKind::RemoveRetention => Box::pin(retention::plan(step)).await,
         ActionKind::Promote => Box::pin(promotion::plan(step)).await,
         ActionKind::DeleteRepository => Box::pin(repositories::plan_deletion(step)).await,
         ActionKind::RestoreRepository => Box::pin(repositories::plan_restoration(step)).await,
@@ -131,6 +144,8 @@ async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
     match step.kind {
         ActionKind::DeleteTags => Box::pin(tags::delete(step)).await,
         ActionKind::RestoreTags | ActionKind::RollBackTag => Box::pin(tags::bring_back(step)).await,
+        ActionKind::DeleteImages => Box::pin(images::run(step)).await,
+        ActionKind::SetRetention | ActionKind::RemoveRetention => Box::pin(retention::run(step)).await,
         ActionKind::Promote => Box::pin(promotion::run(step)).await,
         ActionKind::DeleteRepository => Box::pin(repositories::delete(step)).await,
         ActionKind::RestoreRepository => Box::pin(repositories::restore(step)).await,

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, ResponseError as _};
 use flotilla_raft::rules::Rules;
-use flotilla_raft::{DocumentKind, DocumentName, RepositoryName, level};
+use flotilla_raft::{DocumentKind, DocumentName, RepositoryName, Tag, level};
+use flotilla_storage::Digest;
 use maud::{Markup, html};
 
 use super::kinds::PageAction;
@@ -78,18 +79,42 @@ impl Offers {
         html! { a.button.danger[is_destructive] href=(action.form().address()) { (icon) (words) } }
     }
 
+    /// The box with which an image is selected for the [`Self::selection_form`].
+    pub(in crate::pages) fn checkbox(&self, repository: &RepositoryName, image: Digest, tags: &[Tag]) -> Markup {
+        let is_immutable = tags.iter().any(|tag| self.rules.immutable(repository, tag).is_some());
+        if is_immutable || !self.allows(&PageAction::DeleteImage { repository: repository.clone(), image }) {
+            return html! {};
+        }
+        let label = format!("Select {}", tags.first().map_or("this image", Tag::as_str));
+        html! { input type="checkbox" form="selection" name="images" value=(image) aria-label=(label); }
+    }
+
+    /// The buttons that delete several images of a repository.
+    pub(in crate::pages) fn selection_form(&self, repository: &RepositoryName, has_rows: bool) -> Markup {
+        let untagged = PageAction::DeleteUntagged { repository: repository.clone() };
+        if !self.allows(&untagged) {
+            return html! {};
+        }
+        html! { form.row #selection method="get" action=(untagged.form().path) {
+            @if has_rows { button.danger { (Icon::Delete) "Delete selected images" } }
+            (self.button(&untagged))
+        } }
+    }
+
     /// Whether the client can do this, as far as that is known without a plan.
-    pub(super) fn allows(&self, action: &PageAction) -> bool {
+    pub(in crate::pages) fn allows(&self, action: &PageAction) -> bool {
         if !self.is_enabled {
             return false;
         }
         match action {
-            PageAction::DeleteTags { repository, tags } | PageAction::DeleteTagsOf { repository, tags, .. } => {
+            PageAction::DeleteTags { repository, tags } => {
                 (1..=TAGS_MAX).contains(&tags.len())
                     && self.may_manage(repository)
                     && tags.iter().all(|tag| self.rules.immutable(repository, tag).is_none())
             }
-            PageAction::RestoreTag { repository, .. } => self.may_set_tags(repository),
+            PageAction::RestoreTag { repository, .. }
+            | PageAction::DeleteImage { repository, .. }
+            | PageAction::DeleteUntagged { repository } => self.may_set_tags(repository),
             PageAction::RollBackTag { repository, tag, .. } => {
                 self.may_set_tags(repository) && self.rules.forbids_move(repository, tag).is_none()
             }
@@ -98,6 +123,11 @@ impl Offers {
             }
             PageAction::DeleteRepository { repository } | PageAction::RestoreRepository { repository } => {
                 self.may_manage(repository)
+            }
+            PageAction::AddRetention { team }
+            | PageAction::EditRetention { team, .. }
+            | PageAction::RemoveRetention { team, .. } => {
+                self.looks_after(team) && self.is_changed_here(DocumentKind::Retention, team)
             }
             PageAction::AddRobot { team } => self.looks_after(team),
             PageAction::RenewToken { team, robot } | PageAction::DeleteRobot { team, robot } => {

@@ -11,10 +11,10 @@ use super::kinds::PageAction;
 use super::members::{PERMISSIONS, RulesChange, patterns_field, rights_table};
 use super::results::{ActionResult, NewToken};
 use super::step::{ActionStep, invalid};
-use super::team::{TeamDocuments, warnings_of};
+use super::team::{TeamDocuments, warnings_about};
 use crate::access::token::new_robot_token;
 use crate::api::documents::DocumentChanges;
-use crate::documents::account::{Robot, RobotToken, is_name};
+use crate::documents::account::{Robot, RobotToken, check_name};
 use crate::documents::members;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::pages::{addresses, ui};
@@ -119,7 +119,7 @@ pub(super) async fn plan(step: &ActionStep<'_>, action: RobotAction) -> Result<A
         (change.details(&documents.team.name))
         @if change.rules.is_some() { (rights_table(&changes)) }
     };
-    Ok(ActionPlan { warnings: warnings_of(&changes), ..ActionPlan::new(facts, undo) })
+    Ok(ActionPlan { warnings: warnings_about(&changes, ""), ..ActionPlan::new(facts, undo) })
 }
 
 /// Changes the robot and its rules together.
@@ -135,7 +135,7 @@ pub(super) async fn run(step: &ActionStep<'_>, action: RobotAction) -> Result<Ac
         RobotAction::Delete => ("Robot deleted", format!("You deleted the robot {robot}, and its tokens have ended.")),
     };
     let mut result = ActionResult::new(title, sentence, changes.revision(), addresses::of_team(&team));
-    result.warnings = warnings_of(&changes);
+    result.warnings = warnings_about(&changes, "");
     // A deletion would also remove the rules that were there before.
     if action == RobotAction::Add && !change.has_other_rules {
         result.undo = Some(PageAction::DeleteRobot { team, robot: robot.clone() }.form());
@@ -290,11 +290,7 @@ async fn working_tokens(step: &ActionStep<'_>, robot: &Robot) -> Result<usize, H
 }
 
 fn robot_name(text: &str) -> Result<DocumentName, HttpError> {
-    if !is_name(text) {
-        return Err(invalid(
-            "the name of a robot has lower-case letters, digits, hyphens and dots, and ends with a letter or a digit",
-        ));
-    }
+    check_name(text).map_err(|reason| invalid(format!("the name of a robot is not valid: {reason}")))?;
     Ok(DocumentName::new(DocumentKind::Robot, text)?)
 }
 

@@ -40,7 +40,8 @@ pub(super) async fn plan_deletion(step: &ActionStep<'_>) -> Result<ActionPlan, H
     let facts = html! {
         p {
             "This deletes " (ui::counted(transitions.len() as u64, "tag", "tags")) " of " code { (repository.name().as_str()) } ". "
-            "Pulls by a deleted tag fail. Its image can still be pulled by its digest, unless a rule deletes images without a tag."
+            "Pulls by a deleted tag fail. Its image can still be pulled by its digest, unless a rule deletes images without a tag. "
+            "To make room in a quota, select the images in the list, and delete these."
         }
         (table(&transitions))
     };

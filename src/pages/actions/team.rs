@@ -1,4 +1,4 @@
-//! The documents of the team that an action concerns: its access document and its robots.
+//! The documents of the team that an action concerns: its access and retention documents, and its robots.
 
 use std::collections::BTreeMap;
 
@@ -81,16 +81,23 @@ impl<'a> TeamDocuments<'a> {
         let changes = editing::apply(self.step.node, self.step.request, put, deleted, terms).await?;
         // Otherwise, the page could show a token that was not stored.
         if changes.changes.iter().all(|change| change.result == DocumentResult::Skipped) {
-            return Err(HttpError::conflict(warnings_of(&changes).join("; ")));
+            return Err(HttpError::conflict(warnings_about(&changes, "").join("; ")));
         }
         Ok(changes)
     }
 }
 
-/// What the API has to say about some changes.
-pub(super) fn warnings_of(changes: &DocumentChanges) -> Vec<String> {
+/// What the API has to say about some changes. Of the clients in the rules, only `who` is of interest.
+pub(super) fn warnings_about(changes: &DocumentChanges, who: &str) -> Vec<String> {
+    let name = who.split_once(':').map_or(who, |(_, name)| name);
+    let issuer = name.split('/').next().unwrap_or_default();
+    let is_wanted = |warning: &&String| {
+        !warning.contains("].who: ")
+            || warning.contains(&format!(" {name} "))
+            || warning.contains(&format!("issuer {issuer} "))
+    };
     let all = changes.changes.iter().flat_map(|change| change.warnings.iter().chain(&change.notes));
-    all.map(|warning| without_place(warning).to_owned()).collect()
+    all.filter(is_wanted).map(|warning| without_place(warning).to_owned()).collect()
 }
 
 /// A warning without the place in the document at its beginning, such as `rules[2].who[0]`.

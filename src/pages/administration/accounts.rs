@@ -19,7 +19,8 @@ use crate::documents::source::listed;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::client;
 use crate::node::Node;
-use crate::pages::addresses::{in_query, of_team};
+use crate::pages::addresses::{in_query, of_team, public_url};
+use crate::pages::search::terms::SearchTerms;
 use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::view::View;
 
@@ -45,7 +46,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let registry = View::of(&request)?.everything()?;
     let is_admin = client.may(Permission::Admin, None);
     let search = parameter(&request, "search").unwrap_or_default();
-    let wanted = search.to_lowercase();
+    let wanted = SearchTerms::of(&search);
     let in_force = node.documents.clone();
     let found = blocking_http(move || MatchingAccounts::read(&in_force, &registry, &wanted, is_admin)).await?;
 
@@ -55,7 +56,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let address = format!("{}&skip=", address_of(kind, &search));
     let now_ms = node.consensus.now_ms();
     let list = match kind {
-        _ if found.count(kind) == 0 => nothing(kind, &search),
+        _ if found.count(kind) == 0 => nothing(kind, &search, &public_url(&request)),
         DocumentKind::Robot => robots(&Excerpt::of(&found.robots, &request, &address), is_admin, now_ms),
         DocumentKind::Issuer => issuers(&Excerpt::of(&found.issuers, &request, &address), now_ms),
         _ => users(&Excerpt::of(&found.users, &request, &address), is_admin, now_ms),
@@ -74,10 +75,18 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
 
 impl MatchingAccounts {
     /// Does blocking I/O.
-    fn read(in_force: &InForce, registry: &Registry, wanted: &str, is_admin: bool) -> Result<Self, StorageError> {
+    fn read(
+        in_force: &InForce,
+        registry: &Registry,
+        wanted: &SearchTerms,
+        is_admin: bool,
+    ) -> Result<Self, StorageError> {
         let matches = |name: &str, groups: &[String], team: Option<&str>| {
-            let mut memberships = groups.iter().map(String::as_str).chain(team);
-            name.contains(wanted) || (is_admin && memberships.any(|name| name.contains(wanted)))
+            let mut texts = vec![name];
+            if is_admin {
+                texts.extend(groups.iter().map(String::as_str).chain(team));
+            }
+            wanted.is_in(texts)
         };
         let mut unreadable = in_force.names(registry)?;
         let mut users = in_force.users(registry)?;
@@ -91,7 +100,7 @@ impl MatchingAccounts {
 
         users.retain(|user| matches(&user.content.name, &user.content.groups, None));
         robots.retain(|robot| matches(&robot.content.name, &robot.content.groups, robot.content.team.as_deref()));
-        issuers.retain(|issuer| issuer.content.name.contains(wanted));
+        issuers.retain(|issuer| wanted.is_in([issuer.content.name.as_str()]));
         Ok(Self { users, robots, issuers, unreadable })
     }
 
@@ -132,18 +141,18 @@ fn unreadable(names: &[DocumentName]) -> Markup {
     ui::note(Tone::Warning, format!("This release cannot read {names}. The tab Cluster says why."))
 }
 
-fn nothing(kind: DocumentKind, search: &str) -> Markup {
+fn nothing(kind: DocumentKind, search: &str, url: &str) -> Markup {
     if !search.is_empty() {
         return ui::empty(Icon::Search, format!("No {kind} matches this filter"), &html! {});
     }
     let (icon, advice, command) = match kind {
-        DocumentKind::Robot => (Icon::Robot, "Programs log in as robots, with a token.", "flotilla robot add NAME"),
+        DocumentKind::Robot => (Icon::Robot, "Programs log in as robots, with a token.", "robot add NAME"),
         DocumentKind::Issuer => {
-            (Icon::Key, "An issuer lets people and jobs log in with OpenID Connect.", "flotilla apply --file FILE")
+            (Icon::Key, "An issuer lets people and jobs log in with OpenID Connect.", "apply --file FILE")
         }
-        _ => (Icon::User, "Users log in with a password.", "flotilla user add NAME"),
+        _ => (Icon::User, "Users log in with a password.", "user add NAME"),
     };
-    ui::empty(icon, format!("There are no {kind}s yet"), &html! { p { (advice) } (ui::command(command)) })
+    ui::empty(icon, format!("There are no {kind}s yet"), &html! { p { (advice) } (ui::flotilla_command(url, command)) })
 }
 
 fn users(excerpt: &Excerpt<'_, Versioned<User>>, is_admin: bool, now_ms: u64) -> Markup {

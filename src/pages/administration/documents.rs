@@ -13,7 +13,8 @@ use crate::documents::revocations::shown_text;
 use crate::documents::source::{source_in, without_source};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::node::Node;
-use crate::pages::addresses::{ROWS, in_query, neighbours, skipped};
+use crate::pages::addresses::{ROWS, in_query, neighbours, public_url, skipped};
+use crate::pages::search::terms::SearchTerms;
 use crate::pages::ui::{self, Heading, Icon, Tone};
 
 /// How many versions of a document are shown, and how much text in bytes.
@@ -39,7 +40,7 @@ pub(super) async fn list(registry: Registry, request: &HttpRequest, now_ms: u64)
     let search = parameter(request, "search").unwrap_or_default();
     let start = skipped(request);
     let wanted_kind = kind.clone();
-    let wanted = search.to_lowercase();
+    let wanted = SearchTerms::of(&search);
     let mut rows = blocking_http(move || read_rows(&registry, &wanted_kind, &wanted, start)).await?;
 
     let address = format!("/ui/rules?kind={}&search={}&skip=", in_query(&kind), in_query(&search));
@@ -47,11 +48,12 @@ pub(super) async fn list(registry: Registry, request: &HttpRequest, now_ms: u64)
     let anchored = |address: String| address + "#documents";
     rows.truncate(ROWS);
     let summary = format!("Documents {}", range(start, start + rows.len()));
+    let apply = ui::flotilla_command(&public_url(request), "apply --file FILE");
     let is_everything = kind.is_empty() && search.is_empty() && start == 0;
     Ok(html! {
         h2 #documents { "Documents" }
         @if rows.is_empty() && is_everything {
-            (ui::empty(Icon::File, "There are no documents, so the defaults apply", &ui::command("flotilla apply --file FILE")))
+            (ui::empty(Icon::File, "There are no documents, so the defaults apply", &apply))
         } @else if rows.is_empty() {
             (filter(&kind, &search))
             (ui::empty(Icon::Search, "No document matches this filter", &html! {}))
@@ -64,12 +66,17 @@ pub(super) async fn list(registry: Registry, request: &HttpRequest, now_ms: u64)
 }
 
 /// The rows of a page, and one more if there is a next page. Reads no document after that. Does blocking I/O.
-fn read_rows(registry: &Registry, kind: &str, wanted: &str, start: usize) -> Result<Vec<DocumentRow>, StorageError> {
+fn read_rows(
+    registry: &Registry,
+    kind: &str,
+    wanted: &SearchTerms,
+    start: usize,
+) -> Result<Vec<DocumentRow>, StorageError> {
     let mut names = registry.document_names()?;
     names.retain(|name| !is_account(name) && (kind.is_empty() || name.kind_text() == kind));
     let mut rows = Vec::new();
     let mut to_skip = start;
-    for name in names.into_iter().filter(|name| name.as_str().contains(wanted)) {
+    for name in names.into_iter().filter(|name| wanted.is_in([name.as_str()])) {
         let Some((_, version)) = registry.document_version(&name, None)? else { continue };
         let Some(text) = &version.text else { continue };
         if to_skip > 0 {
@@ -127,7 +134,7 @@ fn changed(time_ms: u64, actor: &str, now_ms: u64) -> Markup {
 ///
 /// # Errors
 /// 404 if there is no such document, and 403 for an account.
-pub(super) async fn one(node: &Node, registry: Registry, name: &str) -> Result<Markup, HttpError> {
+pub(super) async fn one(node: &Node, registry: Registry, name: &str, url: &str) -> Result<Markup, HttpError> {
     let unknown = || HttpError::not_found(Code::NameUnknown, format!("there is no document {name}"));
     let name: DocumentName = name.parse().map_err(|_| unknown())?;
     if is_account(&name) {
@@ -159,7 +166,7 @@ pub(super) async fn one(node: &Node, registry: Registry, name: &str) -> Result<M
         }
         @if !earlier.is_empty() {
             h2 { "Earlier versions" }
-            @for (revision, version) in earlier { (earlier_version(&name, *revision, version, now_ms)) }
+            @for (revision, version) in earlier { (earlier_version(url, &name, *revision, version, now_ms)) }
         }
         small { code { "flotilla history " (name) } " lists all versions." }
     })
@@ -201,14 +208,14 @@ fn details(name: &DocumentName, revision: u64, version: &DocumentVersion, now_ms
     }
 }
 
-fn earlier_version(name: &DocumentName, revision: u64, version: &DocumentVersion, now_ms: u64) -> Markup {
+fn earlier_version(url: &str, name: &DocumentName, revision: u64, version: &DocumentVersion, now_ms: u64) -> Markup {
     html! { details {
         summary { "Revision " (revision) " " small { (changed(version.time_ms, &version.actor, now_ms)) } }
         div.stack {
             @if let Some(text) = &version.text {
                 pre { code { (text) } }
                 p { "To restore this version:" }
-                (ui::command(format!("flotilla rollback {name} --to {revision}")))
+                (ui::flotilla_command(url, &format!("rollback {name} --to {revision}")))
             } @else {
                 p { "The document was deleted." }
             }

@@ -12,6 +12,7 @@ use crate::api::repositories::QuotaUse;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{client, query};
 use crate::node::Node;
+use crate::pages::addresses::public_url;
 use crate::pages::layout::{Page, Section};
 use crate::pages::ui;
 use crate::registry::view::View;
@@ -28,7 +29,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let freshness = node.catch_up().await?;
     let registry = View::of(&request)?.everything()?;
     if let Some(name) = query(&request, "document") {
-        let content = documents::one(&node, registry, &name).await?;
+        let content = documents::one(&node, registry, &name, &public_url(&request)).await?;
         return Ok(Page { freshness, ..Page::new(&name, Section::Administration, &client) }.show(&content));
     }
 
@@ -69,8 +70,8 @@ fn meters(quotas: &[QuotaUse]) -> Markup {
     html! { div.quotas {
         @for quota in quotas {
             div.stat {
-                strong { (quota.repositories) }
-                (ui::meter(&format!("Storage of {}", quota.repositories), quota.used_bytes, quota.limit_bytes))
+                strong { (quota.name()) }
+                (ui::meter(&format!("Storage of {}", quota.name()), quota.used_bytes, quota.limit_bytes))
                 small { (quota) }
             }
         }

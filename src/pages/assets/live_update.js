@@ -6,7 +6,7 @@ let timer, changes, hasMissed, updated = new Date();
 async function update() {
   if (document.hidden) return;
   const focused = document.activeElement;
-  const isInUse = main().querySelector("details[open]") || (main().contains(focused) && focused.matches("input, select, button, summary"));
+  const isInUse = main().querySelector("details[open], input:checked") || (main().contains(focused) && focused.matches("input, select, button, summary"));
   if (isInUse || !getSelection().isCollapsed) {
     if (new Date() - updated > 30000) warn();
     return soon(2000);

@@ -182,10 +182,10 @@ mod tests {
     }
 
     #[test]
-    fn html_and_images_are_left_out() {
+    fn only_the_text_of_html_and_images_is_shown() {
         for (markdown, expected) in [
             ("<script>alert(1)</script>", ""),
-            ("<form action=/logout><button>Promote</button></form>", ""),
+            ("<form action=/logout><button>Promote</button></form>", "<p>Promote<br></p>"),
             ("a <a class=button href=/x>b</a>", "<p>a b</p>"),
             ("![&lt;b&gt; logo](https://example.com/a.png)", "<p>&lt;b&gt; logo</p>"),
             ("&lt;script&gt; `<i>`", "<p>&lt;script&gt; <code>&lt;i&gt;</code></p>"),

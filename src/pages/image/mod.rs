@@ -27,7 +27,6 @@ use crate::node::Node;
 use crate::registry::image::Artifact;
 use crate::registry::view::{Repository, View};
 use crate::trust::inspection::{Inspection, READ_TIMEOUT, Wanted};
-use crate::values::escape;
 pub(super) use attachments::download;
 use stored::{Image, unknown};
 use tabs::ImageTab;
@@ -106,7 +105,7 @@ pub(super) async fn show(
         ImageTab::Manifest => configuration::manifest_tab(&page.image.document),
     };
     let content = html! {
-        (summary::of(&page)?)
+        (summary::of(&page, tab)?)
         (tabs::row(&page, tab))
         (below)
     };
@@ -129,7 +128,7 @@ impl RequestedImage<'_> {
         let url = addresses::public_url(self.request);
         html! { div {
             small { (purpose) }
-            (ui::command(format!("flotilla {arguments} --url {}", escape::argument(&url))))
+            (ui::flotilla_command(&url, arguments))
         } }
     }
 }

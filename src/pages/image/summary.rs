@@ -5,6 +5,7 @@ use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
 use super::ImagePage;
+use super::tabs::ImageTab;
 use crate::pages::actions::PageAction;
 use crate::pages::addresses;
 use crate::pages::ui::{self, Heading, Icon, Tone, ago_at, capitalized, limited};
@@ -16,10 +17,12 @@ use crate::values::timestamp::last_days;
 const PLATFORMS_MAX: usize = 3;
 
 /// The top of the page.
-pub(super) fn of(page: &ImagePage<'_>) -> Result<Markup, StorageError> {
+pub(super) fn of(page: &ImagePage<'_>, tab: ImageTab) -> Result<Markup, StorageError> {
     let oci = &page.named.node.oci;
     let refusal = oci.block_refusal(&page.image.digest)?.or(oci.block_refusal(&page.shown().digest)?);
     let pull = Artifact::of(&page.image.manifest).pull(&page.full_name, addresses::is_plain(page.named.request));
+    // On a phone, only the overview has room for all of this.
+    let is_minor = tab != ImageTab::Overview;
     Ok(html! {
         (heading(page))
         @if let Some(refusal) = &refusal {
@@ -27,7 +30,7 @@ pub(super) fn of(page: &ImagePage<'_>) -> Result<Markup, StorageError> {
         } @else if page.inspection.blocked.is_some() {
             (ui::note(Tone::Bad, "One of its platforms is blocked, so pods with this image are denied."))
         } @else {
-            (ui::command(pull))
+            div.minor[is_minor] { (ui::command(pull)) }
         }
         @if page.image.document.is_null() && refusal.is_none() {
             (ui::note(Tone::Warning, "The manifest is too large to be shown here."))
@@ -35,7 +38,7 @@ pub(super) fn of(page: &ImagePage<'_>) -> Result<Markup, StorageError> {
         @if let Some(reason) = &page.shown().config_failure {
             (ui::note(Tone::Warning, format!("Some details are missing, because the configuration cannot be read: {reason}.")))
         }
-        (figures(page))
+        div.minor[is_minor] { (figures(page)) }
     })
 }
 

@@ -15,6 +15,7 @@ use crate::http::request::query;
 use crate::pages::addresses::{self, ROWS, SKIPPED_MAX, in_query};
 use crate::pages::paths::{is_in_path, manifests_beginning, repositories_in};
 use crate::pages::repository::RepositoryOrigin;
+use crate::pages::search::terms::SearchTerms;
 use crate::pages::ui::limited;
 use crate::registry::image::ShortDigest;
 use crate::registry::view::{Repository, View};
@@ -138,6 +139,7 @@ impl ListQuery {
             None if search.is_empty() => true,
             None => self.find_described(examiner, view, &mut described)?,
         };
+        let terms = SearchTerms::of(search.split('@').next().unwrap_or_default());
         let can_be_name = !search.starts_with("sha256:") && !search.starts_with('@');
         let folders = RefCell::new(BTreeMap::new());
         let is_wanted = |name: &RepositoryName| {
@@ -145,7 +147,7 @@ impl ListQuery {
             if !is_in_path(name, &self.path) {
                 return false;
             }
-            if can_be_name && is_found(name, search) {
+            if can_be_name && terms.is_repository(name.as_str()) {
                 return true;
             }
             manifests.contains_key(name) || described.contains(name)
@@ -200,9 +202,10 @@ impl ListQuery {
         view: &View,
         found: &mut HashSet<RepositoryName>,
     ) -> Result<bool, StorageError> {
+        let terms = SearchTerms::of(&self.search);
         let mut releases = Vec::new();
         for (repository, bytes) in repositories_in(view, &self.path)? {
-            if !is_found(repository.name(), &self.search) {
+            if !terms.is_repository(repository.name().as_str()) {
                 releases.push(SynopsisOf::Release { repository, bytes });
             }
         }
@@ -211,7 +214,8 @@ impl ListQuery {
         for (release, synopsis) in releases.iter().zip(examiner.synopses(&releases, ReadingEffort::Usual)?) {
             is_complete &= synopsis.as_ref().is_some_and(|synopsis| !synopsis.is_partly_read);
             if let SynopsisOf::Release { repository, .. } = release
-                && synopsis.is_some_and(|synopsis| synopsis.description.to_lowercase().contains(&self.search))
+                && synopsis
+                    .is_some_and(|synopsis| terms.rank(repository.name().as_str(), &synopsis.description).is_some())
             {
                 found.insert(repository.name().clone());
             }
@@ -289,30 +293,4 @@ fn count_namesakes(folders: &mut BTreeMap<String, u64>, view: &View) -> Result<(
         }
     }
     Ok(())
-}
-
-/// Whether a repository is found by a part of its name, or by the whole name of an image, as in `docker pull`.
-fn is_found(repository: &RepositoryName, search: &str) -> bool {
-    let path = search.trim_start_matches("docker://").split('@').next().unwrap_or_default();
-    let path = path.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(path, |(path, _)| path);
-    let is_host = |host: &str| host.strip_suffix('/').is_some_and(|host| !host.contains('/'));
-    repository.as_str().contains(path) || path.strip_suffix(repository.as_str()).is_some_and(is_host)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_repository_is_found_by_a_part_of_its_name_and_by_the_name_of_an_image() {
-        let repository = "team/app".parse().unwrap();
-        for search in
-            ["", "app", "team/", "team/app:v1", "r.example:5000/team/app", "docker://r.example/team/app@sha256:0"]
-        {
-            assert!(is_found(&repository, search), "{search}");
-        }
-        for search in ["apps", "r.example/other/team/app", "r.example:5000", "xteam/app"] {
-            assert!(!is_found(&repository, search), "{search}");
-        }
-    }
 }

@@ -10,6 +10,7 @@ use crate::access::Client;
 use crate::http::request::query;
 use crate::pages::actions::{Offers, PageAction};
 use crate::pages::addresses::{self, ROWS, in_query};
+use crate::pages::search::terms::SearchTerms;
 use crate::pages::ui::{self, Icon, Tone, limited};
 use crate::registry::view::Repository;
 use crate::trust::inspection::{Assurance, Examiner, Fact, ImageWithTags, Inspection, Topic, Wanted, WantedRows};
@@ -62,14 +63,16 @@ impl ImageFilter {
         repository: &Repository,
         images: &[ImageWithTags],
     ) -> Result<ImageRows, StorageError> {
-        let is_wanted = |tag: &&Tag| tag.as_str().contains(&self.search);
-        let mut found = Vec::from_iter(images.iter().filter(|image| image.tags.iter().any(|tag| is_wanted(&tag))));
+        let terms = SearchTerms::of(&self.search);
+        let is_wanted = |tag: &Tag, image: &Digest| terms.is_tag(repository.name().as_str(), tag.as_str(), image);
+        let mut found =
+            Vec::from_iter(images.iter().filter(|image| image.tags.iter().any(|tag| is_wanted(tag, &image.digest))));
         if self.by_version {
             found.sort_unstable_by_key(|image| image.place_by_version);
         }
         let mut rows = Vec::new();
         for ImageWithTags { digest, tags, newest, .. } in found.iter().skip(self.skipped).take(ROWS) {
-            let shown = Vec::from_iter(tags.iter().filter(is_wanted).take(ROW_TAGS_MAX).cloned());
+            let shown = Vec::from_iter(tags.iter().filter(|tag| is_wanted(tag, digest)).take(ROW_TAGS_MAX).cloned());
             rows.push(ImageRow {
                 other_tags: tags.len() - shown.len(),
                 tags: shown,
@@ -96,6 +99,7 @@ impl ImagesTab<'_> {
         html! {
             @if found.total > 1 || !self.filter.search.is_empty() { (self.form()) }
             @if found.rows.is_empty() { (self.nothing(found.total)) } @else { (self.table(&found.rows)) }
+            (self.offers.selection_form(self.repository, !found.rows.is_empty()))
             @if found.total > 0 { (self.pager(found)) }
         }
     }
@@ -213,6 +217,7 @@ impl ImagesTab<'_> {
 
     fn tags(&self, row: &ImageRow) -> Markup {
         html! { div.row {
+            (self.offers.checkbox(self.repository, row.image.digest, &row.tags))
             @for tag in &row.tags { (ui::tag(tag.as_str(), &addresses::of_image(self.repository, tag))) }
             @if row.other_tags > 0 { small { "and " (ui::counted(row.other_tags as u64, "other tag", "other tags")) } }
             @if row.image.blocked.is_some() { (ui::badge(Tone::Bad, Some(Icon::Blocked), "Blocked")) }

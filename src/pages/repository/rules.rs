@@ -34,6 +34,8 @@ pub(super) struct RepositoryRules {
     kept_scans: Option<usize>,
     /// How long an image without a tag is kept; `None` if it stays.
     untagged_ms: Option<u64>,
+    /// Whether that only holds for images whose last tag a rule selects.
+    is_selective: bool,
 }
 
 impl RepositoryRules {
@@ -63,9 +65,13 @@ impl RepositoryRules {
             quotas,
             immutable: rules.immutable_in(repository).map(|(name, tags)| (name.to_owned(), tags.to_owned())).collect(),
             knows_retention: retention.is_some(),
-            deleted_tags: retention.as_ref().and_then(|retention| retention.kept(repository)).map(|kept| kept.reason()),
+            deleted_tags: retention
+                .as_ref()
+                .and_then(|retention| retention.kept(repository))
+                .map(|kept| kept.in_words()),
             kept_scans: retention.as_ref().and_then(|retention| retention.kept_scans(repository)),
             untagged_ms: rules.untagged_after_ms(repository),
+            is_selective: rules.untagged_due_ms(repository, 0, None).is_none(),
         })
     }
 
@@ -89,6 +95,9 @@ impl RepositoryRules {
         let own = own.into_iter().find(|permission| client.may(*permission, Some(repository)));
         html! {
             @if let Some(own) = own { p { "You may " (in_words(own)) "." } }
+            @for team in client.memberships().into_iter().filter(|team| team.paths.contains(repository)) {
+                (ui::owners(team))
+            }
             @if !self.subjects.is_empty() { (self.subjects_table()) }
             @if self.subjects.len() > SUBJECTS_MAX {
                 p.muted { "Only the first " (SUBJECTS_MAX) " of " (self.subjects.len()) " are listed." }
@@ -115,8 +124,8 @@ impl RepositoryRules {
             @for quota in &self.quotas {
                 dt { "Quota" }
                 dd {
-                    (quota) " for " code { (quota.repositories) }
-                    (ui::meter(&format!("Quota for {}", quota.repositories), quota.used_bytes, quota.limit_bytes))
+                    (quota) " for " code { (quota.name()) }
+                    (ui::meter(&format!("Quota for {}", quota.name()), quota.used_bytes, quota.limit_bytes))
                 }
             }
             dt { "Immutable tags" }
@@ -131,8 +140,8 @@ impl RepositoryRules {
 
     fn retention(&self) -> Markup {
         html! {
-            @if let Some(reason) = &self.deleted_tags {
-                p { "Deletes tags that are " (reason) "." }
+            @if let Some(sentences) = &self.deleted_tags {
+                p { (sentences) }
             } @else if self.knows_retention {
                 p { "No rule deletes its tags." }
             } @else {
@@ -142,7 +151,11 @@ impl RepositoryRules {
                 p { "Each image keeps " (ui::counted(count as u64, "scan", "scans")) "." }
             }
             @if let Some(age_ms) = self.untagged_ms {
-                p { "Deletes images that have had no tag for " (duration(Duration::from_millis(age_ms))) "." }
+                p {
+                    "Deletes images that have had no tag for " (duration(Duration::from_millis(age_ms)))
+                    @if self.is_selective { ", if a rule selects the tag that they had last" }
+                    "."
+                }
             }
         }
     }

@@ -1,7 +1,7 @@
 //! One search for repositories, tags, digests, commits and vulnerabilities.
 
 mod groups;
-mod terms;
+pub(super) mod terms;
 
 use actix_web::{HttpRequest, HttpResponse, web};
 use flotilla_storage::StorageError;

@@ -1,5 +1,7 @@
 //! What a text in the search field may mean. It can mean several things: `2cab84f0d1e2` may be a tag, a commit or a digest.
 
+use flotilla_storage::Digest;
+
 use crate::registry::image::{ImageName, ShortDigest};
 use crate::trust::inspection::ListedFinding;
 use crate::trust::scans::Question;
@@ -21,7 +23,7 @@ const ADVISORIES: [&str; 14] = [
 
 /// The meanings of a text.
 #[derive(Debug, Clone, Default)]
-pub(super) struct SearchTerms {
+pub(in crate::pages) struct SearchTerms {
     /// Parts of a name, a description or a tag, in lower case. Empty if the text is only a digest.
     pub(super) words: Vec<String>,
     /// The tag in the name of an image, in lower case.
@@ -36,7 +38,7 @@ pub(super) struct SearchTerms {
 }
 
 impl SearchTerms {
-    pub(super) fn of(text: &str) -> Self {
+    pub(in crate::pages) fn of(text: &str) -> Self {
         let lower = text.trim().to_lowercase();
         let name = PREFIXES.iter().fold(lower.as_str(), |rest, prefix| rest.strip_prefix(*prefix).unwrap_or(rest));
         let mut terms = Self { id: text.trim().to_owned(), ..Self::default() };
@@ -63,13 +65,40 @@ impl SearchTerms {
                 terms.words = vec![without_host(&image.path).to_owned()];
                 terms.tag = image.tag.map(String::from);
             }
-            _ => terms.words = name.split_whitespace().take(WORDS_MAX).map(str::to_owned).collect(),
+            _ => {
+                terms.words = {
+                    let words = name.split_whitespace().flat_map(|word| without_host(word).split(':'));
+                    words.filter(|word| !word.is_empty()).take(WORDS_MAX).map(str::to_owned).collect()
+                }
+            }
         }
         terms
     }
 
+    /// Whether each word is in one of these texts. An empty search finds everything.
+    pub(in crate::pages) fn is_in<'a>(&self, texts: impl IntoIterator<Item = &'a str>) -> bool {
+        if self.words.is_empty() {
+            return self.id.is_empty();
+        }
+        let all = Vec::from_iter(texts).join("\n").to_lowercase();
+        self.words.iter().chain(&self.tag).all(|word| all.contains(word))
+    }
+
+    /// Whether a repository is found by its name, also as a part of the name of an image.
+    pub(in crate::pages) fn is_repository(&self, name: &str) -> bool {
+        if self.words.is_empty() { self.id.is_empty() } else { self.missing_in(name).is_empty() }
+    }
+
+    /// Whether a tag of a repository is found, by itself or by the digest of its image.
+    pub(in crate::pages) fn is_tag(&self, repository: &str, tag: &str, image: &Digest) -> bool {
+        self.is_in([tag])
+            || !self.tags(repository, tag).is_empty()
+            || self.is_commit_tag(tag)
+            || self.digest.as_ref().is_some_and(|short| image.to_string().starts_with(&short.to_string()))
+    }
+
     /// How well a repository matches, where less is better; `None` if it does not.
-    pub(super) fn rank(&self, name: &str, description: &str) -> Option<RepositoryRank> {
+    pub(in crate::pages) fn rank(&self, name: &str, description: &str) -> Option<RepositoryRank> {
         if let [word] = &self.words[..]
             && (name == word.as_str() || name.rsplit('/').next() == Some(word.as_str()))
         {
@@ -128,7 +157,7 @@ impl SearchTerms {
 
 /// Where the words were found. The best comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum RepositoryRank {
+pub(in crate::pages) enum RepositoryRank {
     WholeName,
     PartOfName,
     Description,
@@ -149,6 +178,30 @@ fn without_host(path: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn filters_understand_what_the_search_understands() {
+        let image = Digest::of(flotilla_storage::Algorithm::Sha256, b"");
+        for text in [
+            "",
+            "snapshot",
+            ":2.1-SNAPSHOT",
+            "2.1 Snap",
+            "docker pull r.example/team/app:2.1-SNAPSHOT",
+            "sha256:e3b0c44298fc",
+        ] {
+            assert!(SearchTerms::of(text).is_tag("team/app", "2.1-SNAPSHOT", &image), "{text}");
+        }
+        for text in ["3", "app", "other:2.1-SNAPSHOT", "sha256:000000000000"] {
+            assert!(!SearchTerms::of(text).is_tag("team/app", "2.1-SNAPSHOT", &image), "{text}");
+        }
+        for text in ["", "APP", "app team", "docker://r.example:5000/team/app:v1"] {
+            assert!(SearchTerms::of(text).is_repository("team/app"), "{text}");
+        }
+        for text in ["apps", "r.example/other/team/app", "r.example:5000", "xteam/app"] {
+            assert!(!SearchTerms::of(text).is_repository("team/app"), "{text}");
+        }
+    }
 
     #[test]
     fn a_repository_is_found_by_words_in_any_order_and_by_the_name_of_an_image() {

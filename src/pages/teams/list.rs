@@ -14,6 +14,7 @@ use crate::http::request::{client, query};
 use crate::node::Node;
 use crate::pages::addresses::{self, in_query};
 use crate::pages::layout::{Page, Section};
+use crate::pages::search::terms::SearchTerms;
 use crate::pages::ui::{self, Heading, Icon};
 use crate::registry::view::View;
 
@@ -43,7 +44,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let paging = Paging { address, skipped: addresses::skipped(&request) };
     let view = View::of(&request)?;
     let rules = node.consensus.rules();
-    let wanted = search.to_lowercase();
+    let wanted = SearchTerms::of(&search);
     let list = blocking_http(move || read(&view, &rules, &wanted, paging)).await?;
 
     let lead = html! {
@@ -66,8 +67,8 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     Ok(Page { freshness, ..Page::new("Teams", Section::Teams, &client) }.show(&content))
 }
 
-/// Does blocking I/O. `wanted` is in lower case.
-fn read(view: &View, rules: &Rules, wanted: &str, paging: Paging) -> Result<TeamList, StorageError> {
+/// Does blocking I/O.
+fn read(view: &View, rules: &Rules, wanted: &SearchTerms, paging: Paging) -> Result<TeamList, StorageError> {
     let teams = view.teams()?;
     let matching = Vec::from_iter(teams.iter().filter(|team| is_match(team, wanted)));
     let mut rows = Vec::new();
@@ -77,10 +78,9 @@ fn read(view: &View, rules: &Rules, wanted: &str, paging: Paging) -> Result<Team
     Ok(TeamList { rows, matching: matching.len(), has_teams: !teams.is_empty(), paging })
 }
 
-fn is_match(team: &Team, wanted: &str) -> bool {
-    team.name.contains(wanted)
-        || team.paths.iter().any(|path| path.contains(wanted))
-        || team.owners.iter().flatten().any(|owner| owner.to_lowercase().contains(wanted))
+fn is_match(team: &Team, wanted: &SearchTerms) -> bool {
+    let owners = team.owners.iter().flatten().map(String::as_str);
+    wanted.is_in(team.paths.iter().chain(owners).chain([team.name.as_str()]))
 }
 
 fn filter(search: &str) -> Markup {

@@ -1,7 +1,7 @@
 //! What a team stores, against its quotas.
 
 use bytesize::ByteSize;
-use flotilla_raft::rules::Rules;
+use flotilla_raft::rules::{Quota, Rules};
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
@@ -16,8 +16,8 @@ pub(super) struct TeamStorage {
     bytes: u64,
     /// The quotas within its paths.
     pub(super) quotas: Vec<QuotaUse>,
-    /// The pattern of a quota for the whole team; `None` if it has several paths.
-    whole: Option<String>,
+    /// The `repositories` of a quota for the whole team; empty if it has several paths.
+    whole: Vec<String>,
 }
 
 impl TeamStorage {
@@ -25,8 +25,8 @@ impl TeamStorage {
     pub(super) fn of(view: &View, rules: &Rules, team: &Team) -> Result<Self, StorageError> {
         let PathStorage { paths, quotas } = PathStorage::of(view, rules, &team.paths.outermost())?;
         let whole = match paths.as_slice() {
-            [only] => Some(format!("{}/**", only.path)),
-            _ => None,
+            [only] => vec![format!("{}/**", only.path), Quota::for_path(&only.path, 0).repositories],
+            _ => Vec::new(),
         };
         let repositories = paths.iter().map(|path| path.repositories).sum();
         let bytes = paths.iter().map(|path| path.bytes).sum();
@@ -45,14 +45,14 @@ impl TeamStorage {
         html! {
             (meter(quota))
             (percent(quota)) "% of " (ByteSize(quota.limit_bytes).to_string())
-            @if self.whole.as_ref() != Some(&quota.repositories) { " for " code { (quota.repositories) } }
+            @if !self.whole.contains(&quota.repositories) { " for " code { (quota.name()) } }
         }
     }
 }
 
 /// How full a quota is, as a bar.
 pub(super) fn meter(quota: &QuotaUse) -> Markup {
-    ui::meter(&format!("Use of the quota for {}", quota.repositories), quota.used_bytes, quota.limit_bytes)
+    ui::meter(&format!("Use of the quota for {}", quota.name()), quota.used_bytes, quota.limit_bytes)
 }
 
 fn percent(quota: &QuotaUse) -> u64 {

@@ -75,7 +75,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         TeamTab::Members => members::tab(&overview, &offers, &paging),
         TeamTab::Robots => robots::tab(&overview, &offers, &paging),
         TeamTab::Changes => changes::tab(&node, &overview).await?,
-        TeamTab::Retention => retention::tab(&request, &overview, &paging).await?,
+        TeamTab::Retention => retention::tab(&node, &request, &overview, &offers, &paging).await?,
         TeamTab::Unused => unused::tab(&node, &request, &overview, &offers, &paging).await?,
         TeamTab::Deleted => deleted::tab(&node, &request, &overview, &offers, &paging).await?,
     };
@@ -83,8 +83,11 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let tabs = Vec::from_iter(offered.iter().map(|tab| Tab::new(tab.name(), tab.address(team))));
     let content = html! {
         (heading(team))
-        (figures(&overview))
-        small { "What repositories share counts in each of them, for the storage and for quotas." }
+        div.figures-first { (figures(&overview)) }
+        small.minor {
+            "What repositories share counts in each of them, for the storage and for quotas. "
+            "The storage includes deleted images that can be restored; quotas have a separate allowance for them."
+        }
         (ui::tabs("About this team", &tabs, current.name()))
         (body)
     };

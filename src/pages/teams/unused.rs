@@ -2,7 +2,7 @@
 
 use actix_web::HttpRequest;
 use bytesize::ByteSize;
-use flotilla_raft::{RepositoryName, Tag};
+use flotilla_raft::RepositoryName;
 use maud::{Markup, html};
 
 use super::overview::TeamOverview;
@@ -71,11 +71,7 @@ fn table(list: &UnusedList, rows: &Markup, paging: &Paging) -> Markup {
             " " (MEANING)
             @if listed < list.total { " Only the largest " (ui::number(listed)) " are listed." }
         }
-        p {
-            "Deleting the tags of an image frees no space, unless a retention rule or " code { "collect_untagged" }
-            " then deletes the image. To delete the image itself, run " code { "flotilla tag delete REPOSITORY@DIGEST" }
-            ". Layers that other images share are kept."
-        }
+        p { "Deleting an image makes room in a quota at once, except for the layers that other images share." }
         (ui::flowing_table("List of unused images", &head, rows))
         (paging.pager(list.images.len(), "The largest come first."))
     }
@@ -85,12 +81,7 @@ fn row(view: &View, offers: &Offers, image: &UnusedImage, now_ms: u64) -> Markup
     let Ok(repository) = image.repository.parse::<RepositoryName>() else { return html! {} };
     let address = addresses::of_image(&repository, image.digest);
     let may_open = view.sees(&repository);
-    let tags: Vec<Tag> = image.tags.iter().filter_map(|tag| tag.parse().ok()).collect();
-    let delete = if tags.is_empty() {
-        html! {}
-    } else {
-        offers.button(&PageAction::DeleteTagsOf { repository, tags, image: image.digest })
-    };
+    let delete = offers.button(&PageAction::DeleteImage { repository, image: image.digest });
     html! { tr {
         td.name {
             @if may_open { a href=(address) { (image.repository) } } @else { (image.repository) }

@@ -8,6 +8,9 @@ mod trust;
 
 use maud::{Markup, Render, html};
 
+use crate::documents::teams::Team;
+use crate::values::escape;
+
 pub(super) use advisory::advisory;
 pub(super) use icons::Icon;
 pub(super) use moment::{moment, to_minute, with_exact_time, with_readable_times, with_seconds};
@@ -188,4 +191,17 @@ pub(super) fn pager(summary: impl Render, previous: Option<String>, next: Option
         @if let Some(previous) = previous { a.button rel="prev" href=(previous) { "Previous page" } }
         @if let Some(next) = next { a.button rel="next" href=(next) { "Next page" } }
     } }
+}
+
+/// Tells a member of a team whom to ask.
+pub(super) fn owners(team: &Team) -> Markup {
+    html! { div.row {
+        span { "Owners of the team " (team.name) ":" }
+        @for owner in team.owners.iter().flatten() { (account(owner)) }
+    } }
+}
+
+/// A command of `flotilla` for the registry at a URL.
+pub(super) fn flotilla_command(url: &str, arguments: &str) -> Markup {
+    command(format!("flotilla {arguments} --url {}", escape::argument(url)))
 }

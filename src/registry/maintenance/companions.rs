@@ -51,10 +51,17 @@ impl Maintenance {
 
     /// Whether an orphan has waited long enough for its image, because a signature may be pushed first. `moved_ms` is
     /// when the tag last moved, in milliseconds since the Unix epoch.
-    pub(super) fn has_waited(&self, repository: &RepositoryName, moved_ms: u64) -> bool {
+    pub(super) fn has_waited(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        digest: &Digest,
+        moved_ms: u64,
+    ) -> Result<bool, StorageError> {
+        let of_image = self.consensus.registry().last_tag(repository, digest)?;
         let rules = self.consensus.rules();
         let arrived_ms = moved_ms.saturating_add(rules.garbage_grace_ms());
-        let due_ms = rules.untagged_due_ms(repository, moved_ms).map(|due_ms| due_ms.max(arrived_ms));
-        due_ms.is_some_and(|due_ms| due_ms <= self.consensus.agreed_now_ms())
+        let due_ms = rules.untagged_due_ms(repository, moved_ms, of_image.as_ref().or(Some(tag)));
+        Ok(due_ms.is_some_and(|due_ms| due_ms.max(arrived_ms) <= self.consensus.agreed_now_ms()))
     }
 }

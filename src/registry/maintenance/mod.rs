@@ -12,6 +12,7 @@ mod deletion_warnings;
 mod error;
 mod image_use;
 mod in_use;
+mod newest;
 mod notice;
 mod overview;
 mod pull_tally;

@@ -59,7 +59,7 @@ impl Maintenance {
             }
             // Each manifest with the number of tags that it loses, as `size_of` wants them.
             let mut manifests = HashMap::new();
-            let mut oldest_ms = u64::MAX;
+            let mut due_times_ms = Vec::new();
             for row in registry.walk_manifests(&repository) {
                 if manifests.len() == MEASURED_MAX || Instant::now() >= deadline {
                     search.is_incomplete = true;
@@ -68,7 +68,8 @@ impl Maintenance {
                 let (digest, Some(record)) = row? else { continue };
                 if let Some(since_ms) = registry.without_tag_since_ms(&repository, &digest, &record)? {
                     manifests.insert(digest, 0);
-                    oldest_ms = oldest_ms.min(since_ms);
+                    let last_tag = registry.last_tag(&repository, &digest)?;
+                    due_times_ms.extend(rules.untagged_due_ms(&repository, since_ms, last_tag.as_ref()));
                 }
             }
             if manifests.is_empty() {
@@ -79,7 +80,7 @@ impl Maintenance {
             search.repositories.push(UntaggedCount {
                 images: manifests.len() as u64,
                 bytes: self.size_of(&repository, manifests)?,
-                due_ms: if is_followed { None } else { rules.untagged_due_ms(&repository, oldest_ms) },
+                due_ms: if is_followed { None } else { due_times_ms.into_iter().min() },
                 is_followed,
                 is_cached: upstreams.iter().any(|upstream| upstream.remote(&repository).is_some()),
                 repository,

@@ -1,8 +1,7 @@
 //! Deletes tags that the retention rules do not keep. Their manifests become untagged, and are collected like all
 //! others.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,6 +16,7 @@ use uuid::Uuid;
 
 use super::companions::TagRole;
 use super::in_use::{COMMAND_TIMEOUT, InUse, LEADER_TIMEOUT};
+use super::newest::{NewestTags, TagPosition};
 use super::notice::NOTICE;
 use super::{CollectError, Maintenance};
 use crate::documents::in_force::Versioned;
@@ -348,38 +348,39 @@ impl Maintenance {
         // The same gives an import its notice, without holding up the rest of its repository.
         let imports_until_ms = kept.and_then(|kept| kept.imports_until_ms).unwrap_or(u64::MAX);
         let is_left_alone = |tag: &ExpiredTag| tag.moved_ms > future_ms || tag.imported_ms > imports_until_ms;
-        // For each role, the oldest of the newest tags is on top.
-        let mut newest = BTreeMap::<TagRole, BinaryHeap<_>>::new();
+        let rules = kept.map_or(&[][..], |kept| &kept.rules);
+        let mut newest = BTreeMap::<TagRole, Vec<NewestTags<'_>>>::new();
         self.each_tag(repository, planned, |tag| {
-            let newest = newest.entry(role(&tag)?).or_default();
+            let of_role =
+                newest.entry(role(&tag)?).or_insert_with(|| rules.iter().copied().map(NewestTags::new).collect());
             if !is_left_alone(&tag) {
-                newest.push(Reverse(position(&tag)));
-            }
-            if newest.len() > kept.map_or(0, |kept| kept.newest) {
-                newest.pop();
+                for of_rule in of_role {
+                    of_rule.add(position(&tag), tag.digest);
+                }
             }
             Ok(())
         })?;
+
         let has_images = newest.contains_key(&TagRole::Release) || newest.contains_key(&TagRole::Lookalike);
-        let rule_reason: Option<Arc<str>> = kept.map(|kept| kept.reason().into());
-        let by_rule = |role: TagRole, tag: &ExpiredTag| {
+        let is_among_newest = |role: TagRole, tag: &ExpiredTag| {
             // A tag that has changed its role since the first pass waits for the next run.
-            let oldest_kept = newest.get(&role)?.peek();
-            let is_among_newest = oldest_kept.is_some_and(|Reverse(oldest)| position(tag) >= *oldest);
-            if is_among_newest { None } else { rule_reason.clone() }
+            let Some(of_role) = newest.get(&role) else { return true };
+            of_role.iter().any(|of_rule| of_rule.includes(&position(tag), &tag.digest))
         };
         self.each_tag(repository, planned, |tag| {
+            let kept = kept.and_then(|kept| kept.for_tag(&tag.tag));
             let reason = match role(&tag)? {
                 _ if is_left_alone(&tag) => None,
                 TagRole::Companion => None,
-                TagRole::Orphan if !self.has_waited(repository, self.arrived_ms(&tag)?) => None,
+                TagRole::Orphan if !self.has_waited(repository, &tag.tag, &tag.digest, self.arrived_ms(&tag)?)? => None,
                 TagRole::Orphan if has_images => Some(ORPHANED.into()),
                 // A repository with nothing but signatures may hold the signatures of another registry, so only a rule
                 // deletes them.
-                other => by_rule(other, &tag),
+                other if is_among_newest(other, &tag) => None,
+                _ => kept.as_ref().map(|kept| kept.reason().into()),
             };
             match reason {
-                Some(reason) if !self.is_kept(&tag, kept, in_use)? => each(ExpiredTag { reason, ..tag }),
+                Some(reason) if !self.is_kept(&tag, kept.as_ref(), in_use)? => each(ExpiredTag { reason, ..tag }),
                 _ => Ok(()),
             }
         })
@@ -415,7 +416,7 @@ impl Maintenance {
         digest: &Digest,
         used_ms: u64,
     ) -> Result<bool, StorageError> {
-        let Some(within) = kept.pulled else { return Ok(false) };
+        let Some(within) = kept.pulled() else { return Ok(false) };
         let registry = self.consensus.registry();
         // No client could pull while the registry was off.
         let timeline = self.consensus.timeline()?;
@@ -566,9 +567,7 @@ impl Maintenance {
     }
 }
 
-/// The sort key that orders the tags of a repository from the oldest to the newest. Several tags may move in the same
-/// millisecond, as in an import, and one log entry may move several tags.
-fn position(tag: &ExpiredTag) -> (u64, u64, Tag) {
+fn position(tag: &ExpiredTag) -> TagPosition {
     (tag.moved_ms, tag.revision, tag.tag.clone())
 }
 

@@ -21,12 +21,15 @@ use super::restore::Restore;
 use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci, blocked, condition, counting, nesting, past, scans};
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::http::request::query_all;
+use crate::http::request::{query, query_all};
 use crate::http::{FLOTILLA_REVISION, checked, decimal};
 use crate::registry::view::{Handout, Item, Purpose, Repository};
 
 const OCI_SUBJECT: HeaderName = HeaderName::from_static("oci-subject");
 const OCI_TAG: HeaderName = HeaderName::from_static("oci-tag");
+
+/// How many manifests of a deleted index were left alone.
+pub(crate) const PLATFORMS_KEPT: HeaderName = HeaderName::from_static("flotilla-platforms-kept");
 
 /// The most `tag` parameters of one PUT; the specification asks for ten.
 const TAG_PARAMETERS_MAX: usize = 50;
@@ -402,11 +405,30 @@ pub(crate) async fn delete(
             return Err(HttpError::bad_request(Code::Unsupported, "conditions apply to tags, not to manifests"));
         }
         Ok(Reference::Digest(digest)) => {
-            oci.check_deletable(repository, Some(digest)).await?;
-            Command::DeleteManifest { repository: name, digest }
+            return delete_image(oci, repository, digest, query(request, "platforms").as_deref() == Some("true")).await;
         }
         Err(error) if reference.contains(':') => return Err(error),
         Err(_) => return Err(unknown(oci, reference)),
     };
     oci.remove(repository, command).await
+}
+
+async fn delete_image(
+    oci: &Oci,
+    repository: &Repository,
+    digest: Digest,
+    with_platforms: bool,
+) -> Result<HttpResponse, HttpError> {
+    oci.check_deletable(repository, Some(digest)).await?;
+    let reader = repository.clone();
+    let mut platforms = blocking_http(move || reader.images().digests(digest)).await?;
+    platforms.retain(|platform| *platform != digest);
+    let command = Command::DeleteManifest { repository: repository.name().clone(), digest };
+    let mut response = oci.remove(repository, command).await?;
+    if with_platforms {
+        oci.delete_unneeded(repository, platforms).await?;
+    } else if !platforms.is_empty() {
+        response.headers_mut().insert(PLATFORMS_KEPT, decimal(platforms.len() as u64));
+    }
+    Ok(response)
 }

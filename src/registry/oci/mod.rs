@@ -20,6 +20,7 @@ mod shared_rows;
 pub(crate) mod tags;
 pub(crate) mod uploads;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use actix_web::web::Payload;
@@ -147,6 +148,43 @@ impl Oci {
             return Ok(Some(Refusal::RepositoryUnknown));
         }
         Ok(Some(refusal))
+    }
+
+    /// Deletes those of some manifests that no tag and no remaining index needs. Returns these, and the last revision.
+    pub(crate) async fn delete_unneeded(
+        &self,
+        repository: &Repository,
+        mut left: Vec<Digest>,
+    ) -> Result<(BTreeSet<Digest>, u64), HttpError> {
+        let mut deleted = BTreeSet::new();
+        let mut last_revision = 0;
+        // A platform is needed until the last of its indexes is gone.
+        loop {
+            let before = deleted.len();
+            for &digest in &left {
+                let retention_revision = repository.retention_revision()?;
+                let command = Command::DeleteUnneededManifest {
+                    repository: repository.name().clone(),
+                    digest,
+                    retention_revision,
+                };
+                let Answer { revision, result } = self.consensus.propose(Uuid::new_v4(), command).await?;
+                last_revision = revision;
+                match result {
+                    Ok(_) => {
+                        deleted.insert(digest);
+                    }
+                    Err(Refusal::ManifestNeeded | Refusal::ManifestUnknown | Refusal::RepositoryUnknown) => {}
+                    Err(refusal) => return Err(HttpError::from(refusal).revision(revision)),
+                }
+            }
+            if deleted.len() == before {
+                break;
+            }
+            left.retain(|digest| !deleted.contains(digest));
+        }
+        self.consensus.wait_applied_everywhere(last_revision).await;
+        Ok((deleted, last_revision))
     }
 
     /// Checks that no tag of a repository is immutable. With `digest`, only checks the tags of that manifest. Apply

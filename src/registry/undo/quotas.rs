@@ -29,7 +29,7 @@ pub(super) fn refusal(registry: &Registry, rules: &Rules, steps: &[UndoStep]) ->
         for quota in rules.quotas(repository) {
             let added_bytes = added.entry(quota.repositories.as_str()).or_default();
             *added_bytes = added_bytes.saturating_add(bytes);
-            if registry.used_bytes(quota, repository)?.saturating_add(*added_bytes) > quota.bytes {
+            if registry.used_bytes_after(quota, *added_bytes)? > quota.bytes {
                 return Ok(Some(format!(
                     "the images that would return to {repository} exceed a quota: narrow the undo with --repository, \
                      --since or --until, or ask an administrator"
@@ -55,7 +55,7 @@ fn returning_bytes(
         blobs.extend(record.blobs.into_iter().chain(record.either).chain(record.mentions));
     }
     for blob in &blobs {
-        bytes = bytes.saturating_add(registry.shelved_bytes(repository, blob)?);
+        bytes = bytes.saturating_add(registry.set_aside_bytes(repository, blob)?);
     }
     Ok(bytes)
 }

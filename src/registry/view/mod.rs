@@ -234,7 +234,7 @@ impl View {
         if !may_know {
             return Ok(None);
         }
-        self.registry.used_bytes(quota, repository).map(Some)
+        self.registry.used_bytes(quota).map(Some)
     }
 
     /// How many repositories a path has, and the sum of their sizes in bytes; `None` unless the client may audit, or

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use actix_web::HttpRequest;
 use bytes::Bytes;
 use flotilla_raft::{
-    LinkRecord, ManifestRecord, Referrer, Registry, RepositoryDeletion, RepositoryName, Tag, TagRecord, WholeState as _,
+    DocumentKind, LinkRecord, ManifestRecord, Referrer, Registry, RepositoryDeletion, RepositoryName, Tag, TagRecord,
+    WholeState as _,
 };
 use flotilla_storage::{Digest, StorageError};
 
@@ -74,6 +75,32 @@ impl Repository {
     /// Whether the repository holds anything.
     pub(crate) fn exists(&self) -> Read<bool> {
         self.registry.repository_exists(&self.name)
+    }
+
+    /// Up to `limit` manifests that have no tag, belong to no other image and are not blocked. Walks the repository.
+    pub(crate) fn untagged_images(&self, limit: usize) -> Read<Vec<Digest>> {
+        let mut found = Vec::new();
+        for row in self.registry.walk_manifests(self.name()) {
+            let (digest, Some(record)) = row? else { continue };
+            let is_untagged = self.registry.without_tag_since_ms(self.name(), &digest, &record)?.is_some();
+            if is_untagged && !self.images().has_blocked(digest)? {
+                found.push(digest);
+            }
+            if found.len() == limit {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Whether a restore is running, even if it has completed this repository.
+    pub(crate) fn is_registry_restoring(&self) -> Read<bool> {
+        Ok(self.registry.restore()?.is_running())
+    }
+
+    /// The revision at which the retention rules last changed.
+    pub(crate) fn retention_revision(&self) -> Read<u64> {
+        self.registry.kind_revision(DocumentKind::Retention)
     }
 
     /// Whether it is copied from another site, so that clients cannot change it here.

@@ -3,6 +3,7 @@
 //! Anybody who may push can write the archive, so unpacking it has the budget of a report of the same size. Nothing is
 //! written to disk, and no link is followed.
 
+mod html;
 mod readme;
 #[cfg(test)]
 mod tests;
@@ -23,7 +24,7 @@ pub(crate) const ARCHIVE_TYPE: &str = "application/vnd.cncf.helm.chart.content.v
 const ENTRIES_MAX: usize = 10_000;
 
 /// How much of a README is read, in bytes. The Markdown parser cannot be interrupted, so this limits its work.
-pub(crate) const README_MAX: usize = 128 << 10;
+pub(crate) const README_MAX: usize = 256 << 10;
 
 /// How much of the values is read, in bytes.
 const VALUES_MAX: usize = 256 << 10;
@@ -102,7 +103,9 @@ impl HelmFiles {
         if matches!(folder, "" | "." | "..") {
             return Ok(());
         }
-        if self.readme.is_none() && name.eq_ignore_ascii_case("README.md") {
+        if self.readme.is_none()
+            && ["README.md", "README.txt", "README"].iter().any(|known| name.eq_ignore_ascii_case(known))
+        {
             let file = read_text(entry, README_MAX)?;
             let mut readme = Readme::parse(&file.text);
             readme.is_cut |= file.is_cut;

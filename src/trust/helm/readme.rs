@@ -1,14 +1,16 @@
 //! Turns Markdown into a tree of harmless elements. The tree has no room for HTML, images or attributes, so a page
 //! cannot show any.
 
-use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag};
+use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 use reqwest::Url;
+
+use super::html;
 
 /// How deep elements may be nested. Each level of a list takes two.
 pub(super) const DEPTH_MAX: usize = 24;
 
 /// The most memory for the tree, in bytes. This also limits the size of a page.
-pub(super) const TREE_MAX: usize = 1 << 20;
+pub(super) const TREE_MAX: usize = 2 << 20;
 
 /// With more cells, tables are shown as text. The parser fills short rows, and builds all cells before its first event.
 const CELLS_MAX: usize = 100_000;
@@ -100,12 +102,26 @@ struct ReadmeBuilder<'a> {
     /// The levels of the last heading and of those that it is below, as they are written.
     headings: Vec<HeadingLevel>,
     tables: usize,
+    /// The lines of the block of HTML that has begun.
+    html: String,
 }
 
 impl<'a> ReadmeBuilder<'a> {
     fn read(&mut self, event: Event<'a>) {
         match event {
             Event::Start(tag) => self.open.push((tag, Vec::new())),
+            Event::Html(line) => self.html.push_str(&line),
+            Event::End(TagEnd::HtmlBlock) => {
+                for line in html::lines_of(&std::mem::take(&mut self.html)) {
+                    if self.readme.bytes >= TREE_MAX {
+                        self.readme.is_cut = true;
+                        break;
+                    }
+                    self.add(ReadmePart::Text(line));
+                    self.add(ReadmePart::LineBreak);
+                }
+                self.close();
+            }
             Event::End(_) => self.close(),
             Event::Text(text) => self.add(ReadmePart::Text(text.into_string())),
             Event::Code(text) => self.add(ReadmePart::Code(text.into_string())),
@@ -113,6 +129,7 @@ impl<'a> ReadmeBuilder<'a> {
             Event::HardBreak => self.add(ReadmePart::LineBreak),
             // The cells of a table have no other way to begin a line.
             Event::InlineHtml(html) if html.starts_with("<br") => self.add(ReadmePart::LineBreak),
+            Event::InlineHtml(html) if html::is_placeholder(&html) => self.add(ReadmePart::Text(html.into_string())),
             Event::Rule => self.add(ReadmePart::Rule),
             _ => {}
         }
@@ -137,7 +154,7 @@ impl<'a> ReadmeBuilder<'a> {
         let has_text = !parts.iter().all(ReadmePart::is_blank);
         let is_in_link = self.open.iter().any(|(outer, _)| matches!(outer, Tag::Link { .. }));
         let element = match tag {
-            Tag::Paragraph if has_text => ReadmeElement::Paragraph,
+            Tag::Paragraph | Tag::HtmlBlock if has_text => ReadmeElement::Paragraph,
             Tag::Heading { level, .. } if has_text => {
                 self.headings.retain(|above| *above < level);
                 self.headings.push(level);

@@ -97,7 +97,7 @@ fn a_damaged_archive_is_not_taken_for_one_without_files() {
 fn deep_or_large_markdown_is_cut() {
     let wide_table = format!("{}\n{}\n{}", "|a".repeat(300), "|-".repeat(300), "|b\n".repeat(300));
     let emphasis = format!("{0}a{0}", "*".repeat(2000));
-    for markdown in [">".repeat(5000), "- ".repeat(2000) + "a", emphasis, wide_table, "a\n\n".repeat(20_000)] {
+    for markdown in [">".repeat(5000), "- ".repeat(2000) + "a", emphasis, wide_table, "a\n\n".repeat(40_000)] {
         let readme = Readme::parse(&markdown);
         assert!(readme.is_cut, "{markdown:.20}");
         assert!(depth(&readme.parts) <= DEPTH_MAX && readme.bytes < TREE_MAX + 4096, "{markdown:.20}");

@@ -15,7 +15,7 @@ const ARCHIVE_MAX: u64 = 4 << 20;
 const ARCHIVE_MEMORY: usize = 4;
 
 /// The memory for parsing a README, in bytes. It does not depend on the size of the archive.
-const README_MEMORY: u64 = 16 << 20;
+const README_MEMORY: u64 = 32 << 20;
 
 impl Examiner {
     /// The README and the values of the chart with this manifest. `purpose` says what the caller does with them.

@@ -159,6 +159,8 @@ const FOR_OWNERS: &[&str] = &[
     "/ui/actions/remove-member/{team}",
     "/ui/actions/renew-token/{team}",
     "/ui/actions/revert-members/{team}",
+    "/ui/actions/set-retention/{team}",
+    "/ui/actions/remove-retention/{team}",
     "/ui/audit",
     "/ui/teams",
     "/ui/teams/{team}",

@@ -320,3 +320,32 @@ async fn all_works_while_the_issuer_hangs(setup: &mut Setup<'_>) -> Result<()> {
     let password = add(setup.cluster, &["user", "add", "carol", "--admin"]).await?;
     says(Visitor::logged_in(setup.url(2), "carol", &password).await?.get(setup.url(0), "/").await?, 200, "payments/app")
 }
+
+#[test]
+#[ignore = "needs test tools"]
+fn groups_from_a_claim_only_match_rules_that_name_the_issuer() -> Result<()> {
+    with_issuer(async |setup| {
+        let documents = setup.issuer.documents(REGISTRY);
+        let (issuer, _) = documents.split_once("groups:").context("groups")?;
+        setup.root.apply(&format!("{issuer}groups_claim: groups")).await?;
+        let alice = setup.client(&setup.visitor("alice").await?.token(setup.url(0)).await?);
+        let push_gets = async |status| {
+            until_ok(SOON, "the push", async || {
+                want(&alice, Method::POST, "/v2/app/blobs/uploads/", &[], "", &[status]).await
+            })
+            .await
+        };
+        for (group, status) in [("corp/ops", 202), ("ops", 403), ("corp/ops", 202)] {
+            setup
+                .root
+                .apply(&format!(
+                    "{{kind: access, rules: [{{who: ['group:{group}'], may: push, repositories: [app]}}]}}"
+                ))
+                .await?;
+            push_gets(status).await?;
+        }
+        setup.root.apply(&format!("{issuer}groups_claim: roles")).await?;
+        push_gets(401).await?;
+        Ok(())
+    })
+}

@@ -34,6 +34,8 @@ pub(in crate::life) async fn delete_repository(life: &mut Life, repository: Repo
     let past = &mut model.past;
     past.journal.deletions.push((repository, past.journal.current()));
     past.withheld.extend(kept);
+    let versions = past.versions.iter().filter(|((of, _), _)| *of == repository).flat_map(|(_, versions)| versions);
+    past.withheld_versions.extend(versions.map(|version| version.revision));
     past.withheld_blobs.extend(before.blobs.iter().filter(|(of, _)| *of == repository));
     for path in ["/v2/_catalog", "/api/v1/repositories"] {
         let list = life.world.registry.client.get(path).await?.expect(&[200])?.json()["repositories"].to_string();

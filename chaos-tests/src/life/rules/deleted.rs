@@ -37,6 +37,7 @@ fn check_tags(before: &Model, after: &Model) -> Result<()> {
             Tag::Release(_) => true,
             Tag::Of(_) => {
                 is_over(before, before.past.moved.get(&(repository, tag)), untagged_for)
+                    && !before.documents.collects_by_last_tag()
                     && !before.held.releases(repository).is_empty()
                     && !may_have_image(before, place)
             }
@@ -49,7 +50,10 @@ fn check_tags(before: &Model, after: &Model) -> Result<()> {
 fn check_manifests(before: &Model, after: &Model) -> Result<()> {
     for &place @ (repository, manifest) in before.held.manifests.intersection(&after.held.manifests) {
         let needed = before.past.needed.get(&place);
-        let is_due = before.documents.untagged_for().is_some_and(|limit| is_over(before, needed, limit));
+        let had_only_versions = before.past.tagged.get(&place) > before.past.arrived.get(&place)
+            && before.former_tags(place).into_iter().all(Tag::is_version);
+        let is_selected = had_only_versions || !before.documents.collects_by_last_tag();
+        let is_due = is_selected && before.documents.untagged_for().is_some_and(|limit| is_over(before, needed, limit));
         let is_pulled = may_be_pulled(before, place)
             || (before.documents.has(Clause::Pulled) && before.is_within_keep_pulled(needed));
         let is_kept = before.is_paused() || is_pulled || may_be_used(before, place) || may_have_image(before, place);

@@ -74,7 +74,8 @@ fn may_delete(
     let is_named = before.pods.iter().any(|pod| pod.spec == Reference::by_tag(repository, tag));
     // A pod that only names another tag of the image does not need this one.
     let has_digest = |pod: &Pod| pod.spec.repository == repository && pod.runs.or(pod.spec.manifest) == Some(manifest);
-    let is_kept = before.rule_keeps(repository, tag) || before.was_pulled(&before.past.pulled, place);
+    let is_kept = before.rule_keeps(repository, tag)
+        || (before.documents.selects(tag) && before.was_pulled(&before.past.pulled, place));
     match (operation, tag) {
         (Operation::Untag(..), _) => *operation == Operation::Untag(repository, tag) && !repository.is_cached(),
         // Its manifest is checked by itself.
@@ -107,7 +108,10 @@ fn protected(before: &Model, operation: &Operation, after: &Model) -> BTreeSet<P
                     .iter()
                     .any(|times| before.is_within(times.get(place), limit))
             };
+            let had_no_version =
+                place.1.subject().is_none() && !before.former_tags(*place).into_iter().any(Tag::is_version);
             before.documents.untagged_for().is_none_or(is_young)
+                || (before.documents.collects_by_last_tag() && had_no_version)
                 || after.held.is_tagged(*place)
                 || before.was_pulled(&before.past.pulled, *place)
                 || (place.1.is_referrer() && is_of_signer(before, *place))

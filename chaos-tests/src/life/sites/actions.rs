@@ -20,7 +20,7 @@ use crate::wait::until_ok;
 
 /// Large enough to be stored as a file. Two layers fill the quota.
 const LAYER_BYTES: usize = 40_000;
-const QUOTA: &str = "{kind: retention, quotas: [{repositories: 'team/**', limit: 100KB}]}";
+const QUOTA: &str = "{kind: retention, quotas: [{path: team, limit: 100KB}]}";
 
 const RETENTION: &str = "{kind: retention, rules: [{repositories: 'team/**', keep_newest: 1}]}";
 

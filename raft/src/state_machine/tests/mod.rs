@@ -9,6 +9,7 @@ mod preconditions;
 mod pull_counts;
 mod replicas;
 mod scenario;
+mod space;
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -113,7 +113,7 @@ fn a_named_document_only_postpones_the_collection_under_its_new_patterns() {
         memory.waited_ms += 1000;
         memory.one(Command::ChangeAccounts(Box::new(change))).result.unwrap();
         let rules = load_rules(&memory).unwrap();
-        ["pay/a", "shop/a"].map(|name| rules.untagged_due_ms(&name.parse().unwrap(), 0))
+        ["pay/a", "shop/a"].map(|name| rules.untagged_due_ms(&name.parse().unwrap(), 0, None))
     };
     let [first_pay, _] = apply("retention/pay", &["pay/**"]);
     let [pay, shop] = apply("retention/shop", &["pay/**", "shop/**"]);

@@ -12,13 +12,13 @@ use crate::records::{
 };
 use crate::state_machine::{EARLIER_DELETIONS_MAX, Reader as _, keys};
 
-fn play(memory: &mut Memory, lines: &str) {
+pub(super) fn play(memory: &mut Memory, lines: &str) {
     for line in lines.split("; ") {
         memory.one(command(line)).result.expect(line);
     }
 }
 
-fn after(lines: &str) -> Memory {
+pub(super) fn after(lines: &str) -> Memory {
     let mut memory = Memory::default();
     play(&mut memory, lines);
     memory

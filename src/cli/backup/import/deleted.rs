@@ -87,7 +87,7 @@ impl Import {
     }
 
     /// `None` if the release of the node cannot tell.
-    async fn ask_deleted(&self, asked: &AbsentImages) -> anyhow::Result<Option<DeletedAnswers>> {
+    pub(super) async fn ask_deleted(&self, asked: &AbsentImages) -> anyhow::Result<Option<DeletedAnswers>> {
         let fill = |request: RequestBuilder| request.json(asked).timeout(api::RETRY_TIMEOUT);
         api::with_retries(async || {
             let response = self.node.open(Method::POST, "/api/v1/images/deleted", fill).await;

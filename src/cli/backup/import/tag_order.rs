@@ -111,7 +111,7 @@ pub(super) fn shares_entry(previous: &TagPut, next: &TagPut) -> bool {
 }
 
 /// Sorts 1.9.0 before 1.10.0, and 2.0-rc1 before 2.0.
-fn by_number(tag: &str) -> Vec<u8> {
+pub(super) fn by_number(tag: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(2 * tag.len());
     for part in tag.as_bytes().chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit()) {
         if part[0].is_ascii_digit() {

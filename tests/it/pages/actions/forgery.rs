@@ -37,6 +37,7 @@ async fn fill(root: &Client) -> Result<Vec<String>> {
     root.apply(&robot).await?;
     root.apply("{kind: access, name: pay, rules: [{who: ['robot:pay.ci'], may: pull, repositories: ['pay/**']}]}")
         .await?;
+    root.apply("{kind: retention, name: pay, rules: [{repositories: 'pay/**', keep_newest: 50}]}").await?;
     let first = push(root, "pay/app", "v1").await?.revision;
     push(root, "pay/app", "v1").await?;
     push(root, "pay/app", "gone").await?;
@@ -56,6 +57,9 @@ async fn fill(root: &Client) -> Result<Vec<String>> {
         "add-member/pay?kind=group&name=support&may=pull&patterns=pay/app&review=1",
         "remove-member/pay?who=robot:pay.ci",
         "revert-members/pay",
+        "delete-images/pay/app?untagged=1",
+        "set-retention/pay?patterns=pay&keep_newest=5&review=1",
+        super::REMOVE_RULE,
     ]
     .map(|plan| format!("/ui/actions/{plan}"));
     Ok(plans.to_vec())

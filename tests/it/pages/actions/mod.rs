@@ -3,6 +3,7 @@
 mod browser;
 mod forgery;
 mod situations;
+mod team_lead;
 
 use std::collections::BTreeSet;
 
@@ -26,6 +27,9 @@ rules:
   - {who: ['robot:reader'], may: pull, repositories: ['pay/**']}
   - {who: ['robot:auditor'], may: audit}
 ";
+
+/// Removes the rule that keeps 50 tags in `pay/**`.
+const REMOVE_RULE: &str = "remove-retention/pay?rule=3265105928225264425";
 
 /// The paths of the pages that accept POST, as `route.rs` declares them.
 fn posting_routes() -> Result<BTreeSet<String>> {
@@ -84,6 +88,9 @@ fn all_actions(name: &str, revision: u64) -> Vec<(&'static str, String)> {
         ("manage", format!("delete-tags/pay/{name}?tags=v1")),
         ("manage", format!("restore-tags/pay/{name}?tags=v1")),
         ("push", format!("promote?repository=pay/{name}&image=v1&to=pay/prod/{name}&review=1")),
+        ("manage", format!("delete-images/pay/{name}?untagged=1")),
+        ("own", "set-retention/pay?patterns=pay/**&keep_newest=50&review=1".to_owned()),
+        ("own", REMOVE_RULE.to_owned()),
         ("manage", format!("delete-repository/pay/{name}")),
         ("manage", format!("restore-repository/pay/{name}")),
         ("own", format!("add-robot/pay?name=pay.{name}&days=30&may=push&patterns=pay/**&review=1")),
@@ -332,7 +339,7 @@ async fn earlier_rules(cluster: &Cluster, root: &Client) -> Result<()> {
     root.apply("{kind: access, name: web, rules: [{who: ['robot:web.ci'], may: pull, repositories: ['web/**']}]}")
         .await?;
     let page = rival.page("/ui/actions/add-robot/web?name=web.ci&days=30&review=1", 200).await?;
-    ensure!(page.contains("already name it"), "{page}");
+    ensure!(page.contains("already names robot:web.ci"), "{page}");
     let added = rival.confirm(&PostForm::only_in(&page)?).await?;
     ensure!(PostForm::all_in(&added)?.is_empty(), "{added}");
 

@@ -211,6 +211,10 @@ impl Generator {
         let list = self.pick(&["rules", "rules", "scans"]);
         let count = self.pick(&[1, 3]);
         document[list] = json!([{"repositories": pattern, "keep_newest": count}]);
+        if list == "rules" && self.pick(&[false, true]) {
+            document[list][0]["tags"] = self.pick(&["*", "v*", "pr-*"]).into();
+            document[list][0]["count"] = self.pick(&["tags", "images"]).into();
+        }
         document
     }
 
@@ -384,6 +388,7 @@ impl Generator {
             Forbidden.apply(access("rules: [{who: [anonymous], may: push, repositories: ['pay/**']}]")),
             Doubtful.apply(access("rules: [{who: [anonymous], may: pull, repositories: ['pay/**']}]")),
             Forbidden.apply(retention("delegations: [{name: more, path: payroll}]")),
+            Forbidden.apply(retention("quotas: [{path: pay, limit: 1TiB}]")),
             Forbidden.apply(retention("quotas: [{repositories: 'pay/**', limit: 1TiB}]")),
             Forbidden.apply(retention("rules: [{repositories: 'pay/**', keep_newest: 1, history: 1s}]")),
         ]

@@ -46,8 +46,8 @@ rules:
   - {repositories: 'shop/app', keep_newest: 5, history: 2d}
 quotas:
   - {repositories: 'pay/**', limit: 1GiB}
-  - {repositories: 'payroll/**', limit: 1GiB}
-  - {repositories: 'covert/**', limit: 1GiB}
+  - {path: payroll, limit: 1GiB}
+  - {path: covert, limit: 1GiB}
 ---
 kind: retention
 name: payroll # covert

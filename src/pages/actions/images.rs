@@ -1,0 +1,202 @@
+//! Deletes whole images, with their tags and their platforms.
+
+use std::collections::BTreeSet;
+
+use flotilla_raft::{Condition, Tag, TagChange};
+use flotilla_storage::Digest;
+use maud::html;
+
+use super::dialogs::ActionPlan;
+use super::kinds::ActionKind;
+use super::offers::TAGS_MAX;
+use super::results::ActionResult;
+use super::step::{ActionStep, invalid, outdated};
+use crate::access::audit::{AuditOperation, AuditVerb};
+use crate::access::fairness;
+use crate::api::deletions;
+use crate::api::transaction::change_tags;
+use crate::http::error::{Code, HttpError, blocking_http, blocking_in_turn};
+use crate::http::operations::OperationNotes;
+use crate::pages::{addresses, ui};
+use crate::registry::maintenance::PlannedDeletion;
+use crate::registry::view::Repository;
+
+/// The most images of one action. Their digests have to fit into an address.
+const IMAGES_MAX: usize = 100;
+
+/// The most tags, and the most manifests, of all these images together.
+const PARTS_MAX: usize = 1000;
+
+/// An image that is to be deleted.
+struct SelectedImage {
+    digest: Digest,
+    tags: Vec<Tag>,
+    pushed_ms: u64,
+    /// Its own manifest, and then those below it.
+    manifests: Vec<Digest>,
+}
+
+/// What deleting the images would do.
+pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
+    let repository = Repository::of(step.request)?;
+    let wants_untagged = !step.field("untagged").is_empty() && step.field("images").is_empty();
+    let digests = if wants_untagged {
+        let reader = repository.clone();
+        blocking_in_turn(fairness::turn().await?, move || reader.untagged_images(IMAGES_MAX)).await?
+    } else {
+        named_images(step)?
+    };
+    if digests.is_empty() {
+        return Err(HttpError::conflict(format!("there is no image without a tag in {repository}")));
+    }
+    let images = read(step, &repository, digests.clone()).await?;
+    delete_tags(step, &repository, &images, true).await?;
+
+    let now_ms = step.node.consensus.now_ms();
+    let head = html! { th { "Image" } th { "Tags" } th { "Pushed" } };
+    let rows = html! {
+        @for image in &images {
+            tr {
+                td { (ui::short(&image.digest.to_string())) }
+                td.wrap { div.row {
+                    @if image.tags.is_empty() { span.muted { "No tag" } }
+                    @for tag in &image.tags { span.tag { (tag.as_str()) } }
+                } }
+                td data-label="Pushed" { (ui::ago(now_ms, image.pushed_ms)) }
+            }
+        }
+    };
+    let facts = html! {
+        p {
+            "This deletes " (ui::counted(images.len() as u64, "image", "images")) " of " code { (repository.name().as_str()) }
+            ", with all tags and platforms. Pulls fail afterwards, also by digest. What other images need stays. "
+            "So do signatures and reports, which you then find among the attachment tags and the images without a tag."
+            @if wants_untagged && images.len() == IMAGES_MAX { " There may be more without a tag, so repeat this afterwards." }
+        }
+        (ui::flowing_table("Images that are deleted", &head, &rows))
+    };
+    let mut undo = format!("You can undo this until {}.", step.kept_until(repository.name()));
+    if images.iter().any(|image| image.tags.is_empty()) {
+        undo.push_str(" For images without a tag, that needs the command flotilla undo.");
+    }
+    let mut plan = ActionPlan::new(facts, undo);
+    if wants_untagged {
+        plan.conditions.push(("images", Vec::from_iter(digests.iter().map(Digest::to_string)).join(",")));
+    }
+    plan.warnings = deletions::warnings(step.node, step.request, PlannedDeletion { tags: Vec::new(), digests }).await?;
+    Ok(plan)
+}
+
+/// Deletes all tags of the images or none, and then their manifests.
+pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
+    let repository = Repository::of(step.request)?;
+    let images = read(step, &repository, named_images(step)?).await?;
+    delete_tags(step, &repository, &images, false).await?;
+    let operation = |image: &SelectedImage| {
+        AuditOperation::new(AuditVerb::DeleteManifest, format!("{repository}@{}", image.digest))
+    };
+    OperationNotes::of(step.request).set(images.iter().map(operation));
+    let manifests = images.iter().flat_map(|image| image.manifests.clone()).collect();
+    let (deleted, revision) = step.node.oci.delete_unneeded(&repository, manifests).await?;
+
+    let count = images.iter().filter(|image| deleted.contains(&image.digest)).count();
+    let sentence = format!("You deleted {} of {repository}.", ui::counted(count as u64, "image", "images"));
+    let mut result = ActionResult::new("Images deleted", sentence, revision, addresses::of_repository(&repository));
+    if count < images.len() {
+        result.warnings.push("things have changed in the meantime, so the others have only lost their tags".to_owned());
+    }
+    let tags = Vec::from_iter(images.iter().flat_map(|image| image.tags.clone()));
+    if tags.len() <= TAGS_MAX && images.iter().all(|image| !image.tags.is_empty()) {
+        result.undo = Some(ActionKind::RestoreTags.of(&repository).with_tags(&tags));
+    }
+    Ok(result)
+}
+
+fn named_images(step: &ActionStep<'_>) -> Result<Vec<Digest>, HttpError> {
+    match step.field("images").split(',').map(str::parse).collect::<Result<BTreeSet<Digest>, _>>() {
+        Ok(digests) if digests.len() <= IMAGES_MAX => Ok(Vec::from_iter(digests)),
+        _ => Err(invalid(format!("select 1 to {IMAGES_MAX} images in the list"))),
+    }
+}
+
+/// The images, oldest first, if they can be deleted and have not changed since the plan.
+async fn read(
+    step: &ActionStep<'_>,
+    repository: &Repository,
+    digests: Vec<Digest>,
+) -> Result<Vec<SelectedImage>, HttpError> {
+    step.node.fetcher.check_push(repository.name())?;
+    step.node.second_sites.check_change(repository.name())?;
+    let repository = repository.clone();
+    let seen = step.seen;
+    blocking_http(move || {
+        if repository.is_registry_restoring()? {
+            return Err(HttpError::conflict("the registry is being restored: delete images when that has ended"));
+        }
+        let graph = repository.images();
+        let mut images = Vec::new();
+        let mut parts = 0;
+        for &digest in &digests {
+            let Some(record) = graph.record(&digest)? else {
+                return Err(HttpError::not_found(
+                    Code::ManifestUnknown,
+                    format!("there is no image {digest} in {repository}"),
+                ));
+            };
+            if repository.is_fetched(&digest)? {
+                return Err(HttpError::conflict(format!(
+                    "the image {digest} came from an upstream: use `flotilla tag delete`"
+                )));
+            }
+            if graph.has_blocked(digest)? {
+                return Err(HttpError::conflict(format!("the image {digest} is blocked, and is kept as evidence")));
+            }
+            if let Some(index) = graph.containers(digest, IMAGES_MAX)?.iter().find(|index| !digests.contains(index)) {
+                return Err(HttpError::conflict(format!("the image {digest} is a part of {index}: delete that first")));
+            }
+            let tags = repository.tags_of(&digest, None, PARTS_MAX + 1)?;
+            let mut changed_at = record.revision;
+            for tag in &tags {
+                changed_at = changed_at.max(repository.tag(tag)?.map_or(u64::MAX, |record| record.revision));
+            }
+            if changed_at > seen {
+                return Err(outdated());
+            }
+            let manifests = graph.digests(digest)?;
+            parts += tags.len().max(manifests.len());
+            if parts > PARTS_MAX {
+                return Err(invalid(format!(
+                    "these images have more than {PARTS_MAX} tags or platforms: select fewer"
+                )));
+            }
+            images.push(SelectedImage { digest, tags, pushed_ms: record.time_ms, manifests });
+        }
+        images.sort_by_key(|image| image.pushed_ms);
+        Ok(images)
+    })
+    .await
+}
+
+async fn delete_tags(
+    step: &ActionStep<'_>,
+    repository: &Repository,
+    images: &[SelectedImage],
+    is_dry_run: bool,
+) -> Result<(), HttpError> {
+    let mut changes = Vec::new();
+    for image in images {
+        for tag in &image.tags {
+            let condition = Some(Condition::At(image.digest));
+            changes.push(TagChange {
+                repository: repository.name().clone(),
+                tag: tag.clone(),
+                digest: None,
+                condition,
+            });
+        }
+    }
+    if !changes.is_empty() {
+        change_tags(step.node, step.request, changes, is_dry_run).await?;
+    }
+    Ok(())
+}
