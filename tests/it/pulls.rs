@@ -230,7 +230,7 @@ fn after_30_days_without_a_gap_the_unused_images_are_listed() -> Result<()> {
         ensure!(said.contains("idle") && said.contains("1 unused image,"), "{said}");
         client.apply("{kind: access, delegations: [{name: team, path: team}]}").await?;
         let tab = client.get("/ui/teams/team?tab=unused").await?.expect(&[200])?.text();
-        ensure!(tab.contains("frees no space") && tab.contains("flotilla tag delete REPOSITORY@DIGEST"), "{tab}");
+        ensure!(tab.contains("idle") && tab.contains("/ui/actions/delete-images/team/"), "{tab}");
 
         set_hours_ahead(cluster, 23 * 32 + 48).await?;
         let answer = unused(&client).await?;
