@@ -50,6 +50,13 @@ pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError>
         return Err(HttpError::conflict(format!("there is no image without a tag in {repository}")));
     }
     let images = read(step, &repository, digests.clone()).await?;
+    // A link may name the tags that the image had in a list.
+    for listed in step.field("tags").split_terminator(',') {
+        let tag: Tag = listed.parse()?;
+        if !images.iter().any(|image| image.tags.contains(&tag)) {
+            return Err(HttpError::conflict(format!("the tag {tag} has moved since the list was shown")));
+        }
+    }
     delete_tags(step, &repository, &images, true).await?;
 
     let now_ms = step.node.consensus.now_ms();

@@ -13,7 +13,7 @@ use crate::pages::ui::Icon;
 #[derive(Clone)]
 pub(in crate::pages) enum PageAction {
     DeleteTags { repository: RepositoryName, tags: Vec<Tag> },
-    DeleteImage { repository: RepositoryName, image: Digest },
+    DeleteImage { repository: RepositoryName, image: Digest, tags: Vec<Tag> },
     DeleteUntagged { repository: RepositoryName },
     RestoreTag { repository: RepositoryName, tag: Tag },
     RollBackTag { repository: RepositoryName, tag: Tag, revision: u64 },
@@ -35,7 +35,9 @@ impl PageAction {
     pub(super) fn form(&self) -> ActionForm {
         match self {
             Self::DeleteTags { repository, tags } => ActionKind::DeleteTags.of(repository).with_tags(tags),
-            Self::DeleteImage { repository, image } => ActionKind::DeleteImages.of(repository).with("images", image),
+            Self::DeleteImage { repository, image, tags } => {
+                ActionKind::DeleteImages.of(repository).with("images", image).with_tags(tags)
+            }
             Self::DeleteUntagged { repository } => ActionKind::DeleteImages.of(repository).with("untagged", 1),
             Self::RestoreTag { repository, tag } => ActionKind::RestoreTags.of(repository).with("tags", tag),
             Self::RollBackTag { repository, tag, revision } => {

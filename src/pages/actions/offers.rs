@@ -82,7 +82,9 @@ impl Offers {
     /// The box with which an image is selected for the [`Self::selection_form`].
     pub(in crate::pages) fn checkbox(&self, repository: &RepositoryName, image: Digest, tags: &[Tag]) -> Markup {
         let is_immutable = tags.iter().any(|tag| self.rules.immutable(repository, tag).is_some());
-        if is_immutable || !self.allows(&PageAction::DeleteImage { repository: repository.clone(), image }) {
+        if is_immutable
+            || !self.allows(&PageAction::DeleteImage { repository: repository.clone(), image, tags: Vec::new() })
+        {
             return html! {};
         }
         let label = format!("Select {}", tags.first().map_or("this image", Tag::as_str));

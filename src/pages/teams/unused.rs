@@ -81,7 +81,8 @@ fn row(view: &View, offers: &Offers, image: &UnusedImage, now_ms: u64) -> Markup
     let Ok(repository) = image.repository.parse::<RepositoryName>() else { return html! {} };
     let address = addresses::of_image(&repository, image.digest);
     let may_open = view.sees(&repository);
-    let delete = offers.button(&PageAction::DeleteImage { repository, image: image.digest });
+    let tags = image.tags.iter().filter_map(|tag| tag.parse().ok()).collect();
+    let delete = offers.button(&PageAction::DeleteImage { repository, image: image.digest, tags });
     html! { tr {
         td.name {
             @if may_open { a href=(address) { (image.repository) } } @else { (image.repository) }
