@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::Context as _;
 use serde_json::Value;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/flux-and-argo.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/gitops.md");
 
 /// The object of this kind and name on the page, with the image that the machines have.
 pub(super) fn recipe(kind: &str, name: &str) -> anyhow::Result<Value> {
