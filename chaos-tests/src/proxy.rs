@@ -1,4 +1,4 @@
-//! Real reverse proxies in front of a cluster, with the configurations of `docs/proxies.md`. Only addresses and paths
+//! Real reverse proxies in front of a cluster, with the configurations of `docs/https.md`. Only addresses and paths
 //! are replaced, so a test fails if the manual is wrong.
 
 use std::fs::{self, File};
@@ -16,7 +16,7 @@ use crate::wait::until_ok;
 use crate::webhooks::Files;
 use crate::{ports, tools};
 
-const MANUAL: &str = include_str!("../../docs/proxies.md");
+const MANUAL: &str = include_str!("../../docs/https.md");
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// The proxies for which the manual has a tested example.

@@ -1,4 +1,4 @@
-//! The examples of `docs/proxies.md`, with the real proxies and skopeo.
+//! The examples of `docs/https.md`, with the real proxies and skopeo.
 
 use std::fs;
 use std::path::Path;

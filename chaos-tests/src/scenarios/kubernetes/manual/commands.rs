@@ -22,13 +22,14 @@ pub(super) struct ShellCommand {
 }
 
 impl Fenced {
-    /// Reads all pages in a folder.
-    pub(super) fn in_folder(folder: &Path) -> anyhow::Result<Self> {
+    /// Reads the pages about Kubernetes.
+    pub(super) fn in_manual(docs: &Path) -> anyhow::Result<Self> {
         let mut found = Self::default();
-        for page in fs::read_dir(folder)? {
+        for page in fs::read_dir(docs.join("install"))? {
             let page = page?;
             found.read(page.file_name().to_str().context("a name")?, &fs::read_to_string(page.path())?);
         }
+        found.read("kubernetes.md", &fs::read_to_string(docs.join("reference/kubernetes.md"))?);
         Ok(found)
     }
 

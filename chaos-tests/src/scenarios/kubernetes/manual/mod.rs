@@ -1,4 +1,5 @@
-//! Runs the commands in `docs/install`, as they stand on the pages. The code here does what the text between them says.
+//! Runs the commands in `docs/install` and `docs/reference/kubernetes.md`, as they stand on the pages. The code here
+//! does what the text between them says.
 //!
 //! A new command in a known section is run with it. One in a new section fails the scenario until it is added here.
 
@@ -21,13 +22,16 @@ use crate::wait::with_retries;
 use reader::Reader;
 
 /// How the commands begin that are left out, and why.
-const CANNOT_RUN: [(&str, &str); 6] = [
+const CANNOT_RUN: [(&str, &str); 9] = [
     ("make image", "its result is the input of this scenario"),
     ("kind ", "it downloads the image of its machines"),
     ("minikube ", "it downloads the image of its machines"),
     ("curl -sfL https://get.k3s.io", "it downloads k3s"),
     ("export KUBECONFIG=/etc/rancher/k3s", "it needs k3s"),
     ("sudo k3s ", "it needs k3s"),
+    ("crictl ", "it needs a shell on a worker node, with crictl"),
+    ("flotilla node-setup ", "it is for machines that the chart does not manage"),
+    ("ctr images pull ", "it is for machines that the chart does not manage"),
 ];
 
 const UPGRADE: &str = "helm upgrade flotilla deploy/chart -n flotilla -f flotilla.yaml";
@@ -76,11 +80,12 @@ async fn quick_start(on: &Installation, reader: &mut Reader<'_>) -> anyhow::Resu
 
 async fn install_with_helm(on: &Installation, reader: &mut Reader<'_>) -> anyhow::Result<Login> {
     reader.only("helm.md#Install", &["kubectl create namespace", "kubectl label namespace"]).await?;
-    reader.section("helm.md#Clients outside the cluster").await?;
+    reader.section("helm.md#Expose the registry with an Ingress or load balancer").await?;
     let said = reader.section("helm.md#Install").await?;
     let password = said.lines().find_map(|line| line.strip_prefix("password: ")).context("no password")?;
     reader.placeholders.push(("PASSWORD", password.to_owned()));
     on.machines_are_set_up().await?;
+    reader.section("kubernetes.md#If node-setup is not ready").await?;
     on.log_in(password.to_owned()).await
 }
 
@@ -90,7 +95,7 @@ async fn let_pods_pull(on: &Installation, reader: &mut Reader<'_>, login: &Login
     login.client.apply("kind: access\nrules: [{who: ['robot:robot'], may: pull, repositories: ['**']}]").await?;
     reader.placeholders.push(("TOKEN", token));
     // The kubelets have no plugin yet, so only the Secret can be the reason why this pod runs.
-    reader.section("pod-logins.md#With a pull secret").await?;
+    reader.section("pod-logins.md#Use a pull secret (imagePullSecrets)").await?;
     on.run_pod("default", &on.cluster.all[0], "prod/app:v1").await?.map_err(anyhow::Error::msg)?;
     reader.shell("kubectl delete secret flotilla").await?;
 
@@ -113,15 +118,15 @@ async fn change_values(on: &Installation, reader: &mut Reader<'_>) -> anyhow::Re
     reader.append("flotilla.yaml", "admission:\n  enabled: true")?;
     reader.section("helm.md#Change values").await?;
     on.rolled_out().await?;
-    reader.section("cold-start.md#Images").await?;
-    reader.section("cold-start.md#If the cluster does not come back").await?;
+    reader.section("kubernetes.md#Bootstrap images and air-gapped installation").await?;
+    reader.section("operate.md#If the cluster does not come back").await?;
     reader.append("flotilla.yaml", "  excludedNamespaces: [calico-system]")?;
-    reader.section("cold-start.md#Remove the webhook").await?;
+    reader.section("operate.md#Remove the webhook").await?;
     let webhooks = on.kubectl(&["get", "validatingwebhookconfiguration", "flotilla", "-o=yaml"]).await?;
     ensure!(webhooks.contains("calico-system"), "{webhooks}");
     reader.shell("cp certs/ca.crt .").await?;
     reader.append("flotilla.yaml", "caBundle: {configMap: company-ca}")?;
-    reader.section("helm.md#Private certificate authorities").await?;
+    reader.section("kubernetes.md#Trust a private CA").await?;
     on.rolled_out().await
 }
 
@@ -166,13 +171,13 @@ async fn operate(on: &Installation, reader: &mut Reader<'_>, login: Login) -> an
         Ok(())
     })
     .await?;
-    let events = reader.section("operate.md#If a machine dies").await?;
+    let events = reader.section("operate.md#Worker node failure").await?;
     ensure!(events.contains("flotilla-2"), "{events}");
     machine.power_on().await?;
     is_healthy(&login.client, 3).await?;
     on.rolled_out().await?;
 
-    let lost_disk = "operate.md#Replace a lost disk";
+    let lost_disk = "operate.md#Replace a lost disk or PVC";
     reader.only(lost_disk, &["kubectl delete pvc", "kubectl delete pod", "kubectl exec"]).await?;
     on.rolled_out().await?;
     let before = is_healthy(&login.client, 3).await?.nodes.remove(0).secret;
@@ -198,12 +203,12 @@ async fn operate(on: &Installation, reader: &mut Reader<'_>, login: Login) -> an
 }
 
 async fn install_with_kubectl(on: &Installation, reader: &mut Reader<'_>) -> anyhow::Result<()> {
-    reader.section("kustomize.md#Install").await?;
-    reader.only("kustomize.md#Uninstall", &["kubectl delete statefulset"]).await?;
+    reader.section("helm.md#Install with Kustomize").await?;
+    reader.only("helm.md#Uninstall with Kustomize", &["kubectl delete statefulset"]).await?;
     on.has_no_pods("flotilla").await?;
     reader.shell("kubectl apply -k mine").await?;
     on.rolled_out().await?;
     let users = on.flotilla(&["user", "list"]).await?;
     ensure!(users.contains("alice"), "the nodes have lost their data: {users}");
-    reader.section("kustomize.md#Uninstall").await.map(drop)
+    reader.section("helm.md#Uninstall with Kustomize").await.map(drop)
 }

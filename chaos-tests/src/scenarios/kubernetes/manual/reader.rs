@@ -47,9 +47,9 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads `docs/install`, without the commands that begin with one of these prefixes.
+    /// Reads the pages about Kubernetes, without the commands that begin with one of these prefixes.
     pub(super) fn new(on: &'a Installation, except: &[(&str, &str)]) -> anyhow::Result<Self> {
-        let Fenced { commands: mut left, files } = Fenced::in_folder(&Path::new(ROOT).join("docs/install"))?;
+        let Fenced { commands: mut left, files } = Fenced::in_manual(&Path::new(ROOT).join("docs"))?;
         for (prefix, reason) in except {
             let before = left.len();
             left.retain(|command| !command.text.starts_with(prefix));
