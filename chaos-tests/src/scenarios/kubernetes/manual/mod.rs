@@ -80,7 +80,7 @@ async fn quick_start(on: &Installation, reader: &mut Reader<'_>) -> anyhow::Resu
 
 async fn install_with_helm(on: &Installation, reader: &mut Reader<'_>) -> anyhow::Result<Login> {
     reader.only("helm.md#Install", &["kubectl create namespace", "kubectl label namespace"]).await?;
-    reader.section("helm.md#Expose the registry with an Ingress or load balancer").await?;
+    reader.section("kubernetes.md#Create the CA for a whole domain").await?;
     let said = reader.section("helm.md#Install").await?;
     let password = said.lines().find_map(|line| line.strip_prefix("password: ")).context("no password")?;
     reader.placeholders.push(("PASSWORD", password.to_owned()));
@@ -136,7 +136,7 @@ async fn install_reporters(on: &Installation, reader: &mut Reader<'_>, login: &L
     let others = std::mem::replace(&mut reader.placeholders, own);
     login.client.apply("kind: access\nrules: [{who: ['robot:prod-eu'], may: report, clusters: [prod-eu]}]").await?;
     let cluster = "kind: cluster\nname: prod-eu";
-    reader.section("reporter.md#Store the login").await?;
+    reader.section("reporter.md#Store the credentials").await?;
 
     login.client.apply(cluster).await?;
     reader.section("reporter.md#With Helm").await?;
@@ -160,6 +160,7 @@ async fn operate(on: &Installation, reader: &mut Reader<'_>, login: Login) -> an
     is_healthy(&login.client, 5).await?;
     reader.append("flotilla.yaml", "storage: {size: 100Gi}")?;
     reader.section("operate.md#Scale up and down").await?;
+    reader.section("operate.md#Expand the volumes (resize a PVC)").await?;
     on.rolled_out().await?;
     is_healthy(&login.client, 3).await?;
 
