@@ -68,7 +68,8 @@ pub(super) async fn argo(on: &Installation) -> anyhow::Result<()> {
     let spec = &recipe("Application", "flotilla")?["spec"];
     let policy = json!({"automated": {"prune": true, "selfHeal": true}, "syncOptions": ["ServerSideApply=true"]});
     ensure!(spec["syncPolicy"] == policy, "this test imitates another policy");
-    let values = spec["source"]["helm"]["valuesObject"].clone();
+    let values = spec["source"]["helm"]["values"].as_str().context("the recipe must give its values as text")?;
+    let values = objects_in(values)?.pop().context("the recipe has no values")?;
     let mut application = Application { on, values, objects: Vec::new() };
     let robot = Robot::new("ci").await?;
     application.values["replicas"] = json!(5);

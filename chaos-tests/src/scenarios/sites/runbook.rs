@@ -41,11 +41,11 @@ pub async fn site_loss() -> Result<()> {
     let steps = async {
         let mut reader = RunbookReader::new(&a, &b, folder.path()).await?;
         reader.set_up().await.context("B begins to follow")?;
-        reader.prepare().await.context("Prepare")?;
-        reader.switch_as_planned().await.context("Switch as planned")?;
-        let stranded = reader.lose_a().await.context("A is lost")?;
+        reader.prepare().await.context("Prepare for failover")?;
+        reader.switch_as_planned().await.context("Planned switchover")?;
+        let stranded = reader.lose_a().await.context("Failover")?;
         reader.apply_again().await.context("B gets its document again")?;
-        reader.bring_a_back(&stranded).await.context("A returns")?;
+        reader.bring_a_back(&stranded).await.context("Failback")?;
         reader.roll_back(&stranded).await.context("A leads again")?;
         ensure!(reader.commands.is_empty(), "these commands were not run: {:?}", reader.commands);
         Ok(())
