@@ -1,4 +1,4 @@
-//! The documentation: links and printed paths lead somewhere, and commands name the current release.
+//! The documentation: links and printed paths lead somewhere, pages describe the current release, and guides are short.
 //!
 //! `docs/site/build` checks the links once more in the web site.
 
@@ -9,10 +9,18 @@ use anyhow::{Context, Result, ensure};
 
 use crate::fixture::ROOT;
 
+/// Pages below `docs/` whose paths released programs and charts print. One that moves must leave a pointer behind.
+const PRINTED_PAGES: &str = "\
+    admission api backup cluster-secret commands compose deploy document-reference documents gitops hooks \
+    install/helm install/kustomize install/operate install/permissions install/pod-logins install/reporter peers \
+    production recovery restore retention rollouts running running-images scanner second-site security settings \
+    sign-on signatures site-loss troubleshooting upstreams value-formats vulnerabilities";
+
 fn documents() -> Result<Vec<PathBuf>> {
     let root = Path::new(ROOT);
-    let folders = ["", "docs", "docs/adr", "docs/install", "benches", "chaos-tests", "deploy", "simulation"];
-    let folders = folders.map(|folder| root.join(folder));
+    let manual = ["", "changelogs", "docs", "docs/adr", "docs/install", "docs/reference"];
+    let code = ["benches", "chaos-tests", "deploy", "gate", "simulation", "src", "tests"];
+    let folders = manual.into_iter().chain(code).map(|folder| root.join(folder));
     let mut found = Vec::new();
     for folder in folders {
         for entry in fs::read_dir(&folder).with_context(|| folder.display().to_string())? {
@@ -21,6 +29,12 @@ fn documents() -> Result<Vec<PathBuf>> {
         }
     }
     Ok(found)
+}
+
+/// Leaves out the archived changelogs, which name the versions and source files of their time.
+fn current_documents() -> Result<Vec<PathBuf>> {
+    let archive = Path::new(ROOT).join("changelogs");
+    Ok(documents()?.into_iter().filter(|document| !document.starts_with(&archive)).collect())
 }
 
 /// What stands in the round brackets behind square ones.
@@ -75,9 +89,8 @@ fn named_pages(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn every_page_that_the_program_or_the_chart_names_exists() -> Result<()> {
     let root = Path::new(ROOT);
-    // Released programs print these, although the pages have other names.
-    let mut named =
-        Vec::from(["docs/peers.md", "docs/running.md"].map(|page| (PathBuf::from("0.13"), page.to_owned())));
+    let printed = PRINTED_PAGES.split_whitespace().map(|page| (PathBuf::from("a release"), format!("docs/{page}.md")));
+    let mut named: Vec<_> = printed.collect();
     let mut waiting = Vec::from(["src", "raft/src", "storage/src", "client/src", "deploy"].map(|name| root.join(name)));
     while let Some(path) = waiting.pop() {
         if path.is_dir() {
@@ -99,7 +112,7 @@ fn every_page_that_the_program_or_the_chart_names_exists() -> Result<()> {
 fn every_source_file_that_the_manual_names_exists() -> Result<()> {
     let root = Path::new(ROOT);
     let mut count = 0;
-    for document in documents()? {
+    for document in current_documents()? {
         let text = fs::read_to_string(&document)?;
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && !"/-_.".contains(letter));
         for path in words.map(|word| word.trim_end_matches('.')) {
@@ -117,7 +130,7 @@ fn every_source_file_that_the_manual_names_exists() -> Result<()> {
 fn commands_name_the_current_release() -> Result<()> {
     let root = Path::new(ROOT);
     let deployed = ["chart/Chart.yaml", "chart/ci/everything.yaml", "chart/values.yaml", "compose/compose.yaml"];
-    let files = documents()?.into_iter().chain(deployed.map(|file| root.join("deploy").join(file)));
+    let files = current_documents()?.into_iter().chain(deployed.map(|file| root.join("deploy").join(file)));
     let mut others = Vec::new();
     for file in files.filter(|file| !file.ends_with("CHANGELOG.md")) {
         let text = fs::read_to_string(&file)?;
@@ -132,5 +145,56 @@ fn commands_name_the_current_release() -> Result<()> {
         }
     }
     ensure!(others.is_empty(), "{others:#?}");
+    Ok(())
+}
+
+fn count_words(page: &Path) -> Result<usize> {
+    Ok(fs::read_to_string(page).with_context(|| page.display().to_string())?.split_whitespace().count())
+}
+
+#[test]
+fn the_guides_stay_short() -> Result<()> {
+    let root = Path::new(ROOT);
+    let summary = fs::read_to_string(root.join("docs/SUMMARY.md"))?;
+    let (guides, _) = summary.split_once("\n# Reference\n").context("SUMMARY.md has no section Reference")?;
+    let mut words = 0;
+    for guide in links(guides) {
+        words += count_words(&root.join("docs").join(guide))?;
+    }
+    ensure!(words <= 35_000, "the guides have {words} words; move details to docs/reference");
+    let words = count_words(&root.join("DEVELOPING.md"))?;
+    ensure!(words < 2_000, "DEVELOPING.md has {words} words; move details beside the code");
+    Ok(())
+}
+
+/// Whether a line has a version from 0.2 to 0.16 that is neither another product's nor a quantity.
+fn names_an_earlier_release(line: &str) -> bool {
+    let words = line.split(|letter: char| !letter.is_ascii_alphanumeric() && !".%".contains(letter));
+    let words: Vec<&str> = words.map(|word| word.trim_end_matches('.')).filter(|word| !word.is_empty()).collect();
+    words.iter().enumerate().any(|(index, word)| {
+        let minor = word.trim_start_matches('v').strip_prefix("0.").and_then(|rest| rest.split('.').next());
+        let is_earlier =
+            minor.is_some_and(|minor| !minor.starts_with('0') && matches!(minor.parse::<u8>(), Ok(2..=16)));
+        let is_foreign = index > 0 && ["HTTP", "oras", "provenance", "trow"].contains(&words[index - 1]);
+        let is_quantity = words.get(index + 1).is_some_and(|unit| ["%", "s", "ms", "MiB", "GiB"].contains(unit));
+        is_earlier && !is_foreign && !is_quantity
+    })
+}
+
+#[test]
+fn user_pages_name_no_earlier_release() -> Result<()> {
+    let docs = Path::new(ROOT).join("docs");
+    let internals = ["adr", "ARCHITECTURE.md", "INVARIANTS.md", "SUMMARY.md"];
+    let about_releases = ["compatibility.md", "performance.md", "stability.md", "upgrade-notes.md", "upgrading.md"];
+    let mut found = Vec::new();
+    for page in documents()? {
+        let is_exempt = internals.iter().chain(&about_releases).any(|name| page.starts_with(docs.join(name)));
+        if page.starts_with(&docs) && !is_exempt {
+            let text = fs::read_to_string(&page)?;
+            let lines = text.lines().filter(|line| names_an_earlier_release(line));
+            found.extend(lines.map(|line| format!("{}: {line}", page.display())));
+        }
+    }
+    ensure!(found.is_empty(), "move these to docs/upgrade-notes.md: {found:#?}");
     Ok(())
 }
