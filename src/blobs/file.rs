@@ -8,10 +8,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_storage::{BlobFile, BlobStore, Digest, SUMMED_BYTES, StorageError, Sums};
 use futures::{Stream, TryStreamExt, stream};
-use rustix::io::{ReadWriteFlags, preadv2};
 
 use super::pieces::{Buffer, PIECE_MAX, Transfer};
 use crate::process::blocking::blocking;
+use crate::process::platform;
 
 /// The most bytes that are read from the page cache at once: few enough to stay in a core's cache, together with their
 /// encrypted copy.
@@ -105,9 +105,7 @@ fn read_cached(blob: &BlobFile, range: &Range<u64>, size: usize) -> Option<io::R
     let length = length(&blocks);
     // Buffers of the largest size are pooled, but too large while there are many transfers.
     let mut buffer = Buffer::new(size.max(length));
-    let target = &mut [io::IoSliceMut::new(buffer.fill_first(length))];
-    let count = preadv2(&blob.file, target, blocks.start, ReadWriteFlags::NOWAIT).ok()?;
-    if count != length {
+    if !platform::read_if_cached(&blob.file, buffer.fill_first(length), blocks.start) {
         return None;
     }
     Some(verified_piece(blob, buffer, &blocks, &piece))

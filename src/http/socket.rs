@@ -15,6 +15,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::read_ahead::ReadAhead;
 use crate::access::fairness::connections::ConnectionSlot;
+use crate::process::platform;
 
 /// How long a TLS handshake may take. In a rollout, hundreds of handshakes wait for the same processor.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,10 +64,10 @@ impl Socket {
     /// Limits how many bytes the kernel accepts beyond those that it can send at once.
     pub(super) fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
         match &*self.0.transport.borrow() {
-            Transport::Plain(stream) => SockRef::from(stream).set_tcp_notsent_lowat(bytes),
+            Transport::Plain(stream) => platform::limit_unsent(&SockRef::from(stream), bytes),
             Transport::Tls(stream) => {
                 let (read_ahead, _) = stream.get_ref();
-                SockRef::from(read_ahead.get_ref()).set_tcp_notsent_lowat(bytes)
+                platform::limit_unsent(&SockRef::from(read_ahead.get_ref()), bytes)
             }
         }
     }

@@ -10,6 +10,7 @@ pub(crate) mod log;
 mod log_targets;
 pub(crate) mod name_service;
 pub(crate) mod outgoing;
+pub(crate) mod platform;
 pub(crate) mod problems;
 pub(crate) mod request_id;
 pub(crate) mod signals;

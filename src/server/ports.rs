@@ -28,7 +28,7 @@ use crate::http::guard::{contain, guard};
 use crate::http::route::Route;
 use crate::http::socket::Socket as ClientSocket;
 use crate::node::Node;
-use crate::process::request_id;
+use crate::process::{platform, request_id};
 use crate::server::peer_api;
 use crate::{api, cache, pages};
 
@@ -135,7 +135,9 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
 /// Raises the limit of open files and connections to the hard limit. Many systems start processes with 1024.
 pub(crate) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+    if let Err(error) =
+        setrlimit(Resource::Nofile, Rlimit { current: limit.maximum.or(platform::OPEN_FILES_MAX), ..limit })
+    {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
 }

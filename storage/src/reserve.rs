@@ -66,7 +66,9 @@ pub fn hold(dir: &Path) -> Result<(), StorageError> {
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
     let file = file.map_err(|error| StorageError::io(&path, error))?;
     match fallocate(&file, FallocateFlags::empty(), 0, RESERVED_BYTES) {
-        Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),
+        Ok(()) => Ok(()),
+        // These are one number on Linux, but two on macOS.
+        Err(error) if [Errno::OPNOTSUPP, Errno::NOTSUP].contains(&error) => Ok(()),
         Err(error) => {
             durable_file::remove(&path)?;
             Err(StorageError::io(&path, error.into()))

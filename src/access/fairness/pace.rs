@@ -8,6 +8,8 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
+use crate::process::platform;
+
 /// The minimum average rate of an upload in bytes per second, once its first pause is used up. Far below any link in
 /// use.
 const RATE_MIN: u64 = 1024;
@@ -61,7 +63,7 @@ impl Pace {
 /// Three times, because a client that reads slowly but steadily can look stalled: its kernel only asks for more when
 /// much of its buffer is free.
 pub(crate) fn end_when_stalled(connection: &TcpStream, pause: Duration) {
-    if let Err(error) = SockRef::from(connection).set_tcp_user_timeout(Some(pause * 3)) {
+    if let Err(error) = platform::limit_stall(&SockRef::from(connection), pause * 3) {
         tracing::warn!(%error, "cannot set the timeout for a client that stops reading");
     }
 }

@@ -2,7 +2,6 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
-use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -12,6 +11,7 @@ use tokio::net::{UnixListener, UnixStream};
 
 use crate::cli::output::{complain, path_argument};
 use crate::peers::secret;
+use crate::process::platform;
 
 const DEFAULT_NODES: u16 = 3;
 const DEFAULT_PORT: u16 = 5000;
@@ -102,7 +102,7 @@ impl Home {
 
     /// Opens the socket for `flotilla dev node`.
     pub(super) fn bind_socket(&self) -> anyhow::Result<UnixListener> {
-        UnixListener::bind(socket_path(&self.handle))
+        UnixListener::bind(platform::short_path(&self.dir, &self.handle).join(SOCKET))
             .with_context(|| format!("cannot listen on {}", self.dir.join(SOCKET).display()))
     }
 }
@@ -148,7 +148,7 @@ pub(super) struct DescribedNode {
 
 /// Connects to the supervisor of a directory.
 pub(super) async fn connect(dir: &Path) -> anyhow::Result<UnixStream> {
-    let connected = async { UnixStream::connect(socket_path(&File::open(dir)?)).await };
+    let connected = async { UnixStream::connect(platform::short_path(dir, &File::open(dir)?).join(SOCKET)).await };
     let nobody = || {
         format!(
             "no cluster is running in {}: start it with `flotilla dev --data-dir {}`, or specify another \
@@ -158,11 +158,6 @@ pub(super) async fn connect(dir: &Path) -> anyhow::Result<UnixStream> {
         )
     };
     connected.await.map_err(|_: std::io::Error| anyhow::anyhow!(nobody()))
-}
-
-/// The path of the socket, relative to the open directory, because the path in a socket address has at most 107 bytes.
-fn socket_path(dir: &File) -> PathBuf {
-    PathBuf::from(format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()))
 }
 
 /// Reads the marker file; `None` if the directory is empty.

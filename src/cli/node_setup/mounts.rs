@@ -3,9 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use rustix::fs::{StatVfsMountFlags, statvfs};
-
 use super::machine::{below, resolve};
+use crate::process::platform;
 
 /// Whether a directory of the machine, which need not exist yet, is on a `noexec` mount. `process` is the kubelet's
 /// directory in `/proc`.
@@ -16,10 +15,10 @@ pub(super) fn is_noexec(root: &Path, process: Option<&Path>, directory: &Path) -
     let directory = resolve(root, directory);
     let init = root.join("proc/1");
     let in_view_of = |process: &Path| has_noexec(&fs::read_to_string(process.join("mountinfo")).ok()?, &directory);
-    process.and_then(in_view_of).or_else(|| in_view_of(&init)).unwrap_or_else(|| {
-        let nearest = below(root, &directory).ancestors().find_map(|path| statvfs(path).ok());
-        nearest.is_some_and(|mount| mount.f_flag.contains(StatVfsMountFlags::NOEXEC))
-    })
+    process
+        .and_then(in_view_of)
+        .or_else(|| in_view_of(&init))
+        .unwrap_or_else(|| below(root, &directory).ancestors().find_map(platform::is_mounted_noexec).unwrap_or(false))
 }
 
 /// A line of `mountinfo`.

@@ -20,6 +20,7 @@ use super::Maintenance;
 use super::byte_rate::Rate;
 use crate::blobs::DigestGuard;
 use crate::process::blocking::blocking;
+use crate::process::platform;
 use crate::values::timestamp::rfc3339;
 
 /// Stores the position, so that the scrub continues there after a restart.
@@ -485,8 +486,7 @@ impl Verification {
         self.hasher.update(&buffer[..count]);
         self.sums.update(&buffer[..count]);
         // Data that only the scrub reads must not replace clients' data in the page cache.
-        let length = std::num::NonZeroU64::new(count as u64);
-        let _ = rustix::fs::fadvise(&self.blob.file, self.offset, length, rustix::fs::Advice::DontNeed);
+        platform::drop_from_cache(&self.blob.file, self.offset, count as u64);
         self.offset += count as u64;
         Ok(())
     }

@@ -4,12 +4,14 @@
 //! that other files lose, and a write-back that competes with the sync. That takes three to four times the CPU time and
 //! halves the rate. Small files use the page cache, because they are soon read again.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+use crate::sync;
 
 /// Offsets, lengths and memory addresses must be multiples of this many bytes. No file system requires more.
 const ALIGNMENT: usize = 4096;
@@ -57,7 +59,7 @@ impl DirectWriter {
             BUFFERS_IN_USE.fetch_sub(1, Ordering::AcqRel);
             return None;
         }
-        let Ok(file) = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path) else {
+        let Ok(file) = sync::open_direct(path) else {
             BUFFERS_IN_USE.fetch_sub(1, Ordering::AcqRel);
             return None;
         };
