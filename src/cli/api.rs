@@ -1,6 +1,7 @@
 //! The HTTP client of the subcommands that talk to a running node.
 
 mod failure;
+mod local;
 mod sent_login;
 mod stored;
 
@@ -36,6 +37,7 @@ use failure::UnusableSecret;
 pub(super) use failure::{
     Failure, GaveUp, NoAnswer, PAUSE, RETRY_TIMEOUT, accepted, if_not_admin, refusal, succeeded, with_retries,
 };
+pub(super) use local::LocalNode;
 
 /// Time limit for requests that only read.
 const LIMIT: Duration = Duration::from_secs(15);
@@ -52,7 +54,7 @@ const HEADING: &str = "Connection options";
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct Node {
     /// URLs of one or more nodes, separated by commas; the first one that answers is used. Default: the registry of
-    /// `flotilla login`; with a cluster secret or without a login, port 5000 of this machine
+    /// `flotilla login`; with a cluster secret or without a login, the node on this machine
     // Not a default value of clap, which would show the option as required in its errors.
     #[arg(long = "url", env = "FLOTILLA_URL", value_name = "URL,…", value_delimiter = ',', value_parser = listed_url)]
     #[arg(help_heading = HEADING, hide_env_values = true)]
@@ -64,7 +66,8 @@ pub(super) struct Node {
     #[arg(help_heading = HEADING)]
     user: Option<UserOption>,
 
-    /// File with the cluster secret, to act as an administrator; default: data/cluster.secret in the current directory
+    /// File with the cluster secret, to act as an administrator; default: data/cluster.secret in the current directory,
+    /// or, without --url and a login, the one that /etc/flotilla/flotilla.toml names
     #[arg(long, env = "FLOTILLA_SECRET_FILE", value_name = "FILE")]
     #[arg(help_heading = HEADING, value_parser = path::option())]
     secret_file: Option<PathBuf>,
@@ -166,12 +169,18 @@ impl Node {
 
     /// Another node, to which the same user logs in.
     pub(super) fn at(&self, url: &str) -> Option<Self> {
-        Some(Self { urls: vec![url.parse().ok()?], learned: Arc::default(), ..self.clone() })
+        Some(Self { urls: vec![url.parse().ok()?], learned: Arc::default(), ..self.resolved() })
     }
 
     /// The same nodes, with a token or the key of a restore in place of the login.
     pub(super) fn with_login(&self, name: &str, key: &str) -> Self {
-        Self { urls: self.urls().to_vec(), user: Some(UserOption::new(name, key)), ..self.clone() }
+        Self { user: Some(UserOption::new(name, key)), ..self.resolved() }
+    }
+
+    /// A copy that names its URLs and the secret of the local node, so that it keeps them when another field changes.
+    fn resolved(&self) -> Self {
+        let secret_file = self.local().map(|local| &local.secret_file).or(self.secret_file.as_ref()).cloned();
+        Self { urls: self.urls().to_vec(), secret_file, ..self.clone() }
     }
 
     /// Makes the next request read the certificate authority again, and connect anew, perhaps to another node.
@@ -191,6 +200,9 @@ impl Node {
             let local = ["http://127.0.0.1:5000", "https://127.0.0.1:5000"];
             local.iter().filter_map(|url| url.parse().ok()).collect()
         });
+        if let Some(local) = self.local() {
+            return &local.urls;
+        }
         if self.urls.is_empty() { self.chosen().map_or(&DEFAULT, |chosen| chosen.address.urls()) } else { &self.urls }
     }
 
@@ -308,6 +320,11 @@ impl Node {
     }
 
     fn secret_file(&self) -> Option<&Path> {
+        self.named_secret_file().or_else(|| Some(&self.local()?.secret_file))
+    }
+
+    /// The secret of an option, or the one in the current directory.
+    fn named_secret_file(&self) -> Option<&Path> {
         let default =
             Some(Path::new(SECRET_FILE)).filter(|file| !self.has_no_defaults && !self.is_other_site && file.exists());
         self.secret_file.as_deref().or(default)
@@ -488,7 +505,9 @@ fn joined(url: &Url, path: &str) -> anyhow::Result<Url> {
 fn cause(error: &reqwest::Error) -> String {
     let failure = ConnectionFailure::of(error);
     let advice = match failure {
-        ConnectionFailure::UnknownAuthority => ": name the authority with --node-ca or FLOTILLA_CA",
+        ConnectionFailure::UnknownAuthority => {
+            ": name the authority with --node-ca or FLOTILLA_CA. On a node, root needs no options"
+        }
         ConnectionFailure::Expired(_) => {
             ": if the clock of this machine is right, `flotilla check-config` on the node names the certificate to renew"
         }

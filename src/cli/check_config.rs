@@ -53,16 +53,21 @@ impl CheckConfig {
             complain(format_args!("{key} ({}): {problem:#}", loaded.origin(key)));
         }
         loaded.config.flaws.iter().for_each(complain);
-        loaded.config.doubts.iter().for_each(|doubt| complain(format_args!("warning: {doubt}")));
+        let mut warned = Vec::from_iter(loaded.config.doubts.iter().map(ToString::to_string));
         for (key, warning) in warnings::of_settings(&loaded) {
-            complain(format_args!("warning: {key} ({}): {warning}", loaded.origin(key)));
+            warned.push(format!("{key} ({}): {warning}", loaded.origin(key)));
         }
-        warnings::of_system().iter().for_each(|warning| complain(format_args!("warning: {warning}")));
-        Ok(if problems.is_empty() && loaded.config.flaws.is_empty() {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::from(input::EXIT_USAGE)
-        })
+        warned.extend(warnings::of_system());
+        warned.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
+        if !problems.is_empty() || !loaded.config.flaws.is_empty() {
+            return Ok(ExitCode::from(input::EXIT_USAGE));
+        }
+        if !self.format.is_json() {
+            // A comment, so that the output is still a configuration file.
+            let rest = if warned.is_empty() { "" } else { ", but has warnings" };
+            say_document(&format!("\n# The configuration is valid{rest}."));
+        }
+        Ok(ExitCode::SUCCESS)
     }
 }
 

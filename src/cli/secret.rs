@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::api::SECRET_FILE;
+use super::api::{LocalNode, SECRET_FILE};
 use super::output::say_lines;
 use crate::peers::secret;
 
@@ -47,7 +47,13 @@ impl SecretCommand {
 }
 
 impl Ca {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(mut self) -> anyhow::Result<ExitCode> {
+        if self.secret_file.as_os_str() == SECRET_FILE
+            && !self.secret_file.exists()
+            && let Some(local) = LocalNode::get()
+        {
+            self.secret_file.clone_from(&local.secret_file);
+        }
         anyhow::ensure!(
             self.secret_file.try_exists().unwrap_or(true),
             "there is no cluster secret at {}. On a node, use --secret-file with the file of its setting `secret_file`. \

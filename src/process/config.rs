@@ -5,6 +5,7 @@
 //! text. Values from the file and the environment are turned into flags first ([`sources`]), so every source uses the
 //! same parser. We do not use the `config` crate because it does not keep the line that a value came from.
 
+mod defaults;
 mod kubernetes;
 mod reading;
 mod sources;
@@ -36,17 +37,22 @@ const MAX_VOTERS: usize = 7;
 /// The checked settings of a node.
 #[derive(Clone, Debug, PartialEq, clap::Args, Serialize)]
 pub(crate) struct Config {
+    /// DNS name of the registry, such as registry.example.com, so that all nodes can share one file. `name` then defaults to
+    /// the host name up to its first dot, the node advertises NAME.DOMAIN, and its certificate is valid for that and for DOMAIN
+    #[arg(long, value_name = "DOMAIN", value_parser = values::domain)]
+    pub(crate) domain: Option<String>,
+
     /// Name of this node: letters, digits, '-', '_' and '.'; default: the host name
     #[arg(long, value_name = "NAME", value_parser = values::node_name)]
     pub(crate) name: String,
 
     /// Address and port to listen on for clients. `[::]:5000` accepts both IPv6 and IPv4; default: 0.0.0.0:5000, or
-    /// 127.0.0.1:5000 without peers
+    /// 127.0.0.1:5000 without `peers` and `domain`
     #[arg(long, value_name = "IP:PORT", value_parser = values::ip_and_port)]
     pub(crate) listen: SocketAddr,
 
-    /// Address and port to listen on for other nodes; default: 0.0.0.0:7000, or 127.0.0.1:7000 without `peers` and
-    /// `peer_advertise`
+    /// Address and port to listen on for other nodes; default: 0.0.0.0:7000, or 127.0.0.1:7000 without `peers`,
+    /// `peer_advertise` and `domain`
     #[arg(long, value_name = "IP:PORT", value_parser = values::ip_and_port)]
     pub(crate) peer_listen: SocketAddr,
 
@@ -55,7 +61,7 @@ pub(crate) struct Config {
     pub(crate) advertise_url: String,
 
     /// Host and port that other nodes use to reach this one; default: `peer_listen`, with 127.0.0.1 instead of 0.0.0.0.
-    /// Required if `peer_listen` is 0.0.0.0 and some peers are on other machines
+    /// Without `domain`, required if `peer_listen` is 0.0.0.0 and some peers are on other machines
     #[arg(long, value_name = "HOST:PORT", value_parser = values::host_and_port)]
     pub(crate) peer_advertise: String,
 
@@ -63,9 +69,9 @@ pub(crate) struct Config {
     #[arg(long, value_name = "DIR", default_value = "data")]
     pub(crate) data_dir: PathBuf,
 
-    /// Addresses of all nodes of the cluster, including this one, separated by commas; default: none, for a cluster of
-    /// one node
-    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = values::host_and_port)]
+    /// Addresses of all nodes of the cluster, including this one, separated by commas. With `domain`, their names are
+    /// enough, such as n1; default: none, for a cluster of one node
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = values::peer)]
     pub(crate) peers: Vec<String>,
 
     /// File with the cluster secret, the same on every node; `flotilla secret new` prints a new one. Reloaded when it
@@ -218,13 +224,18 @@ pub(crate) struct Config {
     pub(crate) doubts: Vec<Refused>,
 }
 
-/// The audit log of this node, in the directory `audit` of `data_dir`. There is none with `auth` = off.
+/// The audit log of this node, in the directory `audit` of `data_dir`.
 #[derive(Clone, Debug, PartialEq, clap::Args, Serialize)]
 pub(crate) struct AuditConfig {
     /// Also write the records to standard output, for log shippers
     #[arg(id = "audit.stdout", long = "audit-stdout", value_name = "BOOL", action = clap::ArgAction::Set)]
     #[arg(default_value = "false")]
     pub(crate) stdout: bool,
+
+    /// Keep an audit log with `auth` = off, too. Everybody can then read it
+    #[arg(id = "audit.without_auth", long = "audit-without-auth", value_name = "BOOL", action = clap::ArgAction::Set)]
+    #[arg(default_value = "false")]
+    pub(crate) without_auth: bool,
 
     /// Maximum size of all audit files together. Changes get up to half of it, and reads never displace them
     #[arg(id = "audit.max_size", long = "audit-max-size", value_name = "SIZE", default_value = "1GiB")]
@@ -438,10 +449,7 @@ impl Loaded {
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, Refused> {
         let mut given = sources::merge(flags, environment)?;
-        let explicit = sources::parse(&given);
-        for (key, value) in computed_defaults(&explicit, &given)? {
-            given.insert(key.to_owned(), value, ValueOrigin::Default);
-        }
+        defaults::add(&mut given)?;
         let config =
             Config::from_arg_matches(&sources::parse(&given)).expect("each value was checked when it was read");
         let config = Config { flaws: given.flaws(), ..config }.with_both_families_in_a_pod();
@@ -507,83 +515,6 @@ impl Loaded {
     pub(crate) fn origin(&self, key: &str) -> ValueOrigin {
         self.origins.get(key).cloned().unwrap_or(ValueOrigin::Default)
     }
-}
-
-/// The defaults that depend on other settings, for each setting that was not given.
-fn computed_defaults(
-    explicit: &clap::ArgMatches,
-    given: &sources::Given,
-) -> Result<Vec<(&'static str, String)>, Refused> {
-    let address = |key| explicit.get_one::<SocketAddr>(key).copied();
-    let count = |key| explicit.get_one::<usize>(key).copied();
-    let peers: Vec<&String> = explicit.get_many("peers").map(Iterator::collect).unwrap_or_default();
-
-    let size = count("initial_cluster_size").unwrap_or(peers.len().max(1));
-    if size > MAX_VOTERS {
-        let reason = format!(
-            "{size} nodes are too many to form a cluster: list at most {MAX_VOTERS} peers, the others can join later"
-        );
-        return Err(Refused::new("peers", given.origin("peers"), reason));
-    }
-    let copies = count("replicas").expect("has a default");
-    // A single node that was started by hand should not be open to the whole network.
-    let host = if peers.is_empty() { [127, 0, 0, 1] } else { [0; 4] };
-    let listen = address("listen").unwrap_or_else(|| SocketAddr::from((host, 5000)));
-    let host = if given.has("peer_advertise") { [0; 4] } else { host };
-    let peer_listen = address("peer_listen").unwrap_or_else(|| SocketAddr::from((host, 7000)));
-    let data_dir = explicit.get_one::<PathBuf>("data_dir").expect("has a default");
-    let is_tls = explicit.get_one::<bool>("tls.enabled").copied().unwrap_or(!listen.ip().is_loopback());
-    let scheme = if is_tls { "https" } else { "http" };
-    let url = format!("{scheme}://{}", values::reachable(listen));
-    let mut defaults = vec![
-        ("tls.enabled", is_tls.to_string()),
-        ("secret_file", data_dir.join("cluster.secret").to_string_lossy().into_owned()),
-        ("advertise_url", url.clone()),
-        ("listen", listen.to_string()),
-        ("peer_listen", peer_listen.to_string()),
-        ("initial_cluster_size", size.to_string()),
-        ("min_copies", (copies / 2 + 1).to_string()),
-    ];
-    if !given.has("name") {
-        defaults.push(("name", host_name()?));
-    }
-    if !given.has("tls.names") {
-        let url = explicit.get_one::<String>("advertise_url").unwrap_or(&url);
-        let host =
-            reqwest::Url::parse(url).ok().and_then(|url| Some(url.host_str()?.trim_matches(['[', ']']).to_owned()));
-        let names = host_name().ok().into_iter().chain(host).chain(["localhost", "127.0.0.1"].map(str::to_owned));
-        defaults.push((
-            "tls.names",
-            names.collect::<std::collections::BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(","),
-        ));
-    }
-    if !given.has("peer_advertise") {
-        // If other machines were told to use 127.0.0.1, the cluster would never form.
-        if peer_listen.ip().is_unspecified() && !peers.iter().all(|peer| values::is_loopback(peer)) {
-            let reason = "must be set, because peer_listen is a wildcard address and some peers are on other machines: \
-                          give the host and port that they use to reach this node";
-            return Err(Refused::new("peer_advertise", ValueOrigin::Default, reason));
-        }
-        if peer_listen.port() == 0 {
-            let reason = "must be set, because peer_listen has port 0: give the host and port that other nodes use to \
-                          reach this one";
-            return Err(Refused::new("peer_advertise", ValueOrigin::Default, reason));
-        }
-        defaults.push(("peer_advertise", values::reachable(peer_listen).to_string()));
-    }
-    defaults.retain(|(key, _)| !given.has(key));
-    Ok(defaults)
-}
-
-fn host_name() -> Result<String, Refused> {
-    let uname = rustix::system::uname();
-    values::node_name(&uname.nodename().to_string_lossy()).map_err(|reason| {
-        Refused::new(
-            "name",
-            ValueOrigin::Default,
-            format!("must be set, because the host name cannot be used: {reason}"),
-        )
-    })
 }
 
 impl Config {
@@ -665,12 +596,18 @@ impl Config {
         None
     }
 
+    /// The URL under which programs on the same machine reach this node.
+    pub(crate) fn local_url(&self) -> String {
+        let scheme = if self.tls.enabled { "https" } else { "http" };
+        format!("{scheme}://{}", values::reachable(self.listen))
+    }
+
     /// Whether the node is missing from its own `peers`. Such a node can join a cluster but never create one.
     pub(crate) fn is_left_out(&self) -> bool {
         !self.peers.is_empty() && !self.peers.contains(&self.peer_advertise)
     }
 
-    /// The keys of all settings, in order: `name`, …, `raft.election_max`.
+    /// The keys of all settings, in order: `domain`, …, `raft.election_max`.
     pub(crate) fn keys() -> Vec<String> {
         let command = Config::augment_args(clap::Command::new("keys"));
         command.get_arguments().map(|argument| argument.get_id().to_string()).collect()

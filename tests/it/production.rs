@@ -1,5 +1,5 @@
-//! Follows `docs/production.md` from top to bottom, with its own files and commands. Each machine is a folder, all
-//! addresses are on loopback, and a single node stands in for Docker Hub. Nothing answers for the provider of logins.
+//! Follows `docs/production.md` from top to bottom, with its own files and commands. Each machine is a folder with a host name
+//! and a loopback address, and a single node stands in for Docker Hub. Nothing answers for the provider of logins.
 //!
 //! These commands need root or other machines, so they do not run as printed:
 //!
@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -30,6 +31,7 @@ use serde_json::Value;
 use crate::fixture::{ROOT, SOON, on_cluster_with};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
+const DOMAIN: &str = "registry.example.com";
 const ADMIN: &str = "admin";
 const CLIENT: &str = "client";
 const DOCKER_HUB: &str = r#"images: "docker.io/**""#;
@@ -56,6 +58,11 @@ fn the_page_leads_from_nothing_to_production() -> Result<()> {
         ensure!(report.starts_with("PASSED"), "{report}");
         let status = site.printed("flotilla status")?;
         ensure!(status.contains("Healthy: the cluster survives the loss of 1 node."), "{status}");
+
+        for node in NODES {
+            let status = site.run(node, "FLOTILLA_CONFIG=etc/flotilla/flotilla.toml flotilla status --wait 2m").await?;
+            ensure!(status.contains(&format!("https://{node}.{DOMAIN}:")), "{status}");
+        }
 
         hub.node(0).kill();
         check_access_and_mirror(&site, &alpine).await?;
@@ -153,8 +160,9 @@ fn blocks(page: &str) -> Result<Vec<Block<'_>>> {
 /// The machines of the page.
 struct Site {
     folder: PathBuf,
-    /// The client and peer address of each node.
-    addresses: BTreeMap<&'static str, [String; 2]>,
+    /// The address of each node for clients.
+    addresses: BTreeMap<&'static str, SocketAddr>,
+    peer_port: u16,
     /// Texts of the page, and what takes their place on all machines.
     replacements: Vec<(String, String)>,
     prometheus: PathBuf,
@@ -171,33 +179,34 @@ impl Site {
         let folder = hub.folder().join("site");
         let address = || anyhow::Ok(format!("127.0.0.1:{}", ports::free(1)?[0]));
         let mut addresses = BTreeMap::new();
-        let mut replacements = Vec::new();
-        for node in NODES {
-            let client = address()?;
-            let peer = address()?;
-            replacements.push((format!("{node}.registry.example.com:5000"), client.clone()));
-            replacements.push((format!("{node}.registry.example.com:7000"), peer.clone()));
-            addresses.insert(node, [client, peer]);
+        let ports = ports::free(2)?;
+        let mut hosts = String::new();
+        for (node, number) in NODES.into_iter().zip(1..) {
+            let address = SocketAddr::from(([127, 0, 0, number], ports[0]));
+            hosts += &format!("{} {node}.{DOMAIN} {DOMAIN}\n", address.ip());
+            addresses.insert(node, address);
         }
-        replacements.extend([
-            ("registry.example.com:5000".to_owned(), addresses["n2"][0].clone()),
+        let replacements = vec![
+            (format!("{DOMAIN}:5000"), format!("{DOMAIN}:{}", ports[0])),
             ("sso.example.com".to_owned(), address()?),
             ("localhost:9093".to_owned(), address()?),
             ("localhost:9100".to_owned(), address()?),
             (DOCKER_HUB.to_owned(), format!("{DOCKER_HUB}, url: \"{}\"", hub.node(0).url)),
-        ]);
+        ];
         // What the packages create.
         for machine in NODES.into_iter().chain([ADMIN, CLIENT]) {
             for path in ["etc/flotilla", "etc/prometheus", "etc/systemd/system", "var/lib/prometheus/node-exporter"] {
                 fs::create_dir_all(folder.join(machine).join(path))?;
             }
         }
+        fs::write(folder.join("hosts"), hosts)?;
         fs::create_dir(folder.join("bin"))?;
         symlink(fs::canonicalize(binary()?)?, folder.join("bin/flotilla"))?;
         File::create(folder.join("registries.conf"))?;
         Ok(Self {
             folder,
             addresses,
+            peer_port: ports[1],
             replacements,
             prometheus,
             prometheus_address: address()?,
@@ -209,9 +218,14 @@ impl Site {
     async fn follow(&mut self, block: &Block<'_>) -> Result<()> {
         for &machine in block.machines {
             if let Some(path) = block.path {
-                // The page asks for this in the first three settings of each node.
-                let text = block.text.replacen("n1", machine, if NODES.contains(&machine) { 3 } else { 0 });
-                fs::write(self.root(machine).join(path.trim_start_matches('/')), self.localized(machine, &text)?)?;
+                let mut text = self.localized(machine, block.text)?;
+                if let Some(listen) = self.addresses.get(machine) {
+                    ensure!(text.lines().count() <= 5, "the file of the nodes has grown: {text}");
+                    // Here, they share one network.
+                    text += &format!("listen = '{listen}'\npeer_listen = '{}:{}'\n", listen.ip(), self.peer_port);
+                    text += "tls.enabled = true\n";
+                }
+                fs::write(self.root(machine).join(path.trim_start_matches('/')), text)?;
                 continue;
             }
             if machine == CLIENT {
@@ -311,7 +325,9 @@ impl Site {
         let tools = tools::folder().unwrap_or_default();
         let inherited = std::env::var("PATH").unwrap_or_default();
         let path = format!("{}:{}:{inherited}", self.folder.join("bin").display(), tools.display());
-        let mut command = Command::new(program);
+        let mut command = Command::new("unshare");
+        let enter = r#"hostname "$0" && mount --bind ../hosts /etc/hosts && exec "$@""#;
+        command.args(["--map-root-user", "--uts", "--mount", "sh", "-c", enter, machine]).arg(program);
         command.current_dir(&root).stdin(Stdio::null()).env_clear().env("PATH", path);
         command.env("HOME", &root).env("XDG_RUNTIME_DIR", &root).env("CLIENT_SECRET", "from-the-provider");
         command.env("CONTAINERS_REGISTRIES_CONF", self.folder.join("registries.conf"));
@@ -328,10 +344,7 @@ impl Site {
         for (theirs, ours) in &self.replacements {
             text = text.replace(theirs, ours);
         }
-        if let Some([client, peer]) = self.addresses.get(machine) {
-            text = text.replace("0.0.0.0:5000", client).replace("0.0.0.0:7000", peer);
-        }
-        let is_left = ["example.com:", "localhost:", "0.0.0.0"].iter().any(|address| text.contains(address));
+        let is_left = ["localhost:", "0.0.0.0"].iter().any(|address| text.contains(address));
         ensure!(!is_left, "an address was not replaced: {text}");
         Ok(text.replace('\0', &self.root(machine).to_string_lossy()))
     }
@@ -351,14 +364,16 @@ impl Site {
         lines.find_map(|line| line.strip_prefix("password: ").or(line.strip_prefix("token: "))).context("no credential")
     }
 
-    /// A client that only trusts the page's `ca.crt`, and verifies the name that users know.
+    /// A client that only trusts the page's `ca.crt`, and verifies the names of the nodes.
     fn client(&self) -> Result<Client> {
         let authority = Certificate::from_pem(&fs::read(self.root(ADMIN).join("ca.crt"))?)?;
-        let loopback = ([127, 0, 0, 1], 0).into();
-        let http = client::http().tls_certs_only([authority]).resolve("registry.example.com", loopback).build()?;
-        let urls =
-            self.addresses.values().map(|[client, _]| client.replace("127.0.0.1", "https://registry.example.com"));
-        Ok(Client::over(http, urls.collect()))
+        let mut http = client::http().tls_certs_only([authority]);
+        let mut urls = Vec::new();
+        for (node, address) in &self.addresses {
+            http = http.resolve(&format!("{node}.{DOMAIN}"), *address);
+            urls.push(format!("https://{node}.{DOMAIN}:{}", address.port()));
+        }
+        Ok(Client::over(http.build()?, urls))
     }
 }
 

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use reqwest::header::HeaderValue;
 use reqwest::{Request, Response, Url};
 
-use super::{Learned, Node, is_private};
+use super::{Learned, LocalNode, Node, is_private};
 use crate::cli::output::complain;
 use crate::cli::password::UserOption;
 use crate::cli::remembered::{Credentials, DockerStore, KnownRegistry, Registries, is_token};
@@ -71,6 +71,17 @@ impl Node {
     /// The registry that the user has chosen, unless the command is meant for the node whose secret it has.
     pub(super) fn chosen(&self) -> Option<&KnownRegistry> {
         self.secret_file().is_none().then(|| self.registries().as_ref().ok()?.current()).flatten()
+    }
+
+    /// The node on this machine, unless an option, a secret or `flotilla login` points elsewhere.
+    pub(super) fn local(&self) -> Option<&'static LocalNode> {
+        if !self.urls.is_empty() || self.has_no_defaults || self.is_other_site || self.named_secret_file().is_some() {
+            return None;
+        }
+        match self.registries() {
+            Ok(registries) if registries.current().is_none() => LocalNode::get(),
+            _ => None,
+        }
     }
 
     /// Keeps a command from going to this machine only because the choice cannot be read.

@@ -26,8 +26,9 @@ const OTHER_VARIABLES: [&str; 6] =
 const LISTS: [&str; 5] = ["peers", "cors_origins", "trusted_proxies", "tls.names", "admission.callers"];
 
 /// The settings that are true or false.
-const BOOLEANS: [&str; 6] = [
+const BOOLEANS: [&str; 7] = [
     "await_restore",
+    "audit.without_auth",
     "audit.stdout",
     "tls.enabled",
     "kubernetes.role_optional",
@@ -89,7 +90,6 @@ pub(crate) struct Flags {
 
 impl Flags {
     /// No flags but `--config`.
-    #[cfg(test)]
     pub(crate) fn from_file(file: PathBuf) -> Self {
         Self { file: Some(file), values: Vec::new() }
     }
@@ -182,11 +182,13 @@ impl Given {
         self.0.into_iter().map(|(key, given)| (key, given.origin)).collect()
     }
 
-    pub(super) fn insert(&mut self, key: String, value: String, origin: ValueOrigin) {
-        self.0.insert(key, GivenValue { value, origin, flaw: None });
+    /// Sets a value, unless one was given.
+    pub(super) fn default_to(&mut self, key: &str, value: impl fmt::Display) {
+        let default = GivenValue { value: value.to_string(), origin: ValueOrigin::Default, flaw: None };
+        self.0.entry(key.to_owned()).or_insert(default);
     }
 
-    fn insert_checked(&mut self, key: String, value: String, origin: ValueOrigin) -> Result<(), Refused> {
+    pub(super) fn insert_checked(&mut self, key: String, value: String, origin: ValueOrigin) -> Result<(), Refused> {
         // `check-config` prints all values, and errors repeat them.
         if pem::is_secret(&value) {
             return Err(Refused::new(key, origin, "expected the path of a file, but this is the content of one"));

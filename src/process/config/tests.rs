@@ -290,3 +290,29 @@ fn errors_in_the_file_name_their_cause() {
     assert!(refusal("[tls]\nreplicas = 3", &[], &[]).ends_with("`replicas` belongs above the first section"));
     assert!(refusal("heartbeat = '1s'", &[], &[]).ends_with("belongs in the section [raft]"));
 }
+
+#[test]
+fn a_domain_gives_the_addresses_and_the_names_of_the_certificate() {
+    let file = "domain = 'Registry.Example.com.'\npeers = ['N1', 'n2.other.example', 'n3:7001']";
+    let config = load(file, &[], &["--name=n1"]).unwrap().config;
+    assert_eq!(config.advertise_url, "https://n1.registry.example.com:5000");
+    assert_eq!(config.peers, ["n1.registry.example.com:7000", "n2.other.example:7000", "n3:7001"]);
+    assert_eq!(config.peer_advertise, config.peers[0]);
+    assert_eq!(config.tls.names, ["127.0.0.1", "localhost", "n1.registry.example.com", "registry.example.com"]);
+
+    let flags = ["--name=n1", "--peer-listen=[::]:7100", "--advertise-url=https://a.example"];
+    let config = load(file, &[], &flags).unwrap().config;
+    assert_eq!(config.peer_advertise, "n1.registry.example.com:7100");
+    assert!(!config.is_left_out());
+    assert_eq!(config.advertise_url, "https://a.example");
+}
+
+#[test]
+fn a_domain_is_a_name_and_short_peers_need_one() {
+    for domain in ["https://a.example", "a.example:5000", "*.example", "a..example", "10.0.0.1", ""] {
+        assert!(refusal(&format!("domain = '{domain}'"), &[], &[]).contains("expected a DNS name"), "{domain}");
+    }
+    assert!(refusal("peers = ['n1']", &[], &[]).contains("`domain`"));
+    assert!(refusal("domain = 'a.example'\npeers = ['n1', 'n1.a.example']", &[], &[]).contains("twice"));
+    assert!(refusal(&format!("domain = '{}'", "a".repeat(253)), &[], &["--name=n1"]).contains("peer_advertise"));
+}

@@ -17,6 +17,21 @@ pub(super) fn node_name(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
+pub(super) fn domain(text: &str) -> Result<String, String> {
+    let domain = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
+    if node_name(&domain).is_err() || domain.split('.').any(str::is_empty) || domain.parse::<IpAddr>().is_ok() {
+        return Err(
+            "expected a DNS name such as registry.example.com, without a scheme, a port or a wildcard".to_owned()
+        );
+    }
+    Ok(domain)
+}
+
+/// An address, or a name that `domain` completes.
+pub(super) fn peer(text: &str) -> Result<String, String> {
+    node_name(text).or_else(|_| host_and_port(text))
+}
+
 pub(super) fn zone(text: &str) -> Result<String, String> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     if text.len() > flotilla_raft::ZONE_MAX || !text.chars().all(allowed) {
