@@ -237,7 +237,7 @@ fn open_start_files(config: &Config) -> anyhow::Result<StartFiles> {
     let certificates = Certificates { clients: client_certificate(config, &secret)?, webhooks };
 
     let mut audit = None;
-    if config.auth != Auth::Off {
+    if config.auth != Auth::Off || config.audit.without_auth {
         let started = AuditLog::start(&config.data_dir.join("audit"), &config.name, &config.audit);
         audit = Some(started.context("cannot start the audit log")?);
     } else {

@@ -64,7 +64,14 @@ async fn a_new_cluster_gets_examples_and_a_second_start_keeps_what_became_of_the
     .await?;
     let links = Vec::from_iter(message.split_whitespace().filter(|word| word.contains("/ui/")));
     let installation = format!("helm install shop oci://127.0.0.1:{port}/");
-    let expected = ["example-release", installation.as_str(), "example-shop.ci", "example-payments/invoices"];
+    let expected = [
+        "example-release",
+        installation.as_str(),
+        "example-shop.ci",
+        "example-payments/invoices",
+        "example-shop/frontend:2.4.0",
+        "example-shop/",
+    ];
     ensure!(links.len() == expected.len(), "{message}");
     for (link, text) in links.into_iter().zip(expected) {
         until_ok(SOON, &format!("{link} shows {text}"), async || {
@@ -74,6 +81,9 @@ async fn a_new_cluster_gets_examples_and_a_second_start_keeps_what_became_of_the
         })
         .await?;
     }
+
+    let found = client.get("/ui/search?q=example-zip").await?.expect(&[200])?.text();
+    ensure!(found.contains("vulnerable package") && found.contains("example-shop/frontend"), "{found}");
 
     client.delete("/api/v1/repositories/example-shop/frontend").await?.expect(&[200])?;
     client.delete("/api/v1/documents/signer/example-release").await?.expect(&[200])?;

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::action::{self, NodeAction};
 use super::home::{DescribedNode, Description, Home};
-use super::process::{LocalNode, is_free};
+use super::process::{DevMode, LocalNode, is_free};
 use crate::api::status::ClusterStatus;
 use crate::cli;
 use crate::cli::output::{complain, complain_of, say};
@@ -30,14 +30,13 @@ pub(super) struct Fleet {
     pub(super) nodes: Vec<Arc<LocalNode>>,
     pub(super) http: reqwest::Client,
     binary: PathBuf,
-    /// Whether clients must log in.
-    pub(super) auth: bool,
+    pub(super) mode: DevMode,
     // Node ids by name, as last reported by the cluster.
     ids: Mutex<BTreeMap<String, String>>,
 }
 
 impl Fleet {
-    pub(super) fn new(home: Home, auth: bool) -> anyhow::Result<Self> {
+    pub(super) fn new(home: Home, mode: DevMode) -> anyhow::Result<Self> {
         let nodes = (0..home.shape.nodes).map(|index| Arc::new(LocalNode::new(&home.dir, home.shape.port, index)));
         let nodes: Vec<Arc<LocalNode>> = nodes.collect();
         let http = outgoing::client(Vec::new(), |builder| {
@@ -45,7 +44,12 @@ impl Fleet {
         });
         let http = http.context("cannot create an HTTP client")?;
         let binary = std::env::current_exe().context("cannot find the path of this program")?;
-        Ok(Self { home, nodes, http, binary, auth, ids: Mutex::default() })
+        Ok(Self { home, nodes, http, binary, mode, ids: Mutex::default() })
+    }
+
+    /// The URLs of the nodes for clients.
+    pub(super) fn urls(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| node.url.clone()).collect()
     }
 
     pub(super) fn node(&self, name: &str) -> anyhow::Result<&Arc<LocalNode>> {
@@ -96,7 +100,7 @@ impl Fleet {
 
     fn spawn(&self, node: &Arc<LocalNode>) -> anyhow::Result<()> {
         let peers: Vec<String> = self.nodes.iter().map(|node| node.peer.to_string()).collect();
-        node.spawn(&self.binary, &peers, &self.home.secret_file(), self.auth)
+        node.spawn(&self.binary, &peers, &self.home.secret_file(), self.mode)
             .with_context(|| format!("cannot start {}", node.name))?;
         let node = Arc::clone(node);
         let dir = self.home.dir.clone();

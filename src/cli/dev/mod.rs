@@ -10,7 +10,6 @@ mod control;
 mod demo;
 mod fleet;
 mod home;
-mod parent_death;
 mod process;
 
 use std::path::PathBuf;
@@ -24,7 +23,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::action::NodeAction;
 use self::fleet::{Fleet, READY_WITHIN};
 use self::home::Home;
+use self::process::DevMode;
 use super::output::{complain_of, output_closed, path_argument, program, say};
+use crate::process::platform;
 
 /// The maximum of `--for`.
 const AWAY_MAX: Duration = Duration::from_secs(300);
@@ -102,7 +103,7 @@ struct NodeCommand {
 
 impl Dev {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        // This must be the only thread, because nodes end with the thread that started them (see parent_death).
+        // This must be the only thread, because nodes end with the thread that started them (see `platform`).
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
             match self.command {
@@ -137,14 +138,22 @@ impl Start {
             tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
         };
 
-        let fleet = Arc::new(Fleet::new(home, self.auth)?);
+        let mode = if self.auth {
+            DevMode::WithLogins
+        } else if self.no_demo {
+            DevMode::Empty
+        } else {
+            DevMode::Demo
+        };
+        let fleet = Arc::new(Fleet::new(home, mode)?);
         fleet.require_free_ports()?;
         fleet.home.mark()?;
         let outcome = tokio::select! {
-            () = told_to_stop() => Ok(()),
-            () = output_closed() => Ok(()),
-            outcome = live(&fleet, !self.no_demo && !self.auth) => outcome,
-        };
+                    () = told_to_stop() => Ok(()),
+                    () = output_closed() => Ok(()),
+        () = platform::terminal_closed() => Ok(()),
+                    outcome = live(&fleet) => outcome,
+                };
         say("Stopping the nodes, the leader last. Press Ctrl-C again to kill them.");
         tokio::select! {
             () = fleet.stop_all() => {}
@@ -157,7 +166,8 @@ impl Start {
 }
 
 /// Starts the cluster, runs the demo, and then serves `dev node …`.
-async fn live(fleet: &Arc<Fleet>, with_demo: bool) -> anyhow::Result<()> {
+async fn live(fleet: &Arc<Fleet>) -> anyhow::Result<()> {
+    let with_demo = fleet.mode == DevMode::Demo;
     let names: Vec<&str> = fleet.nodes.iter().map(|node| node.name.as_str()).collect();
     say(format_args!("Starting {} in {}", names.join(", "), fleet.home.dir.display()));
     let deadline = Instant::now() + READY_WITHIN;
@@ -171,12 +181,16 @@ async fn live(fleet: &Arc<Fleet>, with_demo: bool) -> anyhow::Result<()> {
     let socket = fleet.home.bind_socket()?;
     fleet.write_description()?;
     introduce(fleet, with_demo, has_examples).await;
+    // An earlier start may have added the examples.
+    if has_examples || !fleet.home.is_new {
+        tokio::spawn(demo::keep_reporting(fleet.urls(), fleet.home.secret_file()));
+    }
     control::serve(socket, fleet).await
 }
 
 /// Returns whether all examples were added. The cluster is useful without them, so a failure is only reported.
 async fn add_examples(fleet: &Fleet) -> bool {
-    match demo::add_examples(&fleet.nodes[0].url).await {
+    match demo::add_examples(&fleet.urls()).await {
         Ok(()) => {
             say("Added made-up teams, images and a chart, whose names begin with example-");
             true
@@ -201,7 +215,7 @@ async fn introduce(fleet: &Fleet, with_demo: bool, has_examples: bool) {
     let last = &fleet.nodes[fleet.nodes.len() - 1];
     let repository = if with_demo { demo::REPOSITORY } else { "library/alpine" };
     let image = format!("{repository}:{}", demo::TAG);
-    if fleet.auth {
+    if fleet.mode == DevMode::WithLogins {
         let secret = fleet.home.secret_file();
         let url = &fleet.nodes[0].url;
         say("");

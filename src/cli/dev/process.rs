@@ -14,8 +14,8 @@ use anyhow::{Context as _, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::watch;
 
-use super::parent_death;
 use crate::cli::output::complain;
+use crate::process::platform;
 
 /// How long a node may take to stop. It finishes requests in progress first.
 const STOP_WITHIN: Duration = Duration::from_secs(25);
@@ -23,6 +23,17 @@ const STOP_WITHIN: Duration = Duration::from_secs(25);
 const PEER_PORTS_ABOVE: u16 = 1000;
 const LOG_TAIL_LINES: usize = 15;
 const LOG_TAIL_BYTES: u64 = 16 * 1024;
+
+/// Who may use the nodes, and what they begin with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DevMode {
+    /// Open to everybody, with examples and an audit log.
+    Demo,
+    /// Open to everybody, and empty.
+    Empty,
+    /// Clients must log in.
+    WithLogins,
+}
 
 /// One node, running or not.
 pub(super) struct LocalNode {
@@ -69,7 +80,7 @@ impl LocalNode {
     }
 
     /// The complete configuration of the node, so that it can be started again with the same command line.
-    fn flags(&self, peers: &[String], secret_file: &Path, auth: bool) -> Vec<OsString> {
+    fn flags(&self, peers: &[String], secret_file: &Path, mode: DevMode) -> Vec<OsString> {
         let mut flags: Vec<OsString> = vec![
             format!("--name={}", self.name).into(),
             format!("--listen={}", self.client).into(),
@@ -78,8 +89,11 @@ impl LocalNode {
             format!("--peer-advertise={}", self.peer).into(),
             format!("--peers={}", peers.join(",")).into(),
             format!("--initial-cluster-size={}", peers.len()).into(),
-            format!("--auth={}", if auth { "required" } else { "off" }).into(),
+            format!("--auth={}", if mode == DevMode::WithLogins { "required" } else { "off" }).into(),
         ];
+        if mode == DevMode::Demo {
+            flags.push("--audit-without-auth=true".into());
+        }
         flags.extend(["--data-dir".into(), self.data_dir.clone().into_os_string()]);
         flags.extend(["--secret-file".into(), secret_file.as_os_str().to_owned()]);
         flags
@@ -91,19 +105,19 @@ impl LocalNode {
         binary: &Path,
         peers: &[String],
         secret_file: &Path,
-        auth: bool,
+        mode: DevMode,
     ) -> anyhow::Result<()> {
         let log = File::options().append(true).create(true).open(&self.log).context("cannot open its log")?;
         let mut command = tokio::process::Command::new(binary);
         command
             .arg("serve")
-            .args(self.flags(peers, secret_file, auth))
+            .args(self.flags(peers, secret_file, mode))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
             // Ctrl-C in a terminal must only reach the supervisor, which stops the nodes in order.
             .process_group(0);
-        parent_death::follow(&mut command);
+        platform::end_with_this_thread(&mut command);
         let mut child = command.spawn()?;
         let pid = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
         self.expected_to_end.store(false, Ordering::Relaxed);

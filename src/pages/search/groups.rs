@@ -270,6 +270,29 @@ pub(super) fn vulnerability(
     Some(group(title, found.len(), &head, &rows, &remark))
 }
 
+/// The images whose scans list a vulnerability in a package with the text in its name.
+pub(super) fn packages(terms: &SearchTerms, images: &[CoveredImage]) -> Option<Markup> {
+    let wanted = terms.id.to_lowercase();
+    let mut found = Vec::new();
+    for image in images {
+        let findings = image.findings().filter(|finding| finding.package.to_lowercase().contains(&wanted));
+        if let Some(worst) = findings.min_by_key(|finding| finding.severity) {
+            found.push((image, worst));
+        }
+    }
+    if found.is_empty() {
+        return None;
+    }
+    found.sort_by_key(|(_, finding)| (!finding.is_verified, finding.severity));
+    let head = html! { th { "Image" } th { "Severity" } th { "Package" } th { "Fixed in" } };
+    let rows = html! { @for (image, finding) in found.iter().take(SHOWN_MAX) { (finding_row(image, finding, false)) } };
+    let remark = html! { p {
+        "Images that have the package without a known vulnerability are not listed. "
+        a href={ "/ui/vulnerabilities?tab=repositories&search=" (in_query(&terms.id)) } { "Show all" }
+    } };
+    Some(group("Current images with a vulnerable package", found.len(), &head, &rows, &remark))
+}
+
 fn finding_row(image: &CoveredImage, finding: &ListedFinding, has_other_packages: bool) -> Markup {
     html! { tr {
         td.name { (image.title(&format!("&findings={}", in_query(&finding.id)))) }

@@ -25,13 +25,14 @@ use terms::SearchTerms;
 const TEXT_MAX: usize = 800;
 
 /// What can be searched for, each with an example.
-const EXAMPLES: [(&str, &str); 6] = [
+const EXAMPLES: [(&str, &str); 7] = [
     ("Words in a name or a description", "api payments"),
     ("The name of an image", "registry.example.com/payments/api:v1.4.0"),
     ("A tag", "v1.4"),
     ("A digest, with at least 12 digits", "sha256:4f53cda18c2b"),
     ("A commit, with at least 7 digits", "2cab84f"),
     ("The whole id of a vulnerability", "CVE-2021-44228"),
+    ("A package with a vulnerability", "log4j-core"),
 ];
 
 /// One search by one client.
@@ -118,6 +119,7 @@ impl RegistrySearch {
         }
         found.other_groups.extend(groups::repositories(terms, &releases));
         found.other_groups.extend(groups::tags(terms, &releases));
+        found.other_groups.extend(groups::packages(terms, &current));
         Ok(found)
     }
 

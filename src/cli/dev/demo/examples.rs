@@ -9,33 +9,37 @@ use registry_client::Client;
 use super::catalog::{ExampleRepository, FRONTEND, REPOSITORIES};
 use super::images::ExampleImage;
 use super::signing::ExampleKey;
-use super::{chart, history, reports, teams};
+use super::{chart, history, reports, running, teams};
 
 /// How long the examples may delay the start.
 const EXAMPLES_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Adds the examples through the node at this URL. They would overwrite changes, so the cluster must be new.
-pub(in crate::cli::dev) async fn add_examples(url: &str) -> anyhow::Result<()> {
-    let client = Client::new(vec![url.to_owned()]);
-    tokio::time::timeout(EXAMPLES_TIMEOUT, add(&client, url)).await.context("the cluster is too slow")?
+/// Adds the examples through the first of these nodes. They would overwrite changes, so the cluster must be new.
+pub(in crate::cli::dev) async fn add_examples(urls: &[String]) -> anyhow::Result<()> {
+    let client = Client::new(urls[..1].to_vec());
+    tokio::time::timeout(EXAMPLES_TIMEOUT, add(&client, urls)).await.context("the cluster is too slow")?
 }
 
 /// The pages that show the examples best, as lines of the start message.
-pub(in crate::cli::dev) fn example_pages(url: &str) -> [String; 4] {
+pub(in crate::cli::dev) fn example_pages(url: &str) -> [String; 6] {
     [
         format!("a signed and scanned image  {url}/ui/repositories/{FRONTEND}?image=2.4.0"),
         format!("a Helm chart                {url}/ui/repositories/{}?image={}", chart::REPOSITORY, chart::VERSION),
         format!("a team                      {url}/ui/teams/{}", teams::SHOP),
         format!("all vulnerabilities         {url}/ui/vulnerabilities"),
+        format!("what runs in a cluster      {url}/ui/running"),
+        format!("the audit log               {url}/ui/audit"),
     ]
 }
 
-async fn add(client: &Client, url: &str) -> anyhow::Result<()> {
+async fn add(client: &Client, urls: &[String]) -> anyhow::Result<()> {
     let key = ExampleKey::generate()?;
     // Changes that arrive together are written to disk together.
     let images = try_join_all(REPOSITORIES.iter().map(|repository| push(client, repository, &key)));
-    tokio::try_join!(images, chart::push(client, url))?;
-    teams::apply(client, key.signer_document()).await?;
+    tokio::try_join!(images, chart::push(client, &urls[0]))?;
+    let mut documents = vec![key.signer_document()];
+    documents.extend(running::documents(urls));
+    teams::apply(client, documents).await?;
     history::change(client).await?;
     history::pull(client).await
 }

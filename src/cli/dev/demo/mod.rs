@@ -10,6 +10,7 @@ mod history;
 mod images;
 mod manifest;
 mod reports;
+mod running;
 mod signing;
 mod teams;
 
@@ -18,6 +19,7 @@ use registry_client::image::Image;
 use registry_client::{Client, Way};
 
 pub(super) use self::examples::{add_examples, example_pages};
+pub(super) use self::running::keep_reporting;
 use super::home::DescribedNode;
 
 /// The name of the image.

@@ -15,9 +15,9 @@ pub(super) const SHOP: &str = "example-shop";
 const ROBOTS: [(&str, &str); 3] =
     [("example-shop.ci", SHOP), ("example-shop.deploy", SHOP), ("example-payments.ci", "example-payments")];
 
-/// Applies them together with the signer: all of them, or none if one of them exists.
-pub(super) async fn apply(client: &Client, signer: String) -> anyhow::Result<()> {
-    let mut documents = vec![include_str!("teams.yaml").to_owned(), signer];
+/// Applies them together with other documents: all of them, or none if one of them exists.
+pub(super) async fn apply(client: &Client, mut documents: Vec<String>) -> anyhow::Result<()> {
+    documents.push(include_str!("teams.yaml").to_owned());
     for (name, team) in ROBOTS {
         let (_token, sha256) = new_robot_token();
         let robot = Robot::of_team(name.to_owned(), team.to_owned(), vec![RobotToken { sha256, expires: None }]);
