@@ -180,6 +180,9 @@ pub const SELECTED_TAGS: u32 = 10;
 /// An issuer can take groups from a claim, and access rules can name them.
 pub const CLAIMED_GROUPS: u32 = 10;
 
+/// A document may have comments of any length.
+pub const LONG_COMMENTS: u32 = 10;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

@@ -29,7 +29,7 @@ use crate::documents::account::is_account;
 use crate::documents::source::{
     CHART_SOURCE, DocumentSource, has_source, is_empty_list, listed, source_in, without_source,
 };
-use crate::documents::{Document, files, join, parse_stored, removals};
+use crate::documents::{Document, combined, files, join, parse_stored, removals};
 use crate::events::hooks::receiver_warnings;
 use crate::values::text;
 use checkout::FilesPlace;
@@ -50,9 +50,9 @@ const LISTED_MAX: usize = 20;
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct Apply {
     /// A YAML or JSON file, a directory of such files (without subdirectories), or - for standard input. `---`
-    /// separates several documents in a file
+    /// separates several documents in a file. May be repeated
     #[arg(short, long, value_name = "PATH", required_unless_present = "config_map")]
-    file: Option<PathBuf>,
+    file: Vec<PathBuf>,
 
     /// Always refused: what a shell makes of `-f *.yaml`, or a path without --file
     #[arg(id = "stray", value_name = "PATH", hide = true, value_parser = stray_path)]
@@ -136,13 +136,15 @@ struct PrunePlan {
 impl Apply {
     /// Applies a file if its documents still have this revision; 0 if they must not exist.
     pub(super) fn of_file(file: PathBuf, revision: u64, yes: bool, node: Node) -> Self {
-        Self { file: Some(file), if_match: Some(revision), yes, node, ..Self::default() }
+        Self { file: vec![file], if_match: Some(revision), yes, node, ..Self::default() }
     }
 
     pub(super) fn run(self) -> anyhow::Result<()> {
-        let Some(file) = &self.file else { return api::run(self.in_time(async || self.apply_config_map().await)) };
+        let Some(file) = self.file.first() else {
+            return api::run(self.in_time(async || self.apply_config_map().await));
+        };
         // The node checks them again, but only this check can name the file in its errors.
-        let documents = self.read(file)?;
+        let documents = self.read_all()?;
         let source = self.prune.then(|| self.source(file)).transpose()?;
         if !self.dry_run {
             return api::run(self.in_time(async || self.apply(&documents, source.as_ref()).await));
@@ -168,11 +170,19 @@ impl Apply {
     }
 
     fn is_piped(&self) -> bool {
-        self.file.as_ref().is_some_and(|file| file.as_os_str() == "-")
+        self.file.iter().any(|file| file.as_os_str() == "-")
+    }
+
+    fn read_all(&self) -> anyhow::Result<Vec<Document>> {
+        let mut documents = Vec::new();
+        for file in &self.file {
+            documents.extend(self.read(file)?);
+        }
+        Ok(combined(documents)?)
     }
 
     fn read(&self, file: &Path) -> anyhow::Result<Vec<Document>> {
-        if !self.is_piped() {
+        if file.as_os_str() != "-" {
             check_exists(file)?;
             let is_none = self.prune && files::declares_none(file)?;
             for warning in files::warnings(file)? {
@@ -200,6 +210,8 @@ impl Apply {
     }
 
     fn source(&self, file: &Path) -> anyhow::Result<PruneSource> {
+        // With one -f forgotten, its documents would be deleted.
+        ensure!(self.file.len() == 1, "--prune takes only one -f: put all documents into one directory");
         let name = match &self.source {
             Some(name) => name.clone(),
             None if self.is_piped() => bail!("--prune needs --source NAME for documents on standard input"),
@@ -479,7 +491,7 @@ impl Apply {
 
     /// Names the documents that seem to have been removed from the directory, and stay because --prune is missing.
     fn tell_kept(&self, documents: &[Document], versions: &[ListedVersion]) {
-        if self.prune || !self.file.as_ref().is_some_and(|file| file.is_dir()) {
+        if self.prune || !self.file.iter().any(|file| file.is_dir()) {
             return;
         }
         let is_declared = |version: &&ListedVersion| documents.iter().any(|document| document.name == version.document);
@@ -542,7 +554,7 @@ impl Apply {
 }
 
 fn stray_path(_: &str) -> Result<String, &'static str> {
-    Err("name one file, or the directory with all of them, after -f: `flotilla apply -f registry/`")
+    Err("repeat -f for each file, or name the directory with all of them: `flotilla apply -f registry/`")
 }
 
 /// Explains a path at which there is nothing.

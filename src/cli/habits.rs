@@ -73,6 +73,13 @@ const HABITS: &[(&str, Remedy)] = &[
         Advise("`flotilla repository list '**/*word*'` finds repositories by name; the web pages have a search, too"),
     ),
     ("scan", Advise("`flotilla scanner wait IMAGE` waits for the scan of an image, and prints the verdict")),
+    (
+        "init|join",
+        Advise(
+            "nodes form or join a cluster by themselves: give each the cluster secret and `peers`, and run `flotilla serve`",
+        ),
+    ),
+    ("team|teams", Advise("a team is an entry of `delegations` in `flotilla edit access`; see docs/teams.md")),
     ("digest", Advise("`flotilla inspect IMAGE` prints the digest; with --json, it is the field `digest`")),
     (
         "manifest",

@@ -215,8 +215,8 @@ fn why_tags_stay(coverage: RetentionCoverage) -> String {
                 .to_owned();
         }
         0 => {
-            return "The rules match no repository, or only those that follow another site. Check the patterns: `ci` is \
-                    one repository, and `ci/**` all below it."
+            return "The rules match no repository yet, so there is nothing to delete. If you expected one: `ci` is one \
+                    repository, `ci/**` is all below it, and those that follow another site do not count."
                 .to_owned();
         }
         1 => "1 repository".to_owned(),

@@ -356,6 +356,13 @@ pub(crate) fn parse_stored(text: &str) -> Result<Vec<Document>, InvalidDocument>
     Ok(documents)
 }
 
+/// Checks documents from several places as one set.
+pub(crate) fn combined(mut documents: Vec<Document>) -> Result<Vec<Document>, InvalidDocument> {
+    named_once(&documents)?;
+    compare_references(&mut documents);
+    Ok(documents)
+}
+
 /// Adds the flaws that documents only show together.
 fn compare_references(documents: &mut [Document]) {
     let defined = Defined::by(documents.iter().map(|document| &document.references));
@@ -537,7 +544,9 @@ mod tests {
     #[test]
     fn the_documents_of_the_documentation_are_valid() {
         let mut kinds = BTreeSet::new();
-        for page in ["docs", "docs/install"].into_iter().flat_map(|folder| std::fs::read_dir(folder).unwrap()) {
+        for page in
+            ["docs", "docs/install", "docs/reference"].into_iter().flat_map(|folder| std::fs::read_dir(folder).unwrap())
+        {
             let page = page.unwrap().path();
             // Folders and pictures have no text.
             let text = std::fs::read_to_string(&page).unwrap_or_default();

@@ -39,7 +39,7 @@ impl Spelling {
         let mut spelling = Self::default();
         spelling.visit("", "", &syntax::yaml(text).unwrap_or(Value::Bool(false)));
         if !syntax::is_strict_yaml(text) {
-            spelling.level = level::LENIENT_YAML;
+            spelling.level = if syntax::has_long_comment(text) { level::LONG_COMMENTS } else { level::LENIENT_YAML };
         }
         spelling
     }
@@ -92,5 +92,23 @@ impl Spelling {
         if !is_usual {
             self.level = level::SPELLINGS;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::documents::parse_stored;
+
+    #[test]
+    fn a_long_comment_is_valid_but_waits_for_all_nodes() {
+        let level_with = |lines: usize| {
+            let comment = "  # a remark\n".repeat(lines);
+            let text =
+                format!("kind: access\nrules:\n{comment}  - {{who: [anonymous], may: pull, repositories: [a]}}\n");
+            parse_stored(&text).unwrap()[0].level
+        };
+        assert_eq!(level_with(32), level_with(0));
+        assert_eq!([level_with(33), level_with(2000)], [level::LONG_COMMENTS; 2]);
     }
 }

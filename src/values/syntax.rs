@@ -54,7 +54,7 @@ pub(crate) fn yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 /// As [`yaml`], for files of other programs that are written back. It refuses `12e4567`, which a value without a type would
 /// lose.
 pub(crate) fn strict_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
-    read_yaml(text, Options::default())
+    read_yaml(text, serde_saphyr::options! { emit_comments: false })
 }
 
 /// Whether releases up to 0.13 can read this valid YAML.
@@ -62,8 +62,17 @@ pub(crate) fn is_strict_yaml(text: &str) -> bool {
     parse_yaml::<IgnoredAny>(text, Options::default()).is_ok()
 }
 
+/// Whether releases up to 0.16 refuse this valid YAML, because it has more than 32 lines of comment in some places.
+pub(crate) fn has_long_comment(text: &str) -> bool {
+    let mut options = options();
+    options.emit_comments = true;
+    parse_yaml::<IgnoredAny>(text, options).is_err()
+}
+
 pub(super) fn options() -> Options {
     serde_saphyr::options! {
+        // Otherwise, the parser keeps comments while it looks ahead, and only has room for a few.
+        emit_comments: false,
         // A commit such as 12e4567 looks like a number that is too large. Fields for text get it as it was written.
         non_finite_float_policy: NonFiniteFloatPolicy::AsString,
         // The limits for nodes and bytes count what anchors expand to, however often each is used.
