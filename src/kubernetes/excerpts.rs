@@ -10,7 +10,7 @@ use kube::api::ObjectMeta;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-pub(super) type Node = Excerpt<core::v1::Node, IgnoredAny, MachineStatus>;
+pub(super) type Node = Excerpt<core::v1::Node, MachineSpec, MachineStatus>;
 pub(super) type PersistentVolumeClaim = Excerpt<core::v1::PersistentVolumeClaim, ClaimSpec, IgnoredAny>;
 pub(super) type Pod = Excerpt<core::v1::Pod, PodPlacement, PodStatus>;
 pub(super) type Service = Excerpt<core::v1::Service, ServiceSpec, IgnoredAny>;
@@ -77,6 +77,25 @@ pub(super) struct ClaimResources {
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct PodPlacement {
     pub(super) node_name: Option<String>,
+    pub(super) node_selector: BTreeMap<String, String>,
+    pub(super) tolerations: Vec<Taint>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct MachineSpec {
+    pub(super) taints: Vec<Taint>,
+}
+
+/// A taint or a toleration.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Taint {
+    pub(super) key: String,
+    pub(super) value: String,
+    pub(super) effect: String,
+    /// Only tolerations have one.
+    pub(super) operator: String,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]

@@ -55,7 +55,7 @@ impl From<Pod> for PodState {
 }
 
 impl Installation {
-    fn pods(&self) -> Api<Pod> {
+    pub(super) fn pods(&self) -> Api<Pod> {
         Api::default_namespaced(self.client.clone())
     }
 

@@ -31,6 +31,7 @@ use crate::http::record::RequestMetrics;
 use crate::kubernetes::{Declared, Installation, Kubernetes, Obstacles};
 use crate::node::cluster::leaving::Departure;
 use crate::node::cluster::settings::MemberSettings;
+use crate::node::cluster::spreading::Spreading;
 use crate::node::cluster::zones::Zones;
 use crate::node::health::of_files::FileProblems;
 use crate::peers::client::PeerClient;
@@ -63,6 +64,7 @@ pub(crate) struct Node {
     /// What the members are configured with.
     pub(crate) settings: MemberSettings,
     pub(crate) zones: Arc<Zones>,
+    pub(crate) spreading: Spreading,
     pub(crate) blobs: Blobs,
     pub(crate) uploads: Uploads,
     pub(crate) maintenance: Maintenance,
@@ -159,6 +161,7 @@ impl Node {
             problems: Problems::default(),
             file_problems: FileProblems::default(),
             settings: MemberSettings::default(),
+            spreading: Spreading::default(),
             zones: Arc::new(Zones::new(blobs.clone(), maintenance.clone(), readiness.clone(), installation.clone())),
             watches: Watches::start(consensus.clone(), &tasks, readiness.stopping()),
             hooks: Hooks::new(consensus.clone(), blobs.peers().clone(), documents.clone(), config.clone()),

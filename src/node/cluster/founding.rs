@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use flotilla_raft::{Consensus, Search};
 
+use super::spreading;
 use crate::http::readiness::Readiness;
 use crate::kubernetes::{Installation, Notice};
 use crate::process::config::{Config, LEFT_OUT};
@@ -34,11 +35,19 @@ pub(crate) async fn join_or_found(
     let mut said = String::new();
     let mut since = Instant::now();
     let mut reported = false;
+    let mut pending = None;
+    let mut pods_read = Instant::now();
     while consensus.is_empty() {
-        let waiting = match attempt(consensus, config, installation).await {
-            Ok(()) => return,
-            Err(waiting) => waiting,
-        };
+        let Err(mut waiting) = attempt(consensus, config, installation).await else { return };
+        if let Some(installation) = installation
+            && pods_read.elapsed() > spreading::READ_EVERY
+        {
+            pending = installation.pending_founder(config.initial_cluster_size).await;
+            pods_read = Instant::now();
+        }
+        if let Some(pending) = &pending {
+            waiting = format!("{pending}; {waiting}");
+        }
         if waiting != said {
             match config.is_left_out() {
                 true => tracing::warn!("{waiting}"),

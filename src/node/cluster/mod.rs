@@ -4,5 +4,6 @@ pub(crate) mod founding;
 pub(crate) mod leaving;
 pub(crate) mod recovery;
 pub(crate) mod settings;
+pub(crate) mod spreading;
 pub(crate) mod surplus;
 pub(crate) mod zones;

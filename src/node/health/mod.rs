@@ -24,6 +24,7 @@ use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
+use crate::node::cluster::spreading;
 use crate::peers::client::PeerError;
 use crate::peers::node_id::node_id_text;
 use crate::process::blocking::blocking;
@@ -53,13 +54,19 @@ pub(crate) struct Health {
     is_missed: bool,
 }
 
-/// Starts the task that keeps the node's list of problems up to date.
+/// Starts the tasks that keep the node's list of problems up to date.
 pub(crate) fn watch(node: &Data<Node>) {
     node.tasks.every("health", LOOK_EVERY, node, |node| async move {
         let found = look(&node, &members::members(&node.consensus)).await?;
         node.problems.update(found, Instant::now());
         Ok::<_, StorageError>(())
     });
+    if node.installation.is_some() {
+        node.tasks.every("spreading", spreading::READ_EVERY, node, |node| async move {
+            let Some(installation) = &node.installation else { return Ok(()) };
+            node.spreading.read(installation, &node.consensus.members()).await
+        });
+    }
 }
 
 /// What only this node knows. With `counts`, it first catches up and counts its blobs, which may take a second.
@@ -142,6 +149,7 @@ async fn look(node: &Data<Node>, nodes: &[NodeStatus]) -> Result<Vec<Problem>, S
     if node.installation.is_some() {
         of_members::advise_on_pods(&mut of_members, nodes);
     }
+    of_members.extend(node.spreading.problems(&node.consensus.members()));
     of_members.extend(node.settings.problems(&node.consensus.members()));
     blocking(move || Ok([of_members, of_node::of_node(&node), of_state::of_state(&node)?].concat())).await?
 }

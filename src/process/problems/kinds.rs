@@ -160,6 +160,10 @@ kinds! {
     SettingsDiffer = "settings_differ",
     /// The zones of the machines are not used, because one machine has none, or a node has no room for its new share of the blobs.
     ZonesWaiting = "zones_waiting",
+    /// One worker node or zone holds a majority of the nodes, although there are others.
+    NodesNotSpread = "nodes_not_spread",
+    /// The scheduler finds no worker node for the pod of a node.
+    PodPending = "pod_pending",
     /// A node has panicked since its start.
     Panicked = "panicked",
     /// A background task keeps failing, or hangs.
@@ -174,7 +178,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_a_row_for_each_problem_and_names_an_alert_that_covers_it() {
-        let (_, section) = include_str!("../../../docs/troubleshooting.md").split_once("\n## Problems\n").unwrap();
+        let (_, section) = include_str!("../../../docs/reference/problems.md").split_once("\n## Problems\n").unwrap();
         let rows = section.lines().take_while(|line| !line.starts_with("## ")).filter(|line| line.starts_with("| `"));
         let rows: Vec<Vec<_>> =
             rows.map(|row| row.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect()).collect();

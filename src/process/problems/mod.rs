@@ -125,6 +125,7 @@ impl Problems {
             DiskSlow,
             LinkSlow,
             UpgradeWaiting,
+            ProblemKind::NodesNotSpread,
         ];
         let found = self.dated(found);
         let ProblemList { open, logins_logged } = &mut *self.0.lock();
