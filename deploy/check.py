@@ -9,7 +9,7 @@ import yaml
 VERSIONS = ["1.33", "1.35", "1.37"]
 
 # Kinds of other projects, for which there is no schema here.
-OTHERS = {"Certificate", "Issuer", "HTTPRoute", "BackendTLSPolicy", "ServiceMonitor", "PrometheusRule"}
+OTHERS = {"Certificate", "Issuer", "HTTPRoute", "BackendTLSPolicy", "ServiceMonitor", "PrometheusRule", "ServersTransport"}
 
 VOLUMES = {"configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "persistentVolumeClaim", "projected", "secret"}
 

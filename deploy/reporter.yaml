@@ -1,5 +1,5 @@
 # Tells a Flotilla registry which images this cluster uses. Rendered from deploy/chart by `make manifests`.
-# In a copy, replace the three names that begin with "my-". docs/install/reporter.md has all steps.
+# In a copy, replace the names that begin with "my-". docs/install/reporter.md has all steps.
 ---
 # Source: flotilla/templates/reporter.yaml
 apiVersion: v1

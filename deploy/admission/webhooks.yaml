@@ -8,6 +8,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
   name: flotilla
+  annotations: {admissions.enforcer/disabled: "true"}
 webhooks:
   - name: pin.flotilla.dev
     admissionReviewVersions: [v1]
@@ -45,6 +46,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingWebhookConfiguration
 metadata:
   name: flotilla
+  annotations: {admissions.enforcer/disabled: "true"}
 webhooks:
   - name: judge.flotilla.dev
     admissionReviewVersions: [v1]

@@ -1,7 +1,8 @@
 # docs/install/helm.md explains how to install and operate Flotilla with this chart.
 
 image:
-  # The name under which your machines can pull Flotilla's image. Required. It must be in another registry
+  # The name under which your machines can pull Flotilla's image. It must be in another registry. Only a published
+  # chart has a default
   repository: ""
   # Default: the version of the chart. A digest can follow, as in 0.17.0@sha256:…
   tag: ""
@@ -19,8 +20,12 @@ nameOverride: ""
 # three: see docs/install/operate.md
 replicas: 3
 
+# Let a pod wait rather than crowd the nodes: `hosts` spreads them evenly over worker nodes, and `zones` over zones, too, which
+# needs the label topology.kubernetes.io/zone. In an existing registry, spread the nodes first: see docs/install/operate.md
+strictSpreading: false
+
 # Machines and clients in the cluster use the nodes in their own zone first, because clouds charge for traffic between zones. Turn
-# this off if most machines are in one zone: they would leave the other nodes idle. See docs/rollouts.md
+# this off if most machines are in one zone: they would leave the other nodes idle. See docs/nodes-and-copies.md
 preferOwnZone: true
 
 # Names and addresses that clients outside the cluster use, such as registry.example.com. The nodes' certificate is valid
@@ -90,7 +95,7 @@ nodeSetup:
   # Other names of the registry in images, with the port if there is one, such as registry.example.com:5000
   registries: []
   # Peer-to-peer caches that machines ask first, for content but never for tags, as in ["http://$(NODE_IP):30020"] for Spegel.
-  # $(NODE_IP) is the address of the machine. They check neither permissions nor blocks: see docs/rollouts.md
+  # $(NODE_IP) is the address of the machine. They check neither permissions nor blocks: see docs/reference/nodes.md
   before: []
   # Whether machines ask a mirrored registry, such as docker.io, if Flotilla refuses an image or does not answer
   fallback: true
@@ -112,7 +117,7 @@ nodeSetup:
 # Let the ServiceAccounts of all namespaces pull all images. To allow less, use access rules instead
 podsMayPull: false
 
-# The permissions of the nodes. docs/install/permissions.md says what is lost without each
+# The permissions of the nodes. docs/reference/kubernetes.md says what is lost without each
 rbac:
   # Without it, the chart creates no role and no binding
   create: true
@@ -142,6 +147,8 @@ ingress:
   annotations:
     nginx.ingress.kubernetes.io/backend-protocol: HTTPS
     nginx.ingress.kubernetes.io/proxy-body-size: "0"
+  # Tell Traefik 3.4 or later to use HTTPS for the nodes, and to trust their CA
+  traefik: false
   # The Secret with the certificate for `hosts`. Default: the one of `certificate`
   tlsSecret: ""
 
@@ -230,6 +237,12 @@ backup:
   rehearsal: false
   # Further options of `flotilla import`, such as [--first=prod/**, --revision=48211]
   restoreOptions: []
+  # An existing ServiceAccount, such as one with an IAM role for the bucket. The pods get no token for the API server
+  serviceAccountName: ""
+  # Default: requests of 50m CPU and 128Mi of memory
+  resources: {}
+  # Default: that of the nodes, or none with a claim. The pods have the tolerations of the nodes
+  nodeSelector: {}
   # Where to reach the registry. Required with a `certificate` of your own
   url: ""
   podLabels: {}
@@ -244,6 +257,8 @@ admission:
   # Namespaces to exclude, besides kube-system and the registry's own. Name everything that the registry needs to start,
   # such as the namespaces of network and storage drivers. Otherwise the cluster may not start after a power cut
   excludedNamespaces: []
+  # On AKS: also exclude the namespaces that Azure manages, by their label. Default: as in the installed webhooks
+  excludeAksNamespaces: null
   # The addresses or networks from which the API server reaches pods, such as [10.0.0.0/28]. Without them, every pod can call
   # the webhooks, and so learn which private images exist
   callers: []
@@ -272,7 +287,7 @@ scanner:
     claim: ""
     # Default: requests of 100m CPU and 512Mi of memory
     resources: {}
-    # Trivy's variables, such as TRIVY_DB_REPOSITORY or TRIVY_VEX, and the files that they name. See docs/scanner.md
+    # Trivy's variables, such as TRIVY_DB_REPOSITORY or TRIVY_VEX, and the files that they name. See docs/reference/signatures-and-scans.md
     extraEnv: []
     extraVolumes: []
     extraVolumeMounts: []
@@ -329,6 +344,7 @@ nodeSelector: {}
 tolerations: []
 # Unless this has a podAntiAffinity, the pods prefer different machines
 affinity: {}
-# Default: spread over zones and machines if possible. An entry without a labelSelector selects the nodes
+# Default: spread over zones and machines if possible. An entry without a labelSelector selects the nodes.
+# strictSpreading adds its own
 topologySpreadConstraints: []
 priorityClassName: ""

@@ -385,14 +385,11 @@ spec:
         app.kubernetes.io/part-of: flotilla
         app.kubernetes.io/version: 0.17.0
       annotations:
-        # A changed setting restarts the pods one by one.
         checksum/settings: 23bbff34773c73641e7ce9373bfe159cb754d1edac4734f7adb9483089b1b544
     spec:
       serviceAccountName: flotilla
       automountServiceAccountToken: true
       enableServiceLinks: false
-      # Five seconds before SIGTERM, then up to 90 until the other nodes can do without this one, and 90 for requests.
-      terminationGracePeriodSeconds: 200
       securityContext:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
@@ -401,7 +398,9 @@ spec:
         runAsUser: 65532
         seccompProfile:
           type: RuntimeDefault
-      # Spread the pods over zones and hosts if possible. A cluster with a single machine works, too.
+      # Five seconds before SIGTERM, then up to 90 until the other nodes can do without this one, and 90 for requests.
+      terminationGracePeriodSeconds: 200
+      # Spread the pods over zones and worker nodes. A cluster with a single worker node works, too.
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1

@@ -23,6 +23,8 @@ pub(crate) struct Target {
     pub(crate) namespace: String,
     /// More namespaces to exclude, such as those of network and storage drivers, which the registry needs to start.
     pub(crate) excluded: Vec<String>,
+    /// Whether the namespaces that AKS manages are excluded. Elsewhere, anybody who may label a namespace could use that.
+    pub(crate) excludes_aks: bool,
     pub(crate) service: String,
     pub(crate) port: u16,
     /// Used instead of the Service if it is set.
@@ -37,7 +39,10 @@ pub(crate) fn configurations<'a>(
     workloads: impl Iterator<Item = &'a str>,
 ) -> (MutatingWebhookConfiguration, ValidatingWebhookConfiguration) {
     let rules = rules(workloads);
-    let metadata = || ObjectMeta { name: Some(NAME.into()), ..ObjectMeta::default() };
+    // Otherwise, AKS edits the selectors, and the next server-side apply fails with a conflict.
+    let annotations = BTreeMap::from([("admissions.enforcer/disabled".to_owned(), "true".to_owned())]);
+    let metadata =
+        || ObjectMeta { name: Some(NAME.into()), annotations: Some(annotations.clone()), ..ObjectMeta::default() };
     let mutate = MutatingWebhook {
         name: "pin.flotilla.dev".into(),
         admission_review_versions: vec!["v1".into()],
@@ -87,12 +92,16 @@ impl Target {
 
     fn namespaces(&self) -> LabelSelector {
         let own = [self.namespace.clone(), "kube-system".into()];
-        let others = LabelSelectorRequirement {
-            key: "kubernetes.io/metadata.name".into(),
+        let not_in = |key: &str, values: Vec<String>| LabelSelectorRequirement {
+            key: key.into(),
             operator: "NotIn".into(),
-            values: Some(own.into_iter().chain(self.excluded.iter().cloned()).collect()),
+            values: Some(values),
         };
-        LabelSelector { match_expressions: Some(vec![others]), match_labels: None }
+        let mut expressions = vec![not_in("kubernetes.io/metadata.name", [&own, &self.excluded[..]].concat())];
+        if self.excludes_aks {
+            expressions.push(not_in("kubernetes.azure.com/managedby", vec!["aks".into()]));
+        }
+        LabelSelector { match_expressions: Some(expressions), match_labels: None }
     }
 }
 
@@ -129,7 +138,15 @@ mod tests {
     fn target() -> Target {
         let namespace = "flotilla".to_owned();
         let service = "flotilla".to_owned();
-        Target { namespace, excluded: Vec::new(), service, port: 8443, url: None, authority: Vec::new() }
+        Target {
+            namespace,
+            excluded: Vec::new(),
+            excludes_aks: false,
+            service,
+            port: 8443,
+            url: None,
+            authority: Vec::new(),
+        }
     }
 
     fn written(workloads: &[&str]) -> [Value; 2] {

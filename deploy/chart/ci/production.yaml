@@ -3,7 +3,13 @@
 #   kubectl create namespace flotilla
 #   kubectl label namespace flotilla pod-security.kubernetes.io/enforce=restricted
 image: {repository: images.example.com/flotilla}
-priorityClassName: system-cluster-critical
+
+# Pass the file for your platform after this one, such as platforms/gke.yaml. Where there are zones, it spreads over them, too.
+strictSpreading: hosts
+
+# To keep other pods from displacing the nodes, create a class of your own. GKE refuses system-cluster-critical here.
+#   kubectl create priorityclass flotilla --value=1000000
+# priorityClassName: flotilla
 
 # Point this name at the load balancer. Clients must trust the authority in the ConfigMap flotilla-cluster.
 hosts: [registry.example.com]

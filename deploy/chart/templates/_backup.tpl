@@ -1,72 +1,23 @@
 {{/* The pod of a job that uses the archive. Takes the chart, the name of the task, and the arguments before the archive. */}}
 {{- define "flotilla.archivePod" -}}
-{{- $task := index . 1 -}}
-{{- $args := index . 2 -}}
-{{- with first . -}}
-{{- $url := .Values.backup.url | default (include "flotilla.url" .) -}}
+{{- $chart := first . -}}
+{{- $backup := $chart.Values.backup -}}
+{{- $pod := dict "chart" $chart "name" (printf "%s-%s" (include "flotilla.name" $chart) (index . 1)) "values" $backup -}}
+{{- $_ := set $pod "args" (append (last .) ($backup.bucket | default "/backup")) -}}
+{{- $_ = set $pod "url" ($backup.url | default (include "flotilla.url" $chart)) -}}
+{{- $_ = set $pod "account" $backup.serviceAccountName -}}
+{{- $_ = set $pod "variables" $backup.credentials -}}
+{{- /* No limit, because the memory grows with the registry, and a restore must not be killed. */ -}}
+{{- $_ = set $pod "resources" ($backup.resources | default (dict "requests" (dict "cpu" "50m" "memory" "128Mi"))) -}}
+{{- with $backup.claim -}}
+{{- $_ = set $pod "volume" (dict "name" "backup" "path" "/backup" "source" (dict "persistentVolumeClaim" (dict "claimName" .))) -}}
+{{- end -}}
+{{- /* The claim may be bound to a worker node that the nodes' selector excludes. */ -}}
+{{- if or $backup.nodeSelector $backup.claim }}{{ $_ = set $pod "placement" (dict "nodeSelector" $backup.nodeSelector) }}{{ end -}}
 template:
-  metadata:
-    labels:
-      {{- include "flotilla.labelsWith" (list . (printf "%s-%s" (include "flotilla.name" .) $task) .Values.backup.podLabels) | nindent 6 }}
-    {{- with .Values.backup.podAnnotations }}
-    annotations:
-      {{- toYaml . | nindent 6 }}
+  {{- include "flotilla.commandPod" $pod | nindent 2 }}
+    {{- with $backup.serviceAccountName }}
+    # The API server copies the name into this old field, and back. Unless Helm owns both, the name outlives the value.
+    serviceAccount: {{ . }}
     {{- end }}
-  spec:
-    restartPolicy: Never
-    automountServiceAccountToken: false
-    enableServiceLinks: false
-    {{- with .Values.image.pullSecrets }}
-    imagePullSecrets:
-      {{- toYaml . | nindent 6 }}
-    {{- end }}
-    securityContext:
-      {{- include "flotilla.podSecurityContext" . | nindent 6 }}
-    containers:
-      - name: {{ first $args }}
-        {{- include "flotilla.image" . | nindent 8 }}
-        args: {{ append $args (.Values.backup.bucket | default "/backup") | toJson }}
-        env:
-          - name: FLOTILLA_URL
-            value: {{ $url }}
-          - name: FLOTILLA_SECRET_FILE
-            value: /etc/flotilla/secret/cluster.secret
-          {{- with include "flotilla.outgoing" (list . (urlParse $url).hostname) }}
-          {{- trim . | nindent 10 }}
-          {{- end }}
-        {{- with .Values.backup.credentials }}
-        envFrom:
-          - secretRef:
-              name: {{ . }}
-        {{- end }}
-        securityContext:
-          {{- include "flotilla.securityContext" . | nindent 10 }}
-        volumeMounts:
-          - name: secret
-            mountPath: /etc/flotilla/secret
-            readOnly: true
-          {{- if .Values.backup.claim }}
-          - name: backup
-            mountPath: /backup
-          {{- end }}
-          {{- if include "flotilla.caBundle" . }}
-          - name: ca-bundle
-            mountPath: /etc/flotilla/ca-bundle
-            readOnly: true
-          {{- end }}
-    volumes:
-      - name: secret
-        secret:
-          secretName: {{ include "flotilla.secret" . }}
-          defaultMode: 288
-      {{- with include "flotilla.caBundle" . }}
-      - name: ca-bundle
-        {{ . }}
-      {{- end }}
-      {{- with .Values.backup.claim }}
-      - name: backup
-        persistentVolumeClaim:
-          claimName: {{ . }}
-      {{- end }}
-{{- end }}
 {{- end }}

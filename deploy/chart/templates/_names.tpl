@@ -143,6 +143,11 @@ could no longer be pulled. An image of another release may not check its kubelet
 {{- end -}}
 {{- end }}
 
+{{/* Not empty if Traefik must be told to use HTTPS for the nodes. */}}
+{{- define "flotilla.configuresTraefik" -}}
+{{- if and .Values.ingress.enabled .Values.ingress.traefik (eq (include "flotilla.scheme" .) "https") }}true{{ end -}}
+{{- end }}
+
 {{/* Not empty if the admission webhooks are installed. */}}
 {{- define "flotilla.hasWebhooks" -}}
 {{- $scanner := .Values.scanner | default dict -}}

@@ -1,5 +1,5 @@
 {{/*
-What the pods of the nodes and of backups have in common. After `helm upgrade --reuse-values`, values that the earlier
+What the pods of the chart have in common. After `helm upgrade --reuse-values`, values that the earlier
 release did not have are absent, so nothing here relies on the defaults in values.yaml.
 */}}
 
@@ -71,72 +71,112 @@ imagePullPolicy: {{ . }}
 {{- end }}
 
 {{/*
-A pod that runs one command with the cluster secret. Takes a map with the chart, the container's `name`, its `args`, the `url`
-of the registry, and optionally a ConfigMap with `documents`.
+The metadata of every pod, and its spec up to the containers, which the caller adds. Takes a map:
+  chart, name      the chart, and the name that selects the pod
+  values           the values with its podLabels and podAnnotations
+  annotations      further annotations
+  account          its ServiceAccount; default: that of the namespace
+  hasToken         whether it may call the API server
+  placement        its priorityClassName, nodeSelector, tolerations and affinity, where they are not those of the nodes
+  isRoot           whether podSecurityContext does not apply
+  isObject         whether it is an object of its own, and not a template
+*/}}
+{{- define "flotilla.pod" -}}
+{{- $chart := .chart -}}
+metadata:
+  {{- if .isObject }}
+  name: {{ .name }}
+  namespace: {{ $chart.Release.Namespace }}
+  {{- end }}
+  labels:
+    {{- include "flotilla.labelsWith" (list $chart .name .values.podLabels) | nindent 4 }}
+  {{- with merge (dict) (.values.podAnnotations | default dict) (.annotations | default dict) }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  {{- with .account }}
+  serviceAccountName: {{ . }}
+  {{- end }}
+  automountServiceAccountToken: {{ .hasToken | default false }}
+  enableServiceLinks: false
+  {{- with $chart.Values.image.pullSecrets }}
+  imagePullSecrets:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+  {{- $of_nodes := pick $chart.Values "priorityClassName" "nodeSelector" "tolerations" }}
+  {{- range $field, $value := include "flotilla.overlay" (list $of_nodes .placement) | fromYaml }}
+  {{- if $value }}
+  {{- dict $field $value | toYaml | nindent 2 }}
+  {{- end }}
+  {{- end }}
+  {{- if not .isRoot }}
+  securityContext:
+    {{- include "flotilla.podSecurityContext" $chart | nindent 4 }}
+  {{- end }}
+{{- end }}
+
+{{/*
+A pod that runs one command with the cluster secret. Takes the map of "flotilla.pod", with the command's `args` and the `url` of
+the registry. It may have `resources`, a Secret with `variables`, and a `volume` with a name, a path and a source.
 */}}
 {{- define "flotilla.commandPod" -}}
 {{- $chart := .chart -}}
-restartPolicy: Never
-automountServiceAccountToken: false
-enableServiceLinks: false
-{{- with $chart.Values.image.pullSecrets }}
-imagePullSecrets:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with $chart.Values.nodeSelector }}
-nodeSelector:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with $chart.Values.tolerations }}
-tolerations:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-securityContext:
-  {{- include "flotilla.podSecurityContext" $chart | nindent 2 }}
-containers:
-  - name: {{ .name }}
-    {{- include "flotilla.image" $chart | nindent 4 }}
-    args: {{ toJson .args }}
-    terminationMessagePolicy: FallbackToLogsOnError
-    env:
-      - name: FLOTILLA_URL
-        value: {{ .url }}
-      - name: FLOTILLA_SECRET_FILE
-        value: /etc/flotilla/secret/cluster.secret
-      {{- with include "flotilla.outgoing" (list $chart (urlParse .url).hostname) }}
-      {{- trim . | nindent 6 }}
+{{- /* A command must not displace other pods. */ -}}
+{{- $_ := set . "placement" (set (.placement | default dict) "priorityClassName" "") -}}
+{{ include "flotilla.pod" . }}
+  restartPolicy: Never
+  containers:
+    - name: {{ first .args }}
+      {{- include "flotilla.image" $chart | nindent 6 }}
+      args: {{ toJson .args }}
+      terminationMessagePolicy: FallbackToLogsOnError
+      env:
+        - name: FLOTILLA_URL
+          value: {{ .url }}
+        - name: FLOTILLA_SECRET_FILE
+          value: /etc/flotilla/secret/cluster.secret
+        {{- with include "flotilla.outgoing" (list $chart (urlParse .url).hostname) }}
+        {{- trim . | nindent 8 }}
+        {{- end }}
+      {{- with .variables }}
+      envFrom:
+        - secretRef:
+            name: {{ . }}
       {{- end }}
-    resources:
-      requests: {cpu: 10m, memory: 32Mi}
-      limits: {memory: 256Mi}
-    securityContext:
-      {{- include "flotilla.securityContext" $chart | nindent 6 }}
-    volumeMounts:
-      - name: secret
-        mountPath: /etc/flotilla/secret
-        readOnly: true
-      {{- if .documents }}
-      - name: documents
-        mountPath: /etc/flotilla/documents
-        readOnly: true
-      {{- end }}
-      {{- if include "flotilla.caBundle" $chart }}
-      - name: ca-bundle
-        mountPath: /etc/flotilla/ca-bundle
-        readOnly: true
-      {{- end }}
-volumes:
-  - name: secret
-    secret:
-      secretName: {{ include "flotilla.secret" $chart }}
-      defaultMode: 288
-  {{- with .documents }}
-  - name: documents
-    configMap:
-      name: {{ . }}
-  {{- end }}
-  {{- with include "flotilla.caBundle" $chart }}
-  - name: ca-bundle
-    {{ . }}
-  {{- end }}
+      resources:
+        {{- with .resources }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
+        requests: {cpu: 10m, memory: 32Mi}
+        limits: {memory: 256Mi}
+        {{- end }}
+      securityContext:
+        {{- include "flotilla.securityContext" $chart | nindent 8 }}
+      volumeMounts:
+        - name: secret
+          mountPath: /etc/flotilla/secret
+          readOnly: true
+        {{- with .volume }}
+        - name: {{ .name }}
+          mountPath: {{ .path }}
+        {{- end }}
+        {{- if include "flotilla.caBundle" $chart }}
+        - name: ca-bundle
+          mountPath: /etc/flotilla/ca-bundle
+          readOnly: true
+        {{- end }}
+  volumes:
+    - name: secret
+      secret:
+        secretName: {{ include "flotilla.secret" $chart }}
+        defaultMode: 288
+    {{- with .volume }}
+    - name: {{ .name }}
+      {{- toYaml .source | nindent 6 }}
+    {{- end }}
+    {{- with include "flotilla.caBundle" $chart }}
+    - name: ca-bundle
+      {{ . }}
+    {{- end }}
 {{- end }}

@@ -1,5 +1,19 @@
 {{- if include "flotilla.hasWebhooks" . -}}
 {{- $name := include "flotilla.name" . -}}
+{{- /* Not a default, because elsewhere anybody who may label a namespace could exempt it. */ -}}
+{{- $aks_label := "kubernetes.azure.com/managedby" -}}
+{{- $of_aks := list -}}
+{{- if .Values.admission.excludeAksNamespaces }}{{ $of_aks = list (dict "key" $aks_label "operator" "NotIn" "values" (list "aks")) }}{{ end -}}
+{{- /* AKS owns a selector that it has edited, so any difference would be a conflict. */ -}}
+{{- if and .Release.IsUpgrade (ne (toString .Values.admission.excludeAksNamespaces) "false") -}}
+{{- range (lookup "admissionregistration.k8s.io/v1" "MutatingWebhookConfiguration" "" $name).webhooks -}}
+{{- $added := list -}}
+{{- range (.namespaceSelector).matchExpressions -}}
+{{- if has .key (list "control-plane" $aks_label) }}{{ $added = append $added . }}{{ end -}}
+{{- end -}}
+{{- $of_aks = $added | default $of_aks -}}
+{{- end -}}
+{{- end -}}
 apiVersion: v1
 kind: Service
 metadata:
@@ -24,6 +38,9 @@ metadata:
   name: {{ $name }}
   labels:
     {{- include "flotilla.labels" $ | nindent 4 }}
+  annotations:
+    # Otherwise, AKS edits the selectors, and the next upgrade fails with a conflict.
+    admissions.enforcer/disabled: "true"
 webhooks:
   {{- $paths := list . }}
   {{- if and (eq . "validate") (eq $.Values.admission.failurePolicy "Ignore") }}
@@ -58,6 +75,9 @@ webhooks:
         - key: kubernetes.io/metadata.name
           operator: NotIn
           values: {{ concat (list $.Release.Namespace "kube-system" (include "flotilla.nodeSetupNamespace" $)) $.Values.admission.excludedNamespaces | uniq | toJson }}
+        {{- with $of_aks }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
     rules:
       - operations: [CREATE, UPDATE]
         apiGroups: [""]

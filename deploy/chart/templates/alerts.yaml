@@ -119,6 +119,13 @@ spec:
             problem: "node_unfit"
             summary: "The node {{ "{{ $labels.member }}" }} is slow or unfit: {{ "{{ $labels.cause }}" }}."
             description: "The other nodes work around it if they can. `{{ $run }} status` says what is wrong, and what to do."
+        - alert: FlotillaNodesNotSpread
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"nodes_not_spread|pod_pending"}) > 0
+          for: 15m
+          labels: {severity: warning, namespace: {{ .Release.Namespace }}}
+          annotations:
+            summary: "The registry may not survive the loss of one worker node or zone: {{ $problem }}."
+            description: "`{{ $run }} status` names the place that holds a majority, or the pod that cannot be scheduled."
         - alert: FlotillaDegraded
           expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"node_away|disk_lost|move_waiting|node_behind|copies_unchecked|pushes_in_one_zone|surplus_node_needed"}) > 0
           for: 15m

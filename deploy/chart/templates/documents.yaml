@@ -31,7 +31,7 @@
 {{- $text = join "\n---\n" $texts | default "[]" -}}
 {{- end -}}
 {{- $files := printf "%s-documents" $name -}}
-{{- $pod := dict "chart" . "name" "apply" "url" ($job.url | default (include "flotilla.url" .)) -}}
+{{- $pod := dict "chart" . "name" $files "values" $job "url" ($job.url | default (include "flotilla.url" .)) -}}
 {{- $has_job := ne (toString $job.enabled) "false" -}}
 {{- if include "flotilla.nodesReadDocuments" . -}}
 {{- $_ := set $pod "args" (list "apply" "--config-map" "--if-changed" "--wait=10m") -}}
@@ -39,7 +39,7 @@
 {{- if not $has_job }}{{ fail "documentsJob.enabled: only the job can apply the documents without rbac.create, or with an image before 0.15" }}{{ end -}}
 {{- /* A kubelet may have cached an earlier version of a ConfigMap with the same name. */ -}}
 {{- $files = printf "%s-%s" $files (sha256sum $text | trunc 8) -}}
-{{- $_ := set $pod "documents" $files -}}
+{{- $_ := set $pod "volume" (dict "name" "documents" "path" "/etc/flotilla/documents" "source" (dict "configMap" (dict "name" $files))) -}}
 {{- $_ = set $pod "args" (list "apply" "--file=/etc/flotilla/documents/documents.yaml" "--prune" "--source=helm" "--yes" "--wait=10m") -}}
 {{- end -}}
 # Whoever can change this is an administrator of the registry.
@@ -79,14 +79,6 @@ spec:
           operator: In
           values: [1, 2]
   template:
-    metadata:
-      labels:
-        {{- include "flotilla.labelsWith" (list . (printf "%s-documents" $name) $job.podLabels) | nindent 8 }}
-      {{- with $job.podAnnotations }}
-      annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-    spec:
-      {{- include "flotilla.commandPod" $pod | nindent 6 }}
+    {{- include "flotilla.commandPod" $pod | nindent 4 }}
 {{- end }}
 {{- end }}

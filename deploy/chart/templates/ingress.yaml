@@ -33,4 +33,27 @@ spec:
                 port:
                   name: http
     {{- end }}
+{{- if include "flotilla.configuresTraefik" . }}
+---
+# Traefik connects to the addresses of the pods, for which their certificate is not valid.
+apiVersion: traefik.io/v1alpha1
+kind: ServersTransport
+metadata:
+  name: {{ include "flotilla.name" . }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "flotilla.labels" . | nindent 4 }}
+spec:
+  {{- with include "flotilla.certificate" . }}
+  serverName: {{ first $names | quote }}
+  {{- if eq (get $.Values.settings "FLOTILLA_CA") "/etc/flotilla/tls/ca.crt" }}
+  rootCAs:
+    - secret: {{ . }}
+  {{- end }}
+  {{- else }}
+  serverName: {{ include "flotilla.name" . }}.{{ .Release.Namespace }}.svc
+  rootCAs:
+    - configMap: {{ include "flotilla.name" . }}-cluster
+  {{- end }}
+{{- end }}
 {{- end }}

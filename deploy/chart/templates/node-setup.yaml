@@ -23,30 +23,13 @@ spec:
       # Machines can pull without it.
       maxUnavailable: 100%
   template:
-    metadata:
-      labels:
-        {{- include "flotilla.labelsWith" (list . (printf "%s-node-setup" $name) $values.podLabels) | nindent 8 }}
-      {{- with $values.podAnnotations }}
-      annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-    spec:
-      serviceAccountName: {{ $name }}-node-setup
+    {{- $own := printf "%s-node-setup" $name }}
+    {{- $pod := dict "chart" . "name" $own "values" $values "account" $own "hasToken" true "isRoot" true }}
+    {{- $machines := merge (dict "kubernetes.io/os" "linux") ($values.nodeSelector | default dict) }}
+    {{- $_ := set $pod "placement" (dict "nodeSelector" $machines "tolerations" (list (dict "operator" "Exists"))) }}
+    {{- include "flotilla.pod" $pod | nindent 4 }}
       # The API server copies the name into this old field, and back. Unless helm owns both, the name outlives the account.
-      serviceAccount: {{ $name }}-node-setup
-      automountServiceAccountToken: true
-      enableServiceLinks: false
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
-      nodeSelector:
-        {{- merge (dict "kubernetes.io/os" "linux") ($values.nodeSelector | default dict) | toYaml | nindent 8 }}
-      tolerations:
-        - operator: Exists
+      serviceAccount: {{ $own }}
       containers:
         - name: node-setup
           # `kubectl describe pod` shows why a node did not start.

@@ -88,28 +88,8 @@ spec:
     matchLabels:
       app.kubernetes.io/name: {{ $name }}
   template:
-    metadata:
-      labels:
-        {{- include "flotilla.labelsWith" (list . $name .Values.podLabels) | nindent 8 }}
-      {{- with .Values.podAnnotations }}
-      annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-    spec:
-      serviceAccountName: {{ $name }}
-      automountServiceAccountToken: true
-      enableServiceLinks: false
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- range $field := list "priorityClassName" "nodeSelector" "tolerations" "affinity" }}
-      {{- with get $.Values $field }}
-      {{- dict $field . | toYaml | nindent 6 }}
-      {{- end }}
-      {{- end }}
-      securityContext:
-        {{- include "flotilla.podSecurityContext" . | nindent 8 }}
+    {{- $pod := dict "chart" . "name" $name "values" .Values "account" $name "hasToken" true }}
+    {{- include "flotilla.pod" (set $pod "placement" (pick .Values "affinity")) | nindent 4 }}
       containers:
         - name: reporter
           {{- include "flotilla.image" . | nindent 10 }}

@@ -29,27 +29,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: {{ $name }}
   template:
-    metadata:
-      labels:
-        {{- include "flotilla.labelsWith" (list . $name $scanner.podLabels) | nindent 8 }}
-      {{- with $scanner.podAnnotations }}
-      annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-    spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- range $field := list "priorityClassName" "nodeSelector" "tolerations" }}
-      {{- with get $.Values $field }}
-      {{- dict $field . | toYaml | nindent 6 }}
-      {{- end }}
-      {{- end }}
-      securityContext:
-        {{- include "flotilla.podSecurityContext" . | nindent 8 }}
+    {{- include "flotilla.pod" (dict "chart" . "name" $name "values" $scanner) | nindent 4 }}
       initContainers:
         - name: copy-program
           {{- include "flotilla.image" . | nindent 10 }}

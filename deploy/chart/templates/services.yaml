@@ -9,7 +9,12 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
-  {{- with .Values.service.annotations }}
+  {{- $defaults := dict }}
+  {{- if include "flotilla.configuresTraefik" . }}
+  {{- $_ := set $defaults "traefik.ingress.kubernetes.io/service.serversscheme" "https" }}
+  {{- $_ = set $defaults "traefik.ingress.kubernetes.io/service.serverstransport" (printf "%s-%s@kubernetescrd" .Release.Namespace $name) }}
+  {{- end }}
+  {{- with merge (dict) (.Values.service.annotations | default dict) $defaults }}
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}

@@ -39,53 +39,38 @@ spec:
     matchLabels:
       {{- include "flotilla.selector" . | nindent 6 }}
   template:
-    metadata:
-      labels:
-        {{- include "flotilla.labelsWith" (list . $name .Values.podLabels) | nindent 8 }}
-      annotations:
-        # A changed setting restarts the pods one by one.
-        checksum/settings: {{ include (print $.Template.BasePath "/settings.yaml") . | sha256sum }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-    spec:
-      serviceAccountName: {{ include "flotilla.serviceAccount" . }}
-      automountServiceAccountToken: true
-      enableServiceLinks: false
+    {{- $pod := dict "chart" . "name" $name "values" .Values "account" (include "flotilla.serviceAccount" .) "hasToken" true }}
+    {{- /* A changed setting restarts the pods one by one. */}}
+    {{- $checksum := include (print $.Template.BasePath "/settings.yaml") . | sha256sum }}
+    {{- include "flotilla.pod" (set $pod "annotations" (dict "checksum/settings" $checksum)) | nindent 4 }}
       # Five seconds before SIGTERM, then up to 90 until the other nodes can do without this one, and 90 for requests.
       terminationGracePeriodSeconds: 200
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
       {{- if $certificate }}
       # Commands in a pod reach its node under the name that the certificate is valid for.
       hostAliases:
         - ip: 127.0.0.1
           hostnames: [{{ $own_host }}]
       {{- end }}
-      securityContext:
-        {{- include "flotilla.podSecurityContext" . | nindent 8 }}
-      # Spread the pods over zones and hosts if possible. A cluster with a single machine works, too.
+      # Spread the pods over zones and worker nodes. A cluster with a single worker node works, too.
       topologySpreadConstraints:
+        {{- $own_strict_keys := list }}
         {{- range .Values.topologySpreadConstraints }}
+        {{- if eq .whenUnsatisfiable "DoNotSchedule" }}{{ $own_strict_keys = append $own_strict_keys .topologyKey }}{{ end }}
         - {{ include "flotilla.overlay" (list (dict "labelSelector" $selector) .) | nindent 10 | trim }}
-        {{- else }}
-        {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
-        - topologyKey: {{ . }}
+        {{- end }}
+        {{- $strict := toString .Values.strictSpreading }}
+        {{- range $key := list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
+        {{- $is_strict := or (eq $strict "zones") (and (eq $strict "hosts") (eq $key "kubernetes.io/hostname")) }}
+        {{- if or (not $.Values.topologySpreadConstraints) (and $is_strict (not (has $key $own_strict_keys))) }}
+        - topologyKey: {{ $key }}
           maxSkew: 1
+          {{- if $is_strict }}
+          whenUnsatisfiable: DoNotSchedule
+          # Otherwise, a control plane would count as an empty place, for which the pods wait in vain.
+          nodeTaintsPolicy: Honor
+          {{- else }}
           whenUnsatisfiable: ScheduleAnyway
+          {{- end }}
           labelSelector:
             {{- toYaml $selector | nindent 12 }}
         {{- end }}

@@ -6,20 +6,11 @@
 {{- $host := (include "flotilla.hostNames" . | fromJson).names | default (list "") | first -}}
 {{- $url = .Values.backup.url | default (printf "https://%s:%s" $host (include "flotilla.port" .)) -}}
 {{- end -}}
+{{- $pod := dict "chart" . "name" (printf "%s-test" $name) "values" $job "isObject" true "url" ($job.url | default $url) -}}
+{{- $_ := set $pod "args" (list "status" "--wait=2m") -}}
+{{- $_ = set $pod "annotations" (dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation") -}}
 # `helm test`: a pod reaches the registry, which is healthy.
 apiVersion: v1
 kind: Pod
-metadata:
-  name: {{ $name }}-test
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "flotilla.labelsWith" (list . (printf "%s-test" $name) $job.podLabels) | nindent 4 }}
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation
-    {{- with $job.podAnnotations }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
-spec:
-  {{- include "flotilla.commandPod" (dict "chart" . "name" "status" "args" (list "status" "--wait=2m") "url" ($job.url | default $url)) | nindent 2 }}
+{{ include "flotilla.commandPod" $pod }}
 {{- end }}

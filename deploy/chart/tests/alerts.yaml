@@ -44,16 +44,17 @@ tests:
     promql_expr_test:
       - {eval_time: 9m, expr: &new_finding 'count(ALERTS{alertname="FlotillaNewCriticalFinding", alertstate="firing"})', exp_samples: []}
       - {eval_time: 19m, expr: *new_finding, exp_samples: [{labels: '{}', value: 1}]}
-  # Six problems last for 20 minutes. An upgrade may wait for longer.
+  # Seven problems last for 20 minutes. An upgrade may wait for longer.
   - interval: 1m
     input_series:
       - {series: 'flotilla_problems{namespace="flotilla", job="flotilla", name="audit_failing"}', values: 0x9 1x20 0x9}
       - {series: 'flotilla_problems{namespace="flotilla", job="flotilla", name="pods_unchecked"}', values: 0x9 1x20 0x9}
       - {series: 'flotilla_problems{namespace="flotilla", job="flotilla", name="copies_unchecked"}', values: 0x9 1x20 0x9}
       - {series: 'flotilla_problems{namespace="flotilla", job="flotilla", name="shared_disk_low"}', values: 0x9 1x20 0x9}
+      - {series: 'flotilla_problems{namespace="flotilla", job="flotilla", name="nodes_not_spread"}', values: 0x9 1x20 0x9}
       - {series: 'flotilla_problems{namespace="flotilla", job="flotilla", name="task_failing"}', values: 0x9 1x20 0x9}
       - {series: 'flotilla_problems{namespace="flotilla", job="flotilla", name="upgrade_waiting"}', values: 0x9 1x20 0x9}
     promql_expr_test:
       - {eval_time: 9m, expr: &problems 'count by (alertstate) (ALERTS{name!=""})', exp_samples: []}
-      - {eval_time: 29m, expr: *problems, exp_samples: [{labels: '{alertstate="firing"}', value: 5}, {labels: '{alertstate="pending"}', value: 1}]}
+      - {eval_time: 29m, expr: *problems, exp_samples: [{labels: '{alertstate="firing"}', value: 6}, {labels: '{alertstate="pending"}', value: 1}]}
       - {eval_time: 39m, expr: *problems, exp_samples: []}

@@ -157,7 +157,7 @@ fn advice(file: &Path, version: i64, has_mirrors: bool) -> String {
     let file = file.display();
     let mirrors = match has_mirrors {
         // containerd refuses a configuration with both.
-        true => " Before that, move the `mirrors` in this table to files in that directory",
+        true => " Before that, move the `mirrors` in this table to files in that directory.",
         false => "",
     };
     let default = match has_mirrors {
@@ -167,7 +167,9 @@ fn advice(file: &Path, version: i64, has_mirrors: bool) -> String {
     let version_line = if version == 2 { " (if the file is empty, add `version = 2` as its first line)" } else { "" };
     format!(
         "config_path is not set in {file}. {default} set `config_path = \
-         \"{USUAL_DIRECTORY}\"` in the table [plugins.\"{}\".registry]{version_line}, and restart containerd.{mirrors}",
+         \"{USUAL_DIRECTORY}\"` in the table [plugins.\"{}\".registry]{version_line}, and restart containerd.{mirrors} If new \
+         worker nodes would lack this change, as on GKE, use the values for your platform instead: see \
+         docs/reference/kubernetes.md.",
         plugin(version)
     )
 }

@@ -36,6 +36,10 @@ pub(in crate::cli) struct Webhooks {
     #[arg(long = "exclude-namespace", value_name = "NAMESPACE", value_parser = namespace)]
     excluded: Vec<String>,
 
+    /// On AKS: also exclude the namespaces that Azure manages, by their label
+    #[arg(long = "exclude-aks-namespaces")]
+    excludes_aks: bool,
+
     /// The Service of the webhooks
     #[arg(long, value_name = "NAME", default_value = "flotilla")]
     service: String,
@@ -73,8 +77,8 @@ impl Webhooks {
         let settings = texts(&self.node, Some("settings"), None).await?.pop();
         let settings: Settings = settings.map_or_else(|| Ok(Settings::default()), |text| yaml(&text))?;
         let url = self.webhook_url.map(String::from);
-        let Self { namespace, excluded, service, port, format, .. } = self;
-        let target = Target { namespace, excluded, service, port, url, authority };
+        let Self { namespace, excluded, excludes_aks, service, port, format, .. } = self;
+        let target = Target { namespace, excluded, excludes_aks, service, port, url, authority };
         let (mutating, validating) = configurations(&target, settings.workloads.keys().map(String::as_str));
         if format.is_json() {
             let items = (mutating, validating);
