@@ -71,7 +71,7 @@ fn describe(record: &Record) -> Result<String> {
     for (result, label) in [(Outcome::Passed, "Passed"), (Outcome::Failed, "Failed"), (Outcome::Open, "Still to run")] {
         let names = record.names_with(result);
         if !names.is_empty() {
-            writeln!(text, "- **{label}:** {}.", names.join(", "))?;
+            writeln!(text, "- **{label}:** {} of {} checks.", names.len(), record.steps.len())?;
         }
     }
     for (name, entry) in &record.steps {

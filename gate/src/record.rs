@@ -132,8 +132,7 @@ impl Record {
 
     /// Writes the file, with one line for each step.
     pub fn write(&self, checkout: &Checkout) -> Result<()> {
-        let mut text =
-            String::from("# `make gate` writes this file. DEVELOPING.md explains it, under \"The release gate\".\n");
+        let mut text = String::from("# `make gate` writes this file. gate/README.md explains it.\n");
         writeln!(text, "version = {:?}\nsources = {:?}\n\n[steps]", self.version, self.sources)?;
         for (name, entry) in &self.steps {
             let mut line = String::new();

@@ -162,7 +162,7 @@ fn a_failure_does_not_stop_the_gate_but_keeps_the_release_out() -> Result<()> {
     repository.write("target/b-fails", "")?;
     assert_eq!(repository.ran(&[], 1)?, "a b c");
     ensure!(repository.gate(&["check"], 2)?.contains("b has failed"));
-    ensure!(fs::read_to_string(repository.path("docs/compatibility.md"))?.contains("**Failed:** b."));
+    ensure!(fs::read_to_string(repository.path("docs/compatibility.md"))?.contains("**Failed:** 1 of "));
     repository.release()?;
     ensure!(repository.refusal()?.contains("b has failed"));
     ensure!(repository.gate(&["waive", "b", "--reason", REASON], 2)?.contains("its record is final"));

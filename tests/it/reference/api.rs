@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result};
 use chaos_tests::generated::{self, link, prose, table};
 use serde_json::Value;
 
-use super::schema::{elements, fields, members, text, type_of};
+use super::schema::{elements, members, text, type_of};
 use crate::access::ROUTES;
 use crate::surface::read;
 
@@ -31,12 +31,12 @@ const GROUPS: [(&str, &[&str]); 9] = [
         ],
     ),
     ("Documents", &["documents", "hooks"]),
-    ("Logins and audit", &["token", "account", "revocations", "access", "audit"]),
+    ("Authentication and audit", &["token", "account", "revocations", "access", "audit"]),
     ("Admission and blocks", &["admission", "blocks", "running", "scanner", "clusters"]),
     ("Retention and garbage collection", &["retention", "gc"]),
     ("Cluster and nodes", &["cluster", "nodes", "scrub"]),
     ("Backups and restores", &["restore", "lineage"]),
-    ("Other sites", &["follows", "follow-roles", "secret-files", "source"]),
+    ("Replication", &["follows", "follow-roles", "secret-files"]),
     ("Probes and metrics", &["startupz", "healthz", "readyz", "metrics"]),
 ];
 
@@ -56,17 +56,18 @@ fn the_manual_describes_every_route() -> Result<()> {
             continue;
         }
         let segment = path.trim_start_matches("/api/v1").split('/').nth(1).unwrap_or_default();
+        // Only sites speak this protocol.
+        if segment == "source" {
+            continue;
+        }
         let group = GROUPS.iter().position(|(_, segments)| segments.contains(&segment)).context(path)?;
         let operation = &api["paths"][path][method.to_lowercase()];
         groups[group] += &format!("### `{method} {path}`\n\n{}", described(operation, &permission));
     }
     let index = GROUPS.map(|(heading, _)| format!("- {}\n", link(heading, heading)));
-    let schemas = &api["components"]["schemas"];
-    let types = members(schemas).map(|(name, schema)| format!("### {name}\n\n{}", defined(schema, schemas)));
     generated::part(PAGE, "index", &index.concat())?;
     generated::part(PAGE, "routes", &groups.concat())?;
-    generated::part(PAGE, "standard", &table(["Request", "Permission"], standard))?;
-    generated::part(PAGE, "types", &String::from_iter(types))
+    generated::part(PAGE, "standard", &table(["Request", "Permission"], standard))
 }
 
 fn described(operation: &Value, permission: &str) -> String {
@@ -99,21 +100,4 @@ fn content(body: &Value) -> String {
         other => format!("`{other}`"),
     });
     Vec::from_iter(types).join(" or ")
-}
-
-fn defined(schema: &Value, schemas: &Value) -> String {
-    let about = schema["description"].as_str().map(|about| format!("{}\n\n", prose(about))).unwrap_or_default();
-    if schema["enum"].is_array() {
-        return format!("{about}One of {}.\n\n", type_of(schema, "object"));
-    }
-    let parts = elements(&schema["allOf"]).map(|part| match text(&part["$ref"]).rsplit_once('/') {
-        Some((_, name)) => &schemas[name],
-        None => part,
-    });
-    let rows = parts.chain([schema]).flat_map(fields).map(|(name, field, is_required)| {
-        let meaning = elements(&field["oneOf"]).chain([field]).find_map(|part| part["description"].as_str());
-        let optional = if is_required { "" } else { ", optional" };
-        [format!("`{name}`"), type_of(field, "object") + optional, prose(meaning.unwrap_or_default())]
-    });
-    about + table(["Field", "Type", "Meaning"], rows).as_str()
 }

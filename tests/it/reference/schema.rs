@@ -34,7 +34,7 @@ pub(super) fn type_of(schema: &Value, object: &str) -> String {
     let choices = values.chain(elements(&schema["oneOf"]).map(|choice| type_of(choice, object)));
     let choices = Vec::from_iter(choices.filter(|choice| !choice.is_empty()));
     if let Some((_, name)) = text(&schema["$ref"]).rsplit_once('/') {
-        return link(name, name);
+        return format!("`{name}`");
     }
     match (plain, choices.as_slice()) {
         (_, [only]) => only.clone(),
