@@ -12,7 +12,7 @@ WORKSPACE := --workspace --no-default-features --locked
 
 .DEFAULT_GOAL := help
 .PHONY: help dev test ci gate unit check test-with-tools trial tools former setup fix conformance fuzzers fuzz simulation simulate
-.PHONY: chaos chaos-kubernetes bench docs image release pictures manifests deploy-check clean
+.PHONY: chaos chaos-kubernetes bench docs image release advisories pictures manifests deploy-check clean
 # Only one cargo at a time: they share a target directory, and tests start real clusters.
 .NOTPARALLEL:
 
@@ -139,7 +139,7 @@ chaos: gate ## The same as `make gate`
 
 CHAOS := cargo run --release --locked --package chaos-tests --
 SCENARIOS ?= dead-machine 'dead-machine --machines 5' sick-node zones upgrade 'upgrade --from former' scaling shrinking lost-volume drain power-cut \
-	api-server clusters pod-logins backups documents argo second-site restricted uninstall models manual ipv6 random-user
+	api-server clusters pod-logins backups documents argo second-site restricted uninstall models manual ipv6 random-user spreading traefik aks
 IMAGE = $(TARGET_DIR)/image/flotilla-$(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml).tar
 
 chaos-kubernetes: tools former image ## Run the image in a real Kubernetes cluster, without a record (SCENARIOS='drain ipv6')
@@ -161,6 +161,11 @@ release: former ## Build the files of a release for x86-64 and arm64, and start 
 	.ci/tools --release
 	cargo build --release --package chaos-tests --locked
 	deploy/release
+	deploy/try-release '$(TARGET_DIR)/release-files'
+
+advisories: ## Check the dependencies against the current security advisories
+	.ci/linters --conda-only
+	PATH="$$(realpath '$(TARGET_DIR)')/tools:$$PATH" cargo deny --locked check advisories
 
 pictures: tools ## Take the pictures of the README: two web pages and a terminal session
 	cargo build --release --workspace --locked

@@ -1,4 +1,4 @@
-# DEVELOPING.md describes a release, and what to set up before the first one.
+# gate/README.md describes a release, and what to set up before the first one.
 name: CI
 
 on:
@@ -6,6 +6,8 @@ on:
   push:
     branches: [main]
     tags: ["v*"]
+  # A rehearsal: builds and starts the files of a release, and publishes nothing.
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -57,60 +59,82 @@ jobs:
         run: cargo run --locked --package gate -- check
 
   build:
-    needs: [test, record]
+    if: github.ref_type == 'tag' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
+    env:
+      IMAGE: ghcr.io/${{ github.repository }}
     steps:
       - uses: actions/checkout@v4
         with:
-          # The package of an earlier release is built from the history.
-          fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/toolchain
-      - name: Build the release and the manual
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make release docs
+      - run: .ci/release-tools
+      - run: make advisories docs
         env:
           MDBOOK_OUTPUT__HTML__GIT_REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
           MDBOOK_OUTPUT__HTML__SITE_URL: /${{ github.event.repository.name }}/
+      # Ubuntu restricts the user namespaces that buildah needs without root.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" deploy/release
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" deploy/try-files target/release-files
       - uses: actions/upload-artifact@v4
         with:
-          name: release-files
+          name: release-linux
           path: target/release-files
       - uses: actions/upload-pages-artifact@v3
         with:
           path: target/site
 
+  macos:
+    if: github.ref_type == 'tag' || github.event_name == 'workflow_dispatch'
+    runs-on: macos-15
+    timeout-minutes: 90
+    continue-on-error: true
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/toolchain
+      - run: deploy/build-macos
+      - uses: actions/upload-artifact@v4
+        with:
+          name: release-macos
+          path: target/release-files
+
   publish:
-    if: github.ref_type == 'tag'
-    needs: build
+    needs: [test, record, build, macos]
+    # Whatever became of `macos`.
+    if: >-
+      !cancelled() && github.event_name == 'push' && github.ref_type == 'tag' &&
+      needs.test.result == 'success' && needs.record.result == 'success' && needs.build.result == 'success'
     runs-on: ubuntu-24.04
     permissions:
       contents: write
+      id-token: write
       packages: write
     env:
-      GH_REPO: ${{ github.repository }}
       GH_TOKEN: ${{ github.token }}
-      REGISTRY: ghcr.io
     steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
       - uses: actions/download-artifact@v4
         with:
-          name: release-files
-      - name: Publish the image, the chart and the files
-        run: |
-          version=${GITHUB_REF_NAME#v}
-          name=$REGISTRY/${GH_REPO,,}
-          skopeo login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
-          helm registry login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
-          skopeo copy --all "oci-archive:flotilla-$version.tar" "docker://$name:$version"
-          helm push "flotilla-$version.tgz" "oci://$name/charts"
-          gh release create "$GITHUB_REF_NAME" flotilla* SHA256SUMS --verify-tag --title "Flotilla $version" --notes-file - <<NOTES
-          Read the [changelog]($GITHUB_SERVER_URL/$GH_REPO/blob/$GITHUB_REF_NAME/CHANGELOG.md) before you upgrade.
-
-          - Image: \`$name:$version\`
-          - Helm chart: \`oci://$name/charts/flotilla\`, with \`--set image.repository=$name\`
-          NOTES
+          pattern: release-*
+          merge-multiple: true
+          path: files
+      - uses: sigstore/cosign-installer@v4.0.0
+        with:
+          cosign-release: v3.1.3
+      # skopeo, Helm and cosign all read this login.
+      - run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+      - run: deploy/publish files
+      - run: >-
+          gh release create "$GITHUB_REF_NAME" files/flotilla* files/SHA256SUMS* --verify-tag
+          --title "Flotilla ${GITHUB_REF_NAME#v}" --notes-file files/notes.md
 
   site:
     needs: publish
+    if: ${{ !cancelled() && needs.publish.result == 'success' }}
     runs-on: ubuntu-24.04
     permissions:
       id-token: write

@@ -67,7 +67,7 @@ pub fn with_file(file: &Path, name: &str) -> anyhow::Result<Image> {
     pack(Path::new("/bin/cp"), "cp", &others, json!({"Env": ["PATH=/"]}))
 }
 
-/// The image of `deploy/Dockerfile`, for a program that need not be static.
+/// The image of the `Dockerfile`, for a program that need not be static.
 pub fn flotilla(program: &Path) -> anyhow::Result<Image> {
     let settings = json!({
         "Entrypoint": ["/flotilla"], "Cmd": ["serve"], "User": "65532:65532",

@@ -15,6 +15,7 @@ mod operations;
 mod permissions;
 mod platforms;
 mod pod_logins;
+mod published;
 mod recipes;
 mod restricted;
 mod robots;
@@ -22,6 +23,8 @@ mod scanner;
 mod second_site;
 mod shrinking;
 mod sick_node;
+mod spreading;
+mod traefik;
 mod webhooks;
 mod zones;
 
@@ -104,6 +107,14 @@ enum Scenario {
     Ipv6,
     /// The pods get a user id as from OpenShift.
     RandomUser,
+    /// The scheduler spreads the pods in busy clusters. Crowded nodes and waiting pods are reported, and a node can be moved.
+    Spreading,
+    /// With the values for k3s, a large and slow push passes through Traefik.
+    Traefik,
+    /// Upgrades work after the edit that AKS makes to webhooks.
+    Aks,
+    /// The scripts of the release workflow publish to a node, from which the chart is installed. Needs a static program.
+    Published,
 }
 
 /// Runs a scenario. Needs the programs of `make tools`, and must be [enclosed](super::enclosed_for_machines).
@@ -128,7 +139,9 @@ pub async fn kubernetes(Choice { scenario, machines, image, from }: Choice, seed
 }
 
 async fn run(scenario: Scenario, on: &mut Installation, image: Option<PathBuf>, from: &str) -> anyhow::Result<()> {
-    super::say("load the image", on.load_image(image)).await?;
+    if scenario != Scenario::Published {
+        super::say("load the image", on.load_image(image)).await?;
+    }
     match scenario {
         Scenario::Short => dead_machine::short(on).await,
         Scenario::DeadMachine => dead_machine::measure(on).await,
@@ -155,5 +168,9 @@ async fn run(scenario: Scenario, on: &mut Installation, image: Option<PathBuf>, 
         Scenario::Manual => manual::manual(on).await,
         Scenario::Ipv6 => platforms::ipv6(on).await,
         Scenario::RandomUser => platforms::random_user(on).await,
+        Scenario::Spreading => spreading::spreading(on).await,
+        Scenario::Traefik => traefik::traefik(on).await,
+        Scenario::Aks => platforms::aks(on).await,
+        Scenario::Published => published::published(on).await,
     }
 }
