@@ -1,7 +1,7 @@
 # docs/install/helm.md explains how to install and operate Flotilla with this chart.
 
 image:
-  # The name under which your machines can pull Flotilla's image. It must be in another registry. Only a published
+  # The name under which your worker nodes can pull Flotilla's image. It must be in another registry. Only a published
   # chart has a default
   repository: ""
   # Default: the version of the chart. A digest can follow, as in 0.17.0@sha256:…
@@ -24,8 +24,8 @@ replicas: 3
 # needs the label topology.kubernetes.io/zone. In an existing registry, spread the nodes first: see docs/install/operate.md
 strictSpreading: false
 
-# Machines and clients in the cluster use the nodes in their own zone first, because clouds charge for traffic between zones. Turn
-# this off if most machines are in one zone: they would leave the other nodes idle. See docs/nodes-and-copies.md
+# Worker nodes and clients in the cluster use the nodes in their own zone first, because clouds charge for traffic between zones. Turn
+# this off if most worker nodes are in one zone: they would leave the other registry nodes idle. See docs/reference/kubernetes.md
 preferOwnZone: true
 
 # Names and addresses that clients outside the cluster use, such as registry.example.com. The nodes' certificate is valid
@@ -60,10 +60,10 @@ service:
   type: ClusterIP
   # With 443, clients outside the cluster need no port in the names of images. Pods keep using NAME.NAMESPACE.svc:5000
   port: 5000
-  # Port on every machine if the type is NodePort, 30000 to 32767. Default: a free one
+  # Port on every worker node if the type is NodePort, 30000 to 32767. Default: a free one
   nodePort: null
   annotations: {}
-  # As in a Service. With externalTrafficPolicy: Local, the audit log has the addresses of clients instead of machines
+  # As in a Service. With externalTrafficPolicy: Local, the audit log has the addresses of clients instead of worker nodes
   externalTrafficPolicy: ""
   internalTrafficPolicy: ""
   loadBalancerClass: ""
@@ -76,17 +76,17 @@ service:
   # As in [IPv6, IPv4]. The first one cannot be changed later
   ipFamilies: []
 
-# Your own certificate for HTTPS. Default: an authority in the cluster secret issues one. Set one of the two values. If
-# clients do not trust its authority by default, set FLOTILLA_CA: /etc/flotilla/tls/ca.crt in `settings`
+# Your own certificate for HTTPS. Default: a CA in the cluster secret issues one. Set one of the two values. If
+# clients do not trust its CA by default, set FLOTILLA_CA: /etc/flotilla/tls/ca.crt in `settings`
 certificate:
   # A Secret of type kubernetes.io/tls that is valid for the first of `hosts`
   secret: ""
   # An issuer of cert-manager, as in {name: letsencrypt, kind: ClusterIssuer}. It issues a certificate for `hosts`
   issuer: {}
 
-# Configure containerd on every machine, so that pods can use images from this registry: NAME.NAMESPACE.svc:5000/team/app.
-# This needs write access to the machines, which the Pod Security profiles `baseline` and `restricted` forbid. It has no
-# effect with a `certificate` of your own: machines then use `hosts`
+# Configure containerd on every worker node, so that pods can use images from this registry: NAME.NAMESPACE.svc:5000/team/app.
+# This needs write access to the worker nodes, which the Pod Security profiles `baseline` and `restricted` forbid. It has no
+# effect with a `certificate` of your own: worker nodes then use `hosts`
 nodeSetup:
   enabled: true
   # An existing namespace for its pods, so that the one of the nodes can be `restricted`. It needs the image's pullSecrets, too.
@@ -94,24 +94,24 @@ nodeSetup:
   namespace: ""
   # Other names of the registry in images, with the port if there is one, such as registry.example.com:5000
   registries: []
-  # Peer-to-peer caches that machines ask first, for content but never for tags, as in ["http://$(NODE_IP):30020"] for Spegel.
-  # $(NODE_IP) is the address of the machine. They check neither permissions nor blocks: see docs/reference/nodes.md
+  # Peer-to-peer caches that worker nodes ask first, for content but never for tags, as in ["http://$(NODE_IP):30020"] for Spegel.
+  # $(NODE_IP) is the address of the worker node. They check neither permissions nor blocks: see docs/reference/nodes.md
   before: []
-  # Whether machines ask a mirrored registry, such as docker.io, if Flotilla refuses an image or does not answer
+  # Whether worker nodes ask a mirrored registry, such as docker.io, if Flotilla refuses an image or does not answer
   fallback: true
   # Install the kubelet's credential provider, so that pods log in with their ServiceAccounts and need no pull secret. The
-  # kubelets must be restarted once: see docs/install/pod-logins.md. A machine only gets it if its kubelet is known to
+  # kubelets must be restarted once: see docs/install/pod-logins.md. A worker node only gets it if its kubelet is known to
   # start with it, which needs Kubernetes 1.34
   credentialProvider: true
-  # containerd's certs.d on the machines, as an absolute path. Default: node-setup looks for it
+  # containerd's certs.d on the worker nodes, as an absolute path. Default: node-setup looks for it
   hostsDirectory: ""
-  # Needed where SELinux keeps containers from writing the machine's files, as in {type: spc_t}
+  # Needed where SELinux keeps containers from writing the worker node's files, as in {type: spc_t}
   seLinuxOptions: {}
   podLabels: {}
   podAnnotations: {}
   # Default: requests of 5m CPU and 16Mi of memory
   resources: {}
-  # Set up only these machines. Default: all that run Linux
+  # Set up only these worker nodes. Default: all that run Linux
   nodeSelector: {}
 
 # Let the ServiceAccounts of all namespaces pull all images. To allow less, use access rules instead
@@ -121,7 +121,7 @@ podsMayPull: false
 rbac:
   # Without it, the chart creates no role and no binding
   create: true
-  # List the pods, workloads and machines of the whole cluster, to keep and to check the images that run, and to learn the
+  # List the pods, workloads and worker nodes of the whole cluster, to keep and to check the images that run, and to learn the
   # zones of the nodes
   listWorkloads: true
   # Ask whether roles give a ServiceAccount access to a repository
@@ -157,8 +157,8 @@ httpRoute:
   enabled: false
   # The Gateways to attach to, as in [{name: public, namespace: gateways}]
   parentRefs: []
-  # A ConfigMap with the authority of the nodes' certificate under the key ca.crt. Default: the one that the nodes create.
-  # With a `certificate` of your own, the default is the system's authorities
+  # A ConfigMap with the CA of the nodes' certificate under the key ca.crt. Default: the one that the nodes create.
+  # With a `certificate` of your own, the default is the system's CAs
   authority: ""
 
 # Addresses or networks of the Ingress controller or Gateway, as in [10.42.7.0/24]. The nodes trust them to report the
@@ -198,7 +198,7 @@ upstreams:
 # `[]` deletes all that came from here, and null changes nothing. See docs/gitops.md
 documents: null
 
-# The job that waits until they are in force, and fails the release on a mistake. Without rbac.create, it applies them itself. The
+# The job that waits until they are applied, and fails the release on a mistake. Without rbac.create, it applies them itself. The
 # pod of `helm test` uses the last three values, too
 documentsJob:
   enabled: true
@@ -211,7 +211,7 @@ documentsJob:
 secretFiles:
   # A Secret with the client secrets for single sign-on. See docs/sign-on.md
   issuers: ""
-  # A Secret with the URLs, tokens and keys of hooks. See docs/hooks.md
+  # A Secret with the URLs, tokens and keys of webhooks. See docs/hooks.md
   hooks: ""
   # A Secret with the logins at the sites that this one follows. See docs/second-site.md
   follow: ""
@@ -273,8 +273,8 @@ scanner:
   webhooks: true
   # Where to reach the registry. With a `certificate` of your own, set this, documentsJob.url or backup.url
   url: ""
-  # A ConfigMap with the authority of the nodes' certificate under the key ca.crt. Default: the one that the nodes create.
-  # With a `certificate` of your own, the default is the public authorities and caBundle
+  # A ConfigMap with the CA of the nodes' certificate under the key ca.crt. Default: the one that the nodes create.
+  # With a `certificate` of your own, the default is the public CAs and caBundle
   authority: ""
   # Further options of `flotilla scanner run`, such as [--max-time=30m]
   options: []
@@ -283,7 +283,7 @@ scanner:
   trivy:
     # An image with `trivy` in its PATH. Name it by its digest. Default: the official image of Trivy 0.70.0
     image: ""
-    # A PersistentVolumeClaim for the database, and for images while they are scanned. Default: the machine's disk
+    # A PersistentVolumeClaim for the database, and for images while they are scanned. Default: the worker node's disk
     claim: ""
     # Default: requests of 100m CPU and 512Mi of memory
     resources: {}
@@ -302,7 +302,7 @@ reporter:
   url: ""
   # A Secret with ROBOT:TOKEN under the key user. Default: no login
   credentials: ""
-  # A ConfigMap with the authority of the registry's certificate under the key ca.crt. Default: the public authorities
+  # A ConfigMap with the CA of the registry's certificate under the key ca.crt. Default: the public CAs
   authority: ""
   # Default: requests of 10m CPU and 64Mi of memory
   resources: {}
@@ -342,9 +342,9 @@ extraVolumes: []
 extraVolumeMounts: []
 nodeSelector: {}
 tolerations: []
-# Unless this has a podAntiAffinity, the pods prefer different machines
+# Unless this has a podAntiAffinity, the pods prefer different worker nodes
 affinity: {}
-# Default: spread over zones and machines if possible. An entry without a labelSelector selects the nodes.
+# Default: spread over zones and worker nodes if possible. An entry without a labelSelector selects the nodes.
 # strictSpreading adds its own
 topologySpreadConstraints: []
 priorityClassName: ""

@@ -7,7 +7,7 @@ services:
     hostname: flotilla
     restart: unless-stopped
     # To serve other machines, remove 127.0.0.1 here, and add the names that they use to FLOTILLA_TLS_NAMES. Do this
-    # before the first start: later, other names need a new authority (docs/cluster-secret.md)
+    # before the first start: later, other names need a new CA (docs/cluster-secret.md)
     ports: ["127.0.0.1:5000:5000"]
     environment:
       FLOTILLA_TLS_NAMES: localhost,127.0.0.1

@@ -1,4 +1,4 @@
-# Three nodes in their own namespace. docs/install/kustomize.md explains how to install, scale and upgrade them.
+# Three nodes in their own namespace. docs/install/helm.md explains how to install them, docs/install/operate.md how to scale them.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: flotilla

@@ -218,7 +218,7 @@ pub enum Refusal {
     ReferrerNotKept,
     /// The document is a copy of a document at another site. From level 8 on.
     #[error(
-        "{name} is a copy, because this site follows another one ({follow}): change it there. To end the password or the tokens \
+        "{name} is a copy, because this site follows another one ({follow}): change it there. To revoke the password or the tokens \
          of an account here, delete it"
     )]
     DocumentCopied {

@@ -1,4 +1,4 @@
-//! How often manifests and repositories were pulled on each of the last days (docs/retention.md). Encoded by position.
+//! How often manifests and repositories were pulled on each of the last days (docs/reference/retention-and-backup.md). Encoded by position.
 //!
 //! The requests of one pull may reach different nodes, so nodes only report requests, and the state turns them into
 //! pulls. Days are in UTC, and are numbered from the Unix epoch.

@@ -75,7 +75,7 @@ const BEARERS_MAX: usize = 1000;
 const BEARER_HEADER_MAX: usize = 2048;
 
 /// Where people get a personal token.
-const NEW_TOKEN: &str = "get a new one on this registry's web page /ui/account";
+const NEW_TOKEN: &str = "get a new one in this registry's web UI, at /ui/account";
 
 /// Why a client cannot log in.
 #[derive(Debug, thiserror::Error)]
@@ -108,7 +108,7 @@ pub(crate) enum LoginError {
     PersonalTokenExpired(Duration),
     #[error("this personal token was revoked; {NEW_TOKEN}")]
     Revoked,
-    #[error("this personal token has ended, because its user's password or issuer has changed; {NEW_TOKEN}")]
+    #[error("this personal token has been revoked, because its user's password or issuer has changed; {NEW_TOKEN}")]
     Ended,
     /// The reason is for the person who tried.
     #[error("the login has failed: {0}")]

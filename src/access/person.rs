@@ -22,7 +22,7 @@ const PURPOSE_CLAIMS: [&str; 2] = ["typ", "token_use"];
 const CLAIMS_OF_OTHER_TOKENS: [&str; 3] = ["scope", "scp", "events"];
 
 /// What to do if a password is a token of an issuer for people, but no ID token of this registry's client.
-const OTHER_TOKEN_REMEDY: &str = "Use a personal token from the web page /ui/account. For the tokens of programs, add an \
+const OTHER_TOKEN_REMEDY: &str = "Use a personal token from the web UI at /ui/account. For the tokens of programs, add an \
                                   issuer with the same `url`, another `audience` and no `login`";
 
 /// A token with a valid signature and audience that has not expired. [`Person::of_token`] decides whom it logs in.

@@ -52,7 +52,7 @@ pub(crate) enum NoDocuments {
     Storage(#[from] StorageError),
     #[error(transparent)]
     Unreadable(#[from] DocumentError),
-    #[error("the initial policies (admission.policies) are not in force yet")]
+    #[error("the initial policies (admission.policies) have not been applied yet")]
     NotYet,
 }
 

@@ -130,7 +130,7 @@ pub(crate) struct PasswordChange {
     pub(crate) new: String,
 }
 
-/// The user whose tokens and sessions end.
+/// The user whose tokens and sessions are revoked.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -150,7 +150,7 @@ pub(crate) struct AccountChanged {
     pub(crate) unconfirmed: Vec<String>,
 }
 
-/// The result of ending one's own tokens and sessions.
+/// The result of revoking one's own tokens and sessions.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct OwnRevocation {
@@ -171,7 +171,7 @@ async fn get_account(request: HttpRequest) -> Result<HttpResponse, HttpError> {
     Ok(HttpResponse::Ok().json(Profile::of(&*client(&request)?)))
 }
 
-/// Changes the password of the user who sends the request. This ends their personal tokens and sessions.
+/// Changes the password of the user who sends the request. This revokes their personal tokens and sessions.
 #[cfg_attr(test, utoipa::path(
     request_body(content = PasswordChange),
     responses(
@@ -216,12 +216,12 @@ async fn change_password(
     Ok(at_revision(revision, Freshness::Current, &AccountChanged { revision, unconfirmed }))
 }
 
-/// Ends all personal tokens, access tokens and sessions of the user who sends the request. The user can log in again.
+/// Revokes all personal tokens, access tokens and sessions of the user who sends the request. The user can log in again.
 #[cfg_attr(test, utoipa::path(
     responses(
         (status = 200, body = OwnRevocation),
         (status = 400, description = "The client is no person"),
-        (status = 409, description = "The upgrade to 0.15 is not complete"),
+        (status = 409, description = "An upgrade is not complete"),
         (status = 429, description = "The user has asked for this within the last 10 seconds"),
     )
 ))]
@@ -244,7 +244,7 @@ pub(crate) async fn end_own_tokens(node: &Node, client: &Client) -> Result<OwnRe
         node.consensus.read_barrier().await?;
         if node.consensus.level() < level::ENDED_SECRETS {
             return Err(HttpError::conflict(
-                "until the upgrade of this registry is complete, only administrators can end tokens: ask one to run \
+                "until the upgrade of this registry is complete, only administrators can revoke tokens: ask one to run \
                  `flotilla user revoke` with your name",
             ));
         }
@@ -260,7 +260,7 @@ pub(crate) async fn end_own_tokens(node: &Node, client: &Client) -> Result<OwnRe
 fn own_user(client: &Client) -> Result<&str, HttpError> {
     if let Actor::Robot(robot) = client.actor() {
         return Err(refused(format_args!(
-            "{robot} is a robot: an administrator or an owner of its team ends its tokens with `flotilla robot token \
+            "{robot} is a robot: an administrator or an owner of its team revokes its tokens with `flotilla robot token \
              {robot} --revoke`"
         )));
     }
@@ -280,7 +280,7 @@ fn check_pace(user: &str) -> Result<(), HttpError> {
     recent.retain(|_, asked| asked.elapsed() < OWN_REVOCATION_EVERY);
     if recent.contains_key(user) {
         let seconds = OWN_REVOCATION_EVERY.as_secs();
-        return Err(HttpError::busy(format!("you have just asked to end your tokens: try again in {seconds} s")));
+        return Err(HttpError::busy(format!("you have just asked to revoke your tokens: try again in {seconds} s")));
     }
     recent.insert(user.to_owned(), Instant::now());
     Ok(())
@@ -296,11 +296,12 @@ async fn warnings_of_sites(node: &Node, client: &Client) -> Vec<String> {
         return warnings;
     }
     vec![
-        "a second site is out of contact, and accepts the tokens that you made there until it has caught up".to_owned(),
+        "a replica site is out of contact, and accepts the tokens that you made there until it has caught up"
+            .to_owned(),
     ]
 }
 
-/// Ends all personal tokens, access tokens and sessions of a user. The user can log in again.
+/// Revokes all personal tokens, access tokens and sessions of a user. The user can log in again.
 #[cfg_attr(test, utoipa::path(
     request_body(content = Revocation),
     responses((status = 200, body = AccountChanged), (status = 404, description = "There is no such user or issuer")),

@@ -23,7 +23,7 @@ use crate::values::duration;
 /// The maximum size of a request, in bytes.
 const BODY_MAX: u64 = 512 << 10;
 
-/// What has ended for some accounts.
+/// What has been revoked for some accounts.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct EndedAccounts {
@@ -31,7 +31,7 @@ pub(crate) struct EndedAccounts {
     pub(crate) accounts: Vec<EndedAccount>,
 }
 
-/// What has ended for one account.
+/// What has been revoked for one account.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct EndedAccount {
@@ -44,7 +44,7 @@ pub(crate) struct EndedAccount {
     /// The fingerprints of its former passwords or tokens, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) fingerprints: Vec<String>,
-    /// The fingerprints of secrets that it still has, but that have ended and do not work.
+    /// The fingerprints of secrets that it still has, but that have been revoked and do not work.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) disabled: Vec<String>,
 }
@@ -74,7 +74,7 @@ impl EndedAccount {
     }
 }
 
-/// Lists the revocations, and the fingerprints of passwords and tokens that have ended.
+/// Lists the revocations, and the fingerprints of passwords and tokens that have been revoked.
 #[cfg_attr(test, utoipa::path(
     params(("after" = Option<String>, Query, description = "The last account of the previous page")),
     responses((status = 200, body = EndedAccounts)),

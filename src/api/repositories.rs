@@ -378,8 +378,8 @@ pub(crate) struct RepositoryDeleted {
 /// Deletes a repository with all its images. It can be restored within `history`.
 ///
 /// Until it is gone, pushes to it get 503. If this request is interrupted, the leader deletes the rest. If it follows
-/// another site, only what that site has deleted can be erased. Until an upgrade from a release before 0.14 is
-/// complete, every deletion erases.
+/// another site, only what that site has deleted can be erased.
+// Until an upgrade from a release before 0.14 is complete, every deletion erases.
 #[cfg_attr(test, utoipa::path(
     params(
         ("repository" = String, Path, description = "The repository; may contain slashes"),

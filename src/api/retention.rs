@@ -137,7 +137,7 @@ async fn retention_plan(node: web::Data<Node>, request: HttpRequest) -> Result<H
 /// Lists what these retention rules would delete. Applies nothing. Owners can try the documents of their teams.
 #[cfg_attr(test, utoipa::path(
     params(("delete" = Option<String>, Query, description = "A document that is deleted at the same time. May be repeated. The body may then be `[]`")),
-    request_body(content = String, content_type = "application/yaml", description = "Documents of the kind `retention`. Those in force with other names count, too"),
+    request_body(content = String, content_type = "application/yaml", description = "Documents of the kind `retention`. Active ones with other names count, too"),
     responses((status = 200, body = RetentionPlan), (status = 400, description = "The document is invalid")),
 ))]
 #[post("/api/v1/retention/preview")]

@@ -61,7 +61,7 @@ pub(crate) struct StoppedImages {
 #[cfg_attr(test, utoipa::path(
     params(("cluster" = Option<String>, Query, description = "Only the cluster that reports under this name"),
         ("mirrored" = Option<String>, Query,
-        description = "A registry whose images machines pull from here, besides those that the chart has set up. May be repeated")),
+        description = "A registry whose images worker nodes pull from here, besides those that the chart has set up. May be repeated")),
     responses((status = 200, body = RunningImages), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
 ))]
 #[get("/api/v1/running")]

@@ -406,7 +406,7 @@ fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<SourceDocuments, Sto
     Ok(found)
 }
 
-/// For followers that copy the accounts: lists the revocations, and the fingerprints of the secrets that have ended.
+/// For followers that copy the accounts: lists the revocations, and the fingerprints of the secrets that have been revoked.
 #[cfg_attr(test, utoipa::path(
     params(FollowerQuery, ("after" = Option<String>, Query, description = "The last account of the previous page")),
     responses((status = 200, body = SourceEnded)),

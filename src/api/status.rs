@@ -197,7 +197,9 @@ impl ClusterStatus {
                 "No quorum at this node, but a majority works without it: ask another node.".to_owned()
             }
             (Verdict::NoQuorum, _) => "No quorum: images can be pulled, but nothing can be written.".to_owned(),
-            _ if self.only_sites_degrade() => "Degraded: the nodes work, but a second site needs attention.".to_owned(),
+            _ if self.only_sites_degrade() => {
+                "Degraded: the nodes work, but a replica site needs attention.".to_owned()
+            }
             (Verdict::Degraded, _) if !refusing.is_empty() => {
                 format!("Degraded: pushes to {} are refused.", Vec::from_iter(refusing).join(", "))
             }

@@ -110,7 +110,7 @@ impl UndoRequest {
     request_body = UndoRequest,
     responses(
         (status = 200, body = UndoReport),
-        (status = 409, description = "Retention would delete the tags again, an owner would exceed a quota, or the upgrade to 0.14 is not complete"),
+        (status = 409, description = "Retention would delete the tags again, an owner would exceed a quota, or an upgrade is not complete"),
     )
 ))]
 #[post("/api/v1/undo")]

@@ -73,7 +73,7 @@ pub(super) struct AddUser {
     query: Query,
 }
 
-/// Change a password. This ends the user's personal tokens and sessions.
+/// Change a password. This revokes the user's personal tokens and sessions.
 ///
 /// Users can change their own password, and administrators that of everyone.
 ///

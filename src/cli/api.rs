@@ -427,17 +427,17 @@ impl Node {
         let failure = ConnectionFailure::of(error);
         let authority = match (&self.node_ca, self.secret_file()) {
             _ if failure != ConnectionFailure::UnknownAuthority => return cause(error),
-            _ if self.declared_ca.is_some() => "the authority of the `follow` document".to_owned(),
-            (Some(file), _) => format!("the authority in {}", file.display()),
+            _ if self.declared_ca.is_some() => "the CA of the `follow` document".to_owned(),
+            (Some(file), _) => format!("the CA in {}", file.display()),
             (None, Some(file)) => {
                 return format!(
-                    "its certificate is not from the authority in {}: use the secret of this cluster, or name the authority \
+                    "its certificate is not from the CA in {}: use the secret of this cluster, or name the CA \
                      with --node-ca or FLOTILLA_CA",
                     file.display()
                 );
             }
             (None, None) if self.remembered(url).is_some_and(|registry| registry.ca.is_some()) => {
-                "the authority that `flotilla login` got with --node-ca".to_owned()
+                "the CA that `flotilla login` got with --node-ca".to_owned()
             }
             (None, None) => return cause(error),
         };
@@ -506,7 +506,7 @@ fn cause(error: &reqwest::Error) -> String {
     let failure = ConnectionFailure::of(error);
     let advice = match failure {
         ConnectionFailure::UnknownAuthority => {
-            ": name the authority with --node-ca or FLOTILLA_CA. On a node, root needs no options"
+            ": name the CA with --node-ca or FLOTILLA_CA. On a node, root needs no options"
         }
         ConnectionFailure::Expired(_) => {
             ": if the clock of this machine is right, `flotilla check-config` on the node names the certificate to renew"

@@ -58,7 +58,7 @@ pub(super) struct Apply {
     #[arg(id = "stray", value_name = "PATH", hide = true, value_parser = stray_path)]
     _stray: Vec<String>,
 
-    /// Instead of files: let the nodes apply the documents of the Helm chart now, which undoes changes by hand
+    /// Instead of files: let the nodes apply the documents of the Helm chart now, which reverts drift (changes by hand)
     #[arg(long, conflicts_with_all = ["file", "dry_run", "diff", "if_match", "prune", "revive_secrets"])]
     config_map: bool,
 
@@ -70,7 +70,7 @@ pub(super) struct Apply {
     #[arg(long)]
     dry_run: bool,
 
-    /// Show the differences to the documents in force. They are only applied if you confirm them, or with --yes
+    /// Show the differences to the active documents. They are only applied if you confirm them, or with --yes
     #[arg(long, conflicts_with = "dry_run")]
     diff: bool,
 
@@ -95,7 +95,7 @@ pub(super) struct Apply {
     #[arg(long, requires = "prune")]
     force_prune: bool,
 
-    /// Also apply passwords and tokens that have ended. Without this, they are left out with a warning
+    /// Also apply passwords and tokens that have been revoked. Without this, they are left out with a warning
     #[arg(long, conflicts_with = "prune")]
     revive_secrets: bool,
 
@@ -458,7 +458,7 @@ impl Apply {
         if self.diff {
             let (old, new) = removals::without_secrets(old.unwrap_or_default(), new);
             let diff = TextDiff::from_lines(old.as_str(), new.as_str());
-            say_lines(diff.unified_diff().header(&format!("{name} (in force)"), &format!("{name} (new)")));
+            say_lines(diff.unified_diff().header(&format!("{name} (active)"), &format!("{name} (new)")));
         }
         let removals = match old {
             // Applying revocations only adds to them.
@@ -471,7 +471,9 @@ impl Apply {
         // Only the node knows what has ended. With --prune, its plan has shown that already. An owner is refused instead.
         let may_leave_out = is_account(name) && !self.prune && !self.revive_secrets && !is_owner;
         if may_leave_out && (self.diff || !removals.is_empty()) {
-            complain(format_args!("{name}: if this has a password or token that has ended, that part is left out"));
+            complain(format_args!(
+                "{name}: if this has a password or token that has been revoked, that part is left out"
+            ));
         }
         self.diff || removals.iter().any(|removal| removal.is_protective)
     }

@@ -164,7 +164,7 @@ impl BlockCommand {
             None => None,
         };
         let plan = match self.plan(false).await {
-            Err(error) if first.is_some() => return Err(error.context("the block is in force, but incomplete")),
+            Err(error) if first.is_some() => return Err(error.context("the block is active, but incomplete")),
             plan => plan?,
         };
         let is_same = |first: &BlockPlan| {
@@ -189,13 +189,13 @@ impl BlockCommand {
         self.format.report(&json!({ "blocked": true, "confirmed": is_confirmed, "plan": plan }))?;
         match (written.transpose(), plan.incomplete) {
             (Err(error), Some(reason)) => bail!("{error:#}. The block is also incomplete: {reason}"),
-            (Ok(_), Some(reason)) => bail!("the block is in force, but incomplete: {reason}"),
+            (Ok(_), Some(reason)) => bail!("the block is active, but incomplete: {reason}"),
             (confirmed, None) => confirmed?,
         };
         match plan.pods_not_stopped {
             None => say("Blocked on all nodes: no pulls, no new pods, and it is not fetched again."),
             Some(reason) => say(format_args!(
-                "Blocked on all nodes: no pulls, and it is not fetched again. Machines that have the image may still start it, \
+                "Blocked on all nodes: no pulls, and it is not fetched again. Worker nodes that have the image may still start it, \
                  because {reason}."
             )),
         }

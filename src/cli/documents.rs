@@ -61,7 +61,7 @@ pub(super) struct Get {
     #[arg(value_name = "KIND[/NAME]")]
     what: Option<String>,
 
-    /// Print the documents that were in force at this revision
+    /// Print the documents that were active at this revision
     #[arg(long, value_name = "REVISION", value_parser = input::revision)]
     revision: Option<u64>,
 
@@ -104,11 +104,11 @@ pub(super) struct Rollback {
     #[arg(value_name = "KIND/NAME", value_parser = |text: &str| document("rollback", text))]
     document: DocumentName,
 
-    /// Restore the version that was in force at this revision; default: the previous version
+    /// Restore the version that was active at this revision; default: the previous version
     #[arg(long, value_name = "REVISION", value_parser = input::revision)]
     to: Option<u64>,
 
-    /// Also apply passwords and tokens that have ended. Without this, they are left out with a warning
+    /// Also apply passwords and tokens that have been revoked. Without this, they are left out with a warning
     #[arg(long)]
     revive_secrets: bool,
 
@@ -248,7 +248,7 @@ impl Get {
 fn template(what: &str) -> Option<String> {
     let kind = what.trim_end_matches("/default");
     let meaning = match kind {
-        "settings" => "No settings have been applied: the defaults are in force",
+        "settings" => "No settings have been applied: the defaults are active",
         "retention" => "No retention rules or quotas have been applied: no tag is deleted",
         "access" => "No access rules have been applied: only administrators have access",
         _ => return None,
@@ -556,7 +556,7 @@ pub(super) fn tell_changes(
     }
     ensure!(
         unconfirmed.is_empty(),
-        "not confirmed by {}, which may act as before until it catches up. The change is in force on all other nodes",
+        "not confirmed by {}, which may act as before until it catches up. The change is applied on all other nodes",
         unconfirmed.join(", ")
     );
     Ok(())

@@ -34,7 +34,7 @@ const HABITS: &[(&str, Remedy)] = &[
     ("user|robot create", Run("$1 add")),
     (
         "robot revoke",
-        Advise("`flotilla robot token NAME --revoke` prints a new token, and ends all earlier ones at once"),
+        Advise("`flotilla robot token NAME --revoke` prints a new token, and revokes all earlier ones at once"),
     ),
     ("tag|repository rm|remove", Run("$1 delete")),
     ("registry delete|rm|remove", Run("logout")),
@@ -70,7 +70,7 @@ const HABITS: &[(&str, Remedy)] = &[
     ),
     (
         "search|find",
-        Advise("`flotilla repository list '**/*word*'` finds repositories by name; the web pages have a search, too"),
+        Advise("`flotilla repository list '**/*word*'` finds repositories by name; the web UI has a search, too"),
     ),
     ("scan", Advise("`flotilla scanner wait IMAGE` waits for the scan of an image, and prints the verdict")),
     (
@@ -92,7 +92,7 @@ const HABITS: &[(&str, Remedy)] = &[
         Advise("`flotilla inspect IMAGE` describes an image, `get KIND/NAME` a document, and `status` the nodes"),
     ),
     ("create", Advise("`flotilla apply -f FILE` and `flotilla edit KIND/NAME` create documents")),
-    ("diff", Advise("`flotilla apply -f FILE --diff` compares documents with those in force")),
+    ("diff", Advise("`flotilla apply -f FILE --diff` compares documents with the active ones")),
     ("events", Advise("`flotilla watch` prints changes as they happen, and `flotilla audit` searches past requests")),
     ("api", Advise("use curl with a token as the password; docs/api.md describes the routes")),
 ];

@@ -10,12 +10,12 @@ use super::output::{say_empty, table};
 use crate::api::hooks::{HookStatuses, HookTest, SkippedEvents};
 use crate::documents::account::is_name;
 
-/// Show whether hooks deliver their events, test one, or skip an event
+/// Show whether webhooks deliver their events, test one, or skip an event
 ///
 /// `flotilla apply` creates a hook, and `flotilla delete hook/NAME` deletes it.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum HookCommand {
-    /// Print how far each hook is behind, and its last error
+    /// Print how far each webhook is behind, and its last error
     ///
     /// Example: `flotilla hook list`
     List(Query),
@@ -23,7 +23,7 @@ pub(super) enum HookCommand {
     ///
     /// Example: `flotilla hook test deployer`
     Test(OneHook),
-    /// Drop the event that a hook cannot deliver, so that it continues with the next
+    /// Drop the event that a webhook cannot deliver, so that it continues with the next
     ///
     /// The event is lost. This only helps if `flotilla hook test` succeeds: otherwise, the next event fails as well.
     ///

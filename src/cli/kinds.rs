@@ -92,7 +92,7 @@ pub(super) fn creation(kind: DocumentKind) -> String {
 /// Says that there is no document of this kind, and how to add one.
 pub(super) fn absence(kind: DocumentKind) -> String {
     match kind {
-        DocumentKind::Settings => format!("the default settings are in force: change them with {}", creation(kind)),
+        DocumentKind::Settings => format!("the default settings are active: change them with {}", creation(kind)),
         DocumentKind::Access | DocumentKind::Retention => {
             format!("there are no {}: add some with {}", noun(kind), creation(kind))
         }

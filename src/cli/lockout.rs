@@ -79,7 +79,7 @@ pub(super) async fn warn(node: &Node, changes: &[PendingChange], versions: &[Lis
         Lockout::Rule | Lockout::Group | Lockout::Renamed => "takes the permission `admin` from",
         Lockout::Deleted if own.as_ref().is_some_and(is_account) => "deletes",
         Lockout::Deleted => "deletes the issuer of",
-        Lockout::Token => "ends the token of",
+        Lockout::Token => "revokes the token of",
     };
     let undone = match lockout {
         Lockout::Rule => Some(access),

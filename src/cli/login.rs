@@ -18,7 +18,7 @@ use crate::values::{password, path, pem, text};
 /// The name that goes with a token. Nodes ignore it, but docker needs one.
 const TOKEN_NAME: &str = "token";
 
-/// Log in to a registry, and use it from now on.
+/// Log in to a registry: store the credentials for authentication, and use it from now on.
 ///
 /// The command remembers the URL and the certificate authority. The password or token goes to docker's store, so docker,
 /// crane and helm are logged in, too. If that store has a valid login already, the command asks for nothing.

@@ -65,7 +65,7 @@ pub(super) struct List {
 
 /// Delete a repository with all its images. It can be restored within `history`
 ///
-/// Until an upgrade from a release before 0.14 is complete, it is erased for good.
+/// While a pending upgrade keeps `flotilla undo` unavailable, it is erased for good.
 ///
 /// Example: `flotilla repository delete shop/api`
 #[derive(Debug, clap::Args)]

@@ -49,7 +49,7 @@ pub(super) enum Retention {
 /// Example: `flotilla retention plan -f retention.yaml`
 #[derive(Debug, clap::Args)]
 pub(super) struct Plan {
-    /// Try the rules in this file or directory (- for standard input) instead of those in force. Nothing is applied
+    /// Try the rules in this file or directory (- for standard input) instead of the active ones. Nothing is applied
     #[arg(short, long, value_name = "PATH")]
     file: Option<PathBuf>,
 
@@ -185,7 +185,7 @@ pub(super) async fn name_deletions(node: &Node) {
         Ok((found, _)) => {
             let untagged = counted(found.untagged_total, "image");
             complain(format_args!(
-                "warning: the rules in force will delete {}, and {untagged} without a tag",
+                "warning: the active rules will delete {}, and {untagged} without a tag",
                 counted(found.total, "tag")
             ));
             let listed = if found.total > 0 { plan(&found) } else { rest(&found) };

@@ -16,7 +16,7 @@ use crate::values::registry_host::registry_of;
 
 /// List the images of all pods and workloads, and whether they would start if every other registry were down.
 ///
-/// An image would start if all its layers for the platforms of the machines are stored here, machines pull it from here, and
+/// An image would start if all its layers for the platforms of the worker nodes are stored here, worker nodes pull it from here, and
 /// policies admit it.
 ///
 /// With --cve, --package or --severity, searches the scans and SBOMs of these images instead, and says which images have none.
@@ -29,7 +29,7 @@ pub(super) struct RunningCommand {
     #[arg(long)]
     fetch: bool,
 
-    /// A registry, such as docker.io, whose images your machines pull from here although the chart has not set that up. May be
+    /// A registry, such as docker.io, whose images your worker nodes pull from here although the chart has not set that up. May be
     /// repeated
     #[arg(long, value_name = "REGISTRY", value_parser = |text: &str| registry_of(text).map_err(|invalid| invalid.to_string()))]
     mirrored: Vec<String>,

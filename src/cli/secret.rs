@@ -21,7 +21,7 @@ pub(super) enum SecretCommand {
 /// secret line and a certificate authority. A rotation needs a new secret line: `flotilla secret new | head -n 1`.
 #[derive(Debug, clap::Args)]
 pub(super) struct New {
-    /// DNS name that clients use for the registry. The authority can issue certificates for it and all names below it.
+    /// DNS name that clients use for the registry. The CA can issue certificates for it and all names below it.
     /// `localhost`, `svc` and IP addresses are always included. May be repeated
     #[arg(long = "name", value_name = "NAME", value_parser = crate::values::name::dns)]
     names: Vec<String>,

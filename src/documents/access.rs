@@ -121,7 +121,7 @@ struct WrittenRule {
     who: Vec<String>,
     /// The permission. `push` includes `pull`, `manage` includes both, and `admin` includes everything. `audit` shows
     /// the state of the cluster, the documents and the audit log. `report` only allows reports about `clusters`. `follow`,
-    /// which includes `pull`, and `follow-accounts` are for a second site.
+    /// which includes `pull`, and `follow-accounts` are for a replica site.
     may: Permission,
     /// The repositories. Required for `pull`, `push`, `manage` and `follow`. Not allowed for the others, which apply to
     /// the whole registry.

@@ -59,7 +59,7 @@ pub(super) struct Written {
     #[serde(default, deserialize_with = "or_empty")]
     groups: Vec<WrittenGroup>,
     /// A claim whose values are groups, such as `groups`. Access rules refer to them as `group:ISSUER/NAME`. Changing this
-    /// ends the sessions and tokens of the issuer's clients.
+    /// revokes the sessions and tokens of the issuer's clients.
     #[serde(default, deserialize_with = "present")]
     groups_claim: Option<String>,
     /// Lets people log in with a browser. Write `{}` for a public client with the defaults. Of the issuer's tokens, only

@@ -88,7 +88,7 @@ fn other_format(line: &str) -> Option<&'static str> {
     } else if begins(&["version https://git-lfs."]) {
         Some("is a Git LFS pointer, not the file itself: run `git lfs pull` first")
     } else if begins(&["diff --git ", "@@ -"]) {
-        Some("is part of a diff: apply the whole new document instead, because it replaces the one in force")
+        Some("is part of a diff: apply the whole new document instead, because it replaces the active one")
     } else if begins(&["<!DOCTYPE", "<!doctype", "<html", "<HTML", "<?xml", "404: Not Found"]) {
         Some("is a web page or an error from a server: download the raw file, and check its URL and your login there")
     } else {

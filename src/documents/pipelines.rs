@@ -1,7 +1,7 @@
 //! Tells two pipelines apart that use the same name for their source, so that neither deletes the documents of the other.
 //!
 //! Their documents do not tell: both may declare the same one. So a second comment in each stored document describes the pipeline
-//! that has added it. Earlier releases ignore this comment. docs/gitops.md has the rule.
+//! that has added it. Earlier releases ignore this comment. docs/reference/documents-and-hooks.md has the rule.
 
 use std::fmt;
 use std::path::Path;
@@ -110,7 +110,7 @@ impl PipelineRun<'_> {
         }
         let Some(reason) = self.objection(registry, plan, is_copy)? else { return Ok(()) };
         let confirmation = if !self.can_force {
-            "upgrade the command line, which cannot confirm it yet, or use `flotilla delete` first"
+            "upgrade the CLI, which cannot confirm it yet, or use `flotilla delete` first"
         } else if self.pipeline.path.is_none() {
             "run this with --force-prune, or use `flotilla delete` first. Each rename needs this option, unless the files \
              are in a directory"
@@ -118,7 +118,7 @@ impl PipelineRun<'_> {
             "run this once with --force-prune, or use `flotilla delete` first"
         };
         let about_tokens = if plan.deleted.iter().any(|name| name.kind() == DocumentKind::Robot) {
-            ". The tokens of a deleted robot end for good, unless the same run moves them to another robot"
+            ". The tokens of a deleted robot are revoked for good, unless the same run moves them to another robot"
         } else {
             ""
         };

@@ -42,7 +42,7 @@ impl SyncPlan {
             }
             for name in self.deleted.extract_if(.., |name| decides_deletions(name)) {
                 let reason = format!(
-                    "it stays in force until the upgrade is complete, because other changes to retention rules, settings or teams \
+                    "it stays active until the upgrade is complete, because other changes to retention rules, settings or teams \
                      are postponed until then. To end it now, run `flotilla delete {name}`"
                 );
                 postponed.push(SyncWarning { document: name, reason });
@@ -72,7 +72,7 @@ impl SyncPlan {
                 continue;
             };
             let reason = format!(
-                "it stays in force until the upgrade is complete, because {successor} waits for that. To end it now, run \
+                "it stays active until the upgrade is complete, because {successor} waits for that. To end it now, run \
                  `flotilla delete {name}`"
             );
             postponed.push(SyncWarning { document: name, reason });

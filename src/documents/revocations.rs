@@ -33,7 +33,7 @@ const KEPT: Duration = TOKEN_LIFETIME_MAX.saturating_add(Duration::from_secs(24 
 /// The most fingerprints in the document. They take a third of it.
 const DECLARED_MAX: usize = 4000;
 
-/// The users whose personal tokens and sessions have been ended. `flotilla user revoke` writes this document.
+/// The users whose personal tokens and sessions have been revoked. `flotilla user revoke` writes this document.
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -41,7 +41,7 @@ pub(super) struct RevokedUsers {
     kind: String,
     /// The users who were revoked. If there are thousands, only the newest are listed.
     users: Vec<Revoked>,
-    /// Up to 4,000 fingerprints of tokens and passwords. Unless an account has such a token or password now, it has ended.
+    /// Up to 4,000 fingerprints of tokens and passwords. Unless an account has such a token or password now, it has been revoked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     declared: Vec<String>,
 }

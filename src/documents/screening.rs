@@ -138,7 +138,7 @@ impl Screened {
     ) -> Result<(), StorageError> {
         if terms.revives {
             for SecretObjection { account, .. } in objections(index, held, SecretTerms { revives: false, ..terms })? {
-                self.warn(&account, format!("a {} that had ended works again", noun(&account)));
+                self.warn(&account, format!("a {} that had been revoked works again", noun(&account)));
             }
         }
         // A restore ends no secret by itself.

@@ -16,7 +16,7 @@ use super::revocations::Revocations;
 /// The secrets that accounts have, and those that they had.
 #[derive(Default)]
 pub(super) struct SecretHistory {
-    /// What has ended.
+    /// What has been revoked.
     pub(super) records: EndedRecords,
     held: BTreeMap<DocumentName, Vec<AccountSecret>>,
     holders: BTreeMap<Fingerprint, Vec<DocumentName>>,

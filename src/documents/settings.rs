@@ -77,7 +77,7 @@ pub(crate) struct Settings {
     /// The names of this registry in image references: `host` or `host:port`.
     #[serde(deserialize_with = "or_empty")]
     pub(crate) registry_names: Vec<String>,
-    /// Images of other registries that this one holds copies of, for machines that use it as a mirror.
+    /// Images of other registries that this one holds copies of, for worker nodes that use it as a mirror.
     #[serde(deserialize_with = "or_empty")]
     #[cfg_attr(test, schema(default = json!([])))]
     pub(crate) aliases: Vec<Alias>,
@@ -89,7 +89,7 @@ pub(crate) struct Settings {
     /// template.
     #[serde(deserialize_with = "or_empty")]
     pub(crate) workloads: BTreeMap<String, String>,
-    /// Whether people can change tags, repositories, robots and members in the web pages, as far as their permissions
+    /// Whether people can change tags, repositories, robots and members in the web UI, as far as their permissions
     /// allow.
     #[serde(deserialize_with = "present")]
     #[cfg_attr(test, schema(value_type = bool, default = json!(true)))]
@@ -108,7 +108,7 @@ struct Untagged {
     /// The repositories that the rule covers.
     #[cfg_attr(test, schema(value_type = stand_ins::Glob))]
     repositories: String,
-    /// How long a manifest must have had no tag. The settings must have been in force for that long, too.
+    /// How long a manifest must have had no tag. The settings must have been active for that long, too.
     #[serde(deserialize_with = "duration::deserialize")]
     #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
     after: Duration,

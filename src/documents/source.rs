@@ -248,11 +248,11 @@ fn of_block(declared: &Block, current: &Block) -> Result<Option<&'static str>, S
     if declared.includes(current) {
         Ok(None)
     } else if current.includes(declared) {
-        Ok(Some("the block in force stops more, so it stays; `flotilla unblock` lifts it"))
+        Ok(Some("the active block stops more, so it stays; `flotilla unblock` lifts it"))
     } else {
         let name = &declared.name;
         Err(SyncError::Refused(format!(
-            "block/{name} lacks a part of the block in force: add what `flotilla get block/{name}` prints, or rename it"
+            "block/{name} lacks a part of the active block: add what `flotilla get block/{name}` prints, or rename it"
         )))
     }
 }

@@ -168,7 +168,7 @@ impl<'a> TeamReview<'a> {
             {
                 warnings.push(format!(
                     "retention/{name} no longer has any effect, so other rules may delete what it kept. `owners: []` keeps it \
-                     in force without owners"
+                     active without owners"
                 ));
             }
             if *may_publish

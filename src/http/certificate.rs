@@ -61,7 +61,7 @@ pub(crate) enum ChainRole {
     Further { number: usize, subject: String },
     /// The server's certificate, which the node has issued.
     Issued,
-    /// The authority in the cluster secret.
+    /// The CA in the cluster secret.
     Authority,
 }
 

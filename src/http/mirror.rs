@@ -95,13 +95,13 @@ impl Mirror {
         if is_assumed {
             tracing::warn!(
                 registry,
-                "a machine asks for images of this registry and gets local ones, because the name has a port and \
+                "a worker node asks for images of this registry and gets local ones, because the name has a port and \
                  `registry_names` is empty. List the names of the cluster there"
             );
         } else {
             tracing::warn!(
                 registry,
-                "a machine uses this cluster as a mirror of a registry that is not in `upstreams`, so it is told to ask that \
+                "a worker node uses this cluster as a mirror of a registry that is not in `upstreams`, so it is told to ask that \
                  registry itself. If this is a name of the cluster, add it to `registry_names` in the settings"
             );
         }

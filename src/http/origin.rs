@@ -67,8 +67,8 @@ impl Origins {
     /// it. Without logins, a domain that somebody else points here could otherwise read a form and send it.
     pub(super) fn check_without_cookie(&self, headers: &HeaderMap) -> Result<(), HttpError> {
         let message = if self.own_host(headers).is_none() {
-            "logins are off, so the pages only change something under an IP address, localhost or the name in \
-             advertise_url: open them there, or turn logins on"
+            "logins are off, so the web UI only makes changes under an IP address, localhost or the name in \
+             advertise_url: open it there, or turn logins on"
         } else if headers.get(ORIGIN).is_some_and(|origin| !self.is_own(origin, headers)) {
             "this form was sent by another site"
         } else {

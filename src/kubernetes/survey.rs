@@ -191,7 +191,7 @@ impl Kubernetes {
         })
     }
 
-    /// The platforms of the machines, such as `linux/amd64`.
+    /// The platforms of the worker nodes, such as `linux/amd64`.
     pub(crate) async fn platforms(&self) -> anyhow::Result<Vec<String>> {
         Ok(self.platforms.get(Age::NewIfCheap, || self.clone().list_platforms()).await?.to_vec())
     }

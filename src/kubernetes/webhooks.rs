@@ -31,7 +31,7 @@ impl Installation {
                 // It was changed or deleted in the meantime.
                 Err(kube::Error::Api(refused)) if matches!(refused.code, 404 | 409 | 422) => {}
                 patched => {
-                    patched.with_context(|| format!("cannot put the cluster's authority into caBundle of {path}"))?;
+                    patched.with_context(|| format!("cannot put the cluster's CA into caBundle of {path}"))?;
                     tracing::info!(path, "set the certificate authority of the webhooks");
                 }
             }

@@ -22,19 +22,19 @@ impl Installation {
     /// that out.
     pub(crate) async fn zone_of_machine(&self, pod: &str) -> anyhow::Result<Option<String>> {
         let answer = timeout(ANSWER_TIMEOUT, self.machine_of(pod)).await;
-        let machine = match answer.context("cannot read the zone of this machine: no answer")? {
+        let machine = match answer.context("cannot read the zone of this worker node: no answer")? {
             Err(kube::Error::Api(refused)) if matches!(refused.code, 401 | 403 | 404) => {
                 static WARNED: Once = Once::new();
                 WARNED.call_once(|| {
                     tracing::warn!(
                         reason = refused.message,
-                        "this node cannot read the zone of its machine, so copies may not be spread over zones: allow \
+                        "this node cannot read the zone of its worker node, so copies may not be spread over zones: allow \
                          its ServiceAccount to get its pod and to list nodes"
                     );
                 });
                 None
             }
-            machine => machine.context("cannot read the zone of this machine")?,
+            machine => machine.context("cannot read the zone of this worker node")?,
         };
         Ok(machine.map(|machine| machine.metadata.labels.unwrap_or_default().remove(ZONE_LABEL).unwrap_or_default()))
     }

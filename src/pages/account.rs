@@ -101,15 +101,15 @@ fn credentials(request: &HttpRequest, client: &Client) -> Markup {
     };
     let user = client.actor().user().unwrap_or_default();
     let password = html! {
-        p { "This command changes it, and ends your tokens:" }
+        p { "This command changes it, and revokes your tokens:" }
         (ui::flotilla_command(&public_url(request), &format!("user password --user {}", escape::argument(user))))
     };
     let revocation = html! {
         p {
-            "Logging out only ends this browser's session. If a token has leaked or a device is lost, end all your tokens and "
+            "Logging out only ends this browser's session. If a token has leaked or a device is lost, revoke all your tokens and "
             "sessions. This also logs you out here."
         }
-        (button(request, "/ui/account/revoke", "End all tokens and sessions", Some("danger")))
+        (button(request, "/ui/account/revoke", "Revoke all tokens and sessions", Some("danger")))
     };
     html! {
         @if client.is_user() { (ui::card("Push and pull", &html! {}, &token)) }
@@ -165,7 +165,7 @@ pub(super) async fn revoke(
     check_form(&node, &request, payload).await?;
     let client = client(&request)?;
     let OwnRevocation { unconfirmed, warnings, .. } = end_own_tokens(&node, &client).await?;
-    let title = "Your tokens and sessions have ended";
+    let title = "Your tokens and sessions have been revoked";
     let content = html! { div.dialog.stack {
         (Heading::new(title))
         @if !unconfirmed.is_empty() { (ui::note(Tone::Warning, "Some nodes accept them until they have caught up.")) }
@@ -241,7 +241,7 @@ impl Instructions<'_> {
             @if self.needs_authority { (ui::card("Trust the certificate", &html! {}, &self.trust())) }
             (ui::card("Log in", &html! {}, &self.logins()))
             @if let Some(repository) = &self.repository { (ui::card("Push an image", &html! {}, &self.push(repository))) }
-            p.muted { "If a token leaks, end all your tokens on " a href=(ACCOUNT) { "your account page" } "." }
+            p.muted { "If a token leaks, revoke all your tokens on " a href=(ACCOUNT) { "your account page" } "." }
         }
     }
 

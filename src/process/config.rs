@@ -101,7 +101,7 @@ pub(crate) struct Config {
     #[arg(long, value_name = "COPIES", value_parser = voters)]
     pub(crate) min_copies: usize,
 
-    /// Failure domain of this node, such as eu-1a; copies of a blob are spread over as many zones as possible. In Kubernetes, the default is the zone of its machine
+    /// Failure domain of this node, such as eu-1a; copies of a blob are spread over as many zones as possible. In Kubernetes, the default is the zone of its worker node
     #[arg(long, value_name = "NAME", default_value = "", value_parser = values::zone)]
     pub(crate) zone: String,
 
@@ -121,7 +121,7 @@ pub(crate) struct Config {
     pub(crate) min_free: ByteSize,
 
     /// Maximum size of all blobs on this node. Beyond it, the node refuses pushes; pulls still work; default: the size of its
-    /// volume if the Helm chart of release 0.13 or later created the cluster, otherwise no limit
+    /// volume if the Helm chart created the cluster, otherwise no limit
     #[arg(long, value_name = "SIZE", value_parser = values::size)]
     #[serde(serialize_with = "values::write_optional_size")]
     pub(crate) storage_limit: Option<ByteSize>,
@@ -258,7 +258,7 @@ pub(crate) struct TlsConfig {
     #[arg(id = "tls.enabled", long = "tls-enabled", value_name = "BOOL", action = clap::ArgAction::Set)]
     pub(crate) enabled: bool,
 
-    /// Certificate chain (PEM), the server certificate first; reloaded when it changes; default: the authority in the
+    /// Certificate chain (PEM), the server certificate first; reloaded when it changes; default: the CA in the
     /// cluster secret issues one, and `flotilla ca` prints what clients must trust
     #[arg(id = "tls.cert", long = "tls-cert", value_name = "FILE")]
     pub(crate) cert: Option<PathBuf>,
@@ -288,7 +288,7 @@ pub(crate) struct AdmissionConfig {
     pub(crate) listen: Option<SocketAddr>,
 
     /// Certificate chain of the webhooks (PEM), the server certificate first; reloaded when it changes. Default: the
-    /// authority in the cluster secret issues a certificate for `tls.names`
+    /// CA in the cluster secret issues a certificate for `tls.names`
     #[arg(id = "admission.tls_cert", long = "admission-tls-cert", value_name = "FILE")]
     pub(crate) tls_cert: Option<PathBuf>,
 
@@ -307,7 +307,7 @@ pub(crate) struct AdmissionConfig {
     #[arg(value_delimiter = ',', value_parser = values::network)]
     pub(crate) callers: Vec<IpNet>,
 
-    /// File or directory with initial policies, applied if the cluster has never had a policy. Until they are in force, the webhooks
+    /// File or directory with initial policies, applied if the cluster has never had a policy. Until they are applied, the webhooks
     /// admit no pod: they deny it, or answer 503 while the cluster forms, which leaves the decision to `failurePolicy`
     #[arg(id = "admission.policies", long = "admission-policies", value_name = "PATH")]
     pub(crate) policies: Option<PathBuf>,

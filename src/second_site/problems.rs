@@ -178,7 +178,7 @@ fn role_problem(status: &FollowStatus, record: &FollowRecord) -> Option<Problem>
         ),
         _ if status.error.is_some() => behind(
             &format!("cannot continue: {reason}"),
-            "It keeps trying. If the other site is lost, or this one is full, see docs/site-loss.md",
+            "It keeps trying. If the other site is lost, see docs/site-loss.md; if this one is full, docs/reference/replication.md",
         ),
         _ if status.lag_seconds < LAGS_AFTER_SECONDS => return None,
         _ => behind(

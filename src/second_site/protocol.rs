@@ -504,7 +504,7 @@ pub(crate) struct SourceDocuments {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = Option<BTreeMap<String, String>>))]
     pub(crate) retention: Option<BTreeMap<DocumentName, Digest>>,
-    /// The revision at which a secret last ended.
+    /// The revision at which a secret was last revoked.
     #[serde(default)]
     pub(crate) ended: u64,
     /// A point in the history of the source that is no earlier than these documents.
@@ -516,7 +516,7 @@ pub(crate) struct SourceDocuments {
 /// The maximum number of document texts in one response.
 pub(crate) const TEXTS_MAX: usize = 20;
 
-/// What has ended for some accounts.
+/// What has been revoked for some accounts.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SourceEnded {
@@ -527,7 +527,7 @@ pub(crate) struct SourceEnded {
     pub(crate) by_owners: EndedByOwners,
 }
 
-/// The robots in a page of ended secrets whose tokens the owners of a team may have chosen.
+/// The robots in a page of revoked secrets whose tokens the owners of a team may have chosen.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct EndedByOwners {

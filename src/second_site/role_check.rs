@@ -197,7 +197,7 @@ impl RoleCheck {
             let copied = copier.copy(&self.site, &self.record, &self.link, terms.documents, Selection::Restrictions);
             if let Err(error) = copied.await {
                 let follow = &self.link.follow.name;
-                tracing::warn!(follow, %error, "cannot take the blocks and ended secrets of the other site yet");
+                tracing::warn!(follow, %error, "cannot take the blocks and revoked secrets of the other site yet");
             }
         }
     }

@@ -54,7 +54,7 @@ pub(crate) enum InvalidPem {
     NoCertificate,
     #[error("this is a private key, but a certificate is needed")]
     KeyInstead,
-    #[error("this is a request for a certificate: use the certificate that the authority sent back")]
+    #[error("this is a request for a certificate: use the certificate that the CA sent back")]
     RequestInstead,
     #[error("there is no private key, which begins with -----BEGIN PRIVATE KEY-----")]
     NoKey,

@@ -47,7 +47,7 @@ const HEX_RUN: usize = 20;
 /// A name with so many switches between the kinds of characters is not made of words and numbers.
 const RANDOM_SWITCHES: usize = 7;
 
-/// Whether a valid name of a file is more likely a generated secret. docs/documents.md has the rule.
+/// Whether a valid name of a file is more likely a generated secret. docs/reference/documents-and-hooks.md has the rule.
 pub(crate) fn looks_like_secret(name: &str) -> bool {
     is_known_token(name)
         || longest_run(name, char::is_ascii_alphanumeric) >= RANDOM_RUN

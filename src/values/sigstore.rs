@@ -109,7 +109,7 @@ impl TrustedRoot {
         let objects = serde_json::Deserializer::from_str(text).into_iter::<BTreeMap<String, IgnoredAny>>();
         let objects = Vec::from_iter(objects.map_while(Result::ok).take(2));
         if objects.len() > 1 {
-            return Err("there are several roots, but only one may be here: keep the line with your authority".into());
+            return Err("there are several roots, but only one may be here: keep the line with your CA".into());
         }
         // Otherwise, a misspelt list of logs would mean that signatures need none.
         if let Some(field) = objects.iter().flat_map(BTreeMap::keys).find(|field| !FIELDS.contains(&field.as_str())) {

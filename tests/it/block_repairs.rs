@@ -133,7 +133,10 @@ fn a_fix_that_shares_a_platform_is_told_to_narrow_the_block() -> Result<()> {
         ensure!(admit(cluster, &format!("reg.example/app@{fix}")).await?.is_ok());
         let (done, said) =
             command(cluster, &["block", "app:fix", "--reason", "x", "--yes", "--platform", "linux/s390x"]).await?;
-        ensure!(!done && said.contains("no such image for this platform") && !said.contains("in force"), "{said}");
+        ensure!(
+            !done && said.contains("no such image for this platform") && !said.contains("block is active"),
+            "{said}"
+        );
         Ok(())
     })
 }

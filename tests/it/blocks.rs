@@ -433,7 +433,7 @@ fn the_digest_of_a_blob_is_refused_unless_the_blob_is_a_manifest() -> Result<()>
         for blob in image.blobs.iter().map(|blob| sha256(blob)) {
             for name in [format!("app@{blob}"), blob] {
                 let (done, said) = command(cluster, &["block", &name, "--reason", "CVE-1", "--yes"]).await?;
-                ensure!(!done && said.contains("is a blob") && !said.contains("in force"), "{said}");
+                ensure!(!done && said.contains("is a blob") && !said.contains("block is active"), "{said}");
             }
         }
         ensure!(!client.get("/api/v1/documents").await?.text().contains("CVE-1"));

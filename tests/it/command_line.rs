@@ -136,7 +136,7 @@ async fn logs_in(cluster: &Cluster) -> Result<()> {
     alice
         .sees(&format!("$F ca {secret} >ca.crt; $F user list {renamed} --node-ca ca.crt"), 1, "flotilla login")
         .await?;
-    alice.sees(&format!("$F user list {renamed}"), 4, "not from a known authority").await?;
+    alice.sees(&format!("$F user list {renamed}"), 4, "not from a known CA").await?;
 
     uses_a_helper(host, &secret, &token).await?;
     finds_the_keychain_and_the_variable(host, &secret, &token).await?;

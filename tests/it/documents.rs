@@ -131,7 +131,7 @@ fn a_folder_describes_a_whole_registry() -> Result<()> {
         for name in ["settings", "policy/one"] {
             ensure!(run(&["delete", name], true).await?.contains("deleted"));
         }
-        ensure!(run(&["get", "settings"], true).await?.contains("the defaults are in force"));
+        ensure!(run(&["get", "settings"], true).await?.contains("the defaults are active"));
         ensure!(run(&["history"], true).await?.contains("policy/two"));
         write("policies.yaml", &format!("{}rule: []\n", policy("one", "audit")))?;
         let said = run(&["apply", "-f", &place], false).await?;

@@ -171,7 +171,7 @@ fn a_refusal_only_advises_what_the_client_can_do() -> Result<()> {
     on_one_node(async |cluster| {
         let client = cluster.client();
         synced(cluster, "git", &[&policy("a")]).await?;
-        for (query, advice) in [("", "upgrade the command line"), ("&force=false", "Each rename needs this option")] {
+        for (query, advice) in [("", "upgrade the CLI"), ("&force=false", "Each rename needs this option")] {
             let route = format!("/api/v1/documents/sync?source=git{query}");
             let said = want(&client, Method::POST, &route, &[], policy("b"), &[400]).await?.text();
             ensure!(said.contains(advice) && !said.contains("once with"), "{said}");
@@ -294,7 +294,7 @@ fn a_source_undoes_nothing_that_was_done_in_an_emergency() -> Result<()> {
         has(&client, "block/b").await?;
         ensure!(client.get("/api/v1/documents/block/b").await?.text().contains(&other));
         let (done, said) = sync(cluster, "git", &[&block(&[&ZEROS.replace('0', "2")])]).await?;
-        ensure!(!done && said.contains("lacks a part of the block in force"), "{said}");
+        ensure!(!done && said.contains("lacks a part of the active block"), "{said}");
         Ok(())
     })
 }
@@ -347,7 +347,7 @@ fn a_preview_changes_no_source_and_commands_keep_it() -> Result<()> {
         let said = succeeds(cluster, &["import", "--everything", path(&backup)?]).await?;
         ensure!(said.contains("robot/ci: a revoked token is not restored"), "{said}");
         let said = succeeds(cluster, &["import", "--everything", "--revive-secrets", path(&backup)?]).await?;
-        ensure!(said.contains("robot/ci: a token that had ended works again"), "{said}");
+        ensure!(said.contains("robot/ci: a token that had been revoked works again"), "{said}");
         Ok(())
     })
 }

@@ -11,16 +11,16 @@ strictSpreading: hosts
 #   kubectl create priorityclass flotilla --value=1000000
 # priorityClassName: flotilla
 
-# Point this name at the load balancer. Clients must trust the authority in the ConfigMap flotilla-cluster.
+# Point this name at the load balancer. Clients must trust the CA in the ConfigMap flotilla-cluster.
 hosts: [registry.example.com]
 service: {type: LoadBalancer, port: 443, externalTrafficPolicy: Local}
 
-# With this, a cluster that is rebuilt from Git keeps its authority:
+# With this, a cluster that is rebuilt from Git keeps its CA:
 #   flotilla secret new --name registry.example.com > cluster.secret
 #   kubectl create secret generic flotilla-secret -n flotilla --from-file=cluster.secret
 secret: {existing: flotilla-secret}
 
-# Machines get our own images, and those of the four mirrored registries, from the nodes. Only this namespace must be privileged:
+# Worker nodes get our own images, and those of the four mirrored registries, from the nodes. Only this namespace must be privileged:
 #   kubectl create namespace flotilla-machines
 #   kubectl label namespace flotilla-machines pod-security.kubernetes.io/enforce=privileged
 nodeSetup:
@@ -72,7 +72,7 @@ documents:
 
   # Everybody may use the mirrors. The payments team has its own rules below payments/.
   #
-  # Access rules only decide about pulls. A pod of any namespace can run a private image that its machine already has, unless the
+  # Access rules only decide about pulls. A pod of any namespace can run a private image that its worker node already has, unless the
   # API server has the admission plugin AlwaysPullImages. See docs/security.md.
   - kind: access
     delegations: [{name: payments, path: payments}]

@@ -64,7 +64,7 @@ registry. Nodes never use a proxy for each other or for the API server, but comm
 
 {{/* The image of a container, and when it is pulled. */}}
 {{- define "flotilla.image" -}}
-image: {{ required "set image.repository to the name under which your machines can pull the image" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+image: {{ required "set image.repository to the name under which your worker nodes can pull the image" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- with .Values.image.pullPolicy }}
 imagePullPolicy: {{ . }}
 {{- end }}

@@ -75,7 +75,7 @@ spec:
             description: >-
               It is valid for another {{ "{{ $value | humanizeDuration }}" }}. `kubectl get certificates -n {{ .Release.Namespace }}`
               shows why cert-manager does not renew it. If you created the Secret yourself, put a new certificate into
-              it. If `{{ $run }} status` names the cluster's authority, replace that. The nodes need no restart.
+              it. If `{{ $run }} status` names the cluster's CA, replace that. The nodes need no restart.
         - alert: FlotillaBlobsMissing
           expr: flotilla_blobs_missing{{ $of }} > 0
           for: 1h

@@ -37,7 +37,7 @@ pub enum ConnectionFailure {
     #[error("the TLS handshake failed ({0})")]
     Handshake(String),
     /// No trusted authority has signed the certificate.
-    #[error("its certificate is not from a known authority")]
+    #[error("its certificate is not from a known CA")]
     UnknownAuthority,
     /// A certificate of the chain has expired, at this second since the Unix epoch if that is known.
     #[error("certificate expired")]

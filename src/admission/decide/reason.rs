@@ -89,12 +89,12 @@ impl fmt::Display for Reason {
             Self::Blocked(Blocked::DeletedTag, reason) => {
                 write!(
                     out,
-                    "its tag named an image that is blocked ({reason}), and machines may still have it; use another tag"
+                    "its tag named an image that is blocked ({reason}), and worker nodes may still have it; use another tag"
                 )
             }
             Self::Blocked(Blocked::MovedTag, reason) => write!(
                 out,
-                "its tag named an image that is blocked ({reason}), and machines may still have it; add the digest of the \
+                "its tag named an image that is blocked ({reason}), and worker nodes may still have it; add the digest of the \
                  current one, as the mutating webhook does"
             ),
             Self::Unsigned(demand, None) => write!(out, "it has no {demand}{SEE_EXPLAIN}"),

@@ -25,7 +25,7 @@ pub(super) struct ImageSupply {
     pub(super) lack: Option<String>,
     /// Whether that is because of a block.
     pub(super) is_blocked: bool,
-    /// Whether machines ask this registry for it.
+    /// Whether worker nodes ask this registry for it.
     pub(super) is_pulled_here: bool,
 }
 

@@ -22,7 +22,7 @@ const UNUSED_MAX: usize = 10;
 pub(crate) struct RunningImages {
     /// The revision of the data.
     pub(crate) revision: u64,
-    /// The platforms of the machines, such as `linux/amd64`.
+    /// The platforms of the worker nodes, such as `linux/amd64`.
     pub(crate) platforms: Vec<String>,
     /// Those with blocked pods come first, and then those that would not start.
     pub(crate) images: Vec<RunningImage>,
@@ -69,7 +69,7 @@ pub(crate) struct RunningImage {
     /// Some of its pods that run a blocked manifest, as `NAMESPACE/NAME`. Its tag may name another one by now.
     #[serde(default)]
     pub(crate) blocked_pods: Vec<String>,
-    /// Whether machines ask this registry for it.
+    /// Whether worker nodes ask this registry for it.
     pub(crate) pulled_here: bool,
     /// Why a new pod would be refused; null if it would be admitted.
     pub(crate) refusal: Option<String>,
@@ -123,7 +123,7 @@ impl RunningImages {
         let warnings = &mut self.warnings;
         if survey.not_set_up > 0 {
             warnings.push(format!(
-                "node-setup is not ready on {} of the machines, so they may not pull from here: `kubectl describe \
+                "node-setup is not ready on {} of the worker nodes, so they may not pull from here: `kubectl describe \
                  pod` says why",
                 survey.not_set_up
             ));
@@ -200,7 +200,7 @@ impl RunningImage {
             all.extend(self.missing.as_deref());
         }
         if self.repository.is_some() && !self.pulled_here {
-            all.push("machines are not set up to pull it from here");
+            all.push("worker nodes are not set up to pull it from here");
         }
         all.extend(self.refusal.as_deref());
         all.join("; ")

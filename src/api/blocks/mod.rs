@@ -346,7 +346,7 @@ impl<'a> Planner<'a> {
         }
         if !self.asked.platforms.is_empty() {
             plan.gaps.push(
-                "`docker run` and other pulls by tag on machines that have the image, unless its index is blocked too"
+                "`docker run` and other pulls by tag on worker nodes that have the image, unless its index is blocked too"
                     .to_owned(),
             );
         }

@@ -45,7 +45,7 @@ pub(crate) struct BlockPlan {
     /// Some of these pods, as `NAMESPACE/NAME`.
     #[serde(default)]
     pub(crate) pods: Vec<String>,
-    /// Why new pods may start on machines that have the image; null if the webhooks deny them.
+    /// Why new pods may start on worker nodes that have the image; null if the webhooks deny them.
     #[serde(default = "of_earlier_release")]
     #[cfg_attr(test, schema(default = json!(null)))]
     pub(crate) pods_not_stopped: Option<String>,

@@ -287,7 +287,9 @@ pub(super) async fn plan(
             // The warnings name other robots, and options for administrators.
             let robot = name.name();
             let advice = format!("`flotilla robot token {robot}` or `flotilla robot add` creates a new one");
-            return Err(refused(format_args!("{name}: a token has ended or belongs to another robot; {advice}")));
+            return Err(refused(format_args!(
+                "{name}: a token has been revoked or belongs to another robot; {advice}"
+            )));
         }
         let mut about_secrets = |name: &DocumentName| about_secrets.remove(name).unwrap_or_default();
         for mut document in documents {

@@ -95,9 +95,11 @@ impl CopyChanges {
         }
         let effect = match name.kind() {
             _ if lost.is_empty() => "it is left alone",
-            DocumentKind::User => "the password has ended, and no longer works; the document stays",
-            _ if text.is_some() => "the tokens that were left out have ended, and no longer work; the document stays",
-            _ => "its tokens have ended, and no longer work; the document stays",
+            DocumentKind::User => "the password has been revoked, and no longer works; the document stays",
+            _ if text.is_some() => {
+                "the tokens that were left out have been revoked, and no longer work; the document stays"
+            }
+            _ => "its tokens have been revoked, and no longer work; the document stays",
         };
         let mut result = ChangedDocument::new(name, revision, DocumentResult::Skipped);
         result.warnings.push(format!("{effect}, because {follow} copies it from another site: change it there"));

@@ -52,7 +52,7 @@ pub(crate) fn start(node: &web::Data<Node>) {
 
 /// Applies the documents in the ConfigMap of the Helm chart now. The nodes also do this by themselves when it changes.
 #[cfg_attr(test, utoipa::path(
-    params(("if_changed" = Option<bool>, Query, description = "Keep changes by hand if this content has been applied before")),
+    params(("if_changed" = Option<bool>, Query, description = "Keep drift (changes by hand) if this content has been applied before")),
     responses(
         (status = 200, body = DocumentChanges, description = "Documents that wait for an upgrade count as skipped"),
         (status = 400, body = Object, description = "There is no such ConfigMap, or a document is invalid"),
@@ -156,7 +156,7 @@ pub(super) async fn forget(node: &Node) {
     if let Some(installation) = &node.installation
         && let Err(error) = record(node, installation, nothing()).await
     {
-        tracing::warn!(%error, "restored documents may stay in force: run `flotilla apply --config-map`");
+        tracing::warn!(%error, "restored documents may stay active: run `flotilla apply --config-map`");
     }
 }
 
@@ -235,8 +235,8 @@ fn mistake(Declaration { name, version, text, .. }: &Declaration, error: &HttpEr
 /// Why documents that have been applied need this change again.
 fn what_was_done(change: &ChangedDocument) -> &'static str {
     match change.result {
-        DocumentResult::Created => "it was deleted by hand since it was applied",
-        _ => "it was changed by hand since it was applied",
+        DocumentResult::Created => "it was deleted by hand since it was applied (drift)",
+        _ => "it was changed by hand since it was applied (drift)",
     }
 }
 
@@ -259,7 +259,7 @@ fn not_in_force(Synced { changes, postponed, is_dry_run }: &Synced) -> Vec<Probl
         } else {
             continue;
         };
-        let message = format!("{} is not in force as it is declared: {reason}", change.document);
+        let message = format!("{} is not applied as declared: {reason}", change.document);
         problems.push(Problem::new(ProblemKind::DocumentDiffers, &change.document, message, remedy));
     }
     problems

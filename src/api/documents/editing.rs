@@ -49,7 +49,7 @@ pub(crate) async fn apply(
     change(node, request, put, deleted, terms).await
 }
 
-/// Restores the version of a document that was in force at a revision.
+/// Restores the version of a document that was active at a revision.
 pub(crate) async fn roll_back(
     node: &Node,
     request: &HttpRequest,

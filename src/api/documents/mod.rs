@@ -125,7 +125,7 @@ pub(crate) struct ChangedDocument {
     /// `KIND/NAME`
     #[cfg_attr(test, schema(value_type = String))]
     pub(crate) document: DocumentName,
-    /// The revision of the version in force, or of the deletion.
+    /// The revision of the active version, or of the deletion.
     pub(crate) revision: u64,
     pub(crate) result: DocumentResult,
     /// Who gains or loses which right.
@@ -193,13 +193,13 @@ impl DocumentResult {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DocumentRollback {
-    /// A revision at which the version was in force.
+    /// A revision at which the version was active.
     pub(crate) revision: u64,
 }
 
-/// Lists the documents in force, by name. Owners without the permission `audit` get those of their teams.
+/// Lists the active documents, by name. Owners without the permission `audit` get those of their teams.
 #[cfg_attr(test, utoipa::path(
-    params(("revision" = Option<u64>, Query, description = "List the documents that were in force at this revision")),
+    params(("revision" = Option<u64>, Query, description = "List the documents that were active at this revision")),
     responses((status = 200, body = DocumentVersions)),
 ))]
 #[get("/api/v1/documents")]
@@ -219,17 +219,17 @@ async fn list_documents(node: web::Data<Node>, request: HttpRequest) -> Result<H
     Ok(at_revision(revision, freshness, &DocumentVersions { revision, versions }))
 }
 
-/// Applies one or more documents: all of them or none. Other documents do not change. Passwords and tokens that have ended are
+/// Applies one or more documents: all of them or none. Other documents do not change. Passwords and tokens that have been revoked are
 /// left out with a warning. Owners may apply the documents of their teams.
 #[cfg_attr(test, utoipa::path(
     params(
         ("if-match" = Option<String>, Header, description = "Only change the documents if each has this `ETag`"),
         ("if-none-match" = Option<String>, Header, description = "`*`: only if none of the documents exists"),
         ("restore" = Option<bool>, Query,
-            description = "The documents come from a backup: accept whatever an earlier release accepted"),
+            description = "The documents come from a backup: accept whatever was valid when it was made"),
         ("time_ms" = Option<u64>, Query,
             description = "With `restore`: the cluster is being restored, and the blocks among them were made at this time"),
-        ("revive_secrets" = Option<bool>, Query, description = "Also apply passwords and tokens that have ended"),
+        ("revive_secrets" = Option<bool>, Query, description = "Also apply passwords and tokens that have been revoked"),
         ("unchanged_since" = Option<u64>, Query,
             description = "Only change the documents if none was applied or deleted after this revision"),
     ),
@@ -321,7 +321,7 @@ pub(super) async fn documents_or_none(
     params(
         ("kind" = String, Path),
         ("name" = String, Path, description = "`default` for settings"),
-        ("revision" = Option<u64>, Query, description = "Return the version that was in force at this revision"),
+        ("revision" = Option<u64>, Query, description = "Return the version that was active at this revision"),
     ),
     responses(
         (status = 200, body = String, content_type = "application/yaml",
@@ -450,14 +450,14 @@ async fn document_history(
     Ok(at_revision(revision, freshness, &DocumentVersions { revision, versions }))
 }
 
-/// Restores the version of a document that was in force at a revision. Passwords and tokens that have ended are left out with a
+/// Restores the version of a document that was active at a revision. Passwords and tokens that have been revoked are left out with a
 /// warning.
 #[cfg_attr(test, utoipa::path(
     params(
         ("kind" = String, Path),
         ("name" = String, Path),
         ("if-match" = Option<String>, Header, description = "Only change the document if it has this `ETag`"),
-        ("revive_secrets" = Option<bool>, Query, description = "Also apply passwords and tokens that have ended"),
+        ("revive_secrets" = Option<bool>, Query, description = "Also apply passwords and tokens that have been revoked"),
     ),
     request_body(content = DocumentRollback),
     responses(

@@ -215,6 +215,6 @@ async fn confirm(node: &Node, changes: &mut [ChangedDocument]) {
     let Some(change) = changes.iter_mut().rfind(may_end_token) else { return };
     let followers = node.maintenance.followers().statuses().await;
     if !unconfirmed.is_empty() || !followers.is_ok_and(|followers| followers.iter().all(|follower| !follower.silent)) {
-        change.warnings.push("a node or a second site may accept ended tokens until it has caught up".to_owned());
+        change.warnings.push("a node or a replica site may accept revoked tokens until it has caught up".to_owned());
     }
 }

@@ -15,8 +15,8 @@ use crate::node::Node;
 #[cfg_attr(test, utoipa::path(
     params(
         ("delete" = Option<String>, Query, description = "A document to delete, as `KIND/NAME`"),
-        ("edit" = Option<bool>, Query, description = "The documents were made from those in force, so do not warn of replacing these"),
-        ("revive_secrets" = Option<bool>, Query, description = "Include passwords and tokens that have ended"),
+        ("edit" = Option<bool>, Query, description = "The documents were made from the active ones, so do not warn of replacing these"),
+        ("revive_secrets" = Option<bool>, Query, description = "Include passwords and tokens that have been revoked"),
     ),
     request_body(content = String, content_type = "application/yaml", description = "The documents to apply, or `[]` for none"),
     responses((status = 200, body = DocumentChanges), (status = 400, body = Object, description = "A document is invalid")),

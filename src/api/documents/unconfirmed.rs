@@ -21,7 +21,7 @@ pub(super) async fn warn_of_secrets(node: &Node, changes: &mut [ChangedDocument]
         let nodes = nodes.join(", ");
         change
             .warnings
-            .push(format!("these nodes may accept ended passwords and tokens until they have caught up: {nodes}"));
+            .push(format!("these nodes may accept revoked passwords and tokens until they have caught up: {nodes}"));
     }
     match node.maintenance.followers().statuses().await {
         Ok(followers) => change.warnings.extend(followers.iter().filter_map(follower_warning)),
@@ -37,7 +37,7 @@ pub(crate) fn follower_warning(follower: &FollowerStatus) -> Option<String> {
         return None;
     }
     Some(format!(
-        "the follower {} last asked at {}. If it copies accounts, it accepts ended passwords and tokens until it has caught up",
+        "the follower {} last asked at {}. If it copies accounts, it accepts revoked passwords and tokens until it has caught up",
         follower.name(),
         follower.last_contact
     ))

@@ -20,7 +20,7 @@ use crate::values::{path, text};
 /// Create users from an htpasswd file of distribution or zot. They keep their passwords.
 ///
 /// The hashes must be bcrypt, as `htpasswd -B` writes them. Users that exist already are left as they are. A user whose
-/// password has ended here is skipped.
+/// password has been revoked here is skipped.
 ///
 /// Example: `flotilla user import htpasswd --group developers`
 #[derive(Debug, clap::Args)]
@@ -33,7 +33,7 @@ pub(in crate::cli) struct Import {
     #[arg(long = "group", value_name = "GROUP", value_parser = name)]
     groups: Vec<String>,
 
-    /// Also apply passwords and tokens that have ended. Without this, they are left out with a warning
+    /// Also apply passwords and tokens that have been revoked. Without this, they are left out with a warning
     #[arg(long)]
     revive_secrets: bool,
 

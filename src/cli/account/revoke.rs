@@ -18,9 +18,9 @@ use crate::documents::account::is_name;
 /// How far back the audit log is searched for a user of an issuer.
 const SEARCHED_DAYS: u32 = 30;
 
-/// End all personal tokens and browser sessions of a user.
+/// Revoke all personal tokens and browser sessions of a user.
 ///
-/// Everyone can end their own, and administrators those of others. The user can log in again. To prevent that, first disable
+/// Everyone can revoke their own, and administrators those of others. The user can log in again. To prevent that, first disable
 /// them at the issuer, or change their password.
 ///
 /// Example: `flotilla user revoke corp/alice@example.com`
@@ -65,17 +65,17 @@ async fn end_own(query: &Query, profile: &Profile) -> anyhow::Result<()> {
     if response.status() == StatusCode::NOT_FOUND {
         ensure!(user.is_some(), "{name} has no personal tokens or sessions: name a user");
         let done = end_those_of(query, name, &profile.name).await;
-        done.context("this node runs an earlier release, in which only administrators can end tokens")?;
+        done.context("this node runs an earlier release, in which only administrators can revoke tokens")?;
     } else {
         let done: OwnRevocation = api::accepted(response).await?.json().await?;
-        query.show(&done, |_| format!("ended all tokens and sessions of {name}"))?;
+        query.show(&done, |_| format!("revoked all tokens and sessions of {name}"))?;
         tell_unconfirmed(&done.unconfirmed, "them");
         done.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
     }
     if profile.login.as_deref() == Login::PersonalToken.name() {
         let url = node.url().map(|url| url.origin().ascii_serialization()).unwrap_or_default();
         complain(format_args!(
-            "note: the token that this command logged in with has ended, too. Create a new one at {url}/ui/account, and \
+            "note: the token that this command logged in with has been revoked, too. Create a new one at {url}/ui/account, and \
              run `flotilla login` again"
         ));
     }
@@ -94,12 +94,12 @@ async fn end_those_of(query: &Query, name: &str, client: &str) -> anyhow::Result
     // The node refuses an unknown local user, but has no list of the users of an issuer.
     let is_known = if name.contains('/') { is_in_audit_log(node, name).await } else { Ok(true) };
     match is_known {
-        Ok(true) => query.show(&changed, |_| format!("ended all tokens and sessions of {name}"))?,
+        Ok(true) => query.show(&changed, |_| format!("revoked all tokens and sessions of {name}"))?,
         Ok(false) => {
             query.show(&changed, |_| format!("revoked the name {name}, which may belong to nobody"))?;
             complain(format_args!(
                 "warning: no request of {name} was found in the audit log of the last {SEARCHED_DAYS} days. If the name is \
-                 misspelled, no token has ended: look it up with `flotilla audit --since {SEARCHED_DAYS}d`"
+                 misspelled, no token has been revoked: look it up with `flotilla audit --since {SEARCHED_DAYS}d`"
             ));
         }
         Err(error) => {
@@ -132,9 +132,9 @@ async fn if_robot(node: &Node, account: &str, client: &str, error: anyhow::Error
     }
     let command = format!("`flotilla robot token {name} --revoke`");
     if current(node, "robot", name).await.is_ok() {
-        anyhow::anyhow!("{name} is a robot: {command} ends its tokens, and prints a new one")
+        anyhow::anyhow!("{name} is a robot: {command} revokes its tokens, and prints a new one")
     } else if Actor::parse(client) == Actor::Robot(name) {
-        anyhow::anyhow!("{name} is a robot: an administrator or an owner of its team ends its tokens with {command}")
+        anyhow::anyhow!("{name} is a robot: an administrator or an owner of its team revokes its tokens with {command}")
     } else {
         error
     }

@@ -88,7 +88,7 @@ pub(in crate::cli) struct Token {
     #[arg(value_parser = name)]
     name: String,
 
-    /// End all earlier tokens of the robot at once, for example because one has leaked
+    /// Revoke all earlier tokens of the robot at once, for example because one has leaked
     #[arg(long)]
     revoke: bool,
 
@@ -228,11 +228,11 @@ impl Token {
         let keeps_previous = robot.tokens.last().is_some_and(|last| last.expires_at().is_none_or(|end| end > now()));
         robot.add_token(stored);
         let changes = replace(&query.node, &robot, &text, revision).await?;
-        let ended = if revoke { format!("ended all earlier tokens of {name}\n") } else { String::new() };
+        let ended = if revoke { format!("revoked all earlier tokens of {name}\n") } else { String::new() };
         query.show(&created, |_| format!("{ended}token: {token}"))?;
         tell_expiry(&query, &robot);
         if keeps_previous {
-            complain("note: the previous token stays valid. To end it, run this command with --revoke");
+            complain("note: the previous token stays valid. To revoke it, run this command with --revoke");
         }
         changes.iter().for_each(tell_warnings);
         Ok(())

@@ -89,7 +89,7 @@ pub(super) async fn outdated_accounts(
 /// Deletes an account that [`outdated_accounts`] has found. A failure is only a warning, because the restored documents may
 /// have ended the login of the import itself.
 pub(super) async fn delete_outdated(node: &Node, account: &DocumentName, revision: u64) {
-    let reason = "the backup says that its password or tokens have ended";
+    let reason = "the backup says that its password or tokens have been revoked";
     // An account that has changed since may have a new secret.
     let unchanged = |request: RequestBuilder| request.header(IF_MATCH, format!("\"{revision}\""));
     match node.send(Method::DELETE, &format!("/api/v1/documents/{account}"), unchanged).await {
@@ -114,7 +114,7 @@ pub(super) async fn restore(node: &Node, accounts: Vec<EndedAccount>) -> anyhow:
         let response = node.open(Method::PUT, PATH, |request| request.json(&part).timeout(api::RETRY_TIMEOUT)).await?;
         if is_unknown(response.status()) || response.status() == StatusCode::CONFLICT {
             complain(
-                "warning: this registry cannot store which passwords and tokens have ended: complete its upgrade, and \
+                "warning: this registry cannot store which passwords and tokens have been revoked: complete its upgrade, and \
                  import again",
             );
             return Ok(());

@@ -44,7 +44,7 @@ const EXIT_INCOMPLETE: u8 = 3;
 /// How often an export starts again because images were deleted in the meantime.
 const ATTEMPTS: usize = 5;
 
-/// Write all images at one revision to a directory or an S3 bucket
+/// Back up all images at one revision to a directory or an S3 bucket, for disaster recovery
 ///
 /// Only images that you may pull are exported. Pushes continue in the meantime. A later export to
 /// the same archive only writes what is new, and an interrupted one continues. The archive is an

@@ -34,7 +34,7 @@ const EXIT_NOT_RUN: u8 = 2;
 const SHORTEST: Duration = Duration::from_secs(1);
 const LONGEST: Duration = Duration::from_secs(300);
 
-/// Test a failure: put load on a cluster, run a command that causes the failure, and report what clients saw
+/// Test failover: put load on a cluster, run a command that causes a failure, and report what clients saw
 ///
 /// The drill waits up to 60 s until the cluster is healthy, pushes and pulls images in repositories named `drill/…`,
 /// runs the command, waits until the cluster is healthy again, and reads everything back. At the end it deletes its

@@ -26,7 +26,7 @@ use crate::documents::signer::Signer;
 use crate::second_site::{FollowState, FollowStatus};
 use crate::values::{path, tree};
 
-/// Say whether this site could take over now, and what differs from the other one. The exit status is 1 if anything does
+/// Say whether this site is ready for a failover, and what differs from the other one. The exit status is 1 if anything does
 ///
 /// It compares the policies, signers, settings, retention rules, hooks, reporting clusters, the scanner's key, and the names of the secret files.
 /// You need the permission audit at both sites, and admin if the accounts are not copied.

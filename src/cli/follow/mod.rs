@@ -26,16 +26,16 @@ const PATH: &str = "/api/v1/follows";
 /// How often `wait` asks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// See how far this site has followed another one, and switch between the two
+/// Manage replication between two sites: status, switchover and failover
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum SiteCommand {
-    /// Print the state, the revision and the lag of each `follow` document, and of each site that follows this one
+    /// Print the replication state, revision and lag of each `follow` document, and of each site that follows this one
     ///
     /// Example: `flotilla follow status`
     Status(Query),
     Check(CheckSites),
     Wait(WaitForRevision),
-    /// Swap roles with the site that follows this one. Pushes pause briefly, and nothing is lost
+    /// Planned switchover: swap roles with the replica site. Pushes pause briefly, and nothing is lost
     ///
     /// Example: `flotilla follow hand-over --url https://a.example.com`
     HandOver {
@@ -76,7 +76,7 @@ pub(super) struct WaitForRevision {
     site: OtherSite,
 }
 
-/// Stop following a site that is lost, and take pushes here. Prints up to when everything has arrived, and what is known to be
+/// Failover for disaster recovery: stop following a primary site that is lost, and take pushes here. Prints up to when everything has arrived, and what is known to be
 /// missing
 ///
 /// Example: `flotilla follow take-over --url https://b.example.com`
@@ -89,7 +89,7 @@ pub(super) struct TakeOver {
     site: OtherSite,
 }
 
-/// Follow the other site, although this one has stopped or takes pushes. First names what only this site has, which is then lost
+/// Resume replication from the other site, although this one has stopped or takes pushes. First names what only this site has, which is then lost
 /// once the history expires
 ///
 /// Example: `flotilla follow resume --dry-run --url https://a.example.com`

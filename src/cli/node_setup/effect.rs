@@ -45,13 +45,15 @@ impl Effect {
         let other = reported.map_or_else(|| has_crio().then_some("cri-o"), |(name, _)| Some(name));
         if let Some(name) = other.filter(|name| *name != "containerd") {
             bail!(
-                "the container runtime of this machine is {name}, and only containerd reads hosts.toml. Configure {name} \
-                 yourself, and leave this machine out with the chart's nodeSetup.nodeSelector"
+                "the container runtime of this worker node is {name}, and only containerd reads hosts.toml. Configure {name} \
+                 yourself, and leave this worker node out with the chart's nodeSetup.nodeSelector"
             );
         }
         let is_running = reported.is_some() || containerd.process.is_some();
         if !is_running && self.needs_proof {
-            bail!("no containerd for Kubernetes is running on this machine, or its process cannot be seen from here");
+            bail!(
+                "no containerd for Kubernetes is running on this worker node, or its process cannot be seen from here"
+            );
         }
         let Some(advice) = &containerd.advice else {
             if containerd.process.is_some() && containerd.process == self.misconfigured {

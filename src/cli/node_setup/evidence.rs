@@ -161,11 +161,11 @@ impl Evidence {
     /// Why the kubelet may have settings that were not seen.
     fn gap(&self) -> Option<String> {
         if let Some(Err(error)) = self.report() {
-            return Some(format!("cannot read the Node of this machine: {error:#}"));
+            return Some(format!("cannot read the Node object of this worker node: {error:#}"));
         }
         let is_running = self.process.as_ref().is_some_and(|process| process.directory.is_some());
         let is_missing = self.expects_process && !is_running && rancher(&self.root).is_none();
-        is_missing.then(|| "no kubelet is running on this machine, so its feature gates are unknown".to_owned())
+        is_missing.then(|| "no kubelet is running on this worker node, so its feature gates are unknown".to_owned())
     }
 }
 

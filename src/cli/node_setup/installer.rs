@@ -37,7 +37,7 @@ impl<'a> Installer<'a> {
     /// The provider is not installed, or could not be updated.
     pub(super) fn install(&mut self, registries: &[String]) -> anyhow::Result<String> {
         const NOT_INSTALLED: &str =
-            "the credential provider is not installed, so pods on this machine need a pull secret";
+            "the credential provider is not installed, so pods on this worker node need a pull secret";
         let (kubelet, acceptance) = self.evidence.examine();
         let provider = Provider::of(self.root, &kubelet, self.owner);
         let doubt = match acceptance {

@@ -40,10 +40,10 @@ use machine::locate;
 use order::{Preference, ZonedUrl};
 use version::KubeletVersion;
 
-/// Configure containerd and the kubelet on this machine to pull images from the registry.
+/// Configure containerd and the kubelet on this worker node to pull images from the registry.
 ///
 /// containerd then tries each node until one answers. Its files are never changed unless this command wrote them. Works
-/// with k3s and RKE2, too. The Helm chart runs this command on every machine of a cluster.
+/// with k3s and RKE2, too. The Helm chart runs this command on every worker node of a cluster.
 ///
 /// Example: `flotilla node-setup --registry registry.example.com:5000 --node-ca ca.crt --mirror https://n1.example:5000
 /// --mirror https://n2.example:5000`
@@ -62,11 +62,11 @@ pub(super) struct NodeSetup {
     #[arg(long, value_name = "URL,…", env = "FLOTILLA_BEFORE", value_delimiter = ',', value_parser = caches::parse)]
     before: Vec<Url>,
 
-    /// In a pod: spread the machines over all nodes, instead of trying the nodes in the machine's own zone first
+    /// In a pod: spread the worker nodes over all registry nodes, instead of trying the nodes in the worker node's own zone first
     #[arg(long, env = "FLOTILLA_ANY_ZONE")]
     any_zone: bool,
 
-    /// The CA certificate of the nodes, as `flotilla ca` prints it; default: the system's authorities
+    /// The CA certificate of the nodes, as `flotilla ca` prints it; default: the system's CAs
     #[arg(long = "node-ca", alias = "ca", value_name = "FILE")]
     ca: Option<PathBuf>,
 
@@ -80,11 +80,11 @@ pub(super) struct NodeSetup {
     #[arg(long, value_name = "HOST[:PORT]", value_parser = own_registry)]
     credentials_for: Vec<String>,
 
-    /// Version of the kubelet, such as 1.34, in case the command cannot find it out, as when you build a machine's image
+    /// Version of the kubelet, such as 1.34, in case the command cannot find it out, as when you build a worker node's image
     #[arg(long, value_name = "VERSION", requires = "credentials_for")]
     kubelet_version: Option<KubeletVersion>,
 
-    /// In a pod: name of this machine's Node, from which its zone and the versions of the kubelet and containerd are read
+    /// In a pod: name of this worker node, from which its zone and the versions of the kubelet and containerd are read
     #[arg(long, value_name = "NAME", env = "FLOTILLA_MACHINE")]
     machine: Option<String>,
 
@@ -93,11 +93,11 @@ pub(super) struct NodeSetup {
     #[arg(long, value_name = "NAME", env = "FLOTILLA_KUBERNETES_RELEASE")]
     kubernetes_release: Option<String>,
 
-    /// The directory of the machine in which containerd looks for registries; default: `config_path` in its configuration
+    /// The directory of the worker node in which containerd looks for registries; default: `config_path` in its configuration
     #[arg(long, value_name = "DIR", value_parser = absolute)]
     hosts_dir: Option<PathBuf>,
 
-    /// Where the root directory of the machine is mounted
+    /// Where the root directory of the worker node is mounted
     #[arg(long, value_name = "DIR", default_value = "/")]
     root: PathBuf,
 
@@ -184,7 +184,7 @@ impl NodeSetup {
             if self.any_zone { Preference::Any } else { Preference::of(installer.evidence.zone(), objects) };
         if let Preference::Zone(zone) = &preference {
             let near = mirrors.iter().filter(|mirror| mirror.zone == *zone).count();
-            writeln!(said, "this machine is in the zone {zone}, which has {}", counted(near, "node"))?;
+            writeln!(said, "this worker node is in the zone {zone}, which has {}", counted(near, "node"))?;
         }
         let mirrors = self.in_order(mirrors, &preference, &containerd);
         let before = caches::urls(&self.before, &mirrors)?;

@@ -64,7 +64,7 @@ impl NodeSetup {
         if watch.is_some_and(|mut watch| runtime.block_on(watch.is_uninstalled(DELETED_WITHIN))) {
             return self.undo(installer, |_| true);
         }
-        say("stopping; the files stay on this machine");
+        say("stopping; the files stay on this worker node");
         Ok(())
     }
 
@@ -92,7 +92,7 @@ async fn is_stopped(terminate: &mut Signal, watch: Option<&mut MirrorWatch>) -> 
 fn unanswered(objects: &MirrorObjects) -> Option<String> {
     objects.services.iter().find_map(|(name, seen)| match seen {
         Seen::Unknown(reason) => Some(format!(
-            "cannot watch the Service {name}, so `helm uninstall` will leave the files on this machine: {reason}"
+            "cannot watch the Service {name}, so `helm uninstall` will leave the files on this worker node: {reason}"
         )),
         _ => None,
     })

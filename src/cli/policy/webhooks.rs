@@ -17,7 +17,7 @@ use crate::values::pem;
 ///
 /// Pods in excluded namespaces are not checked, so they can start while the registry is down. Exclude every namespace
 /// that the registry needs to start, such as those of network and storage drivers. Otherwise the cluster may deadlock
-/// after all machines were down.
+/// after all worker nodes were down.
 ///
 /// Example: `flotilla policy webhooks --webhook-ca ca.crt --exclude-namespace calico-system > webhooks.yaml`
 #[derive(Debug, clap::Args)]

@@ -28,7 +28,7 @@ pub(super) struct KeyFile {
 
 /// Create the scanner's key, and register it as its account and signer.
 ///
-/// An existing file is used as it is, as for a second site. The Helm chart does all this with scanner.enabled.
+/// An existing file is used as it is, as for a replica site. The Helm chart does all this with scanner.enabled.
 ///
 /// Example: `flotilla scanner init --key-file scanner.key`
 #[derive(Debug, clap::Args)]
@@ -40,7 +40,7 @@ pub(in crate::cli) struct InitScanner {
     node: Node,
 }
 
-/// End the scanner's key, so that it can get a new one. The scans that it has signed still count
+/// Revoke the scanner's key, so that it can get a new one. The scans that it has signed still count
 ///
 /// Example: `flotilla scanner retire-key`
 #[derive(Debug, clap::Args)]

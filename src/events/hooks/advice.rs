@@ -31,15 +31,15 @@ impl HookRequest<'_> {
         let advice = match failure {
             NotHttps => return format!("Write http:// in {url}, or use the receiver's port for HTTPS"),
             NotHttp => return format!("Write https:// in {url}, or use the receiver's port for plain HTTP"),
-            UnknownAuthority => return "Put the certificate of its authority into the hook's `ca`, as PEM".to_owned(),
+            UnknownAuthority => return "Put the certificate of its CA into the hook's `ca`, as PEM".to_owned(),
             WrongName(_) => {
                 return format!("Use a name from the certificate in {url}, or give the receiver another one");
             }
             Expired(_) => return "Renew the receiver's certificate, or correct the clock of the node".to_owned(),
             // The error has no type of its own.
             Handshake(reason) if reason.contains("CaUsedAsEndEntity") => {
-                return "The receiver uses the certificate of an authority: give it one with CA:FALSE, and put that or its \
-                        authority into the hook's `ca`"
+                return "The receiver uses the certificate of a CA: give it one with CA:FALSE, and put that or its \
+                        CA into the hook's `ca`"
                     .to_owned();
             }
             Handshake(_) => {

@@ -244,7 +244,11 @@ impl Zones {
             return Ok(Attempt::Idle);
         }
         for (old, new) in before.iter().zip(after).filter(|(old, new)| old.seat.zone != new.seat.zone) {
-            tracing::info!(name = old.record.name, zone = new.seat.zone, "recording the zone of a node's machine");
+            tracing::info!(
+                name = old.record.name,
+                zone = new.seat.zone,
+                "recording the zone of the worker node that a node runs on"
+            );
             consensus.propose(Uuid::new_v4(), Command::PlaceNode { node: new.id, zone: new.seat.zone }).await?;
         }
         Ok(Attempt::Idle)
@@ -314,9 +318,15 @@ fn shares(consensus: &Consensus, default: usize, layouts: &[Vec<Member>; 2]) -> 
 }
 
 fn missing_label(name: &str) -> Problem {
-    let message =
-        format!("copies of blobs are not spread over the zones of the machines, because that of {name} has no zone");
-    Problem::new(ProblemKind::ZonesWaiting, name, message, "Give that machine the label topology.kubernetes.io/zone")
+    let message = format!(
+        "copies of blobs are not spread over the zones of the worker nodes, because that of {name} has no zone"
+    );
+    Problem::new(
+        ProblemKind::ZonesWaiting,
+        name,
+        message,
+        "Give that worker node the label topology.kubernetes.io/zone",
+    )
 }
 
 /// The problem of a node that has no room for a share of this many bytes.
@@ -327,7 +337,7 @@ fn shortage(name: &str, share: u64, report: &ZoneReport) -> Option<Problem> {
     }
     // Without the room, which changes all the time, all nodes report the same text.
     let message = format!(
-        "copies of blobs are not spread over the zones of the machines, because {name} has no room for {} more",
+        "copies of blobs are not spread over the zones of the worker nodes, because {name} has no room for {} more",
         ByteSize(growth)
     );
     let remedy = "Enlarge its volume, add a node in its zone, or delete images. The blobs then move within minutes";

@@ -25,9 +25,9 @@ pub(super) fn reused_secrets(node: &Node) -> Result<Vec<Problem>, StorageError> 
             let (message, whose) = if *first != robot.name {
                 (format!("{} and {subject} have the same token", Actor::Robot(first)), "each of them")
             } else if disabled.contains(&secret.named) {
-                (format!("{subject} has a token that has ended at one of two sites, and no longer works"), "it")
+                (format!("{subject} has a token that has been revoked at one of two sites, and no longer works"), "it")
             } else if registry.has_ended(secret.plain)? || registry.has_ended(secret.named)? {
-                (format!("{subject} has a token that has ended for another robot, or in a backup"), "it")
+                (format!("{subject} has a token that has been revoked for another robot, or in a backup"), "it")
             } else {
                 continue;
             };
@@ -42,7 +42,7 @@ pub(super) fn reused_secrets(node: &Node) -> Result<Vec<Problem>, StorageError> 
                 true => "at one of two sites, and no longer works",
                 false => "according to a backup",
             };
-            let message = format!("{subject} has a password that has ended {how}");
+            let message = format!("{subject} has a password that has been revoked {how}");
             let remedy = format!("Run `flotilla user password {0}`, or `flotilla delete user/{0}`", user.name);
             found.insert(subject.clone(), Problem::new(ProblemKind::SecretReused, subject, message, remedy));
         }

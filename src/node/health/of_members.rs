@@ -74,7 +74,7 @@ pub(super) fn advise_on_pods(problems: &mut [Problem], nodes: &[NodeStatus]) {
                 .clone_into(&mut problem.remedy);
         } else if !node.reachable && !node.absence.as_ref().is_some_and(|absence| absence.is_running) {
             problem.remedy = format!(
-                "Check `replicas`, `kubectl describe pod {}` and its machine. Keep its volume: it may have the only copy of images",
+                "Check `replicas`, `kubectl describe pod {}` and its worker node. Keep its volume: it may have the only copy of images",
                 node.name
             );
         }

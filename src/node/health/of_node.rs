@@ -280,7 +280,7 @@ pub(crate) fn certificate_expiry(setting: &str, certificate: &PortCertificate) -
         ChainRole::Authority => problem(
             "secret_file",
             "the certificate authority in the cluster secret",
-            "Clients refuse all nodes once it has expired. Create a new authority, let the clients trust it, and then \
+            "Clients refuse all nodes once it has expired. Create a new CA, let the clients trust it, and then \
              give it to the nodes (docs/cluster-secret.md)",
         ),
     })
@@ -298,7 +298,7 @@ pub(crate) fn certificate_name(config: &Config, certificate: &PortCertificate) -
         // A host name without a domain is among the defaults, and nobody has asked for it.
         None => (
             config.tls.names.iter().filter(|name| name.contains('.')).cloned().collect(),
-            "The cluster's authority may not issue it. Correct `tls.names`, or replace the authority (docs/cluster-secret.md)",
+            "The cluster's CA may not issue it. Correct `tls.names`, or replace the CA (docs/cluster-secret.md)",
         ),
     };
     names.retain(|name| !certificate.is_valid_for(&name.replace('*', "any")));

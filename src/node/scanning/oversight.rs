@@ -119,7 +119,7 @@ impl Oversight {
         }
         let now_ms = node.consensus.now_ms();
         if let Some(trouble) = &self.key_trouble {
-            problems.push(stopped(trouble, "docs/scanner.md explains the scanner's key"));
+            problems.push(stopped(trouble, "docs/reference/signatures-and-scans.md explains the scanner's key"));
         } else if keys.content.current.is_some() {
             let expected_for = leads_for.min(Duration::from_millis(now_ms.abs_diff(keys.since_ms)));
             problems.extend(scanner_problem(self.hear(node).await.as_ref(), expected_for, &settings, now_ms));

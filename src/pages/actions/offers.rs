@@ -170,23 +170,21 @@ pub(super) async fn check_enabled(node: &Node, request: &HttpRequest) -> Result<
     }
     // A browser sends a password for Basic authentication by itself, whichever site has made it send the request.
     if !client.has_session() && !client.is_unrestricted() {
-        return Err(denied("changes in the pages need a session: log in on the login page, or use the command line"));
+        return Err(denied("changes in the web UI need a session: log in on the login page, or use the CLI"));
     }
     // Until then, the settings cannot turn the actions off.
     if node.consensus.level() < level::PAGE_ACTIONS {
         return Err(denied(
-            "the pages cannot change anything until the upgrade is complete: an administrator must upgrade all nodes \
+            "the web UI cannot change anything until the upgrade is complete: an administrator must upgrade all nodes \
              and run `flotilla cluster upgrade`",
         ));
     }
     let view = View::of(request)?;
     match blocking(move || view.allows_page_actions()).await?? {
         Some(true) => Ok(()),
-        Some(false) => {
-            Err(denied("the settings of this registry do not allow changes in the pages: use the command line"))
+        Some(false) => Err(denied("the settings of this registry do not allow changes in the web UI: use the CLI")),
+        None => {
+            Err(denied("the web UI cannot change anything, because this release cannot read the settings: use the CLI"))
         }
-        None => Err(denied(
-            "the pages cannot change anything, because this release cannot read the settings: use the command line",
-        )),
     }
 }

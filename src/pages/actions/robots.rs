@@ -30,7 +30,7 @@ const DAYS_MAX: u64 = 3650;
 
 /// What can become of the earlier tokens of a robot that gets a new one.
 const EARLIER_TOKENS: [(&str, &str); 2] =
-    [("keep", "Keep the current token working"), ("end", "End all of them at once")];
+    [("keep", "Keep the current token working"), ("end", "Revoke all of them at once")];
 
 /// What a person does with a robot.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,7 +81,7 @@ pub(super) async fn inputs_to_add(step: &ActionStep<'_>) -> Result<Markup, HttpE
 pub(super) async fn inputs_to_renew(step: &ActionStep<'_>) -> Result<Markup, HttpError> {
     let (name, _) = existing(step, &TeamDocuments::of(step).await?).await?;
     Ok(html! {
-        p { "The robot " strong { (name.name()) } " gets a new token. If an earlier one has leaked, end all of them." }
+        p { "The robot " strong { (name.name()) } " gets a new token. If an earlier one has leaked, revoke all of them." }
         input type="hidden" name="robot" value=(name.name());
         (choice(step, "The new token expires", "days", &LIFETIMES))
         (choice(step, "Earlier tokens", "earlier", &EARLIER_TOKENS))
@@ -107,11 +107,11 @@ pub(super) async fn plan(step: &ActionStep<'_>, action: RobotAction) -> Result<A
         }
         RobotAction::RenewToken => (
             "This creates a token, and shows it once.",
-            "This cannot be undone: a token that has ended never works again.",
+            "This cannot be undone: a token that has been revoked never works again.",
         ),
         RobotAction::Delete => (
             "This deletes a robot. Programs that use its tokens can no longer log in.",
-            "This cannot be undone: a token that has ended never works again.",
+            "This cannot be undone: a token that has been revoked never works again.",
         ),
     };
     let facts = html! {
@@ -132,7 +132,9 @@ pub(super) async fn run(step: &ActionStep<'_>, action: RobotAction) -> Result<Ac
     let (title, sentence) = match action {
         RobotAction::Add => ("Robot added", format!("You added the robot {robot} to the team {team}.")),
         RobotAction::RenewToken => ("Token created", format!("You created a new token for the robot {robot}.")),
-        RobotAction::Delete => ("Robot deleted", format!("You deleted the robot {robot}, and its tokens have ended.")),
+        RobotAction::Delete => {
+            ("Robot deleted", format!("You deleted the robot {robot}, and its tokens have been revoked."))
+        }
     };
     let mut result = ActionResult::new(title, sentence, changes.revision(), addresses::of_team(&team));
     result.warnings = warnings_about(&changes, "");
@@ -253,7 +255,7 @@ async fn existing(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Resul
     let name = robot_name(step.field("robot"))?;
     let text = read(documents, &name).await?;
     let robot = text.as_deref().map(Robot::parse).transpose().map_err(|error| {
-        HttpError::conflict(format!("this release cannot read {name} ({error}): change it with the command line"))
+        HttpError::conflict(format!("this release cannot read {name} ({error}): change it with the CLI"))
     })?;
     let Some(robot) = robot.filter(|robot| robot.team.as_ref() == Some(&documents.team.name)) else {
         return Err(HttpError::not_found(Code::Unsupported, format!("the team has no robot named {}", name.name())));

@@ -258,7 +258,7 @@ impl TagTransition {
 fn wanted_tags(step: &ActionStep<'_>) -> Result<BTreeSet<Tag>, HttpError> {
     let tags = step.field("tags").split(',').map(str::parse::<Tag>).collect::<Result<BTreeSet<_>, _>>()?;
     if tags.len() > TAGS_MAX {
-        return Err(invalid(format!("the pages change up to {TAGS_MAX} tags at once: use `flotilla tag` for more")));
+        return Err(invalid(format!("the web UI changes up to {TAGS_MAX} tags at once: use `flotilla tag` for more")));
     }
     Ok(tags)
 }

@@ -49,7 +49,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
 fn nothing() -> Markup {
     let advice = html! {
         p {
-            "A second site keeps a copy of the images, and can take over if this one is lost. To set one up, apply a document of "
+            "A replica site keeps a copy of the images, and can take over if this one is lost. To set one up, apply a document of "
             "the kind " code { "follow" } " there."
         }
     };

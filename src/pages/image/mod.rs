@@ -182,7 +182,7 @@ fn first_of(shown: usize, all: usize) -> Markup {
 /// Folds the commands that do the same as a page.
 fn folded_commands(commands: &Markup) -> Markup {
     html! { details {
-        summary { "On the command line" }
+        summary { "With the CLI" }
         div.stack { (commands) }
     } }
 }

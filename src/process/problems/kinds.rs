@@ -2,7 +2,7 @@
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident = $name:literal,)+) => {
-        /// What is wrong. Each kind has a row in docs/troubleshooting.md and an alert in the Helm chart.
+        /// What is wrong. Each kind has a row in docs/reference/problems.md and an alert in the Helm chart.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum ProblemKind {
             $($(#[$doc])* $kind,)+
@@ -96,7 +96,7 @@ kinds! {
     ClientOverShare = "client_over_share",
     /// The last token of a robot has expired, or expires within a week.
     RobotExpiring = "robot_expiring",
-    /// Two robots have the same token, or an account has a password or token that has ended.
+    /// Two robots have the same token, or an account has a password or token that has been revoked.
     SecretReused = "secret_reused",
     /// An image in use will soon be refused, because its attestation or a finding becomes older than a policy allows.
     AttestationExpiring = "attestation_expiring",
@@ -130,7 +130,7 @@ kinds! {
     DocumentsRefused = "documents_refused",
     /// A declared change waits for the upgrade to be complete.
     DocumentWaiting = "document_waiting",
-    /// A declared document is not in force as it is declared: it was skipped, or changed by hand since.
+    /// A declared document is not applied as declared: it was skipped, or has drifted through a change by hand.
     DocumentDiffers = "document_differs",
     /// A value in a node's configuration does not do what it seems to.
     SettingIneffective = "setting_ineffective",
@@ -158,7 +158,7 @@ kinds! {
     SecretsDiffer = "secrets_differ",
     /// The nodes have different values for a setting on which a promise depends.
     SettingsDiffer = "settings_differ",
-    /// The zones of the machines are not used, because one machine has none, or a node has no room for its new share of the blobs.
+    /// The zones of the worker nodes are not used, because one worker node has none, or a node has no room for its new share of the blobs.
     ZonesWaiting = "zones_waiting",
     /// One worker node or zone holds a majority of the nodes, although there are others.
     NodesNotSpread = "nodes_not_spread",

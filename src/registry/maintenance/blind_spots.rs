@@ -67,7 +67,7 @@ impl BlindSpot {
                 "try again, or run `flotilla status` there",
             ),
         };
-        let spot = Self::everywhere(format!("a second site {what}"), format!("{}: {remedy}", follower.name));
+        let spot = Self::everywhere(format!("a replica site {what}"), format!("{}: {remedy}", follower.name));
         Some(Self { scope: Some(follower.scope.clone()), ..spot })
     }
 

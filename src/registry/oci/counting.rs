@@ -1,4 +1,4 @@
-//! Decides which requests for manifests count as pulls (docs/retention.md#what-is-used).
+//! Decides which requests for manifests count as pulls (docs/reference/retention-and-backup.md#pull-counts).
 
 use actix_web::HttpRequest;
 use actix_web::http::Method;

@@ -49,7 +49,7 @@ pub(crate) struct ClusterReport {
     pub(crate) time_ms: u64,
     /// The uid of the namespace kube-system.
     pub(crate) identity: String,
-    /// The platforms of the machines, such as `linux/amd64`.
+    /// The platforms of the worker nodes, such as `linux/amd64`.
     #[serde(deserialize_with = "at_most::<FACTS_MAX, _, _>")]
     pub(crate) platforms: Vec<String>,
     /// The namespaces that the webhooks leave out.

@@ -164,7 +164,7 @@ async fn check_retention(maintenance: &Maintenance, incident: &Incident, plan: &
         }
     };
     let Some(first) = expired.first() else { return Ok(()) };
-    let text = format!("the retention rules in force would delete {} of these tags, such as {first}", expired.len());
+    let text = format!("the active retention rules would delete {} of these tags, such as {first}", expired.len());
     if is_retention {
         plan.report.refusal =
             Some(format!("{text}: change the rules first, or narrow the undo with --repository, --since or --until"));

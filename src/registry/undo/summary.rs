@@ -33,7 +33,7 @@ pub(crate) struct UndoReport {
     /// The other accounts as which it could log in. Their changes are only taken back with `other_logins`.
     #[serde(default)]
     pub(crate) other_logins: Vec<String>,
-    /// What else of its work stays in force, apart from documents.
+    /// What else of its work stays active, apart from documents.
     #[serde(default)]
     pub(crate) leftovers: Vec<UndoLeftover>,
     /// The documents that it has changed. They stay as they are. One that needs several commands has an entry for each.
@@ -113,7 +113,7 @@ pub(crate) enum PushedKind {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TouchedDocument {
     pub(crate) document: String,
-    /// A command that returns it to what it was before, or ends a password or token that the account has made.
+    /// A command that returns it to what it was before, or revokes a password or token that the account has made.
     pub(crate) command: String,
     /// Somebody else who has changed it since, and whose change that command would take back as well.
     pub(crate) changed_since_by: Option<String>,

@@ -142,7 +142,7 @@ impl Examiner {
 
         // An image in another registry may be an index with all platforms.
         if !is_here && machines.is_empty() {
-            answer.unknown.get_or_insert_with(|| "the platforms of the machines are not known".to_owned());
+            answer.unknown.get_or_insert_with(|| "the platforms of the worker nodes are not known".to_owned());
         } else if !is_here {
             let for_machine = |machine: &Platform| PlatformManifest { digest: image, platform: Some(machine.clone()) };
             used = machines.iter().map(for_machine).collect();

@@ -208,7 +208,7 @@ fn an_old_backup_is_restored_and_its_shared_token_is_reported() -> Result<()> {
         let status = async || anyhow::Ok(client.get("/api/v1/cluster").await?.text());
         ensure!(status().await?.contains("robot:ci and robot:copy have the same token"));
         client.apply(&robot("ci", "c")).await?;
-        ensure!(status().await?.contains("robot:copy has a token that has ended"));
+        ensure!(status().await?.contains("robot:copy has a token that has been revoked"));
         client.apply(&robot("copy", "d")).await?;
         ensure!(!status().await?.contains("secret_reused"));
         Ok(())

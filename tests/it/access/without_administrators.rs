@@ -141,7 +141,7 @@ fn people_end_their_own_tokens_and_sessions() -> Result<()> {
         ensure!(!command(cluster, &["user", "revoke", "bob", "--user", &anns_login]).await?.0);
 
         let said = succeeds(cluster, &["user", "revoke", "ann", "--user", &anns_login]).await?;
-        ensure!(said.contains("has ended, too"), "{said}");
+        ensure!(said.contains("has been revoked, too"), "{said}");
         ann.post(REVOKE).await?.expect(&[429])?;
         ensure!(!command(cluster, &["whoami", "--user", &anns_login]).await?.0);
         ensure!(!anns_browser.has_session(node).await?);

@@ -98,7 +98,7 @@ fn a_copied_account_cannot_be_changed_but_its_token_ends_at_both_sites() -> Resu
         ensure!(said.contains("it is left alone"), "{said}");
 
         let said = succeeds(b, &["delete", "robot/ci"]).await?;
-        ensure!(said.contains("its tokens have ended"), "{said}");
+        ensure!(said.contains("its tokens have been revoked"), "{said}");
         until_ok(SOON, "the source knows that", async || {
             ensure!(a.client().get("/api/v1/revocations").await?.text().contains("robot/ci"));
             Ok(())

@@ -183,7 +183,7 @@ fn a_local_repository_never_stands_in_for_an_image_of_another_registry() -> Resu
             is_elsewhere(registry).await?;
         }
         let log = cluster.node(0).log();
-        ensure!(log.matches("a machine uses this cluster as a mirror").count() == 2, "{log}");
+        ensure!(log.matches("a worker node uses this cluster as a mirror").count() == 2, "{log}");
 
         let settings = "kind: settings\nregistry_names: [reg.example]\n\
                         aliases: [{images: 'ghcr.io/**', repositories: 'x/**'}]\nupstreams:\n\

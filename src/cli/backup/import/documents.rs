@@ -172,7 +172,9 @@ impl Import {
                 say(format_args!("{} would be applied.", document.name));
             }
             if documents.has_all() && !self.revive_secrets {
-                say("Other accounts would be deleted if the archive says that their passwords or tokens have ended.");
+                say(
+                    "Other accounts would be deleted if the archive says that their passwords or tokens have been revoked.",
+                );
             }
             return documents.damage.map_or(Ok(true), Err);
         }

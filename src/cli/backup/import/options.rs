@@ -11,7 +11,7 @@ use crate::cli::{image_names, input};
 use crate::documents::image_reference::without_scheme;
 use crate::registry::image::ImageName;
 
-/// Push the images of an archive, of any other OCI image layout, or of another registry.
+/// Restore a backup for disaster recovery, or push the images of an OCI image layout or another registry.
 ///
 /// Only what is missing is pushed, so an interrupted import continues. A tag that exists is only changed if it points
 /// at an image from an earlier export in the archive. All others are reported as conflicts, and the exit status is 1.
@@ -86,7 +86,7 @@ pub(in crate::cli) struct Import {
     #[arg(long, value_name = "GLOB", requires = "documents", value_parser = input::repositories)]
     pub(super) first: Vec<String>,
 
-    /// Also apply passwords and tokens that have ended. Without this, they are left out with a warning
+    /// Also apply passwords and tokens that have been revoked. Without this, they are left out with a warning
     #[arg(long, requires = "documents")]
     pub(super) revive_secrets: bool,
 

@@ -291,7 +291,7 @@ async fn sentences(root: &Client) -> Result<()> {
             "restored the repository pay/old, which",
             "created the documents robot/pay.ci and access/pay, and gave robot/pay.ci a new token: ",
             "changed the document robot/pay.ci, and gave robot/pay.ci a new token.",
-            "changed the document robot/pay.ci, gave robot/pay.ci a new token, and ended all earlier tokens of robot/pay.ci.",
+            "changed the document robot/pay.ci, gave robot/pay.ci a new token, and revoked all earlier tokens of robot/pay.ci.",
             "changed the document access/pay: ",
             "rolled the document access/pay back to revision ",
             "failed to change tags: a condition was not met.",
@@ -355,7 +355,7 @@ async fn the_switch(root: &Client, admin: &FormBrowser) -> Result<()> {
     let form = admin.plan(delete).await?;
     ensure!(admin.page("/ui/repositories/pay/app", 200).await?.contains("/ui/actions/"));
     root.apply("{kind: settings, page_actions: false}").await?;
-    ensure!(admin.page(delete, 403).await?.contains("do not allow changes in the pages"));
+    ensure!(admin.page(delete, 403).await?.contains("do not allow changes in the web UI"));
     admin.post(&form, &[]).await?.expect(&[403])?;
     for address in ["/ui/repositories/pay/app", "/ui/repositories/pay/app?image=v2", "/ui/teams/pay"] {
         ensure!(!admin.page(address, 200).await?.contains("/ui/actions/"), "{address} has a button");
