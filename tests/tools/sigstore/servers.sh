@@ -27,7 +27,7 @@ finish() {
     rm -rf "$work"
 }
 trap finish EXIT
-cd "$work"
+cd "$work" || exit
 # The user's settings and credentials must have no part in the result.
 export HOME=$work DOCKER_CONFIG=$work
 unset "${!SIGSTORE_@}" "${!COSIGN_@}" "${!TUF_@}"

@@ -22,8 +22,10 @@ use crate::wait::with_retries;
 use reader::Reader;
 
 /// How the commands begin that are left out, and why.
-const CANNOT_RUN: [(&str, &str); 9] = [
+const CANNOT_RUN: [(&str, &str); 11] = [
     ("make image", "its result is the input of this scenario"),
+    ("docker build ", "it downloads the image of Rust"),
+    ("docker save ", "it needs the result of `docker build`"),
     ("kind ", "it downloads the image of its machines"),
     ("minikube ", "it downloads the image of its machines"),
     ("curl -sfL https://get.k3s.io", "it downloads k3s"),
