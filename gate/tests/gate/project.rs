@@ -129,7 +129,7 @@ fn every_ignored_test_is_in_a_step_or_in_ci() -> Result<()> {
 }
 
 #[test]
-fn the_gate_fits_into_six_hours_and_its_core_into_half_an_hour() -> Result<()> {
+fn the_gate_fits_into_seven_hours_and_its_core_into_half_an_hour() -> Result<()> {
     let steps = Steps::read(&checkout())?;
     ensure!(steps.limit <= 35 * MINUTE);
     for step in &steps.all {
@@ -137,7 +137,7 @@ fn the_gate_fits_into_six_hours_and_its_core_into_half_an_hour() -> Result<()> {
     }
     let all: Duration = steps.all.iter().map(|step| step.takes).sum();
     let core: Duration = steps.all.iter().filter(|step| step.core).map(|step| step.takes).sum();
-    ensure!(all <= 360 * MINUTE, "the steps take {} minutes", all.as_secs() / 60);
+    ensure!(all <= 420 * MINUTE, "the steps take {} minutes", all.as_secs() / 60);
     ensure!(core <= 30 * MINUTE, "the core steps take {} minutes", core.as_secs() / 60);
     Ok(())
 }

@@ -208,6 +208,7 @@ pub(super) mod tests {
 
     pub(super) fn config(max_size: u64) -> AuditConfig {
         AuditConfig {
+            without_auth: false,
             stdout: false,
             max_size: bytesize::ByteSize::b(max_size),
             max_age: Duration::from_secs(24 * 60 * 60),

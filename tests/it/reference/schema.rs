@@ -1,6 +1,5 @@
 //! Reads the parts of JSON Schema that the documents and the API use.
 
-use chaos_tests::generated::link;
 use serde_json::Value;
 
 /// The members of an object, or nothing.

@@ -50,7 +50,7 @@ pub(super) async fn traefik(on: &mut Installation) -> anyhow::Result<()> {
 
     let large = async {
         let pushed = client.push("large", "v1", &Image::random(&mut rand::rng(), &[256 << 20]), Way::Put).await?;
-        client.verify(&pushed).await
+        Ok(client.verify(&pushed).await?)
     };
     let slow = upload_slowly(&http, &login.password);
     tokio::try_join!(say("push and pull 256 MiB", large), say("upload for over a minute", slow)).map(drop)
