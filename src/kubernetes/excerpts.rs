@@ -79,6 +79,13 @@ pub(super) struct PodPlacement {
     pub(super) node_name: Option<String>,
     pub(super) node_selector: BTreeMap<String, String>,
     pub(super) tolerations: Vec<Taint>,
+    pub(super) affinity: Affinity,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Affinity {
+    pub(super) node_affinity: core::v1::NodeAffinity,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]

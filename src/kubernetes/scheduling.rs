@@ -16,7 +16,7 @@ use super::{ANSWER_TIMEOUT, Installation};
 const PODS_MAX: usize = 21;
 
 /// How many other machines are read. If there are more, one of them is taken to be usable.
-const MACHINES_MAX: u32 = 20;
+const MACHINES_MAX: u32 = 100;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -75,16 +75,18 @@ impl Installation {
             }
         }
 
-        let labels = Vec::from_iter(demands.node_selector.iter().map(|(key, value)| format!("{key}={value}")));
         let used = Vec::from_iter(BTreeSet::from_iter(found.machines.values()));
-        if let [machine] = used[..] {
-            let others = ListParams::default().labels(&labels.join(",")).fields(&format!("metadata.name!={machine}"));
-            found.has_unused_machine = self.has_usable_machine(others, &demands.tolerations).await?;
-        }
-        if let Some(zone) = shared_zone {
-            let labels = [labels, vec![ZONE_LABEL.to_owned(), format!("{ZONE_LABEL}!={zone}")]].concat();
-            let others = ListParams::default().labels(&labels.join(","));
-            found.has_unused_zone = self.has_usable_machine(others, &demands.tolerations).await?;
+        for mut labels in label_selectors(&demands) {
+            if let [machine] = used[..] {
+                let others =
+                    ListParams::default().labels(&labels.join(",")).fields(&format!("metadata.name!={machine}"));
+                found.has_unused_machine |= self.has_usable_machine(others, &demands.tolerations).await?;
+            }
+            if let Some(zone) = shared_zone {
+                labels.extend([ZONE_LABEL.to_owned(), format!("{ZONE_LABEL}!={zone}")]);
+                let others = ListParams::default().labels(&labels.join(","));
+                found.has_unused_zone |= self.has_usable_machine(others, &demands.tolerations).await?;
+            }
         }
         Ok(found)
     }
@@ -102,6 +104,31 @@ impl Installation {
         };
         Ok(has_more || machines.iter().any(is_usable))
     }
+}
+
+/// The machines that a pod asks for: each must meet all requirements of one of these selectors.
+fn label_selectors(pod: &PodPlacement) -> Vec<Vec<String>> {
+    let common = Vec::from_iter(pod.node_selector.iter().map(|(key, value)| format!("{key}={value}")));
+    let Some(required) = &pod.affinity.node_affinity.required_during_scheduling_ignored_during_execution else {
+        return vec![common];
+    };
+    let mut selectors = Vec::new();
+    for term in &required.node_selector_terms {
+        let mut labels = common.clone();
+        for expression in term.match_expressions.iter().flatten() {
+            let key = &expression.key;
+            let values = expression.values.as_deref().unwrap_or_default().join(",");
+            labels.push(match expression.operator.as_str() {
+                "In" => format!("{key} in ({values})"),
+                "NotIn" => format!("{key} notin ({values})"),
+                "DoesNotExist" => format!("!{key}"),
+                // `Exists`, and the comparisons of numbers, which also need the label.
+                _ => key.clone(),
+            });
+        }
+        selectors.push(labels);
+    }
+    selectors
 }
 
 fn is_forbidden(error: &kube::Error) -> bool {
@@ -130,6 +157,20 @@ fn keeps_off(taint: &Taint, tolerations: &[Taint]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pod_that_is_pinned_by_its_affinity_only_asks_for_such_machines() {
+        let terms = serde_json::json!([
+            {"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a", "b"]}]},
+            {"matchExpressions": [{"key": "spot", "operator": "DoesNotExist"}]},
+        ]);
+        let pod = serde_json::json!({
+            "nodeSelector": {"disk": "ssd"},
+            "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}},
+        });
+        let selectors = label_selectors(&serde_json::from_value(pod).unwrap());
+        assert_eq!(selectors, [["disk=ssd", "zone in (a,b)"], ["disk=ssd", "!spot"]]);
+    }
 
     #[test]
     fn a_control_plane_is_no_alternative_but_a_drained_machine_is() {

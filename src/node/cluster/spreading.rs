@@ -20,7 +20,7 @@ const MOVE_A_POD: &str = "Move a node to another worker node or zone, as docs/in
 const MOVE_A_NODE: &str = "Add a node in another zone, and decommission one in this zone. It takes three zones to survive \
                            the loss of any one";
 const MAKE_ROOM: &str = "Add a worker node with room where the registry has the fewest nodes. If the pod's volume ties it \
-                         to a place that `strictSpreading` forbids, move the node, as docs/install/operate.md shows";
+                         to a place that `strictSpreading` forbids, turn that off until you have moved the node";
 
 /// What a node knows about the places of all nodes.
 #[derive(Default)]
