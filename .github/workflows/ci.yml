@@ -69,6 +69,10 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/toolchain
       - run: .ci/release-tools
+      # Only so that a rehearsal tries it.
+      - uses: sigstore/cosign-installer@v4.0.0
+        with:
+          cosign-release: v3.1.3
       - run: make advisories docs
         env:
           MDBOOK_OUTPUT__HTML__GIT_REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}

@@ -11,7 +11,7 @@
 {{- range (.namespaceSelector).matchExpressions -}}
 {{- if has .key (list "control-plane" $aks_label) }}{{ $added = append $added . }}{{ end -}}
 {{- end -}}
-{{- $of_aks = $added | default $of_aks -}}
+{{- $of_aks = concat $added $of_aks | uniq -}}
 {{- end -}}
 {{- end -}}
 apiVersion: v1
