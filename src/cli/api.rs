@@ -37,7 +37,7 @@ use failure::UnusableSecret;
 pub(super) use failure::{
     Failure, GaveUp, NoAnswer, PAUSE, RETRY_TIMEOUT, accepted, if_not_admin, refusal, succeeded, with_retries,
 };
-pub(super) use local::LocalNode;
+pub(super) use local::{CONFIG_FILE, LocalNode};
 
 /// Time limit for requests that only read.
 const LIMIT: Duration = Duration::from_secs(15);
@@ -47,6 +47,12 @@ pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Time limit for connecting, and for the startup probe.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Where a node with the default settings listens.
+static DEFAULT_URLS: LazyLock<Vec<Url>> = LazyLock::new(|| {
+    let local = ["http://127.0.0.1:5000", "https://127.0.0.1:5000"];
+    local.iter().filter_map(|url| url.parse().ok()).collect()
+});
 
 const HEADING: &str = "Connection options";
 
@@ -196,14 +202,14 @@ impl Node {
 
     /// The URLs from the command line, or those of the chosen registry, or the default ones.
     pub(super) fn urls(&self) -> &[Url] {
-        static DEFAULT: LazyLock<Vec<Url>> = LazyLock::new(|| {
-            let local = ["http://127.0.0.1:5000", "https://127.0.0.1:5000"];
-            local.iter().filter_map(|url| url.parse().ok()).collect()
-        });
         if let Some(local) = self.local() {
             return &local.urls;
         }
-        if self.urls.is_empty() { self.chosen().map_or(&DEFAULT, |chosen| chosen.address.urls()) } else { &self.urls }
+        if self.urls.is_empty() {
+            self.chosen().map_or(&DEFAULT_URLS, |chosen| chosen.address.urls())
+        } else {
+            &self.urls
+        }
     }
 
     /// Sends a request to the first node that answers. `path` includes the query. There is no time limit for the
@@ -416,6 +422,7 @@ impl Node {
         let advice = match (is_listening || self.has_no_defaults, self.urls.is_empty() && self.chosen().is_some()) {
             (true, _) => "",
             (false, true) => ". This is the registry of `flotilla login`; --url specifies another node",
+            (false, false) if self.local().is_some() => ". Start the node on this machine, or name another with --url",
             (false, false) => ". Use --url or FLOTILLA_URL to specify a running node, or run `flotilla login URL`",
         };
         let outcome = if is_listening { "Cannot connect to" } else { "No answer from" };
@@ -505,9 +512,7 @@ fn joined(url: &Url, path: &str) -> anyhow::Result<Url> {
 fn cause(error: &reqwest::Error) -> String {
     let failure = ConnectionFailure::of(error);
     let advice = match failure {
-        ConnectionFailure::UnknownAuthority => {
-            ": name the CA with --node-ca or FLOTILLA_CA. On a node, root needs no options"
-        }
+        ConnectionFailure::UnknownAuthority => ": name the CA with --node-ca or FLOTILLA_CA",
         ConnectionFailure::Expired(_) => {
             ": if the clock of this machine is right, `flotilla check-config` on the node names the certificate to renew"
         }

@@ -11,6 +11,7 @@ use flotilla_storage::data_dir;
 use rustix::fs::{Access, access};
 use serde_json::{Map, json};
 
+use super::api::CONFIG_FILE;
 use super::input;
 use super::output::{Format, complain, say_document};
 use crate::documents;
@@ -58,6 +59,9 @@ impl CheckConfig {
             warned.push(format!("{key} ({}): {warning}", loaded.origin(key)));
         }
         warned.extend(warnings::of_system());
+        if !self.settings.has_file() && Path::new(CONFIG_FILE).exists() {
+            warned.push(format!("{CONFIG_FILE} was not checked: name it with --config"));
+        }
         warned.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
         if !problems.is_empty() || !loaded.config.flaws.is_empty() {
             return Ok(ExitCode::from(input::EXIT_USAGE));

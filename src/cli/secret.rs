@@ -50,7 +50,7 @@ impl Ca {
     pub(super) fn run(mut self) -> anyhow::Result<ExitCode> {
         if self.secret_file.as_os_str() == SECRET_FILE
             && !self.secret_file.exists()
-            && let Some(local) = LocalNode::get()
+            && let Some(local) = LocalNode::configured()
         {
             self.secret_file.clone_from(&local.secret_file);
         }

@@ -487,6 +487,14 @@ impl Loaded {
                 "other machines cannot connect to a wildcard address: use this machine's name or address",
             ));
         }
+        if config.domain.is_some() && config.is_left_out() && self.origin("peer_advertise") == ValueOrigin::Default {
+            let reason = format!(
+                "this node is not listed as {}. Unless it joins an existing cluster, correct its host name or set `name`, and \
+                 list the peers without a port",
+                config.name
+            );
+            found.push(refused("peers", &reason));
+        }
         // Elsewhere, a proxy may speak another protocol than the node.
         let is_direct = |url: &reqwest::Url| {
             url.port_or_known_default() == Some(config.listen.port())

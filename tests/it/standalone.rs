@@ -51,3 +51,28 @@ fn the_compose_file_runs_this_release_with_valid_settings() -> Result<()> {
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
+
+/// The commands use port 5000, so they get a network of their own.
+#[test]
+#[ignore = "needs test tools"]
+fn on_a_node_commands_need_no_options_but_keep_a_stored_login() -> Result<()> {
+    let script = r#"
+        ip link set lo up
+        printf 'domain = "localhost"\nname = "n1"\ndata_dir = "node"\n' >flotilla.toml
+        "$0" serve 2>log &
+        trap "kill $!; wait" EXIT
+        "$0" status --wait 2m >/dev/null
+        "$0" ca >ca.crt
+        password=$("$0" user add bob | sed -n 's/^password: //p')
+        printf '{"auths": {"127.0.0.1:5000": {"auth": "%s"}}}' "$(printf "bob:$password" | base64 -w0)" >config.json
+        "$0" whoami --node-ca ca.crt
+    "#;
+    let folder = tempfile::tempdir()?;
+    let mut command = Command::new("unshare");
+    command.args(["--map-root-user", "--net", "sh", "-ec", script]).arg(fs::canonicalize(binary()?)?);
+    command.current_dir(folder.path()).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+    command.env("HOME", folder.path()).env("DOCKER_CONFIG", folder.path()).env("FLOTILLA_CONFIG", "flotilla.toml");
+    let output = command.output()?;
+    ensure!(String::from_utf8_lossy(&output.stdout).contains("user:bob"), "{output:?}");
+    Ok(())
+}

@@ -79,7 +79,7 @@ impl Node {
             return None;
         }
         match self.registries() {
-            Ok(registries) if registries.current().is_none() => LocalNode::get(),
+            Ok(registries) if registries.current().is_none() => LocalNode::as_default(),
             _ => None,
         }
     }

@@ -126,7 +126,7 @@ fn without_effect(loaded: &Loaded) -> impl Iterator<Item = Warning> {
     let idle: [(&[&'static str], bool, &str); 3] = [
         (
             &["audit.stdout", "audit.max_size", "audit.max_age"],
-            config.auth == Auth::Off,
+            config.auth == Auth::Off && !config.audit.without_auth,
             "with auth = off, there is no audit log",
         ),
         (

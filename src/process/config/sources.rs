@@ -89,6 +89,11 @@ pub(crate) struct Flags {
 }
 
 impl Flags {
+    /// Whether there is a configuration file.
+    pub(crate) fn has_file(&self) -> bool {
+        self.file.is_some()
+    }
+
     /// No flags but `--config`.
     pub(crate) fn from_file(file: PathBuf) -> Self {
         Self { file: Some(file), values: Vec::new() }
