@@ -38,6 +38,7 @@ pub(super) async fn spreading(on: &Installation) -> anyhow::Result<()> {
     }
 
     on.kubectl(&["cordon", "m2", "m3"]).await?;
+    say("a node that cannot form a cluster names the pod that waits", wait_for_three_machines(on)).await?;
     let login = on.install("").await?;
     on.kubectl(&["uncordon", "m2", "m3"]).await?;
     let pushed = login.client.push("app", "v1", &Image::random(&mut rand::rng(), &[100_000]), Way::Put).await?;
@@ -60,6 +61,16 @@ pub(super) async fn spreading(on: &Installation) -> anyhow::Result<()> {
     on.kubectl(&["label", "node", "m1", "m2", "topology.kubernetes.io/zone=a"]).await?;
     on.kubectl(&["label", "node", "m3", "topology.kubernetes.io/zone=b"]).await?;
     say("two nodes in one zone are reported", login.has_problem("nodes_not_spread", "zone a")).await
+}
+
+async fn wait_for_three_machines(on: &Installation) -> anyhow::Result<()> {
+    let rule = json!({
+        "topologyKey": "kubernetes.io/hostname", "maxSkew": 1, "minDomains": 3, "whenUnsatisfiable": "DoNotSchedule",
+        "nodeTaintsPolicy": "Honor",
+    });
+    on.release("flotilla", &json!({"strictSpreading": "hosts", "topologySpreadConstraints": [rule]}), &[]).await?;
+    on.has_event("NoCluster", "cannot be scheduled").await?;
+    on.uninstall().await
 }
 
 async fn move_waiting_node(on: &Installation, login: &Login, pod: &str) -> anyhow::Result<()> {
@@ -95,7 +106,9 @@ impl BusyCluster {
             Ok(())
         })
         .await?;
-        on.kubectl(&["delete", "nodes", "--wait=false", &format!("--selector=cluster={name}")]).await.map(drop)
+        let machines = format!("/api/v1/nodes?labelSelector=cluster={name}");
+        on.cluster.kubernetes.client().delete(&machines).await?.expect(&[200])?;
+        Ok(())
     }
 
     /// Each machine, with a pod that requests its share.
