@@ -58,7 +58,8 @@ fn the_compose_file_runs_this_release_with_valid_settings() -> Result<()> {
 fn on_a_node_commands_need_no_options_but_keep_a_stored_login() -> Result<()> {
     let script = r#"
         ip link set lo up
-        printf 'domain = "localhost"\nname = "n1"\ndata_dir = "node"\n' >flotilla.toml
+        printf 'domain = "localhost"\nname = "n1"\nsecret_file = "secret"\n' >flotilla.toml
+        (umask 077; "$0" secret new --name localhost >secret)
         "$0" serve 2>log &
         trap "kill $!; wait" EXIT
         "$0" status --wait 2m >/dev/null

@@ -77,7 +77,8 @@ async fn require_attestations(client: &Client, image: &str, root: &Path, ca: &Pa
     for (statement, is_attested) in [("slsaprovenance1", true), ("cyclonedx", true), ("vuln", false)] {
         let require = json!({"signed": ["release"], "attested": {"type": statement, "by": ["release"]}});
         let rules = json!([{"images": [image], "verb": {"require": require}}]);
-        let policy = json!({"kind": "policy", "name": "release", "mode": "enforce", "default": "deny", "rules": rules});
+        let policy =
+            json!({"kind": "policy", "name": "release", "mode": "enforce", "default": "approve", "rules": rules});
         client.apply(&policy.to_string()).await?;
 
         let mut explain = tokio::process::Command::new(binary()?);
