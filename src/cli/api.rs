@@ -37,7 +37,7 @@ use failure::UnusableSecret;
 pub(super) use failure::{
     Failure, GaveUp, NoAnswer, PAUSE, RETRY_TIMEOUT, accepted, if_not_admin, refusal, succeeded, with_retries,
 };
-pub(super) use local::{CONFIG_FILE, LocalNode};
+pub(super) use local::{CONFIG_FILE, ConfiguredNode};
 
 /// Time limit for requests that only read.
 const LIMIT: Duration = Duration::from_secs(15);

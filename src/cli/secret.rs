@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::api::{LocalNode, SECRET_FILE};
+use super::api::{ConfiguredNode, SECRET_FILE};
 use super::output::say_lines;
 use crate::peers::secret;
 
@@ -50,7 +50,7 @@ impl Ca {
     pub(super) fn run(mut self) -> anyhow::Result<ExitCode> {
         if self.secret_file.as_os_str() == SECRET_FILE
             && !self.secret_file.exists()
-            && let Some(local) = LocalNode::configured()
+            && let Some(local) = ConfiguredNode::configured()
         {
             self.secret_file.clone_from(&local.secret_file);
         }

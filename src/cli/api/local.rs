@@ -18,17 +18,17 @@ pub(in crate::cli) const CONFIG_FILE: &str = "/etc/flotilla/flotilla.toml";
 
 /// What the configuration file of this machine says about its node.
 #[derive(Debug)]
-pub(in crate::cli) struct LocalNode {
+pub(in crate::cli) struct ConfiguredNode {
     /// The address that it listens on, and the URL that it advertises. Its certificate may only be valid for the second.
     pub(super) urls: Vec<Url>,
     pub(in crate::cli) secret_file: PathBuf,
 }
 
-impl LocalNode {
+impl ConfiguredNode {
     /// `None` unless this user can read a valid configuration and its cluster secret. The package also installs the file
     /// on machines that run no node.
     pub(in crate::cli) fn configured() -> Option<&'static Self> {
-        static NODE: LazyLock<Option<LocalNode>> = LazyLock::new(LocalNode::read);
+        static NODE: LazyLock<Option<ConfiguredNode>> = LazyLock::new(ConfiguredNode::read);
         NODE.as_ref()
     }
 

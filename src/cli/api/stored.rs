@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use reqwest::header::HeaderValue;
 use reqwest::{Request, Response, Url};
 
-use super::{Learned, LocalNode, Node, is_private};
+use super::{ConfiguredNode, Learned, Node, is_private};
 use crate::cli::output::complain;
 use crate::cli::password::UserOption;
 use crate::cli::remembered::{Credentials, DockerStore, KnownRegistry, Registries, is_token};
@@ -74,12 +74,12 @@ impl Node {
     }
 
     /// The node on this machine, unless an option, a secret or `flotilla login` points elsewhere.
-    pub(super) fn local(&self) -> Option<&'static LocalNode> {
+    pub(super) fn local(&self) -> Option<&'static ConfiguredNode> {
         if !self.urls.is_empty() || self.has_no_defaults || self.is_other_site || self.named_secret_file().is_some() {
             return None;
         }
         match self.registries() {
-            Ok(registries) if registries.current().is_none() => LocalNode::as_default(),
+            Ok(registries) if registries.current().is_none() => ConfiguredNode::as_default(),
             _ => None,
         }
     }

@@ -149,11 +149,11 @@ impl Start {
         fleet.require_free_ports()?;
         fleet.home.mark()?;
         let outcome = tokio::select! {
-                    () = told_to_stop() => Ok(()),
-                    () = output_closed() => Ok(()),
-        () = platform::terminal_closed() => Ok(()),
-                    outcome = live(&fleet) => outcome,
-                };
+            () = told_to_stop() => Ok(()),
+            () = output_closed() => Ok(()),
+            () = platform::terminal_closed() => Ok(()),
+            outcome = live(&fleet) => outcome,
+        };
         say("Stopping the nodes, the leader last. Press Ctrl-C again to kill them.");
         tokio::select! {
             () = fleet.stop_all() => {}
