@@ -106,7 +106,7 @@ jobs:
 
   publish:
     needs: [test, record, build, macos]
-    # Whatever became of `macos`.
+    # Runs even if `macos` fails.
     if: >-
       !cancelled() && github.event_name == 'push' && github.ref_type == 'tag' &&
       needs.test.result == 'success' && needs.record.result == 'success' && needs.build.result == 'success'

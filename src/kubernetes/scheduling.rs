@@ -143,7 +143,7 @@ fn pending_reason(pod: &Pod) -> Option<String> {
     Some(first_sentence.trim_end_matches('.').to_owned())
 }
 
-/// Whether a taint keeps a pod off a machine for good. Those of Kubernetes itself pass, as that of a drain does.
+/// Whether a taint keeps a pod off a machine for good. Kubernetes' own taints, as during a drain, are temporary.
 fn keeps_off(taint: &Taint, tolerations: &[Taint]) -> bool {
     let tolerates = |toleration: &Taint| {
         (toleration.key.is_empty() || toleration.key == taint.key)
