@@ -133,6 +133,26 @@ pub fn peak_rss_bytes(pid: u32) -> anyhow::Result<u64> {
     Ok(kib * 1024)
 }
 
+/// What a process has read since it began, from the disk or from the page cache.
+#[derive(Debug, Clone, Copy)]
+pub struct ProcessReads {
+    /// The number of system calls.
+    pub calls: u64,
+    /// The bytes that they have returned.
+    pub bytes: u64,
+}
+
+/// Counts the reads of a process.
+pub fn reads(pid: u32) -> anyhow::Result<ProcessReads> {
+    let path = format!("/proc/{pid}/io");
+    let text = fs::read_to_string(&path).with_context(|| path.clone())?;
+    let field = |name: &str| {
+        let value = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        value.with_context(|| format!("no {name} in {path}"))
+    };
+    Ok(ProcessReads { calls: field("syscr:")?, bytes: field("rchar:")? })
+}
+
 /// Calls `action` when this process exits by `exit` or by the return of `main`.
 pub fn at_exit(action: extern "C" fn()) {
     // SAFETY: a plain function pointer without captured state; failure means "never called".

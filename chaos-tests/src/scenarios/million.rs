@@ -17,6 +17,7 @@ use super::{MIB, median};
 use crate::client::{Client, Method, Way};
 use crate::cluster::{Cluster, Node, Options};
 use crate::image::{Image, OCI_MANIFEST, random_bytes};
+use crate::process::{self, ProcessReads};
 use crate::wait::until_ok;
 use crate::workload::random;
 
@@ -34,10 +35,12 @@ const BODY_BYTES: usize = 2048;
 /// The promise: a node never takes more memory, whatever it does.
 const MEMORY_MAX: u64 = 1024 * MIB;
 const PUT_WITHIN: Duration = Duration::from_secs(60);
-/// The promise: a node serves this soon after its start. It first reads and verifies its whole state.
-const SERVES_WITHIN: Duration = Duration::from_secs(30);
-/// The promise: so long at most do writes stand still while a snapshot is made.
-const STALL_MAX: Duration = Duration::from_millis(50);
+/// The most that the log and the state take after the registry was filled.
+const DISK_MAX: u64 = 3200 * MIB;
+/// The most that a node reads from its start until it serves. Unlike the time, this is the same on every machine.
+const START_READS_MAX: ProcessReads = ProcessReads { calls: 1_000_000, bytes: 5000 * MIB };
+/// The slowest push of a stretch with a snapshot, or with retention, may take this many times as long as without.
+const SLOWDOWN_MAX: f64 = 3.0;
 /// Snapshots that are watched, and the time that is looked at as one.
 const SNAPSHOTS: usize = 3;
 const STRETCH: Duration = Duration::from_secs(1);
@@ -58,6 +61,11 @@ async fn run(cluster: &Cluster, manifests: usize, seed: u64) -> anyhow::Result<(
     fill(cluster, manifests, seed).await?;
     let mut broken = Vec::new();
     broken.extend(footprint(cluster, "after the writes")?);
+    for node in cluster.nodes() {
+        if node.disk_bytes("blobs")? > DISK_MAX {
+            broken.push(format!("{} took more than {} MiB of its disk", node.name, DISK_MAX / MIB));
+        }
+    }
     broken.extend(snapshot_under_writes(cluster, seed).await?);
     broken.extend(start_again(cluster).await?);
     catch_up(cluster).await?;
@@ -70,10 +78,7 @@ async fn run(cluster: &Cluster, manifests: usize, seed: u64) -> anyhow::Result<(
 
 /// An image without layers, whose config and manifest have two kilobytes each.
 fn image(random: &mut StdRng) -> Image {
-    let noise = |random: &mut StdRng, bytes| {
-        let bytes = random_bytes(random, bytes);
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>()
-    };
+    let noise = |random: &mut StdRng, bytes| hex::encode(random_bytes(random, bytes));
     let config = json!({"architecture": "amd64", "os": "linux", "noise": noise(random, BODY_BYTES / 2)}).to_string();
     let of = Image::of(Bytes::from(config), Vec::new());
     let mut manifest: serde_json::Value = serde_json::from_slice(&of.manifest).unwrap_or_default();
@@ -178,8 +183,7 @@ async fn snapshot_under_writes(cluster: &Cluster, seed: u64) -> anyhow::Result<O
     })
     .await?;
     let (near, far) = slowest_by_stretch(&writes, &made);
-    let stall = compared(&writes, "a snapshot", &near, &far);
-    Ok((stall > STALL_MAX).then(|| format!("a snapshot makes writes wait for {stall:.1?}, limit {STALL_MAX:?}")))
+    Ok(compared(&writes, "a snapshot", &near, &far))
 }
 
 /// The rules delete some of all tags while writes go on.
@@ -209,8 +213,7 @@ async fn retention_under_writes(cluster: &Cluster, seed: u64) -> anyhow::Result<
     .await?;
     let during: Vec<Duration> = (from.as_secs()..=to.as_secs()).map(Duration::from_secs).collect();
     let (near, far) = slowest_by_stretch(&writes, &during);
-    let stall = compared(&writes, "retention", &near, &far);
-    Ok((stall > STALL_MAX).then(|| format!("retention makes writes wait for {stall:.1?}, limit {STALL_MAX:?}")))
+    Ok(compared(&writes, "retention", &near, &far))
 }
 
 /// Some clients push until the work is done. Returns when each push began, and how long it took.
@@ -250,8 +253,8 @@ async fn write_during(
     Ok(std::mem::take(&mut writes.lock()))
 }
 
-/// Prints the slowest push of each stretch of time with something beside it, and without. Returns the difference.
-fn compared(writes: &[(Duration, Duration)], what: &str, near: &[Duration], far: &[Duration]) -> Duration {
+/// Prints the slowest push of each stretch of time with something beside it, and without. Says so if it is too slow.
+fn compared(writes: &[(Duration, Duration)], what: &str, near: &[Duration], far: &[Duration]) -> Option<String> {
     let mut all: Vec<Duration> = writes.iter().map(|(_, took)| *took).collect();
     all.sort_unstable();
     let p50 = median(&all);
@@ -265,30 +268,37 @@ fn compared(writes: &[(Duration, Duration)], what: &str, near: &[Duration], far:
         near.iter().max().copied().unwrap_or_default(),
         far.iter().max().copied().unwrap_or_default(),
     );
-    let stall = with.saturating_sub(without);
-    println!("{what} makes writes wait for {stall:.1?}");
-    stall
+    let slowdown = with.div_duration_f64(without);
+    (slowdown > SLOWDOWN_MAX).then(|| format!("{what} slows writes down {slowdown:.1} times, limit {SLOWDOWN_MAX}"))
 }
 
-async fn start_again(cluster: &Cluster) -> anyhow::Result<Option<String>> {
-    let mut longest = Duration::ZERO;
+async fn start_again(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+    let mut broken = Vec::new();
     for node in cluster.nodes() {
         node.stop().await?;
-        let began = Instant::now();
-        node.restart()?;
-        serves(cluster, node).await?;
-        println!("{} serves {:.2?} after its start", node.name, began.elapsed());
-        longest = longest.max(began.elapsed());
+        broken.extend(measure_start(cluster, node, "its start").await?);
     }
-    let node = cluster.node(0);
-    node.kill();
+    cluster.node(0).kill();
+    broken.extend(measure_start(cluster, cluster.node(0), "its start from kill -9").await?);
+    Ok(broken)
+}
+
+/// Starts a node, and prints what that takes. Says so if it reads too much.
+async fn measure_start(cluster: &Cluster, node: &Node, what: &str) -> anyhow::Result<Option<String>> {
     let began = Instant::now();
     node.restart()?;
     serves(cluster, node).await?;
-    println!("{} serves {:.2?} after its start from kill -9", node.name, began.elapsed());
-    longest = longest.max(began.elapsed());
-    Ok((longest > SERVES_WITHIN)
-        .then(|| format!("a node serves {longest:.1?} after its start, limit {SERVES_WITHIN:?}")))
+    let ProcessReads { calls, bytes } = process::reads(node.pid().context("the node has stopped")?)?;
+    let figures = format!(
+        "{} serves {:.2?} after {what}, and has read {} MiB in {calls} calls",
+        node.name,
+        began.elapsed(),
+        bytes / MIB
+    );
+    println!("{figures}");
+    let is_too_much = calls > START_READS_MAX.calls || bytes > START_READS_MAX.bytes;
+    Ok(is_too_much
+        .then(|| format!("{figures}, limit {} MiB in {}", START_READS_MAX.bytes / MIB, START_READS_MAX.calls)))
 }
 
 async fn serves(cluster: &Cluster, node: &Node) -> anyhow::Result<()> {

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use crossbeam_utils::sync::WaitGroup;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
+use super::cleaner::Cleaner;
 use super::gathered::GatheredRows;
 use super::memtable::{Memtable, Table};
 use super::{Rows, check_size, stored_row_bytes};
@@ -198,11 +199,11 @@ impl BufferedDatabase {
     }
 
     /// The loop of the writer thread: drains until the store is closed or fails.
-    pub(super) fn run(&self) {
+    pub(super) fn run(&self, mut cleaner: Cleaner) {
         while let Some(DrainJob { table, scans, last_batch }) = self.next_drain() {
             self.pulse.begin();
             scans.wait();
-            if let Err(error) = self.drain(&table) {
+            if let Err(error) = self.drain(&table).and_then(|()| cleaner.step(&self.database)) {
                 return self.fail(error);
             }
             self.pulse.end();

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use super::cleaner::Cleaner;
 use super::drain::BufferedDatabase;
 use super::{PresentRows, Rows};
 use crate::database::{self, Database, Options};
@@ -100,10 +101,11 @@ impl Generation {
         let database = Database::open(&folder, Options { cache_bytes: CACHE_BYTES })?;
         let buffered = Arc::new(BufferedDatabase::new(database));
         let shared = buffered.clone();
+        let cleaner = Cleaner::new(&folder);
         let writer = std::thread::Builder::new()
             .name("state-writer".into())
             .spawn(move || {
-                if catch_unwind(AssertUnwindSafe(|| shared.run())).is_err() {
+                if catch_unwind(AssertUnwindSafe(|| shared.run(cleaner))).is_err() {
                     // Callers that wait for a drain would wait forever.
                     shared.fail(StorageError::Closed);
                 }

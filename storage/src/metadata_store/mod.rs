@@ -7,6 +7,7 @@
 //! Writes first go to a memtable, and some hundred milliseconds later to sled, many at a time. sled syncs for each
 //! batch, but no row needs to be durable before the next flush, since the Raft log is replayed after a crash.
 
+mod cleaner;
 mod drain;
 mod gathered;
 mod generation;

@@ -1,0 +1,97 @@
+//! Makes sled reuse the space of replaced pages, instead of growing its file (ADR 0041).
+//!
+//! sled only reuses a segment of its file after it has moved all live pages out of it. It moves one such page whenever
+//! it replaces a page, which is too few, and it has no call for more. So this module has it replace a tiny page again
+//! and again.
+
+use std::path::{Path, PathBuf};
+
+use crate::database::Database;
+use crate::error::StorageError;
+
+/// The tree with the tiny page. It is no part of the state, and earlier releases ignore it.
+const SCRATCH_TREE: &str = "scratch";
+const SCRATCH_KEY: &[u8] = b"";
+
+/// sled appends changes to a page, and replaces it with every tenth.
+const WRITES_PER_REPLACEMENT: u8 = 10;
+
+/// One page is moved for this much growth of the file. A file that has free segments does not grow, and costs nothing.
+const GROWTH_BYTES_PER_PAGE: u64 = 1024;
+
+/// The most pages that are moved in one step, so that the next drain does not wait long.
+const STEP_PAGES_MAX: u64 = 1024;
+
+/// Cleans one database, in proportion to its growth.
+pub(super) struct Cleaner {
+    file: PathBuf,
+    /// The length of the file up to which pages have been moved; `None` before the first step.
+    cleaned_bytes: Option<u64>,
+}
+
+impl Cleaner {
+    /// A cleaner for the database in `folder`.
+    pub(super) fn new(folder: &Path) -> Self {
+        Self { file: folder.join("db"), cleaned_bytes: None }
+    }
+
+    /// Moves some pages if the file has grown. Does blocking I/O.
+    pub(super) fn step(&mut self, database: &Database) -> Result<(), StorageError> {
+        let file_bytes = self.file.metadata().map_err(|error| StorageError::io(&self.file, error))?.len();
+        let cleaned_bytes = self.cleaned_bytes.unwrap_or(file_bytes).min(file_bytes);
+        let pages = ((file_bytes - cleaned_bytes) / GROWTH_BYTES_PER_PAGE).min(STEP_PAGES_MAX);
+        self.cleaned_bytes = Some(cleaned_bytes + pages * GROWTH_BYTES_PER_PAGE);
+        if pages == 0 {
+            return Ok(());
+        }
+
+        database.run("moving pages", |db| {
+            let scratch = db.open_tree(SCRATCH_TREE)?;
+            for _ in 0..pages {
+                // Unlike a batch, single writes do not lock out the log and the readers.
+                for value in 0..WRITES_PER_REPLACEMENT {
+                    scratch.insert(SCRATCH_KEY, &[value])?;
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{Rng as _, SeedableRng as _};
+
+    use super::*;
+    use crate::database::Options;
+
+    /// The size of the file after the rows of some images: a large one and several small ones, all over the tree.
+    fn file_bytes(cleans: bool) -> u64 {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(dir.path(), Options { cache_bytes: 16 << 20 }).unwrap();
+        let mut cleaner = Cleaner::new(dir.path());
+        let mut random = StdRng::seed_from_u64(1);
+        for _ in 0..100 {
+            let mut batch = sled::Batch::default();
+            for row in 0..400 {
+                let size: usize = if row % 10 == 0 { 2000 } else { 50 };
+                let key = format!("{size}-{:x}", random.random::<u128>());
+                batch.insert(key.as_bytes(), vec![1; size]);
+            }
+            database.apply("writing", batch, 400).unwrap();
+            if cleans {
+                cleaner.step(&database).unwrap();
+            }
+            database.run("flushing", |db| db.flush()).unwrap();
+        }
+        assert_eq!(database.run("counting", |db| Ok(db.len())).unwrap(), 40_000);
+        cleaner.file.metadata().unwrap().len()
+    }
+
+    #[test]
+    fn cleaning_keeps_the_file_small() {
+        let [cleaned, uncleaned] = [true, false].map(file_bytes);
+        assert!(cleaned < uncleaned * 3 / 4, "{cleaned} bytes with cleaning, {uncleaned} without");
+    }
+}
