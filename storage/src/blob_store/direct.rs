@@ -2,7 +2,7 @@
 //!
 //! A large blob is written once and synced immediately. Through the page cache, each byte would cost a copy, memory
 //! that other files lose, and a write-back that competes with the sync. That takes three to four times the CPU time and
-//! halves the rate. Small files use the page cache, because they are soon read again.
+//! halves the rate. Layers of ordinary size use the page cache all the same, because their first pulls save more.
 
 use std::fs::File;
 use std::io;

@@ -20,8 +20,8 @@ const WRITEBACK_BYTES: u64 = 8 << 20;
 /// The size of one read when a staged file is hashed again, in bytes.
 const READ_BYTES: usize = 256 << 10;
 
-/// Files of at least this length are written with direct I/O, in bytes.
-const DIRECT_FROM: u64 = 1 << 20;
+/// From this offset on, a file is written with direct I/O, in bytes. Unit tests get there with smaller files.
+const DIRECT_FROM: u64 = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 
 /// Why a staged file did not become a blob. The staged file is deleted in any case.
 #[derive(Debug, Clone, thiserror::Error)]

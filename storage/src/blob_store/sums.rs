@@ -42,7 +42,11 @@ impl Summing {
     pub fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let (part, rest) = bytes.split_at(bytes.len().min(SUMMED_BYTES - self.current_bytes));
-            self.current = crc32c::crc32c_append(self.current, part);
+            self.current = if self.current_bytes == 0 {
+                crc_fast::crc32_iscsi(part)
+            } else {
+                crc32c::crc32c_append(self.current, part)
+            };
             self.current_bytes += part.len();
             bytes = rest;
             if self.current_bytes == SUMMED_BYTES {
