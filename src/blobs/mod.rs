@@ -11,7 +11,6 @@
 
 mod copies;
 mod fanout;
-mod feeds;
 mod file;
 mod growing;
 mod holders;
@@ -46,7 +45,6 @@ use crate::peers::client::PeerClient;
 use crate::process::blocking::blocking;
 use crate::process::config::Config;
 use copies::UploadCopies;
-use feeds::Feeds;
 use local_blobs::LocalBlobs;
 use passing::PassingCopies;
 use races::Races;
@@ -98,7 +96,6 @@ struct BlobsInner {
     claims: Claims,
     local_blobs: LocalBlobs,
     passing: PassingCopies,
-    feeds: Arc<Feeds>,
     races: Races,
     /// The zone and the time of the last push, if its copies were all in one zone although there are others.
     confirmed_in_one_zone: Mutex<Option<(String, Instant)>>,
@@ -119,7 +116,6 @@ impl Blobs {
             claims: Claims::default(),
             local_blobs: LocalBlobs::default(),
             passing: PassingCopies::default(),
-            feeds: Arc::default(),
             races: Races::default(),
             confirmed_in_one_zone: Mutex::default(),
             cross_zone: CrossZoneBytes::default(),

@@ -47,6 +47,11 @@ impl Transfer {
         Self(())
     }
 
+    /// How many transfers are running on this node.
+    pub(super) fn count() -> usize {
+        TRANSFERS.load(Ordering::Relaxed)
+    }
+
     /// The size of the next piece, in bytes.
     pub(crate) fn piece_size(&self) -> usize {
         piece_size(TRANSFERS.load(Ordering::Relaxed))

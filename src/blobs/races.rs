@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use reqwest::StatusCode;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Blobs, Traffic, placement};
+use super::{Blobs, Traffic, Transfer, placement};
 use crate::peers::client::{Checks, PeerError};
 
 /// How often a transfer that waits looks whether it should go on.
@@ -24,6 +24,10 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// A transfer is held up once it is [`BEHIND_MAX`] behind this rate, in bytes per second.
 const EXPECTED_RATE: f64 = (16 << 20) as f64;
 const BEHIND_MAX: Duration = Duration::from_millis(400);
+
+/// Clients are spread over the nodes, so a holder shares its link among about as many transfers as this node has. The
+/// waits of a read are divided by that number, up to this one. Otherwise every rollout would cause races across zones.
+const SHARES_MAX: usize = 64;
 
 /// How many bytes a race moves with each node at most.
 const RACE_BYTES: u64 = 4 << 20;
@@ -66,18 +70,23 @@ pub(super) struct WaitBudget {
     /// A node that was chosen although it was not fit is the best that there is.
     fitness_at_start: Fitness,
     behind: Duration,
+    /// The most transfers that this node has had during a read. See [`SHARES_MAX`].
+    shares: usize,
 }
 
 impl WaitBudget {
     pub(super) fn new(blobs: &Blobs, peer: NodeId, kind: RaceKind) -> Self {
         let fitness_at_start = blobs.consensus().fitness_of(peer);
-        Self { blobs: blobs.clone(), peer, kind, fitness_at_start, behind: Duration::ZERO }
+        Self { blobs: blobs.clone(), peer, kind, fitness_at_start, behind: Duration::ZERO, shares: 1 }
     }
 
     /// Records how many bytes a wait has brought. Starts a race if the transfer is held up.
     pub(super) fn spend(&mut self, waited: Duration, bytes: usize) {
         let earned = Duration::from_secs_f64(bytes as f64 / EXPECTED_RATE);
-        self.behind = (self.behind + waited).saturating_sub(earned).min(2 * BEHIND_MAX);
+        if matches!(self.kind, RaceKind::Read(..)) {
+            self.shares = Transfer::count().clamp(self.shares, SHARES_MAX);
+        }
+        self.behind = (self.behind + waited / self.shares as u32).saturating_sub(earned).min(2 * BEHIND_MAX);
         if self.behind >= BEHIND_MAX {
             self.blobs.challenge(self.peer, self.kind.clone());
         }

@@ -8,7 +8,6 @@ use flotilla_raft::{Member, WholeState as _};
 use flotilla_storage::{Digest, StorageError, Sums};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 
-use super::feeds::Patience;
 use super::file::FileReader;
 use super::local_blobs::Presence;
 use super::passing::{self, PassingReader};
@@ -85,7 +84,7 @@ impl Blobs {
 
     /// Streams a range, of which `source` has returned the `first` piece. If it fails, other nodes provide the rest.
     fn stream_from(&self, source: ReadSource, digest: Digest, range: Range<u64>, first: Bytes) -> BlobStream {
-        FallbackReader { blobs: self.clone(), digest, range, source, patience: Patience::new() }.into_stream(first)
+        FallbackReader { blobs: self.clone(), digest, range, source }.into_stream(first)
     }
 
     /// Streams a local copy that has no checksums, and hashes it on the way. Returns `None` if the copy turns out to be
@@ -142,12 +141,7 @@ impl Blobs {
         let checksums = if sends_checksums { file.checksums() } else { None };
         let blobs = self.clone();
         let digest = *digest;
-        let feed = if checksums.is_some() { Some(self.inner.feeds.begin(digest)) } else { None };
-        let bytes = Box::pin(file.into_stream(first).inspect_err(move |_| {
-            // The feed lasts as long as this stream.
-            let _feed = &feed;
-            blobs.suspect(digest);
-        }));
+        let bytes = Box::pin(file.into_stream(first).inspect_err(move |_| blobs.suspect(digest)));
         Ok(Some(LocalRange { bytes, checksums }))
     }
 
@@ -203,7 +197,6 @@ struct FallbackReader {
     /// The part of the blob that has not been read yet.
     range: Range<u64>,
     source: ReadSource,
-    patience: Patience,
 }
 
 enum ReadSource {
@@ -226,9 +219,6 @@ impl FallbackReader {
 
     async fn next(&mut self) -> Result<Option<Bytes>, BlobError> {
         let digest = self.digest;
-        if matches!(self.source, ReadSource::File(_)) && !self.range.is_empty() {
-            self.blobs.inner.feeds.give_way(&digest, &mut self.patience).await;
-        }
         loop {
             let read = match &mut self.source {
                 ReadSource::Others(others) => return others.next().await,

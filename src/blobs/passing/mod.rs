@@ -35,7 +35,7 @@ use part::PassingPart;
 pub(super) use reader::PassingReader;
 
 /// The smallest blob that gets a passing copy, in bytes.
-pub(super) const BLOB_MIN: u64 = 1 << 20;
+pub(super) const BLOB_MIN: u64 = 128 << 10;
 
 /// Parts are planned in multiples of this many bytes, which is therefore the least that a small range fetches.
 const UNIT: u64 = 6 * SUMMED_BYTES as u64;

@@ -13,8 +13,8 @@ const UNIT: usize = 240 << 10;
 #[test]
 fn a_node_fetches_a_large_blob_once_for_all_its_clients_and_only_what_they_ask_for() -> Result<()> {
     on_single_copies(async |cluster| {
-        let small = Blob::random(MIB - 1);
-        let smallest_kept = Blob::random(MIB);
+        let small = Blob::random(MIB / 8 - 1);
+        let smallest_kept = Blob::random(MIB / 8);
         let abandoned = Blob::random(8 * MIB);
         let ranged = Blob::random(8 * MIB + 12_345);
         let large = Blob::random(32 * MIB + 1);
