@@ -252,7 +252,12 @@ impl PortCertificate {
 
     /// The TLS configuration of the port, for TLS 1.2 and 1.3.
     pub(crate) fn server_config(self: &Arc<Self>) -> ServerConfig {
-        let builder = ServerConfig::builder_with_provider(crypto_provider().into())
+        self.server_config_with(crypto_provider())
+    }
+
+    /// The TLS configuration of the port, limited to the algorithms of `provider`.
+    pub(crate) fn server_config_with(self: &Arc<Self>, provider: CryptoProvider) -> ServerConfig {
+        let builder = ServerConfig::builder_with_provider(provider.into())
             .with_safe_default_protocol_versions()
             .expect("ring has cipher suites for these versions");
         let verifies_clients = matches!(&self.source, CertificateSource::Files(TlsFiles { client_ca: Some(_), .. }));

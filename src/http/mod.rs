@@ -11,6 +11,7 @@ pub(crate) mod cookies;
 pub(crate) mod error;
 pub(crate) mod freshness;
 pub(crate) mod guard;
+pub(crate) mod handshake;
 pub(crate) mod last_hour;
 mod locations;
 pub(crate) mod memory;

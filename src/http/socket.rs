@@ -10,18 +10,15 @@ use std::time::Duration;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use super::handshake::ClientHandshakes;
 use super::read_ahead::ReadAhead;
 use crate::access::fairness::connections::ConnectionSlot;
 use crate::process::platform;
 
 /// How long a TLS handshake may take. In a rollout, hundreds of handshakes wait for the same processor.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How many encrypted bytes may wait for the kernel. A whole piece of a blob fits, so it takes one system call.
-const ENCRYPTED_MAX: usize = 128 * 1024;
 
 /// A connection of a client. Clones are the same connection.
 #[derive(Clone)]
@@ -39,12 +36,15 @@ enum Transport {
 
 impl Socket {
     /// Completes the handshake, if the port uses TLS.
-    pub(crate) async fn accept(stream: TcpStream, seat: ConnectionSlot, tls: Option<TlsAcceptor>) -> io::Result<Self> {
+    pub(crate) async fn accept(
+        stream: TcpStream,
+        seat: ConnectionSlot,
+        tls: Option<ClientHandshakes>,
+    ) -> io::Result<Self> {
         let transport = match tls {
             None => Transport::Plain(stream),
             Some(tls) => {
-                let handshake =
-                    tls.accept_with(ReadAhead::new(stream), |tls| tls.set_buffer_limit(Some(ENCRYPTED_MAX)));
+                let handshake = tls.accept(ReadAhead::new(stream));
                 Transport::Tls(Box::new(tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await??))
             }
         };

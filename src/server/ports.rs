@@ -17,7 +17,6 @@ use actix_web::{App, HttpMessage as _, HttpRequest, HttpResponse, HttpServer, we
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
-use tokio_rustls::TlsAcceptor;
 
 use super::restoring;
 use crate::access::fairness::pace::end_when_stalled;
@@ -25,6 +24,7 @@ use crate::admission::serve as webhooks;
 use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
 use crate::http::guard::{contain, guard};
+use crate::http::handshake::ClientHandshakes;
 use crate::http::route::Route;
 use crate::http::socket::Socket as ClientSocket;
 use crate::node::Node;
@@ -162,9 +162,11 @@ fn serve_peers(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Server
 fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<ServerHandle> {
     let body_timeout = node.config.body_timeout;
     let tls = node.certificates.clients.as_ref().map(|certificate| {
-        let mut config = certificate.server_config();
-        config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        TlsAcceptor::from(Arc::new(config))
+        ClientHandshakes::new(|provider| {
+            let mut config = certificate.server_config_with(provider);
+            config.alpn_protocols = vec![b"http/1.1".to_vec()];
+            config
+        })
     });
     let connections = node.guard.pools().connections.clone();
 

@@ -24,6 +24,27 @@ fn a_strict_client_trusts_the_authority_of_an_earlier_release() -> Result<()> {
     trusts_a_new_authority_and_one_of(tools::release("0.12.1")?)
 }
 
+#[test]
+#[ignore = "needs test tools"]
+fn a_client_gets_the_key_exchange_that_it_prefers() -> Result<()> {
+    block_on(async {
+        let cluster = Cluster::launch(&Options { nodes: 1, ..Options::with_args(["--tls-enabled=true"]) })?;
+        let address = cluster.node(0).url.trim_start_matches("http://");
+        for (groups, chosen) in [("X25519:P-384", "X25519"), ("P-521:P-384", "ECDH, secp384r1")] {
+            let said = until_ok(SOON, "OpenSSL connects", async || {
+                let mut openssl = Command::new("openssl");
+                openssl.args(["s_client", "-connect", address, "-groups", groups]).stdin(Stdio::null());
+                let output = openssl.output().await?;
+                ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+                Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+            })
+            .await?;
+            ensure!(said.contains(&format!("Temp Key: {chosen}")), "{groups}: {said}");
+        }
+        Ok(())
+    })
+}
+
 fn trusts_a_new_authority_and_one_of(program: PathBuf) -> Result<()> {
     block_on(async {
         let options = Options { nodes: 1, ..Options::with_args(["--tls-enabled=true"]) };

@@ -38,6 +38,7 @@ fn connect(client: &Arc<Keys>, server: &Arc<Keys>) -> Result<(), rustls::Error> 
         let _ = (server.reader().read(&mut asked), client.reader().read(&mut answered));
     }
     assert_eq!((asked, answered), (*b"?", *b"!"));
+    assert_eq!(client.negotiated_key_exchange_group().map(|group| group.name()), Some(rustls::NamedGroup::X25519));
     Ok(())
 }
 

@@ -108,8 +108,8 @@ impl Keys {
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = crypto_provider();
     provider.cipher_suites.sort_by_key(|cipher| cipher.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-    // The default is P-384, which takes milliseconds for each connection. X25519 is as strong as the keys of the nodes.
-    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
+    // rustls would choose P-384 in any order, which takes milliseconds. X25519 is as strong as the keys of the nodes.
+    provider.kx_groups.retain(|group| group.name() == NamedGroup::X25519);
     Arc::new(provider)
 }
 
