@@ -9,6 +9,7 @@ use std::path::Path;
 use std::{env, fs};
 
 use anyhow::{Context as _, ensure};
+use serde_json::Value;
 
 const REQUIRED: &str = " (required)";
 
@@ -37,6 +38,24 @@ pub fn still_offered(list: &str, now: impl IntoIterator<Item = String>) -> anyho
         fs::write(&path, recorded.into_values().map(|line| line + "\n").collect::<String>())?;
     }
     Ok(())
+}
+
+/// Describes each field of a JSON value by a line with its path and its type. All lines begin with `path`.
+#[must_use]
+pub fn json_fields(path: &str, value: &Value) -> Vec<String> {
+    match value {
+        Value::Null => vec![format!("{path} null")],
+        Value::Bool(_) => vec![format!("{path} boolean")],
+        Value::Number(_) => vec![format!("{path} number")],
+        Value::String(_) => vec![format!("{path} string")],
+        Value::Array(items) => {
+            let inner = items.iter().flat_map(|item| json_fields(&format!("{path}[]"), item));
+            inner.chain([format!("{path} array")]).collect()
+        }
+        Value::Object(fields) => {
+            fields.iter().flat_map(|(name, field)| json_fields(&format!("{path}.{name}"), field)).collect()
+        }
+    }
 }
 
 fn by_meaning(lines: impl IntoIterator<Item = impl Into<String>>) -> Lines {

@@ -12,7 +12,7 @@ use crate::problems::Views;
 use crate::stand_in::{Proxy, status};
 
 /// An API server that has loaded its roles. A Deployment names the tag `deployed`, and a StatefulSet has named `earlier`.
-fn started(request: &HttpRequest, may_list_revisions: bool) -> Option<HttpResponse> {
+pub(crate) fn started(request: &HttpRequest, may_list_revisions: bool) -> Option<HttpResponse> {
     let template = |tag: &str| {
         let containers = [json!({"name": "a", "image": format!("reg.example/app:{tag}")})];
         json!({"template": {"spec": {"containers": containers}}})

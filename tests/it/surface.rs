@@ -1,5 +1,8 @@
 //! What releases have offered to users and scripts must still work. `tests/surface` lists it. Commands, settings and
-//! documents are compared beside the command line (`src/cli/surface_tests.rs`), everything else here.
+//! documents are compared beside the command line (`src/cli/surface_tests.rs`), the payloads of hooks beside their formats,
+//! and everything else here.
+
+mod scripts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -70,6 +73,23 @@ fn add_fields(api: &Value, schema: &Value, path: &str, lines: &mut BTreeSet<Stri
     let types = schema["type"].as_array().map_or_else(|| vec![&schema["type"]], |types| types.iter().collect());
     let plain = types.into_iter().filter_map(Value::as_str).filter(|name| !["array", "null"].contains(name));
     lines.extend(plain.filter(|_| schema["properties"].is_null()).map(|name| format!("{path} {name}")));
+}
+
+#[test]
+fn problems_keep_the_names_that_a_release_gave_them() -> Result<()> {
+    // A test beside `ProblemKind` compares these rows with the code.
+    let page = read("docs/reference/problems.md")?;
+    let (_, section) = page.split_once("\n## Problems\n").context("the section with the problems")?;
+    let rows = section.lines().take_while(|line| !line.starts_with("## "));
+    let names = rows.filter_map(|row| row.strip_prefix("| `")?.split('`').next());
+    still_offered("problems.txt", names.map(str::to_owned))
+}
+
+#[test]
+fn alerts_keep_the_names_that_a_release_gave_them() -> Result<()> {
+    let rules = read("deploy/chart/templates/alerts.yaml")?;
+    let names = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
+    still_offered("alerts.txt", names.map(str::to_owned))
 }
 
 #[test]

@@ -152,6 +152,7 @@ fn code_span(text: &str) -> String {
 mod tests {
     use std::time::Duration;
 
+    use chaos_tests::offered::{json_fields, still_offered};
     use flotilla_raft::Place;
 
     use super::*;
@@ -173,6 +174,36 @@ mod tests {
         let repository = "team/web/app".parse().unwrap();
         let tag = "v1".parse().unwrap();
         About::Tag { repository, tag, digest: Some(digest().parse().unwrap()), previous: None }
+    }
+
+    #[test]
+    fn payloads_keep_the_surface_that_a_release_offered() -> anyhow::Result<()> {
+        let digest: flotilla_storage::Digest = digest().parse().unwrap();
+        let change = |digest, previous| About::Tag {
+            repository: "team/app".parse().unwrap(),
+            tag: "v1".parse().unwrap(),
+            digest,
+            previous,
+        };
+        let block = Block::new("team/app:v1", "a reason", &[digest].into(), false);
+        let events = [
+            (EventType::TagPut, change(Some(digest), None)),
+            (EventType::TagPut, change(Some(digest), Some(digest))),
+            (EventType::TagDelete, change(None, Some(digest))),
+            (EventType::BlockPut, About::Block { name: "a".into(), block: Some(Box::new(block)) }),
+            (EventType::BlockDelete, About::Block { name: "a".into(), block: None }),
+        ];
+        let mut lines = Vec::new();
+        for (kind, about) in events {
+            for (name, format) in [("cloudevents", HookFormat::CloudEvents), ("harbor", HookFormat::Harbor)] {
+                let payload = body(format, kind, about.clone());
+                // Harbor has no events for blocks.
+                if let Some(event) = payload["type"].as_str() {
+                    lines.extend(json_fields(&format!("{name} {event}: "), &payload));
+                }
+            }
+        }
+        still_offered("events.txt", lines)
     }
 
     #[test]

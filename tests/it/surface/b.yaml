@@ -1,0 +1,3 @@
+{kind: access, rules: [{who: ['group:team'], may: pull, repositories: ['**']}]}
+---
+{kind: follow, name: a, urls: ['$URL_A'], repositories: [app]}
