@@ -124,7 +124,7 @@ pub(crate) enum LoginError {
         "the registry is being restored, and only the cluster secret logs in until it knows which tokens are revoked; try again later"
     )]
     Restoring,
-    #[error("the restore has ended, or another import has taken it over")]
+    #[error("the restore has ended, another import has taken it over, or the account that started it was revoked")]
     RestoreEnded,
     #[error("the access token is invalid or has expired")]
     InvalidToken,

@@ -26,6 +26,7 @@ use uuid::Uuid;
 use super::output::{complain, say_answer};
 use super::password::UserOption;
 use crate::access::token::operator_proof;
+use crate::http::freshness::STALE_WARNING;
 use crate::http::guard::{FLOTILLA_CLUSTER, FLOTILLA_NOT_READY};
 use crate::peers::secret;
 use crate::process::outgoing;
@@ -109,6 +110,8 @@ struct Learned {
     answered: AtomicUsize,
     /// Whether a warning was printed.
     warned: AtomicBool,
+    /// How many responses were used although their node had no quorum.
+    stale_responses: AtomicUsize,
     /// Whether a node was asked for the id of its cluster.
     probed: AtomicBool,
     /// The cluster that asked for a proof.
@@ -379,6 +382,7 @@ impl Node {
         let path = request.url().query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
         let mut silent = Vec::new();
         let mut unready = None;
+        let mut stale = None;
         let mut is_listening = false;
         let is_proof =
             request.headers().get(AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer"));
@@ -399,6 +403,13 @@ impl Node {
             attempt.headers_mut().extend(self.stored_authorization(url).map(|login| (AUTHORIZATION, login)));
             match self.client(url)?.execute(attempt).await {
                 Ok(answer) if answer.headers().contains_key(FLOTILLA_NOT_READY) => unready = Some(answer),
+                Ok(answer) if is_read && answer.headers().get_all(WARNING).iter().any(|text| text == STALE_WARNING) => {
+                    stale.get_or_insert((number, answer));
+                    // Once no node had a quorum, asking them all again would only take time.
+                    if self.stale_responses() > 0 {
+                        break;
+                    }
+                }
                 Ok(answer) => {
                     self.learned.answered.store(number, Ordering::Relaxed);
                     self.show_warning(&answer);
@@ -415,6 +426,12 @@ impl Node {
                     }
                 }
             }
+        }
+        if let Some((number, answer)) = stale {
+            self.learned.answered.store(number, Ordering::Relaxed);
+            self.learned.stale_responses.fetch_add(1, Ordering::Relaxed);
+            self.show_warning(&answer);
+            return Ok(answer);
         }
         if let Some(answer) = unready {
             return Ok(answer);
@@ -452,6 +469,11 @@ impl Node {
             "{failure}. Either {authority} is the wrong one, or `tls.cert` on the node lacks the intermediate certificates: \
              `flotilla check-config` there shows that"
         )
+    }
+
+    /// How many responses so far have come from a node without a quorum.
+    pub(super) fn stale_responses(&self) -> usize {
+        self.learned.stale_responses.load(Ordering::Relaxed)
     }
 
     /// Prints the warning of a node without a quorum, once.

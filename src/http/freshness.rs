@@ -5,6 +5,9 @@ use flotilla_raft::{Consensus, ReadError};
 
 use crate::http::error::HttpError;
 
+/// The `Warning` header of a response from a node without a quorum.
+pub(crate) const STALE_WARNING: &str = "299 - \"no quorum: this answer may be stale\"";
+
 /// Whether local state was up to date for a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Freshness {
@@ -32,7 +35,7 @@ impl Freshness {
     pub(crate) fn warning(self) -> Option<(HeaderName, HeaderValue)> {
         match self {
             Self::Current => None,
-            Self::Stale => Some((WARNING, HeaderValue::from_static("299 - \"no quorum: this answer may be stale\""))),
+            Self::Stale => Some((WARNING, HeaderValue::from_static(STALE_WARNING))),
         }
     }
 

@@ -59,6 +59,7 @@ pub(super) fn change(state: &mut State<'_>, change: &AccountsChange) -> Applied 
         tolerated.retain(|secret| !disabled.contains(secret));
     }
 
+    super::restoring::end_key_with_account(state, change)?;
     replace_secrets(state, change, &disabled)?;
     merge(state, &change.ended)?;
     end_held(state, &change.disabled)?;

@@ -38,7 +38,7 @@ use crate::second_site::saved::SiteRoles;
 use crate::values::timestamp::{now, rfc3339};
 use images::{ALL, Contents, Listing, ManifestTarget};
 
-/// The exit status if the registry has lost a part of its images. The Helm chart does not repeat such an export.
+/// The exit status if the registry has lost a part of its images, or its quorum. The Helm chart does not repeat such an export.
 const EXIT_INCOMPLETE: u8 = 3;
 
 /// How often an export starts again because images were deleted in the meantime.
@@ -55,7 +55,7 @@ const ATTEMPTS: usize = 5;
 /// For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, unless it is Amazon's,
 /// AWS_ENDPOINT_URL.
 ///
-/// Exit status: 0 if the export is complete, 3 if the registry has lost some images, 1 or 4 if it failed.
+/// Exit status: 0 if the export is complete, 3 if the registry has lost some images or its quorum, 1 or 4 if it failed.
 ///
 /// Example: `flotilla export --everything /mnt/backup`
 #[derive(Debug, clap::Args)]
@@ -115,6 +115,8 @@ struct UnindexedExport {
     size_bytes: u64,
     /// A point in the history of the cluster that is no earlier than the listing.
     mark: String,
+    /// Whether the listing comes from a node without a quorum.
+    is_stale: bool,
 }
 
 impl Export {
@@ -156,7 +158,8 @@ impl Export {
 
     /// The id of the cluster; empty if this user may not see it.
     async fn cluster(&self) -> anyhow::Result<String> {
-        let answer = self.node.open(Method::GET, "/api/v1/cluster", |request| request).await?;
+        let answer =
+            self.node.open(Method::GET, "/api/v1/cluster", |request| request.timeout(api::RETRY_TIMEOUT)).await?;
         if answer.status() == StatusCode::FORBIDDEN {
             return Ok(String::new());
         }
@@ -203,7 +206,9 @@ impl Export {
             true => super::roles::fetch(&self.node).await.context("cannot read the roles of the follow documents")?,
             false => SiteRoles::default(),
         };
+        let stale_before = self.node.stale_responses();
         let mut listing = Listing::read(&self.node, &self.repository, None, Some(&target)).await?;
+        let is_stale = self.node.stale_responses() > stale_before;
         self.check_listing(archive, &listing, previous)?;
         if listing.is_torn {
             return Ok(None);
@@ -229,7 +234,7 @@ impl Export {
             |one: (Digest, u64)| !present.contains(&one) && !elsewhere.contains(&one) && !lost_blobs.contains(&one.0);
         ensure!(!listing.contents().any(is_gone), "blobs were deleted from {archive} during the export: run it again");
         let size_bytes = needed_bytes - lost_blobs.iter().map(|blob| listing.blobs[blob].1).sum::<u64>();
-        Ok(Some(UnindexedExport { listing, lost_blobs, size_bytes, mark }))
+        Ok(Some(UnindexedExport { listing, lost_blobs, size_bytes, mark, is_stale }))
     }
 
     /// Writes the documents of a revision, and notes the passwords and tokens that have ended, and the roles of the site.
@@ -322,7 +327,7 @@ impl Export {
     async fn finish(
         &self,
         archive: &Archive,
-        UnindexedExport { listing, lost_blobs, size_bytes, mark }: UnindexedExport,
+        UnindexedExport { listing, lost_blobs, size_bytes, mark, is_stale }: UnindexedExport,
         earlier: Option<Listing>,
         cluster: &str,
         branch: &Branch,
@@ -350,8 +355,8 @@ impl Export {
             ByteSize(size_bytes)
         ));
         let pruned = match self.keep {
-            Some(keep) => Some(prune(archive, Some(&branch.name), keep, false).await?),
-            None => None,
+            Some(keep) if !is_stale => Some(prune(archive, Some(&branch.name), keep, false).await?),
+            _ => None,
         };
         self.format.report(&serde_json::json!({
             "revision": revision,
@@ -359,12 +364,15 @@ impl Export {
             "written_bytes": size_bytes,
             "lost": lost,
             "pruned": pruned,
+            "stale": is_stale,
         }))?;
-        if lost == 0 {
-            return Ok(ExitCode::SUCCESS);
+        if is_stale {
+            complain("the node has no quorum, so this export may lack the newest changes: name other nodes with --url");
         }
-        complain(format_args!("{} could not be read, so some images are incomplete", counted(lost, "blob")));
-        Ok(ExitCode::from(EXIT_INCOMPLETE))
+        if lost > 0 {
+            complain(format_args!("{} could not be read, so some images are incomplete", counted(lost, "blob")));
+        }
+        Ok(if is_stale || lost > 0 { ExitCode::from(EXIT_INCOMPLETE) } else { ExitCode::SUCCESS })
     }
 }
 

@@ -14,6 +14,7 @@ mod restore;
 mod source;
 mod tag_order;
 mod tags;
+mod withdrawn;
 
 use std::process::ExitCode;
 
@@ -107,6 +108,9 @@ impl Import {
         let lineage = lineage::ask(&self.node, plan.source.annotation(MARK)).await?;
         plan.source.keeps_times = lineage.keeps_times;
         let is_own_history = lineage.has_mark == Some(true);
+        if self.everything && lineage.has_mark == Some(false) {
+            plan.documents.withdrawn = self.withdrawn_documents(&plan).await?;
+        }
         let continues = last.as_ref().is_some_and(|last| last.stage.is_running());
         match &last {
             Some(last) => self.fit_to_last_restore(&mut plan, last).await?,

@@ -75,7 +75,10 @@ async fn copy_blob(
 ) -> anyhow::Result<Copied> {
     let path = format!("/v2/{repository}/blobs/{digest}");
     api::with_retries(async || {
-        let open = async |method| node.open(method, &path, |request| request).await.map_err(Failure::Temporary);
+        let open = async |method| {
+            let opened = tokio::time::timeout(SILENCE, node.open(method, &path, |request| request)).await;
+            opened.context("the node does not answer").flatten().map_err(Failure::Temporary)
+        };
         let answer = open(Method::GET).await?;
         if answer.status() == StatusCode::NOT_FOUND {
             return Ok(Copied::Deleted);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -13,6 +14,8 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future, stream}
 use parking_lot::Mutex;
 use reqwest::header::{CONTENT_TYPE, LOCATION};
 use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::options::Import;
 use super::present::Present;
@@ -27,6 +30,12 @@ use crate::cli::progress::ProgressBar;
 use crate::registry::image::{Descent, Manifest, is_index};
 use crate::registry::oci::manifest_document::ManifestDocument;
 use crate::registry::oci::restore::Restore;
+
+/// How long an upload may neither send a piece nor get its response.
+const UPLOAD_SILENCE_MAX: Duration = Duration::from_secs(120);
+
+/// How long an upload may take while it makes progress.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// What became of a blob.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -247,13 +256,14 @@ registry.incomplete.lock().insert(repository.clone());
         put.map(drop).with_context(|| format!("cannot push {repository}@{digest}{advice}"))
     }
 
-    /// Sends a request to the registry here.
+    /// Sends a request to the registry here. If its node hangs, the next attempt goes to another.
     pub(super) async fn request(
         &self,
         method: Method,
         path: &str,
         fill: impl FnOnce(RequestBuilder) -> RequestBuilder,
     ) -> Result<Response, Failure> {
+        let fill = |request: RequestBuilder| fill(request.timeout(api::RETRY_TIMEOUT));
         let answer =
             async { api::succeeded(self.node.open(method, path, fill).await.map_err(Failure::Temporary)?).await };
         answer.await.map_err(|failure| match failure {
@@ -278,18 +288,30 @@ registry.incomplete.lock().insert(repository.clone());
             }
             let location = location(&started).map_err(Failure::Final)?;
             let Some(bytes) = source.provider.blob(repository, digest).await? else {
-                let cancelled = self.node.open(Method::DELETE, &location, |request| request).await;
+                let cancelled =
+                    self.node.open(Method::DELETE, &location, |request| request.timeout(api::RETRY_TIMEOUT)).await;
                 return cancelled.map(|_| PushedBlob::Nowhere).map_err(Failure::Temporary);
             };
             let interrupted = Arc::new(Mutex::new(None));
             let noted = interrupted.clone();
             let bytes = bytes.inspect_err(move |error| *noted.lock() = Some(error.to_string()));
+            let (sent, mut progress) = watch::channel(());
+            let sender = sent.clone();
+            let bytes = bytes.inspect_ok(move |_| sender.send_replace(()));
             let separator = if location.contains('?') { '&' } else { '?' };
             let upload = source.path(format!("{location}{separator}digest={digest}"), source.terms(None));
             let put = self.request(Method::PUT, &upload, |request| {
-                request.header(CONTENT_TYPE, "application/octet-stream").body(Body::wrap_stream(bytes))
+                request
+                    .header(CONTENT_TYPE, "application/octet-stream")
+                    .body(Body::wrap_stream(bytes))
+                    .timeout(UPLOAD_TIMEOUT)
             });
-            let put = put.await.map(|_| PushedBlob::Uploaded);
+            // `sent` keeps the channel open after the last piece.
+            let silence = async { while timeout(UPLOAD_SILENCE_MAX, progress.changed()).await.is_ok() {} };
+            let put = tokio::select! {
+                put = put => put.map(|_| PushedBlob::Uploaded),
+                () = silence => Err(Failure::Temporary(anyhow!("the upload of {digest} makes no progress"))),
+            };
             // Then the error of the upload would blame the wrong side.
             match interrupted.lock().take() {
                 Some(reason) => Err(Failure::Temporary(anyhow!("{} interrupted {digest}: {reason}", source.provider))),

@@ -14,7 +14,7 @@ use reqwest::{Method, RequestBuilder, StatusCode};
 use super::options::Import;
 use super::source::{ImportSource, WantedImage};
 use crate::api::blocks::BlockedTags;
-use crate::api::documents::{DocumentChanges, DocumentResult};
+use crate::api::documents::{DocumentChanges, DocumentResult, ListedVersion};
 use crate::api::status::ClusterStatus;
 use crate::cli::api::{self, Failure, GaveUp};
 use crate::cli::backup::layout::{BLOCK_TIMES, BLOCKED_TAGS, BLOCKS, DOCUMENTS, Descriptor, INDEX, Index, time_ms};
@@ -64,6 +64,8 @@ pub(super) struct ArchivedDocuments {
     pub(super) blocks: Vec<Document>,
     /// Empty without `--everything`.
     pub(super) others: Vec<Document>,
+    /// The documents of the registry that a restore deletes.
+    pub(super) withdrawn: Vec<ListedVersion>,
     /// Why the others cannot be read.
     damage: Option<anyhow::Error>,
 }
@@ -190,7 +192,11 @@ impl Import {
         for Document { name, text, .. } in &documents.blocks {
             self.apply_block(source, &documents, text).await.with_context(|| format!("cannot apply {name}"))?;
         }
-        let Some(entry) = &documents.all else { return Ok(true) };
+        let withdrawn = if source.is_restore { documents.withdrawn } else { Vec::new() };
+        let Some(entry) = &documents.all else {
+            self.delete_withdrawn(&withdrawn).await;
+            return Ok(true);
+        };
         roles::restore(&self.node, entry).await.context("cannot restore the roles of the follow documents")?;
         let applied = match documents.damage {
             Some(error) => Err(error.context("cannot read the documents")),
@@ -203,6 +209,8 @@ impl Import {
             }
             applied => applied?,
         }
+        self.delete_withdrawn(&withdrawn).await;
+        outdated.retain(|(account, _)| withdrawn.iter().all(|version| version.document != *account));
         // Last, because this user may be among them.
         for (account, revision) in outdated {
             ended::delete_outdated(&self.node, &account, revision).await;
@@ -229,7 +237,7 @@ impl Import {
         Ok(())
     }
 
-    /// Applies documents in one change, and prints the warnings about accounts, teams and secret files.
+    /// Applies documents in one change, and prints the warnings about accounts, teams, keys and secret files.
     async fn put_part(&self, source: &ImportSource, documents: Vec<Document>) -> anyhow::Result<()> {
         let text = join(documents.into_iter().map(|document| document.text));
         let fill = |request: RequestBuilder| {
@@ -252,7 +260,7 @@ impl Import {
             let name = &change.document;
             if change.result == DocumentResult::Skipped
                 || is_account_document(name)
-                || matches!(name.kind(), DocumentKind::Follow | DocumentKind::Hook)
+                || matches!(name.kind(), DocumentKind::Follow | DocumentKind::Hook | DocumentKind::Scanner)
             {
                 tell_warnings(change);
             }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
+use std::time::UNIX_EPOCH;
 
 use anyhow::Context as _;
 use flotilla_raft::restore::BackupId;
@@ -73,10 +74,15 @@ impl Import {
                     true => None,
                     false => self.conflict(source, &repository, &put, &current.digest).await?,
                 };
-                if reason.is_some() && !self.is_superseded(source, registry, &repository, &put, current.digest).await? {
+                // A rollback after the backup points at an image of an earlier export, so it is no conflict.
+                let is_later = current.pushed > Some(UNIX_EPOCH + Duration::from_millis(source.made_ms));
+                let may_stay =
+                    reason.is_some() || (source.is_restore && is_later && !self.overwrite && !self.keep_tags);
+                let stays = may_stay && self.is_superseded(source, registry, &repository, &put, current.digest).await?;
+                if !stays {
                     changed.conflicts.extend(reason.clone());
                 }
-                if self.keep_tags || reason.is_some() {
+                if self.keep_tags || stays || reason.is_some() {
                     present.entry(repository).or_default().insert(put.tag, current);
                     continue;
                 }
@@ -169,7 +175,7 @@ impl Import {
     /// Sends a transaction, and returns the reason if it is refused.
     async fn transact(&self, path: &str, body: &Transaction) -> anyhow::Result<Option<anyhow::Error>> {
         api::with_retries(async || {
-            let post = self.node.open(Method::POST, path, |request| request.json(body));
+            let post = self.node.open(Method::POST, path, |request| request.json(body).timeout(api::RETRY_TIMEOUT));
             match api::succeeded(post.await.map_err(Failure::Temporary)?).await {
                 Ok(_) => Ok(None),
                 Err(Failure::Final(reason)) => Ok(Some(reason)),
@@ -319,7 +325,8 @@ impl Import {
                 (Some(reason), [(repository, TagPut { tag, digest, .. })]) => {
                     // The answer to an earlier attempt may have been lost.
                     let path = format!("/v2/{repository}/manifests/{tag}");
-                    let now = self.node.open(Method::HEAD, &path, |request| request).await?;
+                    let now =
+                        self.node.open(Method::HEAD, &path, |request| request.timeout(api::RETRY_TIMEOUT)).await?;
                     match now.headers().get(DOCKER_CONTENT_DIGEST.as_str()).and_then(|now| now.to_str().ok()) {
                         Some(now) if now == digest.to_string() => changed.count += 1,
                         // A cache keeps working during a restore.
