@@ -378,6 +378,13 @@ fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
         found.retention = offer.retention_digests()?;
         found.ended = offer.registry.kind_revision(DocumentKind::Revocations)?;
     }
+    if offer.offers_scans() {
+        let keys = offer.scanner_keys()?;
+        found.scanner_key = keys.current;
+        if offer.has_accounts {
+            found.scanner = keys.document.text().ok();
+        }
+    }
     Ok(found)
 }
 

@@ -169,7 +169,7 @@ pub(crate) struct RetentionRules {
     except: Paths,
     /// If the document is a copy from another site: the repositories for which it counts.
     copied_for: Option<FollowScope>,
-    /// The rules of copies that reach beyond these repositories. They only decide about tags.
+    /// The rules of copies that reach beyond these repositories. Elsewhere, they keep tags, but delete none.
     narrowed: Vec<(FollowScope, TagRule)>,
     /// Tags that were imported after this time, in milliseconds since the Unix epoch, are left alone.
     imports_until_ms: Option<u64>,
@@ -241,6 +241,7 @@ impl RetentionRules {
         let mut merged = default.map(|default| Self::clone(default)).unwrap_or_default();
         let listed = std::mem::take(&mut merged.part).teams;
         let teams = delegation::of_retention(&listed, teams);
+        let shortest_ms = merged.space.retained.iter().filter_map(|retained| retained.history_ms).min();
         let mut marks = Vec::new();
         for Self { rules, scans, space, part, copied_for, .. } in documents {
             let Some(team) = part.name.as_deref().and_then(|name| teams.get(name)) else { continue };
@@ -252,26 +253,38 @@ impl RetentionRules {
                 if !team.paths.covers(retained.pattern()) {
                     continue;
                 }
-                if let Some(scope) = copied_for
-                    && !is_followed(retained.pattern())
-                {
-                    merged.narrowed.push((scope.clone(), rule.clone()));
-                    continue;
-                }
-                merged.rules.push(rule.clone());
                 // The longest history counts, so an owner's rule would override what an administrator has written. A
                 // document that counted before its team had owners keeps its say, or that step would erase images.
-                let without_say = Retained { history_ms: Some(Retained::NO_SAY), ..retained.clone() };
-                // A copy has none, or the other site could erase the history of this one.
-                let has_say =
-                    copied_for.is_none() && (retained.history_ms.is_some() || listed.get(&team.name).is_some());
-                merged.space.retained.push(if has_say { retained.clone() } else { without_say.clone() });
+                let mut has_say = retained.history_ms.is_some() || listed.get(&team.name).is_some();
+                let mut history_ms = retained.history_ms;
+                if copied_for.is_some() {
+                    // A copy can only undo a shorter history, or the other site could erase the history of this one.
+                    has_say &= shortest_ms.is_some_and(|shortest_ms| history_ms.is_none_or(|own| own > shortest_ms));
+                    history_ms = None;
+                }
+                if !has_say {
+                    history_ms = Some(Retained::NO_SAY);
+                }
+
+                let mut patterns = vec![retained.pattern()];
+                match copied_for {
+                    Some(scope) if !is_followed(retained.pattern()) => {
+                        merged.narrowed.push((scope.clone(), rule.clone()));
+                        patterns = covered_by(rule, scope);
+                        marks.extend(patterns.iter().map(|pattern| Retained::new(pattern, &rule.selected, history_ms)));
+                    }
+                    _ => {
+                        merged.rules.push(rule.clone());
+                        merged.space.retained.push(Retained { history_ms, ..retained.clone() });
+                    }
+                }
                 if has_say && team.owners.is_some() {
-                    marks.push(without_say);
+                    let without_say = |pattern| Retained::new(pattern, &rule.selected, Some(Retained::NO_SAY));
+                    marks.extend(patterns.into_iter().map(without_say));
                 }
             }
         }
-        // By these, apply knows where owners decide what is deleted.
+        // By these, apply knows where owners and narrowed rules decide what is deleted.
         merged.space.retained.extend(marks);
         merged
     }
@@ -348,8 +361,23 @@ impl RetentionRules {
         let narrowed = self.narrowed.iter().filter(|(scope, _)| scope.covers(repository.as_str()));
         let all = self.rules.iter().chain(narrowed.map(|(_, rule)| rule));
         let rules: Vec<_> = all.filter(|rule| rule.repositories.is_match(repository.as_str())).collect();
-        Kept::by(rules, self.imports_until_ms)
+        let mut kept = Kept::by(rules, self.imports_until_ms)?;
+        for (scope, rule) in &self.narrowed {
+            if !scope.covers(repository.as_str()) && rule.repositories.is_match(repository.as_str()) {
+                kept.rules.push(rule);
+            }
+        }
+        Some(kept)
     }
+}
+
+/// The patterns of a scope whose repositories a rule covers without exception.
+fn covered_by<'a>(rule: &TagRule, scope: &'a FollowScope) -> Vec<&'a str> {
+    let reach = FollowScope(vec![rule.repositories.as_str().to_owned()]);
+    let is_covered = |pattern: &&str| {
+        if pattern.ends_with("**") { reach.covers(pattern) } else { rule.repositories.is_match(pattern) }
+    };
+    scope.0.iter().map(String::as_str).filter(is_covered).collect()
 }
 
 impl WrittenScanRule {
@@ -456,6 +484,23 @@ mod tests {
 
     fn rules(text: &str) -> Result<RetentionRules, String> {
         RetentionRules::parse(&format!("kind: retention\nrules:\n{text}")).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_copy_keeps_tags_and_history_everywhere_but_only_deletes_where_it_was_followed() {
+        let default = "{kind: retention, delegations: [{name: pay, path: pay}], rules: [\
+                       {repositories: 'pay/new', tags: 'v*', keep_newest: 1}, \
+                       {repositories: 'pay/app', keep_newest: 1, history: 1h}]}";
+        let team = "{kind: retention, name: pay, rules: [{repositories: 'pay/**', keep_tags: ['v1'], history: 2h}]}";
+        let copy = crate::documents::retention_copy::marked(team, &FollowScope(vec!["pay/app".to_owned()]));
+        let [default, copy] = [default, &copy].map(|text| RetentionRules::parse(text).unwrap());
+        let merged = RetentionRules::merged(&[&default, &copy], &Teams::default());
+
+        let tag = |tag: &str| tag.parse::<Tag>().unwrap();
+        let unfollowed = merged.kept(&"pay/new".parse().unwrap()).unwrap();
+        assert!(unfollowed.for_tag(&tag("v1")).unwrap().includes(&tag("v1"), DAY));
+        assert!(unfollowed.for_tag(&tag("main")).is_none());
+        assert_eq!(merged.space.retained.last(), Some(&Retained::new("pay/app", &[], None)));
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub(crate) fn bare(text: &str) -> String {
 
 /// The text of a copy that counts for some repositories.
 pub(crate) fn marked(text: &str, scope: &FollowScope) -> String {
-    format!("{}{MARK}{}\n", bare(text), scope.0.join(","))
+    format!("{}\n{MARK}{}\n", without_mark(text).trim_end(), scope.0.join(","))
 }
 
 /// Makes the retention documents that somebody applies this site's own, even if they began as copies.
@@ -43,8 +43,7 @@ pub(crate) fn replacement_warning(registry: &Registry, document: &Document) -> R
     if scope_of(&current).is_none() || bare(&current) == bare(&document.text) {
         return Ok(None);
     }
-    let warning =
-        "this replaces the copy from another site, whose own rules count whenever it leads: apply it there, too";
+    let warning = "this replaces the copy from another site, whose own rules count while it leads: apply it there, too";
     Ok(Some(warning.to_owned()))
 }
 

@@ -40,11 +40,21 @@ pub(crate) struct ScannerDocument {
     /// Retired keys. Their scans still count, but they cannot add any.
     #[serde(default, deserialize_with = "or_empty", skip_serializing_if = "Vec::is_empty")]
     former_keys: Vec<String>,
+    /// The fingerprints of the keys that were removed from `former_keys`. They never count again.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
+    revoked: BTreeSet<Digest>,
 }
 
 impl Default for ScannerDocument {
     fn default() -> Self {
-        Self { kind: DocumentKind::Scanner.to_string(), key: None, login: None, former_keys: Vec::new() }
+        Self {
+            kind: DocumentKind::Scanner.to_string(),
+            key: None,
+            login: None,
+            former_keys: Vec::new(),
+            revoked: BTreeSet::new(),
+        }
     }
 }
 
@@ -53,6 +63,18 @@ impl ScannerDocument {
     pub(crate) fn retire_key(&mut self) {
         self.former_keys.extend(self.key.take());
         self.login = None;
+    }
+
+    /// Records keys as revoked, and removes all revoked ones.
+    fn revoke<'a>(&mut self, fingerprints: impl IntoIterator<Item = &'a Digest>) {
+        self.revoked.extend(fingerprints);
+        let is_revoked =
+            |pem: &String| PublicKey::parse(pem).is_ok_and(|key| self.revoked.contains(&key.fingerprint()));
+        self.former_keys.retain(|pem| !is_revoked(pem));
+        if self.key.as_ref().is_some_and(is_revoked) {
+            self.key = None;
+            self.login = None;
+        }
     }
 
     /// The text to store.
@@ -108,13 +130,13 @@ impl ScannerKeys {
         Ok(fingerprint)
     }
 
-    /// Whether this is the fingerprint of a former key.
+    /// Whether this is the fingerprint of a former or a revoked key.
     pub(crate) fn has_retired(&self, key: Digest) -> bool {
-        self.current != Some(key) && self.signers.contains_key(&key)
+        self.document.revoked.contains(&key) || (self.current != Some(key) && self.signers.contains_key(&key))
     }
 
     /// What to store for a new version of the document. An old file must neither let a retired key log in again, nor drop
-    /// the current one.
+    /// the current one. A former key that it lacks is revoked.
     pub(crate) fn successor(&self, new: &Self) -> Result<ScannerDocument, InvalidDocument> {
         if new.current.is_some_and(|key| self.has_retired(key)) {
             return Err(InvalidDocument("scanner: its key has been retired; leave this document out".to_owned()));
@@ -123,6 +145,8 @@ impl ScannerKeys {
         if self.current.is_some_and(|key| !new.signers.contains_key(&key)) {
             document.former_keys.extend(self.document.key.clone());
         }
+        let removed = self.signers.keys().filter(|key| self.has_retired(**key) && !new.signers.contains_key(key));
+        document.revoke(removed.chain(&self.document.revoked));
         Ok(document)
     }
 
@@ -143,7 +167,19 @@ impl ScannerKeys {
                 }
             }
         }
+        merged.revoke(self.document.revoked.union(&backup.document.revoked));
         merged
+    }
+
+    /// Adds what the site that leads knows. If this site has a key of its own, it only takes the revocations: the other
+    /// site's key would count as retired here.
+    pub(crate) fn following(&self, leader: &Self) -> ScannerDocument {
+        if self.current.is_none_or(|key| leader.current == Some(key) || leader.has_retired(key)) {
+            return self.merged_with(leader);
+        }
+        let mut document = self.document.clone();
+        document.revoke(&leader.document.revoked);
+        document
     }
 }
 

@@ -3,6 +3,7 @@
 //! A document is only deleted here if the other site had exactly this version, so this site's own documents stay.
 
 mod retention;
+mod scanner;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,6 +77,8 @@ pub(super) struct UncopiedDocuments {
     pub(super) refused_robots: Vec<(DocumentName, String)>,
     /// Those that were deleted there before their texts could be fetched.
     vanished: Vec<DocumentName>,
+    /// Whether the other site's scanner has a key that is unknown here.
+    pub(super) lacks_scanner_key: bool,
 }
 
 impl DocumentCopier {
@@ -84,6 +87,7 @@ impl DocumentCopier {
         UncopiedDocuments {
             unreadable: self.uncopied.unreadable.iter().take(TEXTS_MAX).cloned().collect(),
             refused_robots: self.uncopied.refused_robots.iter().take(TEXTS_MAX).cloned().collect(),
+            lacks_scanner_key: self.uncopied.lacks_scanner_key,
             vanished: self.uncopied.vanished.iter().take(TEXTS_MAX).cloned().collect(),
         }
     }
@@ -261,6 +265,7 @@ impl CopyRound<'_> {
         let mut uncopied = self.put_all(&wanted, &listed, &copies, Selection::Everything).await?;
         self.delete(deleted_blocks, &listed).await?;
         self.copy_retention(&listed, &mut uncopied).await?;
+        self.copy_scanner_keys(&listed, &mut uncopied).await?;
 
         // The next round would replace or delete whatever is recorded as a copy, and nobody here could change it.
         let mut copied = listed.digests;
@@ -362,7 +367,7 @@ impl CopyRound<'_> {
         }
         // These come last, because owners can take a name as soon as the rules at their own site no longer have it.
         let refused_robots = self.put_team_robots(team_robots, listed, copies).await?;
-        Ok(UncopiedDocuments { unreadable, refused_robots, vanished })
+        Ok(UncopiedDocuments { unreadable, refused_robots, vanished, lacks_scanner_key: false })
     }
 
     /// Fetches the other site's versions of some documents, as far as they still exist.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _};
-use flotilla_raft::{Actor, DocumentKind, DocumentName, Place, Provenance, actor, level};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, Place, Provenance, SCANS, actor, level};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
 use super::offer::Offer;
@@ -12,6 +12,7 @@ use super::protocol::{EndedByOwners, SourceEnded, SourceOrigin};
 use crate::documents::account::team_in;
 use crate::documents::block::Block;
 use crate::documents::revocations::{revocations_name, shown_text};
+use crate::documents::scanner::ScannerKeys;
 use crate::documents::source::{for_another_site, keeping_source, original_source_in, without_source};
 use crate::documents::{readable, retention_copy};
 
@@ -46,7 +47,19 @@ impl Offer {
         let accounts = self.accounts_revision()?;
         let retention =
             if self.offers_retention() { self.registry.kind_revision(DocumentKind::Retention)? } else { 0 };
-        Ok(blocks.max(ended).max(accounts).max(retention))
+        let scanner = if self.offers_scans() { self.registry.kind_revision(DocumentKind::Scanner)? } else { 0 };
+        Ok(blocks.max(ended).max(accounts).max(retention).max(scanner))
+    }
+
+    /// Whether the results of the scanner are followed, by a site that can use them.
+    pub(crate) fn offers_scans(&self) -> bool {
+        self.scope.covers(SCANS) && self.level >= level::SCANNER
+    }
+
+    /// The keys of this site's scanner.
+    pub(crate) fn scanner_keys(&self) -> Result<ScannerKeys, StorageError> {
+        let text = self.stored_text(&DocumentName::default_of(DocumentKind::Scanner))?;
+        Ok(text.and_then(|text| ScannerKeys::parse(&text).ok()).unwrap_or_default())
     }
 
     fn offers_retention(&self) -> bool {
@@ -63,7 +76,7 @@ impl Offer {
         if !self.offers_retention_of(name) {
             return Ok(None);
         }
-        Ok(self.stored_text(name)?.map(|text| retention_copy::bare(&text)))
+        Ok(self.stored_text(name)?.map(|text| for_another_site(name, text)))
     }
 
     /// The digests of the retention documents of teams; `None` if these are not offered.
@@ -71,7 +84,7 @@ impl Offer {
         let mut digests = BTreeMap::new();
         for name in self.registry.document_names_of(DocumentKind::Retention)? {
             if let Some(text) = self.retention_text(&name)? {
-                digests.insert(name, text_digest(&text));
+                digests.insert(name.clone(), content_digest(&name, &text));
             }
         }
         Ok(self.offers_retention().then_some(digests))
@@ -207,7 +220,7 @@ impl Offer {
 
     /// Whether the history of a document has a version with this digest.
     pub(crate) fn has_had_document(&self, name: &DocumentName, digest: Digest) -> Result<bool, StorageError> {
-        if !self.offers_document(name) {
+        if !self.offers_document(name) && !self.offers_retention_of(name) {
             return Ok(false);
         }
         let mut before = None;
@@ -338,6 +351,9 @@ pub(crate) fn content_digest(name: &DocumentName, text: &str) -> Digest {
         && let Ok(block) = Block::parse(text)
     {
         return text_digest(&block.without_former_tags().text());
+    }
+    if name.kind() == DocumentKind::Retention {
+        return text_digest(&retention_copy::bare(text));
     }
     text_digest(&without_source(text))
 }

@@ -92,6 +92,12 @@ impl SecondSites {
                           what this site has: the robot is then copied";
             found.push(Problem::new(ProblemKind::DocumentIneffective, robot, message, remedy));
         }
+        if contact.lacks_scanner_key {
+            let message = format!("the scans that {name} copies do not count, because their key is unknown here");
+            let remedy =
+                "Run `flotilla scanner retire-key` here, and give this site the Secret or key file of the other one";
+            found.push(Problem::new(ProblemKind::DocumentIneffective, "scanner/default", message, remedy));
+        }
         let difference_ms = contact.clock_ahead_ms.unsigned_abs();
         if difference_ms >= CLOCKS_DIFFER_MS {
             let direction = if contact.clock_ahead_ms > 0 { "ahead" } else { "behind" };

@@ -504,6 +504,13 @@ pub(crate) struct SourceDocuments {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = Option<BTreeMap<String, String>>))]
     pub(crate) retention: Option<BTreeMap<DocumentName, Digest>>,
+    /// The fingerprint of the scanner's key, if its scans are followed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
+    pub(crate) scanner_key: Option<Digest>,
+    /// The document `scanner`, if its scans and the accounts are followed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) scanner: Option<String>,
     /// The revision at which a secret was last revoked.
     #[serde(default)]
     pub(crate) ended: u64,

@@ -4,13 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use chaos_tests::client::Way;
+use chaos_tests::client::{Method, Way};
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::fixture::{add, on_own_cluster};
 use chaos_tests::image::{Image, sha256};
 use serde_json::{Value, json};
 
-use crate::fixture::{SOON, block_on, flotilla, push_small, tags_of};
+use crate::fixture::{SOON, block_on, flotilla, push_small, tags_of, want};
 
 /// One node with the image `app:v1`, and an archive with its backup.
 struct Disaster<'a> {
@@ -154,6 +154,76 @@ fn an_import_finishes_although_the_backup_replaces_its_account() -> Result<()> {
 }
 
 #[test]
+fn the_login_of_an_import_ends_with_its_account() -> Result<()> {
+    with_backup(async |it| {
+        it.cluster.node_mut(0).set_argument("--auth", "required");
+        it.restart(|_| Ok(())).await?;
+        let root = it.cluster.client().logged_in("root", &add(it.cluster, &["user", "add", "root", "--admin"]).await?);
+        add(it.cluster, &["user", "add", "other"]).await?;
+        let key = "flotilla-restore-1";
+        let start = json!({
+            "backup": {"branch": "x", "revision": 1},
+            "made_ms": 1,
+            "key": sha256(key.as_bytes()),
+            "is_forced": true,
+            "is_rehearsal": false,
+        });
+        want(&root, Method::POST, "/api/v1/restore", &[], start.to_string(), &[200]).await?;
+        for (user, status) in [("other", 200), ("root", 401)] {
+            it.succeeds(&format!("user delete {user} --yes"), "").await?;
+            it.cluster.client().logged_in("root", key).get("/api/v1/documents").await?.expect(&[status])?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_restore_keeps_a_later_rollback_to_an_image_of_an_earlier_backup() -> Result<()> {
+    with_backup(async |it| {
+        push_small(it.cluster, "app", "v1").await?;
+        it.succeeds("export --everything @archive", "").await?;
+        it.reinstall().await?;
+        it.cluster.client().push("app", "v1", &it.image, Way::Put).await?;
+        it.succeeds("import --everything @archive", "app:v1 stays").await?;
+        ensure!(it.cluster.client().manifest("app", "v1").await?.body == it.image.manifest);
+        Ok(())
+    })
+}
+
+#[test]
+fn neither_a_backup_nor_an_old_file_brings_back_a_revoked_key_of_the_scanner() -> Result<()> {
+    with_backup(async |it| {
+        it.succeeds("scanner init --key-file @stolen", "").await?;
+        it.succeeds("export --everything @archive", "").await?;
+        let path = "/api/v1/documents/scanner/default";
+        fs::write(it.folder.join("old.yaml"), it.cluster.client().get(path).await?.body)?;
+        it.succeeds("scanner retire-key", "").await?;
+        it.cluster.client().apply("{kind: scanner}").await?;
+
+        it.succeeds("import --everything @archive", "revoked for good").await?;
+        it.fails("apply -f @old.yaml", "has been retired").await?;
+        it.fails("scanner init --key-file @stolen", "has been retired").await?;
+        ensure!(!it.cluster.client().get(path).await?.expect(&[200])?.text().contains("PUBLIC KEY"));
+        it.succeeds("scanner init --key-file @new", "").await
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_backup_without_a_quorum_fails_and_prunes_nothing() -> Result<()> {
+    block_on(on_own_cluster(Options::default(), async |cluster| {
+        let (image, _) = push_small(cluster, "app", "v1").await?;
+        let it = Disaster { folder: cluster.folder().to_owned(), cluster, image };
+        it.succeeds("export @archive", "").await?;
+        it.cluster.node(1).kill();
+        it.cluster.node(2).kill();
+        it.fails("export --keep 1 @archive", "may lack the newest changes").await?;
+        ensure!(it.branches().await?.len() == 2);
+        Ok(())
+    }))
+}
+
+#[test]
 fn a_restore_that_has_tried_everything_ends_and_can_be_completed_later() -> Result<()> {
     with_backup(async |it| {
         let layer = it.folder.join("archive/blobs").join(sha256(&it.image.blobs[1]).replace(':', "/"));
@@ -277,12 +347,20 @@ fn on_an_older_disk_the_backup_wins_over_what_git_had_applied_before() -> Result
         };
         let snapshot = it.folder.join("snapshot");
         apply(1).await?;
+        it.cluster
+            .client()
+            .apply("{kind: access, rules: [{who: [anonymous], may: pull, repositories: [app]}]}")
+            .await?;
         it.restart(|disk| copy(disk, &snapshot)).await?;
+        it.succeeds("delete access/default --yes", "").await?;
         apply(2).await?;
         it.succeeds("export --everything @archive", "").await?;
         it.restart(|disk| it.cluster.node(0).wipe().and_then(|()| copy(&snapshot, disk))).await?;
+        it.cluster.client().apply("{kind: robot, name: later, tokens: []}").await?;
         for count in [2, 3] {
             it.succeeds("import --restore @archive", "").await?;
+            it.cluster.client().get("/api/v1/documents/access/default").await?.expect(&[404])?;
+            it.succeeds("get robot/later", "").await?;
             it.succeeds("get retention/default", &format!("keep_newest: {count}")).await?;
             apply(3).await?;
         }

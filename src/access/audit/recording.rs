@@ -83,8 +83,12 @@ impl AuditLog {
 
     /// Notes until when other sites have led. Does blocking I/O.
     fn note_other_sites(&self, consensus: &Consensus) -> anyhow::Result<()> {
-        for record in consensus.registry().follows()?.iter().filter(|record| record.has_taken_over()) {
-            self.0.gaps.add(Gap::new(GapCause::OtherSite, "", 0, record.since_ms));
+        for record in consensus.registry().follows()? {
+            if record.has_taken_over() {
+                self.0.gaps.add(Gap::new(GapCause::OtherSite, "", 0, record.since_ms));
+            } else if record.role.copies() || record.advanced > 0 {
+                self.0.gaps.add(Gap::new(GapCause::OtherSite, "", 0, record.reached_ms));
+            }
         }
         Ok(())
     }

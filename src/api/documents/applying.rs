@@ -459,9 +459,15 @@ fn keep_scanner_keys(in_force: &ScannerKeys, document: &mut Document, terms: Ter
     let merged = if terms.is_restored { in_force.merged_with(&new) } else { in_force.successor(&new)? };
     if merged != new.document {
         document.text = merged.text()?;
-        document
-            .warnings
-            .push("this registry knew other keys, and keeps them so that their scans still count".to_owned());
+        let stored = ScannerKeys::parse(&document.text)?.signers;
+        if stored.keys().any(|key| !new.signers.contains_key(key)) {
+            let warning = "this registry knew other keys, and keeps them so that their scans still count";
+            document.warnings.push(warning.to_owned());
+        }
+        if new.signers.keys().chain(in_force.signers.keys()).any(|key| !stored.contains_key(key)) {
+            let warning = "a key that is removed from former_keys is revoked for good, and its scans do not count";
+            document.warnings.push(warning.to_owned());
+        }
     }
     Ok(())
 }

@@ -134,10 +134,17 @@ impl Explain {
                 explanation.policies.iter().flat_map(|policy| policy.findings.iter().map(move |one| (policy, one)));
             let found = found.filter(|(_, finding)| (finding.effect == Effect::Deny) == denies);
             // A rule that objects says more than the lack of one that approves.
-            found.min_by_key(|(_, finding)| finding.rule.is_none())
+            found.min_by_key(|(policy, finding)| (policy.mode == Mode::Enforce, finding.rule.is_none()))
         };
         match (explanation.allowed, objecting(!explanation.allowed)) {
             (true, None) => format!("{image} may run in namespace {namespace}."),
+            (true, Some((policy, finding))) if policy.mode == Mode::Enforce => {
+                format!(
+                    "{image} may run in namespace {namespace}. Policy {} warns: {}.",
+                    policy.name,
+                    objection(finding)
+                )
+            }
             (true, Some((policy, finding))) => format!(
                 "{image} may run, but only because policy {} is in {} mode. Enforced, it would be denied: {}.",
                 policy.name,

@@ -89,7 +89,10 @@ fn image_answer(explanation: &Explanation, host: &str) -> Markup {
     }
     let is_local = explanation.reference.as_ref().is_some_and(|name| name.split('/').next() == Some(host));
     let has_findings = explanation.policies.iter().any(|policy| !policy.findings.is_empty());
+    let is_enforced =
+        explanation.policies.iter().all(|policy| policy.mode == Mode::Enforce || policy.findings.is_empty());
     let (tone, verdict) = match (explanation.allowed, has_findings) {
+        (true, true) if is_enforced => (Tone::Warning, "may run, with a warning"),
         (true, true) => (Tone::Warning, "may run, but only because a policy does not enforce its rules"),
         (true, false) => (Tone::Good, "may run"),
         (false, _) => (Tone::Bad, "may not run"),

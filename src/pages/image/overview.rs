@@ -146,7 +146,7 @@ fn verdict(explanation: &Explanation, namespace: &str) -> String {
         format!("It may not run in {namespace}.")
     } else if explanation.policies.is_empty() {
         format!("No policy covers the namespace {namespace}.")
-    } else if explanation.policies.iter().any(|policy| !policy.findings.is_empty()) {
+    } else if explanation.policies.iter().any(|policy| policy.mode != Mode::Enforce && !policy.findings.is_empty()) {
         format!("It may run in {namespace}, but only because a policy does not enforce its rules.")
     } else {
         format!("It may run in {namespace}.")

@@ -1,4 +1,4 @@
-//! Copies the retention documents of teams, unless this site has its own.
+//! Copies the retention documents of teams, unless this site has applied its own since the last switch.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,15 @@ use crate::documents::{parse_stored, retention_copy};
 use crate::process::blocking::blocking;
 use crate::second_site::error::FollowError;
 use crate::second_site::offer::Offer;
-use crate::second_site::protocol::{SourceDocuments, TEXTS_MAX};
+use crate::second_site::protocol::{FormerItems, SourceDocuments, TEXTS_MAX};
 
 /// How the copies here differ from the documents of the other site.
 #[derive(Default)]
 struct OutdatedCopies {
     wanted: Vec<DocumentName>,
     deleted: Vec<DocumentName>,
+    /// This site's documents from before a switch that the other site lacks. It may have deleted them, or never got them.
+    unlisted: Vec<(DocumentName, Digest)>,
 }
 
 impl CopyRound<'_> {
@@ -28,7 +30,17 @@ impl CopyRound<'_> {
     ) -> Result<(), FollowError> {
         let Some(theirs) = listed.retention.clone() else { return Ok(()) };
         let here = self.here.clone();
-        let OutdatedCopies { wanted, deleted } = blocking(move || outdated_copies(&here, theirs)).await??;
+        let switched_at = if self.record.lead().number > 0 { self.record.since } else { 0 };
+        let OutdatedCopies { wanted, mut deleted, unlisted } =
+            blocking(move || outdated_copies(&here, theirs, switched_at)).await??;
+        for part in unlisted.chunks(TEXTS_MAX) {
+            let answers = self.link.has_had(&FormerItems { images: Vec::new(), documents: part.to_vec() }).await?;
+            for ((name, _), has_had) in part.iter().zip(answers.documents) {
+                if has_had {
+                    deleted.push(name.clone());
+                }
+            }
+        }
         self.delete(deleted, listed).await?;
         for names in wanted.chunks(TEXTS_MAX) {
             let mut texts = self.link.documents(names).await?.texts;
@@ -47,18 +59,25 @@ impl CopyRound<'_> {
     }
 }
 
-/// Does blocking I/O.
-fn outdated_copies(here: &Offer, mut theirs: BTreeMap<DocumentName, Digest>) -> Result<OutdatedCopies, StorageError> {
+/// This site's own documents from before the revision `switched_at` give way, too. Does blocking I/O.
+fn outdated_copies(
+    here: &Offer,
+    mut theirs: BTreeMap<DocumentName, Digest>,
+    switched_at: u64,
+) -> Result<OutdatedCopies, StorageError> {
     let mut found = OutdatedCopies::default();
     for (name, digest) in here.retention_digests()?.unwrap_or_default() {
         let their_digest = theirs.remove(&name);
-        let scope = retention_copy::scope_of(&here.stored_text(&name)?.unwrap_or_default());
-        // Otherwise it is this site's own, or comes from a third site.
-        let Some(scope) = scope.filter(|scope| scope.overlaps(&here.scope)) else { continue };
-        if their_digest.is_none() {
-            found.deleted.push(name);
-        } else if their_digest != Some(digest) || scope != here.scope {
-            found.wanted.push(name);
+        let Some((revision, version)) = here.registry.document_version(&name, None)? else { continue };
+        match retention_copy::scope_of(&version.text.unwrap_or_default()) {
+            // It comes from a third site.
+            Some(scope) if !scope.overlaps(&here.scope) => {}
+            Some(_) if their_digest.is_none() => found.deleted.push(name),
+            Some(scope) if their_digest != Some(digest) || scope != here.scope => found.wanted.push(name),
+            Some(_) => {}
+            None if revision >= switched_at || their_digest == Some(digest) => {}
+            None if their_digest.is_none() => found.unlisted.push((name, digest)),
+            None => found.wanted.push(name),
         }
     }
     found.wanted.extend(theirs.into_keys().filter(|name| here.offers_retention_of(name)));

@@ -24,6 +24,10 @@ fn robot(name: &str, team: Option<&str>, digit: &str) -> String {
     format!("{{kind: robot, name: {name}, {team}tokens: [{{sha256: '{}'}}]}}", digit.repeat(64))
 }
 
+fn retention(team: &str, count: u8) -> String {
+    format!("{{kind: retention, name: {team}, rules: [{{repositories: '{team}/**', keep_newest: {count}}}]}}")
+}
+
 /// Waits until a request for a document has this status. Returns the body.
 async fn document_when(site: &Client, name: &str, status: u16) -> Result<String> {
     let path = format!("/api/v1/documents/{name}");
@@ -102,9 +106,6 @@ fn a_teams_retention_is_copied_for_the_followed_repositories_unless_the_site_has
     on_sites(async |a, b| {
         let there = a.client();
         let here = b.client();
-        let retention = |team: &str, count: u8| {
-            format!("{{kind: retention, name: {team}, rules: [{{repositories: '{team}/**', keep_newest: {count}}}]}}")
-        };
         for tag in ["v1", "v2"] {
             push_small(a, "pay/prod/app", tag).await?;
             push_small(b, "pay/local", tag).await?;
@@ -131,6 +132,35 @@ fn a_teams_retention_is_copied_for_the_followed_repositories_unless_the_site_has
         ensure!(tags_of(&here, "pay/prod/app").await? == ["v2"]);
         ensure!(tags_of(&here, "pay/local").await? == ["v1", "v2"]);
         Ok(())
+    })
+}
+
+#[test]
+fn a_former_primary_takes_over_what_became_of_its_retention_documents_and_of_the_scanners_key() -> Result<()> {
+    on_sites(async |a, b| {
+        let key = |name: &str| a.folder().join(name).display().to_string();
+        for document in [TEAMS.to_owned(), retention("pay", 1), retention("web", 1)] {
+            a.client().apply(&document).await?;
+        }
+        for site in [a, b] {
+            succeeds(site, &["scanner", "init", "--key-file", &key("old")]).await?;
+        }
+        pair(a, b, "accounts: true").await?;
+        document_when(&b.client(), "retention/web", 200).await?;
+        succeeds(a, &["follow", "hand-over"]).await?;
+
+        b.client().apply(&retention("web", 7)).await?;
+        b.client().delete("/api/v1/documents/retention/pay").await?.expect(&[200])?;
+        succeeds(b, &["scanner", "retire-key"]).await?;
+        succeeds(b, &["scanner", "init", "--key-file", &key("new")]).await?;
+        let keys = document_when(&b.client(), "scanner/default", 200).await?;
+        document_when(&a.client(), "retention/pay", 404).await?;
+        until_ok(SOON, "both changes are copied", async || {
+            ensure!(document_when(&a.client(), "retention/web", 200).await?.starts_with(&retention("web", 7)));
+            ensure!(document_when(&a.client(), "scanner/default", 200).await? == keys);
+            Ok(())
+        })
+        .await
     })
 }
 
@@ -177,6 +207,8 @@ fn an_owner_creates_robots_and_rules_only_at_the_site_that_leads() -> Result<()>
         let document = format!("{{kind: follow, name: a, urls: {:?}, credentials_file: a, accounts: true}}", a.urls());
         admin_here.apply(&document).await?;
         document_when(&admin_here, "robot/pay.ci", 200).await?;
+        let audit = admin_here.get("/api/v1/audit").await?.expect(&[200])?.text();
+        ensure!(audit.contains("other_site"), "{audit}");
 
         let lead_here = b.client().logged_in("lead", &lead_password);
         let rule = "{kind: access, name: pay, rules: [{who: ['user:lead'], may: push, repositories: ['pay/**']}]}";

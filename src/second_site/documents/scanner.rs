@@ -1,0 +1,41 @@
+//! Keeps the scanner's keys in step with the other site, whose scans only count here if their key is known.
+
+use super::{CopyRound, UncopiedDocuments};
+use crate::documents::parse_stored;
+use crate::documents::scanner::ScannerKeys;
+use crate::process::blocking::blocking;
+use crate::second_site::error::FollowError;
+use crate::second_site::protocol::SourceDocuments;
+
+impl CopyRound<'_> {
+    /// Repeats the rotations and revocations of the other site, if accounts are copied. Notes if its key stays unknown.
+    pub(super) async fn copy_scanner_keys(
+        &self,
+        listed: &SourceDocuments,
+        uncopied: &mut UncopiedDocuments,
+    ) -> Result<(), FollowError> {
+        if !self.here.offers_scans() {
+            return Ok(());
+        }
+        let here = self.here.clone();
+        let their_text = listed.scanner.clone();
+        let read = move || {
+            let own = here.scanner_keys()?;
+            let theirs = their_text.and_then(|text| ScannerKeys::parse(&text).ok());
+            let merged = match theirs {
+                Some(theirs) if here.has_accounts && !own.signers.is_empty() => own.following(&theirs),
+                _ => own.document.clone(),
+            };
+            if merged == own.document {
+                return anyhow::Ok((own, Vec::new()));
+            }
+            let text = merged.text()?;
+            Ok((ScannerKeys::parse(&text)?, parse_stored(&text)?))
+        };
+        let (keys, changed) = blocking(read).await??;
+        let is_unknown = listed.scanner_key.is_some_and(|key| !keys.signers.contains_key(&key));
+        // A site that has never had a key does not rely on scans.
+        uncopied.lacks_scanner_key = is_unknown && !keys.signers.is_empty();
+        self.put(changed, listed).await
+    }
+}
