@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_raft::names::SCANS;
 use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _};
-use flotilla_raft::{Actor, DocumentKind, DocumentName, Place, Provenance, SCANS, actor, level};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, Place, Provenance, actor, level};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
 use super::offer::Offer;

@@ -10,6 +10,7 @@ use crate::admission::explain::{
 use crate::cli::api::Query;
 use crate::cli::image_names;
 use crate::documents::image_reference::without_scheme;
+use crate::documents::policy::Mode;
 use crate::values::escape;
 use crate::values::name::looks_like_host;
 

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use super::{parameter, sentence, with_full_stop};
 use crate::admission::explain::{Explanation, explained};
 use crate::api::access::{ExplainedAccess, explain};
+use crate::documents::policy::Mode;
 use crate::http::error::HttpError;
 use crate::node::Node;
 use crate::pages::addresses::host;

@@ -10,6 +10,7 @@ use super::reports::{self, unverified};
 use super::{ImagePage, chart, first_of, folded_commands};
 use crate::admission::explain::{Explanation, explained};
 use crate::documents::access::Permission;
+use crate::documents::policy::Mode;
 use crate::http::error::HttpError;
 use crate::pages::addresses::in_query;
 use crate::pages::ui::{self, ago, ago_at, capitalized, limited};

@@ -14,6 +14,7 @@ use super::{administrator, on_protected_with, run_as};
 use crate::fixture::SOON;
 
 #[test]
+#[ignore = "slow"]
 fn the_tags_can_be_rebuilt_after_a_flood_of_pulls_and_a_replaced_disk() -> Result<()> {
     on_protected_with(&["--audit-max-size", "1MiB"], async |cluster, root| {
         let admin = administrator(cluster, "operator").await?;

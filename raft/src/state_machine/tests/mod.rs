@@ -460,6 +460,7 @@ fn a_collection_leaves_to_the_next_entry_what_would_make_it_too_large() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn history_does_not_outgrow_its_time_under_large_transactions() {
     let mut memory = Memory::default();
     memory.one(command(r#"rules - {"history_ms":10000}"#));

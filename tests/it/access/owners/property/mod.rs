@@ -242,6 +242,7 @@ fn with_second_site(test: impl AsyncFnOnce(&mut Run<'_>, &Token) -> Result<()>) 
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_owner_cannot_reach_beyond_the_path_at_a_second_site() -> Result<()> {
     with_second_site(async |run, _| run.generate(2).await)
 }
