@@ -29,6 +29,9 @@ const BEHIND_MAX: Duration = Duration::from_millis(400);
 /// waits of a read are divided by that number, up to this one. Otherwise every rollout would cause races across zones.
 const SHARES_MAX: usize = 64;
 
+/// How many layers a client pulls at once. A holder is still busy when the clients here only wait for their last one.
+const PARALLEL_LAYERS: usize = 3;
+
 /// How many bytes a race moves with each node at most.
 const RACE_BYTES: u64 = 4 << 20;
 
@@ -70,24 +73,37 @@ pub(super) struct WaitBudget {
     /// A node that was chosen although it was not fit is the best that there is.
     fitness_at_start: Fitness,
     behind: Duration,
-    /// The most transfers that this node has had during a read. See [`SHARES_MAX`].
+    /// How far it is behind its share of the expected rate.
+    behind_share: Duration,
+    /// Among how many transfers the other node probably shares its link.
     shares: usize,
 }
 
 impl WaitBudget {
     pub(super) fn new(blobs: &Blobs, peer: NodeId, kind: RaceKind) -> Self {
         let fitness_at_start = blobs.consensus().fitness_of(peer);
-        Self { blobs: blobs.clone(), peer, kind, fitness_at_start, behind: Duration::ZERO, shares: 1 }
+        Self {
+            blobs: blobs.clone(),
+            peer,
+            kind,
+            fitness_at_start,
+            behind: Duration::ZERO,
+            behind_share: Duration::ZERO,
+            shares: 1,
+        }
     }
 
     /// Records how many bytes a wait has brought. Starts a race if the transfer is held up.
     pub(super) fn spend(&mut self, waited: Duration, bytes: usize) {
         let earned = Duration::from_secs_f64(bytes as f64 / EXPECTED_RATE);
         if matches!(self.kind, RaceKind::Read(..)) {
-            self.shares = Transfer::count().clamp(self.shares, SHARES_MAX);
+            let transfers = Transfer::count().max(1);
+            self.shares = self.shares.clamp(transfers, transfers * PARALLEL_LAYERS).min(SHARES_MAX);
         }
-        self.behind = (self.behind + waited / self.shares as u32).saturating_sub(earned).min(2 * BEHIND_MAX);
-        if self.behind >= BEHIND_MAX {
+        let after = |behind: Duration, waited| behind.saturating_add(waited).saturating_sub(earned).min(2 * BEHIND_MAX);
+        self.behind = after(self.behind, waited);
+        self.behind_share = after(self.behind_share, waited / self.shares as u32);
+        if self.behind_share >= BEHIND_MAX {
             self.blobs.challenge(self.peer, self.kind.clone());
         }
     }

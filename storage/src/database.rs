@@ -1,6 +1,7 @@
 //! A wrapper around sled. It keeps sled's settings in one place, converts its panics into errors, and closes the
 //! database after the first error.
 
+use std::fs::File;
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -26,7 +27,10 @@ const ROWS_PER_EPOCH_FLUSH: usize = 64;
 /// How many times the deletion of a directory is retried.
 const REMOVE_RETRIES: usize = 50;
 
-/// The pause before another attempt to open a database or to delete its directory.
+/// How many times a failed batch is repeated before the database is closed.
+const BATCH_RETRIES: usize = 3;
+
+/// The pause before another attempt to open a database, to write a batch or to delete a directory.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// The function from [`set_failure_hook`].
@@ -49,6 +53,8 @@ pub(crate) struct Database {
     // `None` only while dropping.
     db: Option<sled::Db>,
     path: PathBuf,
+    /// A second descriptor of sled's file.
+    file: File,
     failure: OnceLock<StorageError>,
 }
 
@@ -76,7 +82,8 @@ impl Database {
         };
         // sled creates its files without syncing their directory.
         durable_file::sync_folder(path)?;
-        Ok(Database { db: Some(db), path: path.to_path_buf(), failure: OnceLock::new() })
+        let file = File::open(path.join("db")).map_err(|error| StorageError::io(path, error))?;
+        Ok(Database { db: Some(db), path: path.to_path_buf(), file, failure: OnceLock::new() })
     }
 
     /// Runs sled code. An error or a panic closes this database permanently.
@@ -100,11 +107,35 @@ impl Database {
     /// sled leaves replaced pages to crossbeam's epochs, which free a few on every 128th access. A batch is one access,
     /// no matter how many rows it has, so a node that writes more than it reads would use more and more memory.
     pub(crate) fn apply(&self, doing: &'static str, batch: sled::Batch, rows: usize) -> Result<(), StorageError> {
-        self.run(doing, |db| db.apply_batch(batch))?;
+        self.run(doing, |db| {
+            db.apply_batch(batch.clone()).inspect_err(|_| {
+                // After a failed read, sled keeps half of the batch. With the rest, the node can start again.
+                for _ in 0..BATCH_RETRIES {
+                    std::thread::sleep(RETRY_PAUSE);
+                    if db.apply_batch(batch.clone()).is_ok() {
+                        break;
+                    }
+                }
+            })
+        })?;
         for _ in 0..=rows / ROWS_PER_EPOCH_FLUSH {
             crossbeam_epoch::pin().flush();
         }
         Ok(())
+    }
+
+    /// Flushes, and also fails if a sync has failed while sled shrank its file. sled only reports that when the file grows
+    /// again, but Linux reports it once for each descriptor.
+    pub(crate) fn flush_checked(&self, doing: &'static str) -> Result<(), StorageError> {
+        self.run(doing, |db| {
+            db.flush()?;
+            Ok(self.file.sync_data()?)
+        })
+    }
+
+    /// The length of sled's file.
+    pub(crate) fn file_bytes(&self) -> Result<u64, StorageError> {
+        self.run("measuring its file", |_| Ok(self.file.metadata()?.len()))
     }
 
     /// Fails with `Closed` if the database is closed. Calls that do not use sled need this check, because they must

@@ -4,8 +4,6 @@
 //! it replaces a page, which is too few, and it has no call for more. So this module has it replace a tiny page again
 //! and again.
 
-use std::path::{Path, PathBuf};
-
 use crate::database::Database;
 use crate::error::StorageError;
 
@@ -24,20 +22,25 @@ const STEP_PAGES_MAX: u64 = 1024;
 
 /// Cleans one database, in proportion to its growth.
 pub(super) struct Cleaner {
-    file: PathBuf,
     /// The length of the file up to which pages have been moved; `None` before the first step.
     cleaned_bytes: Option<u64>,
 }
 
 impl Cleaner {
-    /// A cleaner for the database in `folder`.
-    pub(super) fn new(folder: &Path) -> Self {
-        Self { file: folder.join("db"), cleaned_bytes: None }
+    /// Reads the tiny page, because the verification of the state would not find damage there.
+    pub(super) fn new(database: &Database) -> Result<Self, StorageError> {
+        database.run("opening", |db| {
+            if db.tree_names().iter().any(|name| name == SCRATCH_TREE) {
+                db.open_tree(SCRATCH_TREE)?.get(SCRATCH_KEY)?;
+            }
+            Ok(())
+        })?;
+        Ok(Self { cleaned_bytes: None })
     }
 
     /// Moves some pages if the file has grown. Does blocking I/O.
     pub(super) fn step(&mut self, database: &Database) -> Result<(), StorageError> {
-        let file_bytes = self.file.metadata().map_err(|error| StorageError::io(&self.file, error))?.len();
+        let file_bytes = database.file_bytes()?;
         let cleaned_bytes = self.cleaned_bytes.unwrap_or(file_bytes).min(file_bytes);
         let pages = ((file_bytes - cleaned_bytes) / GROWTH_BYTES_PER_PAGE).min(STEP_PAGES_MAX);
         self.cleaned_bytes = Some(cleaned_bytes + pages * GROWTH_BYTES_PER_PAGE);
@@ -70,7 +73,7 @@ mod tests {
     fn file_bytes(cleans: bool) -> u64 {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::open(dir.path(), Options { cache_bytes: 16 << 20 }).unwrap();
-        let mut cleaner = Cleaner::new(dir.path());
+        let mut cleaner = Cleaner::new(&database).unwrap();
         let mut random = StdRng::seed_from_u64(1);
         for _ in 0..100 {
             let mut batch = sled::Batch::default();
@@ -86,7 +89,7 @@ mod tests {
             database.run("flushing", |db| db.flush()).unwrap();
         }
         assert_eq!(database.run("counting", |db| Ok(db.len())).unwrap(), 40_000);
-        cleaner.file.metadata().unwrap().len()
+        database.file_bytes().unwrap()
     }
 
     #[test]

@@ -148,7 +148,7 @@ impl BufferedDatabase {
         let before = self.unflushed_bytes.load(Ordering::Relaxed);
         self.drain_all(&mut control)?;
         drop(control);
-        self.database.run("flushing rows", |db| db.flush())?;
+        self.database.flush_checked("flushing rows")?;
         // Two concurrent flushes may both subtract. The count is only a hint, but it must not wrap.
         let subtract = |bytes: u64| Some(bytes.saturating_sub(before));
         let _ = self.unflushed_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);

@@ -99,9 +99,9 @@ impl Generation {
     pub(super) fn open(dir: &Path, number: u64) -> Result<Self, StorageError> {
         let folder = folder(dir, number);
         let database = Database::open(&folder, Options { cache_bytes: CACHE_BYTES })?;
+        let cleaner = Cleaner::new(&database)?;
         let buffered = Arc::new(BufferedDatabase::new(database));
         let shared = buffered.clone();
-        let cleaner = Cleaner::new(&folder);
         let writer = std::thread::Builder::new()
             .name("state-writer".into())
             .spawn(move || {
