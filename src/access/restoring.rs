@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use flotilla_raft::WholeState as _;
-use flotilla_storage::{Algorithm, Digest};
+use flotilla_raft::restore::RestoreRecord;
+use flotilla_raft::{DocumentKind, DocumentName, Provenance, WholeState as _};
+use flotilla_storage::{Algorithm, Digest, StorageError};
 
 use super::accounts::Identity;
 use super::client::{Client, Login};
 use super::{Access, LoginError};
+use crate::documents::access::Permission;
 
 /// The beginning of the password that an import makes up for one run of a restore.
 pub(crate) const RESTORE_KEY_PREFIX: &str = "flotilla-restore-";
@@ -30,10 +32,29 @@ impl Access {
             consensus.read_barrier().await.map_err(|_| LoginError::Unavailable("the leader".to_owned()))?;
             restore = consensus.registry().restore()?;
         }
-        if restore.key != digest {
+        if restore.key != digest || self.is_demoted(&restore).await? {
             return Err(LoginError::RestoreEnded);
         }
         let identity = Arc::new(Identity::new(&restore.by, Vec::new()));
         Ok(Arc::new(Client { identity, login: Login::RestoreKey, ..Client::unrestricted() }))
+    }
+
+    /// Whether the account that started an import is no administrator, after a change that is not from the backup.
+    async fn is_demoted(&self, restore: &RestoreRecord) -> Result<bool, StorageError> {
+        let accounts = self.accounts().await?;
+        let Some(account) = accounts.account(&restore.by) else { return Ok(false) };
+        if accounts.reason(&account.identity, Permission::Admin, None).is_some() {
+            return Ok(false);
+        }
+        let mut deciding = vec![DocumentName::default_of(DocumentKind::Access)];
+        deciding.extend(restore.by.replacen(':', "/", 1).parse::<DocumentName>());
+        for name in deciding {
+            let newest = self.0.consensus.registry().document_version(&name, None)?;
+            if newest.is_some_and(|(revision, version)| revision > restore.run && version.provenance == Provenance::Own)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }

@@ -130,14 +130,19 @@ impl ScannerKeys {
         Ok(fingerprint)
     }
 
+    /// Whether the registry has ever had a scanner.
+    pub(crate) fn has_had_key(&self) -> bool {
+        !self.signers.is_empty() || !self.document.revoked.is_empty()
+    }
+
     /// Whether this is the fingerprint of a former or a revoked key.
     pub(crate) fn has_retired(&self, key: Digest) -> bool {
         self.document.revoked.contains(&key) || (self.current != Some(key) && self.signers.contains_key(&key))
     }
 
     /// What to store for a new version of the document. An old file must neither let a retired key log in again, nor drop
-    /// the current one. A former key that it lacks is revoked.
-    pub(crate) fn successor(&self, new: &Self) -> Result<ScannerDocument, InvalidDocument> {
+    /// any key. A former key that it lacks is only revoked if its author `has_read` the version in force.
+    pub(crate) fn successor(&self, new: &Self, has_read: bool) -> Result<ScannerDocument, InvalidDocument> {
         if new.current.is_some_and(|key| self.has_retired(key)) {
             return Err(InvalidDocument("scanner: its key has been retired; leave this document out".to_owned()));
         }
@@ -145,8 +150,18 @@ impl ScannerKeys {
         if self.current.is_some_and(|key| !new.signers.contains_key(&key)) {
             document.former_keys.extend(self.document.key.clone());
         }
-        let removed = self.signers.keys().filter(|key| self.has_retired(**key) && !new.signers.contains_key(key));
-        document.revoke(removed.chain(&self.document.revoked));
+        for pem in &self.document.former_keys {
+            let key = PublicKey::parse(pem).map_err(InvalidDocument)?.fingerprint();
+            if new.signers.contains_key(&key) {
+                continue;
+            }
+            if has_read {
+                document.revoked.insert(key);
+            } else {
+                document.former_keys.push(pem.clone());
+            }
+        }
+        document.revoke(&self.document.revoked);
         Ok(document)
     }
 

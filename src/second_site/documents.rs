@@ -77,6 +77,8 @@ pub(super) struct UncopiedDocuments {
     pub(super) refused_robots: Vec<(DocumentName, String)>,
     /// Those that were deleted there before their texts could be fetched.
     vanished: Vec<DocumentName>,
+    /// The retention documents of which this site has kept a version of its own across a switch.
+    pub(super) diverged: Vec<DocumentName>,
     /// Whether the other site's scanner has a key that is unknown here.
     pub(super) lacks_scanner_key: bool,
 }
@@ -87,6 +89,7 @@ impl DocumentCopier {
         UncopiedDocuments {
             unreadable: self.uncopied.unreadable.iter().take(TEXTS_MAX).cloned().collect(),
             refused_robots: self.uncopied.refused_robots.iter().take(TEXTS_MAX).cloned().collect(),
+            diverged: self.uncopied.diverged.iter().take(TEXTS_MAX).cloned().collect(),
             lacks_scanner_key: self.uncopied.lacks_scanner_key,
             vanished: self.uncopied.vanished.iter().take(TEXTS_MAX).cloned().collect(),
         }
@@ -367,7 +370,7 @@ impl CopyRound<'_> {
         }
         // These come last, because owners can take a name as soon as the rules at their own site no longer have it.
         let refused_robots = self.put_team_robots(team_robots, listed, copies).await?;
-        Ok(UncopiedDocuments { unreadable, refused_robots, vanished, lacks_scanner_key: false })
+        Ok(UncopiedDocuments { unreadable, refused_robots, vanished, ..UncopiedDocuments::default() })
     }
 
     /// Fetches the other site's versions of some documents, as far as they still exist.

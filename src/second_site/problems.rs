@@ -92,6 +92,12 @@ impl SecondSites {
                           what this site has: the robot is then copied";
             found.push(Problem::new(ProblemKind::DocumentIneffective, robot, message, remedy));
         }
+        for document in &contact.diverged {
+            let message =
+                format!("{document} differs from that of the source of {name}, and counts after the next switch");
+            let remedy = "Delete it here to get a copy. To keep it, check its rules and apply a new version";
+            found.push(Problem::new(ProblemKind::DocumentIneffective, document, message, remedy));
+        }
         if contact.lacks_scanner_key {
             let message = format!("the scans that {name} copies do not count, because their key is unknown here");
             let remedy =

@@ -124,7 +124,7 @@ impl Follower {
 
     /// Records in memory that the source has just answered, so that every node can show it without a log entry.
     async fn record_contact(&self, now_ms: u64, clock_ahead_ms: i64, is_account_circle: bool) {
-        let UncopiedDocuments { unreadable, refused_robots, lacks_scanner_key, .. } =
+        let UncopiedDocuments { unreadable, refused_robots, diverged, lacks_scanner_key, .. } =
             self.documents.lock().await.copier.uncopied();
         let mut backlog = self.backlog.lock();
         backlog.contact_ms = Some(now_ms);
@@ -134,6 +134,7 @@ impl Follower {
             clock_ahead_ms,
             unreadable,
             refused_robots,
+            diverged,
             lacks_scanner_key,
             is_account_circle,
         };

@@ -198,7 +198,12 @@ fn neither_a_backup_nor_an_old_file_brings_back_a_revoked_key_of_the_scanner() -
         let path = "/api/v1/documents/scanner/default";
         fs::write(it.folder.join("old.yaml"), it.cluster.client().get(path).await?.body)?;
         it.succeeds("scanner retire-key", "").await?;
-        it.cluster.client().apply("{kind: scanner}").await?;
+        let client = it.cluster.client();
+        client.apply("{kind: scanner}").await?;
+        let stored = client.get(path).await?;
+        ensure!(stored.text().contains("PUBLIC KEY"), "a file that merely lacks a key has revoked it");
+        let edit = [("if-match", stored.header("etag").context("a revision")?)];
+        want(&client, Method::PUT, "/api/v1/documents", &edit, "{kind: scanner}", &[200]).await?;
 
         it.succeeds("import --everything @archive", "revoked for good").await?;
         it.fails("apply -f @old.yaml", "has been retired").await?;

@@ -15,6 +15,7 @@ use flotilla_storage::StorageError;
 use tokio::sync::Mutex;
 
 use super::copies::{CopyChanges, CopyHandling};
+use super::scanner_keys::keep_scanner_keys;
 use super::{ChangedDocument, DocumentResult, refused};
 use crate::api::{propose, require_level};
 use crate::documents::access_review::{AccessReview, ChangeAuthor};
@@ -26,12 +27,11 @@ use crate::documents::ownership::Ownership;
 use crate::documents::restoring::{beneath_git, keep_declared_secrets};
 use crate::documents::retention::RetentionRules;
 use crate::documents::revocations::Revocations;
-use crate::documents::scanner::ScannerKeys;
 use crate::documents::screening::Screened;
 use crate::documents::source::SyncWarning;
 use crate::documents::team_review::{TeamReview, keep_teams};
 use crate::documents::teams::Teams;
-use crate::documents::{self, Document, InvalidDocument, SpaceChange, account_changes, retention_copy};
+use crate::documents::{self, Document, SpaceChange, account_changes, retention_copy};
 use crate::events::hooks::{filter_warning, receiver_warnings};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::node::Node;
@@ -297,7 +297,8 @@ pub(super) async fn plan(
                 keep_revocations(&registry, &in_force, &mut document, now_ms)?;
             }
             if document.name.kind() == DocumentKind::Scanner {
-                keep_scanner_keys(&in_force.scanner(&registry)?.content, &mut document, terms).map_err(refused)?;
+                let keys = in_force.scanner(&registry)?.content;
+                keep_scanner_keys(&keys, &mut document, terms).map_err(refused)?;
             }
             if !terms.is_restored {
                 check_no_secret(&registry, &document, &config.secrets_dir)?;
@@ -449,25 +450,6 @@ fn keep_revocations(
     };
     if let Some(text) = text {
         document.text = text;
-    }
-    Ok(())
-}
-
-/// Keeps a backup or a rollback from dropping keys of the scanner, and from bringing back a retired one.
-fn keep_scanner_keys(in_force: &ScannerKeys, document: &mut Document, terms: Terms) -> Result<(), InvalidDocument> {
-    let new = ScannerKeys::parse(&document.text)?;
-    let merged = if terms.is_restored { in_force.merged_with(&new) } else { in_force.successor(&new)? };
-    if merged != new.document {
-        document.text = merged.text()?;
-        let stored = ScannerKeys::parse(&document.text)?.signers;
-        if stored.keys().any(|key| !new.signers.contains_key(key)) {
-            let warning = "this registry knew other keys, and keeps them so that their scans still count";
-            document.warnings.push(warning.to_owned());
-        }
-        if new.signers.keys().chain(in_force.signers.keys()).any(|key| !stored.contains_key(key)) {
-            let warning = "a key that is removed from former_keys is revoked for good, and its scans do not count";
-            document.warnings.push(warning.to_owned());
-        }
     }
     Ok(())
 }

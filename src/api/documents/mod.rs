@@ -9,6 +9,7 @@ mod file_warnings;
 mod idle;
 pub(super) mod owners;
 mod preview;
+mod scanner_keys;
 mod sync;
 pub(crate) mod unconfirmed;
 

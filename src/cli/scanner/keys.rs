@@ -5,12 +5,13 @@ use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
-use flotilla_raft::DocumentKind;
+use anyhow::{Context as _, ensure};
+use flotilla_raft::{Actor, DocumentKind};
 use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder};
 
 use crate::api::documents::DocumentVersions;
+use crate::api::follows::FollowList;
 use crate::cli::api::Node;
 use crate::cli::documents::text_at;
 use crate::cli::output::say;
@@ -66,6 +67,7 @@ impl RetireKey {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let (mut known, revision) = registered(&self.node).await?;
         if known.current.is_some() {
+            check_not_copied(&self.node).await?;
             known.document.retire_key();
             store(&self.node, known.document.text()?, revision).await?;
         }
@@ -74,6 +76,20 @@ impl RetireKey {
         );
         Ok(())
     }
+}
+
+/// Refuses to retire a key that the primary site has just made. After a switch, neither site would have one.
+async fn check_not_copied(node: &Node) -> anyhow::Result<()> {
+    let (DocumentVersions { versions, .. }, _) = node.get("/api/v1/documents").await?;
+    let version = versions.iter().find(|version| version.document.kind() == DocumentKind::Scanner);
+    let Some(Actor::Follower(name)) = version.map(|version| Actor::parse(&version.actor)) else { return Ok(()) };
+    let (FollowList { follows, .. }, _) = node.get("/api/v1/follows").await?;
+    ensure!(
+        follows.iter().all(|follow| follow.name != name || follow.takes_pushes),
+        "follow/{name} copies the scanner's keys: retire the key at the primary site, and bring its new Secret or file here. \
+         If that site is unreachable, remove `key` and `login` with `flotilla edit scanner`"
+    );
+    Ok(())
 }
 
 fn read_or_create(file: &Path, known: &ScannerKeys) -> anyhow::Result<ScannerKey> {

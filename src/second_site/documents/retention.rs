@@ -1,4 +1,5 @@
-//! Copies the retention documents of teams, unless this site has applied its own since the last switch.
+//! Copies the retention documents of teams, unless this site has its own. After a switch, such a document follows the other
+//! site's changes if that site has had the same version.
 
 use std::collections::BTreeMap;
 
@@ -17,8 +18,8 @@ use crate::second_site::protocol::{FormerItems, SourceDocuments, TEXTS_MAX};
 struct OutdatedCopies {
     wanted: Vec<DocumentName>,
     deleted: Vec<DocumentName>,
-    /// This site's documents from before a switch that the other site lacks. It may have deleted them, or never got them.
-    unlisted: Vec<(DocumentName, Digest)>,
+    /// This site's documents from before a switch that the other site lacks, or has in another version.
+    earlier: Vec<(DocumentName, Digest)>,
 }
 
 impl CopyRound<'_> {
@@ -31,13 +32,17 @@ impl CopyRound<'_> {
         let Some(theirs) = listed.retention.clone() else { return Ok(()) };
         let here = self.here.clone();
         let switched_at = if self.record.lead().number > 0 { self.record.since } else { 0 };
-        let OutdatedCopies { wanted, mut deleted, unlisted } =
+        let OutdatedCopies { mut wanted, mut deleted, earlier } =
             blocking(move || outdated_copies(&here, theirs, switched_at)).await??;
-        for part in unlisted.chunks(TEXTS_MAX) {
+        for part in earlier.chunks(TEXTS_MAX) {
             let answers = self.link.has_had(&FormerItems { images: Vec::new(), documents: part.to_vec() }).await?;
             for ((name, _), has_had) in part.iter().zip(answers.documents) {
-                if has_had {
-                    deleted.push(name.clone());
+                let is_listed = listed.retention.as_ref().is_some_and(|digests| digests.contains_key(name));
+                match (has_had, is_listed) {
+                    (true, true) => wanted.push(name.clone()),
+                    (true, false) => deleted.push(name.clone()),
+                    (false, true) => uncopied.diverged.push(name.clone()),
+                    (false, false) => {}
                 }
             }
         }
@@ -59,7 +64,7 @@ impl CopyRound<'_> {
     }
 }
 
-/// This site's own documents from before the revision `switched_at` give way, too. Does blocking I/O.
+/// `switched_at` is the revision from which this site follows after a switch, or 0. Does blocking I/O.
 fn outdated_copies(
     here: &Offer,
     mut theirs: BTreeMap<DocumentName, Digest>,
@@ -76,8 +81,7 @@ fn outdated_copies(
             Some(scope) if their_digest != Some(digest) || scope != here.scope => found.wanted.push(name),
             Some(_) => {}
             None if revision >= switched_at || their_digest == Some(digest) => {}
-            None if their_digest.is_none() => found.unlisted.push((name, digest)),
-            None => found.wanted.push(name),
+            None => found.earlier.push((name, digest)),
         }
     }
     found.wanted.extend(theirs.into_keys().filter(|name| here.offers_retention_of(name)));

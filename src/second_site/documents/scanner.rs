@@ -23,7 +23,7 @@ impl CopyRound<'_> {
             let own = here.scanner_keys()?;
             let theirs = their_text.and_then(|text| ScannerKeys::parse(&text).ok());
             let merged = match theirs {
-                Some(theirs) if here.has_accounts && !own.signers.is_empty() => own.following(&theirs),
+                Some(theirs) if here.has_accounts && own.has_had_key() => own.following(&theirs),
                 _ => own.document.clone(),
             };
             if merged == own.document {
@@ -35,7 +35,7 @@ impl CopyRound<'_> {
         let (keys, changed) = blocking(read).await??;
         let is_unknown = listed.scanner_key.is_some_and(|key| !keys.signers.contains_key(&key));
         // A site that has never had a key does not rely on scans.
-        uncopied.lacks_scanner_key = is_unknown && !keys.signers.is_empty();
+        uncopied.lacks_scanner_key = is_unknown && keys.has_had_key();
         self.put(changed, listed).await
     }
 }

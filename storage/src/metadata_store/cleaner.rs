@@ -30,7 +30,7 @@ impl Cleaner {
     /// Reads the tiny page, because the verification of the state would not find damage there.
     pub(super) fn new(database: &Database) -> Result<Self, StorageError> {
         database.run("opening", |db| {
-            if db.tree_names().iter().any(|name| name == SCRATCH_TREE) {
+            if db.tree_names().iter().any(|name| *name == SCRATCH_TREE) {
                 db.open_tree(SCRATCH_TREE)?.get(SCRATCH_KEY)?;
             }
             Ok(())

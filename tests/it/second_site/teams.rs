@@ -160,7 +160,10 @@ fn a_former_primary_takes_over_what_became_of_its_retention_documents_and_of_the
             ensure!(document_when(&a.client(), "scanner/default", 200).await? == keys);
             Ok(())
         })
-        .await
+        .await?;
+        let (_, said) = command(a, &["scanner", "retire-key"]).await?;
+        ensure!(said.contains("retire the key at the primary site"), "{said}");
+        Ok(())
     })
 }
 
