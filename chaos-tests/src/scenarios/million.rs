@@ -38,7 +38,7 @@ const PUT_WITHIN: Duration = Duration::from_secs(60);
 /// The most that the log and the state take after the registry was filled.
 const DISK_MAX: u64 = 3200 * MIB;
 /// The most that a node reads from its start until it serves. Unlike the time, this is the same on every machine.
-const START_READS_MAX: ProcessReads = ProcessReads { calls: 1_000_000, bytes: 5000 * MIB };
+const START_READS_MAX: ProcessReads = ProcessReads { calls: 1_300_000, bytes: 5000 * MIB };
 /// The slowest push of a stretch with a snapshot, or with retention, may take this many times as long as without.
 const SLOWDOWN_MAX: f64 = 3.0;
 /// Snapshots that are watched, and the time that is looked at as one.

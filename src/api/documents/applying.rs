@@ -251,6 +251,7 @@ pub(super) async fn plan(
     let now_ms = node.consensus.now_ms();
     let applied = node.consensus.applied_index();
     let actor = flotilla_raft::actor::current();
+    let has_read = terms.is_edit || terms.expected.is_some();
     blocking_http(move || {
         let mut documents = documents;
         let mut kept = Vec::new();
@@ -298,7 +299,7 @@ pub(super) async fn plan(
             }
             if document.name.kind() == DocumentKind::Scanner {
                 let keys = in_force.scanner(&registry)?.content;
-                keep_scanner_keys(&keys, &mut document, terms).map_err(refused)?;
+                keep_scanner_keys(&keys, &mut document, terms.is_restored, has_read).map_err(refused)?;
             }
             if !terms.is_restored {
                 check_no_secret(&registry, &document, &config.secrets_dir)?;
@@ -361,11 +362,7 @@ pub(super) async fn plan(
             changes.push(change);
         }
         if !terms.is_restored {
-            let author = ChangeAuthor {
-                name: &actor,
-                owned: owned.as_ref(),
-                has_read: terms.is_edit || terms.expected.is_some(),
-            };
+            let author = ChangeAuthor { name: &actor, owned: owned.as_ref(), has_read };
             add_consequences(
                 &AccessReview::of(&registry, &in_force, author, &differing, &gone)?,
                 &differing,

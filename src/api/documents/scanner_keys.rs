@@ -1,18 +1,18 @@
 //! Merges a new version of the document `scanner` with the one in force.
 
-use super::applying::Terms;
 use crate::documents::scanner::ScannerKeys;
 use crate::documents::{Document, InvalidDocument};
 
-/// Keeps a backup or a rollback from dropping keys of the scanner, and from bringing back a retired one.
+/// Keeps a backup or a rollback from dropping keys of the scanner, and from bringing back a retired one. `has_read`
+/// says whether the new version was made from the one in force.
 pub(super) fn keep_scanner_keys(
     in_force: &ScannerKeys,
     document: &mut Document,
-    terms: Terms,
+    is_restored: bool,
+    has_read: bool,
 ) -> Result<(), InvalidDocument> {
     let new = ScannerKeys::parse(&document.text)?;
-    let has_read = terms.is_edit || terms.expected.is_some();
-    let merged = if terms.is_restored { in_force.merged_with(&new) } else { in_force.successor(&new, has_read)? };
+    let merged = if is_restored { in_force.merged_with(&new) } else { in_force.successor(&new, has_read)? };
     if merged != new.document {
         document.text = merged.text()?;
         let stored = ScannerKeys::parse(&document.text)?.signers;
