@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use flotilla_storage::StorageError;
 
-use super::{Applied, State, documents, keys};
+use super::{Applied, State, documents, keys, restore_key};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{AccountsChange, DocumentChange};
 use crate::document_kind::DocumentKind;
@@ -59,7 +59,7 @@ pub(super) fn change(state: &mut State<'_>, change: &AccountsChange) -> Applied 
         tolerated.retain(|secret| !disabled.contains(secret));
     }
 
-    super::restoring::end_key_with_account(state, change)?;
+    restore_key::end_key_with_account(state, change)?;
     replace_secrets(state, change, &disabled)?;
     merge(state, &change.ended)?;
     end_held(state, &change.disabled)?;

@@ -35,6 +35,7 @@ mod reader;
 pub(crate) mod redating;
 mod repositories;
 mod requests;
+mod restore_key;
 mod restored_content;
 mod restoring;
 mod rollback;
