@@ -314,6 +314,11 @@ impl RetentionRules {
         self.within.as_ref().is_none_or(|paths| paths.covers(pattern)) && !self.except.covers(pattern)
     }
 
+    /// Whether a document can be read, and only concerns the repositories of a scope.
+    pub(crate) fn is_within(text: &str, scope: &FollowScope) -> bool {
+        Self::parse(text).is_ok_and(|rules| rules.patterns().iter().all(|(_, pattern)| scope.covers(pattern)))
+    }
+
     /// The patterns for repositories, each after its place.
     pub(super) fn patterns(&self) -> Vec<(String, String)> {
         let rules = Vec::from_iter(self.space.retained.iter().map(|rule| rule.pattern().to_owned()));

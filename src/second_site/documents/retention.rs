@@ -7,6 +7,7 @@ use flotilla_raft::DocumentName;
 use flotilla_storage::{Digest, StorageError};
 
 use super::{CopyRound, UncopiedDocuments};
+use crate::documents::retention::RetentionRules;
 use crate::documents::{parse_stored, retention_copy};
 use crate::process::blocking::blocking;
 use crate::second_site::error::FollowError;
@@ -20,6 +21,8 @@ struct OutdatedCopies {
     deleted: Vec<DocumentName>,
     /// This site's documents from before a switch that the other site lacks, or has in another version.
     earlier: Vec<(DocumentName, Digest)>,
+    /// Such documents that must stay, because they may keep tags that only this site has.
+    wider: Vec<DocumentName>,
 }
 
 impl CopyRound<'_> {
@@ -32,8 +35,9 @@ impl CopyRound<'_> {
         let Some(theirs) = listed.retention.clone() else { return Ok(()) };
         let here = self.here.clone();
         let switched_at = if self.record.lead().number > 0 { self.record.since } else { 0 };
-        let OutdatedCopies { mut wanted, mut deleted, earlier } =
+        let OutdatedCopies { mut wanted, mut deleted, earlier, wider } =
             blocking(move || outdated_copies(&here, theirs, switched_at)).await??;
+        uncopied.diverged.extend(wider);
         for part in earlier.chunks(TEXTS_MAX) {
             let answers = self.link.has_had(&FormerItems { images: Vec::new(), documents: part.to_vec() }).await?;
             for ((name, _), has_had) in part.iter().zip(answers.documents) {
@@ -74,14 +78,16 @@ fn outdated_copies(
     for (name, digest) in here.retention_digests()?.unwrap_or_default() {
         let their_digest = theirs.remove(&name);
         let Some((revision, version)) = here.registry.document_version(&name, None)? else { continue };
-        match retention_copy::scope_of(&version.text.unwrap_or_default()) {
+        let text = version.text.unwrap_or_default();
+        match retention_copy::scope_of(&text) {
             // It comes from a third site.
             Some(scope) if !scope.overlaps(&here.scope) => {}
             Some(_) if their_digest.is_none() => found.deleted.push(name),
             Some(scope) if their_digest != Some(digest) || scope != here.scope => found.wanted.push(name),
             Some(_) => {}
             None if revision >= switched_at || their_digest == Some(digest) => {}
-            None => found.earlier.push((name, digest)),
+            None if RetentionRules::is_within(&text, &here.scope) => found.earlier.push((name, digest)),
+            None => found.wider.push(name),
         }
     }
     found.wanted.extend(theirs.into_keys().filter(|name| here.offers_retention_of(name)));
