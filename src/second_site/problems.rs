@@ -95,7 +95,8 @@ impl SecondSites {
         for document in &contact.diverged {
             let message =
                 format!("{document} differs from that of the source of {name}, and counts after the next switch");
-            let remedy = "Delete it here to get a copy. To keep it, check its rules and apply a new version";
+            let remedy = "Compare the two, and apply the rules that you want at both sites. Before you delete it here, check \
+                          whether it keeps tags that are not replicated";
             found.push(Problem::new(ProblemKind::DocumentIneffective, document, message, remedy));
         }
         if contact.lacks_scanner_key {

@@ -109,7 +109,7 @@ impl Database {
     pub(crate) fn apply(&self, doing: &'static str, batch: sled::Batch, rows: usize) -> Result<(), StorageError> {
         self.run(doing, |db| {
             db.apply_batch(batch.clone()).inspect_err(|_| {
-                // After a failed read, sled keeps half of the batch. With the rest, the node can start again.
+                // After a failed read, sled keeps half of the batch. With the rest, the next start may succeed.
                 for _ in 0..BATCH_RETRIES {
                     std::thread::sleep(RETRY_PAUSE);
                     if db.apply_batch(batch.clone()).is_ok() {
