@@ -106,18 +106,13 @@ impl Database {
     ///
     /// sled leaves replaced pages to crossbeam's epochs, which free a few on every 128th access. A batch is one access,
     /// no matter how many rows it has, so a node that writes more than it reads would use more and more memory.
-    pub(crate) fn apply(&self, doing: &'static str, batch: sled::Batch, rows: usize) -> Result<(), StorageError> {
-        self.run(doing, |db| {
-            db.apply_batch(batch.clone()).inspect_err(|_| {
-                // After a failed read, sled keeps half of the batch. With the rest, the next start may succeed.
-                for _ in 0..BATCH_RETRIES {
-                    std::thread::sleep(RETRY_PAUSE);
-                    if db.apply_batch(batch.clone()).is_ok() {
-                        break;
-                    }
-                }
-            })
-        })?;
+    pub(crate) fn apply(
+        &self,
+        doing: &'static str,
+        make_batch: impl FnMut() -> sled::Batch,
+        rows: usize,
+    ) -> Result<(), StorageError> {
+        self.run(doing, |db| apply_whole(db, make_batch))?;
         for _ in 0..=rows / ROWS_PER_EPOCH_FLUSH {
             crossbeam_epoch::pin().flush();
         }
@@ -169,6 +164,20 @@ impl Drop for Database {
             tracing::error!(path = %self.path.display(), "sled panicked while closing");
         }
     }
+}
+
+/// Applies a batch. If a read fails in the middle, sled keeps the first half, and the next start would refuse the data. So
+/// the batch is repeated and flushed before the error is returned.
+pub(crate) fn apply_whole(db: &sled::Db, mut make_batch: impl FnMut() -> sled::Batch) -> sled::Result<()> {
+    let Err(error) = db.apply_batch(make_batch()) else { return Ok(()) };
+    for _ in 0..BATCH_RETRIES {
+        std::thread::sleep(RETRY_PAUSE);
+        if db.apply_batch(make_batch()).is_ok() {
+            db.flush()?;
+            break;
+        }
+    }
+    Err(error)
 }
 
 /// Removes a page index that sled did not finish because the process was killed while it opened the database. sled 0.34
@@ -229,6 +238,9 @@ pub(crate) fn remove_folder(path: &Path) -> Result<(), StorageError> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt as _;
+    use std::process::Command;
+
     use super::*;
 
     #[test]
@@ -240,6 +252,39 @@ mod tests {
         std::fs::write(dir.path().join("snap.FFFFFFFFFFFFFFF0.generating"), [7; 100]).unwrap();
         let value = open().unwrap().run("reading", |db| db.get("key")).unwrap();
         assert_eq!(value.as_deref(), Some(&b"value"[..]));
+    }
+
+    #[test]
+    fn a_read_that_fails_once_leaves_the_whole_batch_on_the_disk() {
+        const MARK: &[u8] = b"an unreadable row";
+        let dir = tempfile::tempdir().unwrap();
+        let open = |path: &Path| Database::open(path, Options { cache_bytes: 1 << 20 }).unwrap();
+        let batch_of = |value: &[u8]| {
+            let mut batch = sled::Batch::default();
+            (0..1000_u32).for_each(|key| batch.insert(&key.to_be_bytes(), value));
+            batch
+        };
+        let database = open(dir.path());
+        database.apply("writing", || batch_of(b"old"), 1000).unwrap();
+        database.run("writing", |db| db.insert(500_u32.to_be_bytes(), MARK)).unwrap();
+        drop(database);
+
+        let database = open(dir.path());
+        let path = dir.path().join("db");
+        let offset = std::fs::read(&path).unwrap().windows(MARK.len()).rposition(|bytes| bytes == MARK).unwrap();
+        let file = File::options().write(true).open(path).unwrap();
+        let mut damage = Some(&b"?"[..]);
+        let make_batch = || {
+            file.write_all_at(damage.take().unwrap_or(MARK), offset as u64).unwrap();
+            batch_of(b"new")
+        };
+        assert!(database.apply("writing", make_batch, 1000).is_err());
+
+        // A node exits without dropping its database, which would flush.
+        let copy = tempfile::tempdir().unwrap();
+        assert!(Command::new("cp").arg("-a").arg(dir.path().join(".")).arg(copy.path()).status().unwrap().success());
+        let values: Vec<_> = open(copy.path()).run("reading", |db| db.iter().values().collect()).unwrap();
+        assert_eq!(values.iter().filter(|value| **value == b"new").count(), 1000);
     }
 
     #[test]

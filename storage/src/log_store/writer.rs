@@ -10,6 +10,7 @@ use super::probe::PROBED_EVERY;
 use super::queue::Shared;
 use super::rows::{self, MetaRow};
 use super::sentinel::{self, Mark};
+use crate::database::apply_whole;
 use crate::error::StorageError;
 use crate::planted::Bug;
 
@@ -215,7 +216,7 @@ impl Writer<'_> {
                 }
             }
             if removed.count > 0 {
-                db.apply_batch(batch)?;
+                apply_whole(db, || batch.clone())?;
             }
             Ok(removed)
         })?;

@@ -17,6 +17,9 @@ const WRITES_PER_REPLACEMENT: u8 = 10;
 /// One page is moved for this much growth of the file. A file that has free segments does not grow, and costs nothing.
 const GROWTH_BYTES_PER_PAGE: u64 = 1024;
 
+/// A smaller file is not cleaned. It grows quickly at first, but has few pages to move.
+const CLEANED_FROM_BYTES: u64 = 32 << 20;
+
 /// The most pages that are moved in one step, so that the next drain does not wait long.
 const STEP_PAGES_MAX: u64 = 1024;
 
@@ -44,7 +47,7 @@ impl Cleaner {
         let cleaned_bytes = self.cleaned_bytes.unwrap_or(file_bytes).min(file_bytes);
         let pages = ((file_bytes - cleaned_bytes) / GROWTH_BYTES_PER_PAGE).min(STEP_PAGES_MAX);
         self.cleaned_bytes = Some(cleaned_bytes + pages * GROWTH_BYTES_PER_PAGE);
-        if pages == 0 {
+        if pages == 0 || file_bytes < CLEANED_FROM_BYTES {
             return Ok(());
         }
 
@@ -82,7 +85,7 @@ mod tests {
                 let key = format!("{size}-{:x}", random.random::<u128>());
                 batch.insert(key.as_bytes(), vec![1; size]);
             }
-            database.apply("writing", batch, 400).unwrap();
+            database.apply("writing", || batch.clone(), 400).unwrap();
             if cleans {
                 cleaner.step(&database).unwrap();
             }

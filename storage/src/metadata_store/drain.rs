@@ -240,14 +240,7 @@ impl BufferedDatabase {
     }
 
     fn drain(&self, table: &Table) -> Result<(), StorageError> {
-        let mut batch = sled::Batch::default();
-        for (key, value) in table.iter() {
-            match value {
-                Some(value) => batch.insert(key, value),
-                None => batch.remove(key),
-            }
-        }
-        self.database.apply("writing rows", batch, table.len())
+        self.database.apply("writing rows", || batch_of(table), table.len())
     }
 
     #[cfg(test)]
@@ -269,6 +262,17 @@ impl BufferedDatabase {
         self.control.lock().closing = true;
         self.work.notify_one();
     }
+}
+
+fn batch_of(table: &Table) -> sled::Batch {
+    let mut batch = sled::Batch::default();
+    for (key, value) in table.iter() {
+        match value {
+            Some(value) => batch.insert(key, value),
+            None => batch.remove(key),
+        }
+    }
+    batch
 }
 
 /// Fails with `TooLarge` if a key or a value exceeds its limit. Returns the size of all keys and values in bytes.
