@@ -21,7 +21,8 @@ const REASON_WORDS_MIN: usize = 5;
 pub struct Record {
     /// The version of the release.
     pub version: String,
-    /// The hash of the product's sources that the core steps were run for.
+    /// The hash of the product's sources that the steps were run for. In the records of 0.15.0 and 0.16.0, that only
+    /// holds for the core steps.
     pub sources: String,
     /// Each step, by its name.
     pub steps: BTreeMap<String, Entry>,
@@ -33,7 +34,7 @@ pub struct Record {
 pub struct Entry {
     /// Its last result.
     pub result: Outcome,
-    /// Whether it runs again after every change to the product.
+    /// Whether it belongs to the core, of which at least one step must pass.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub core: bool,
     /// Its seed, or the first of its seeds.
@@ -122,7 +123,7 @@ impl Record {
         if record.sources != sources {
             record.sources = sources;
             for entry in record.steps.values_mut() {
-                if entry.core && entry.result != Outcome::Failed {
+                if entry.result != Outcome::Failed {
                     entry.reopen();
                 }
             }
@@ -174,9 +175,7 @@ impl Record {
         for step in &steps.all {
             let entry = self.steps.entry(step.name.clone()).or_default();
             let commands = step.commands_hash();
-            // A step that becomes part of the core may have passed for earlier sources.
-            let has_changed = entry.commands != commands || (step.core && !entry.core);
-            if has_changed && entry.result == Outcome::Passed {
+            if entry.commands != commands && entry.result == Outcome::Passed {
                 entry.reopen();
             }
             entry.commands = commands;

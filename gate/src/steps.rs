@@ -46,7 +46,7 @@ pub struct Step {
     /// What must be there before it can run, in this order.
     #[serde(default)]
     pub needs: Vec<String>,
-    /// Whether it runs again after every change to the product.
+    /// Whether it belongs to the core: a short selection of the most important steps.
     #[serde(default)]
     pub core: bool,
 }

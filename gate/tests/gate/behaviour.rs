@@ -173,7 +173,7 @@ fn a_failure_does_not_stop_the_gate_but_keeps_the_release_out() -> Result<()> {
 }
 
 #[test]
-fn after_a_fix_the_failed_core_and_affected_steps_run_again() -> Result<()> {
+fn no_result_carries_over_to_other_sources() -> Result<()> {
     let repository = Repository::with(&[step("b", ""), step("c", ""), step("d", "")])?;
     repository.write("target/b-fails", "")?;
     assert_eq!(repository.ran(&[], 1)?, "a b c d");
@@ -182,11 +182,13 @@ fn after_a_fix_the_failed_core_and_affected_steps_run_again() -> Result<()> {
     repository.change("README.md", "no fix")?;
     assert_eq!(repository.ran(&[], 1)?, "", "no code has been committed");
 
+    assert_eq!(repository.ran(&["--affected", "d"], 1)?, "d");
+
     repository.change("src/main.rs", "fixed")?;
-    assert_eq!(repository.ran(&["--affected", "d"], 0)?, "a d b");
+    assert_eq!(repository.ran(&[], 0)?, "a c d b");
     let entry = repository.entry("b")?;
     assert_eq!((entry.result, entry.failed_attempts, entry.seed), (Outcome::Passed, 1, seed));
-    ensure!(repository.entry("c")?.commit != entry.commit);
+    assert_eq!(repository.entry("c")?.commit, entry.commit);
 
     repository.change("README.md", "no part of the product")?;
     assert_eq!(repository.ran(&[], 0)?, "");
@@ -321,7 +323,7 @@ fn a_result_only_counts_for_the_commands_and_tests_that_it_was_obtained_with() -
 }
 
 #[test]
-fn a_waived_core_step_is_open_again_for_other_sources() -> Result<()> {
+fn a_waived_step_is_open_again_for_other_sources() -> Result<()> {
     let repository = Repository::with(&[])?;
     repository.gate(&["waive", "a", "--reason", REASON], 0)?;
     assert_eq!(repository.ran(&[], 0)?, "");
