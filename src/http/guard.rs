@@ -3,6 +3,7 @@
 mod identify;
 
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -400,18 +401,20 @@ pub(crate) async fn guard(
     let location = route.as_ref().ok().and_then(|route| Location::of(route, &request, || guard.url(&request)));
     let span = tracing::debug_span!("request", method = %request.method(), path = request.uri().path());
 
-    let handling = async {
+    // These futures are large. Pinned, they are not copied into each wrapper.
+    let handling = Box::pin(async {
         if let Some(response) = guard.origins.preflight(request.method(), request.headers()) {
             return (Some(request.into_parts().0), response);
         }
         match guard.admit(&mut request, route, &mut record).await {
             Ok(Admitted { actor, pool_client }) => {
-                let handler = RequestReceipts::collect(record.receipts.clone(), actor.clone(), handle(request, next));
+                let handler = pin!(handle(request, next));
+                let handler = RequestReceipts::collect(record.receipts.clone(), actor.clone(), handler);
                 actor::on_behalf_of(actor, pool_client.scope(handler)).await
             }
             Err(error) => (Some(request.into_parts().0), error.error_response()),
         }
-    };
+    });
     let (request, mut response) = request_id::with(id.clone(), handling).instrument(span).await;
 
     if is_head {
