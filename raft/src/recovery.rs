@@ -12,13 +12,14 @@ use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use openraft::{EntryPayload, Membership};
 use tokio::time::Instant;
 
+use crate::level::Levels;
 use crate::machine::{StateRows, open_state, spawn_blocking};
 use crate::member::{NodeId, NodeRecord};
 use crate::network::{Call, Dialer, Identity, Pong, RaftClient};
 use crate::raft_log::RaftLog;
 use crate::registry::Registry;
 use crate::state_machine::keys;
-use crate::state_store::Applied;
+use crate::state_store::{Applied, stored_level};
 use crate::types::{Entry, LogId, Vote};
 use crate::wire::forms::{LogIdForm, VoteForm};
 
@@ -33,6 +34,7 @@ async fn open(dir: &Path) -> Result<(RaftLog, StateRows), io::Error> {
     let opened = spawn_blocking(move || {
         let log = RaftLog::open(&folder)?;
         let metadata = open_state(&folder)?;
+        Levels::SUPPORTED.check(stored_level(|key| metadata.get(key))?)?;
         log.check_continues(&metadata)?;
         Ok::<_, StorageError>((log, metadata))
     });

@@ -255,7 +255,7 @@ impl Applied {
 }
 
 /// The level of a state, from its rows.
-fn stored_level(get: impl Fn(&[u8]) -> Result<Option<Vec<u8>>, StorageError>) -> Result<u32, StorageError> {
+pub(crate) fn stored_level(get: impl Fn(&[u8]) -> Result<Option<Vec<u8>>, StorageError>) -> Result<u32, StorageError> {
     match get(&keys::level())? {
         Some(row) => wire::decode(Kind::Row, &row),
         None => Ok(level::FIRST),

@@ -10,6 +10,7 @@ use super::accounts::Identity;
 use super::client::{Client, Login};
 use super::{Access, LoginError};
 use crate::documents::access::Permission;
+use crate::process::blocking::blocking;
 
 /// The beginning of the password that an import makes up for one run of a restore.
 pub(crate) const RESTORE_KEY_PREFIX: &str = "flotilla-restore-";
@@ -49,7 +50,8 @@ impl Access {
         let mut deciding = vec![DocumentName::default_of(DocumentKind::Access)];
         deciding.extend(restore.by.replacen(':', "/", 1).parse::<DocumentName>());
         for name in deciding {
-            let newest = self.0.consensus.registry().document_version(&name, None)?;
+            let registry = self.0.consensus.registry().clone();
+            let newest = blocking(move || registry.document_version(&name, None)).await??;
             if newest.is_some_and(|(revision, version)| revision > restore.run && version.provenance == Provenance::Own)
             {
                 return Ok(true);

@@ -78,7 +78,7 @@ impl Fsck {
         say(format_args!("Blobs: {files} verified, {} damaged", damaged.len()));
 
         let read = api::run(async {
-            data_dir::check(dir)?;
+            data_dir::check(dir).map_err(io::Error::from)?;
             node_id::load_or_make(dir)?;
             node_id::cluster_of(dir)?;
             Ok(recovery::read_all(dir).await?)
@@ -90,7 +90,7 @@ impl Fsck {
         let (Verified { entries, registry, members }, rows) = read.map_err(|error| {
             let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
             match kind {
-                Some(ErrorKind::StorageFull | ErrorKind::PermissionDenied) => error,
+                Some(ErrorKind::StorageFull | ErrorKind::PermissionDenied | ErrorKind::Unsupported) => error,
                 _ => error.context(lifecycle::remedy(dir)),
             }
         })?;

@@ -192,8 +192,16 @@ impl ScannerKeys {
         if self.current.is_none_or(|key| leader.current == Some(key) || leader.has_retired(key)) {
             return self.merged_with(leader);
         }
+        self.with_ends_of(leader)
+    }
+
+    /// Retires and revokes the keys that another site has retired and revoked, and trusts no new one.
+    pub(crate) fn with_ends_of(&self, other: &Self) -> ScannerDocument {
         let mut document = self.document.clone();
-        document.revoke(&leader.document.revoked);
+        if self.current.is_some_and(|key| other.has_retired(key)) {
+            document.retire_key();
+        }
+        document.revoke(&other.document.revoked);
         document
     }
 }

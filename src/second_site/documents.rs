@@ -41,7 +41,7 @@ const DOCUMENTS_PER_ENTRY: usize = 100;
 /// Which documents a site copies from the other one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Selection {
-    /// Only what restricts access: new blocks, and the secrets that have ended. This is safe whichever site is ahead.
+    /// Only what restricts access: new blocks, and the secrets and keys that have ended. This is safe whichever site is ahead.
     Restrictions,
     /// All accounts and blocks, including their deletions.
     Everything,
@@ -127,6 +127,7 @@ impl DocumentCopier {
             self.uncopied = round.mirror(listed).await?;
         } else {
             round.add_blocks(&listed).await?;
+            round.copy_scanner_keys(&listed, selection, &mut UncopiedDocuments::default()).await?;
         }
 
         link.set_blocks_revision(theirs);
@@ -268,7 +269,7 @@ impl CopyRound<'_> {
         let mut uncopied = self.put_all(&wanted, &listed, &copies, Selection::Everything).await?;
         self.delete(deleted_blocks, &listed).await?;
         self.copy_retention(&listed, &mut uncopied).await?;
-        self.copy_scanner_keys(&listed, &mut uncopied).await?;
+        self.copy_scanner_keys(&listed, Selection::Everything, &mut uncopied).await?;
 
         // The next round would replace or delete whatever is recorded as a copy, and nobody here could change it.
         let mut copied = listed.digests;

@@ -223,6 +223,7 @@ fn a_backup_without_a_quorum_fails_and_prunes_nothing() -> Result<()> {
         it.cluster.node(1).kill();
         it.cluster.node(2).kill();
         it.fails("export --keep 1 @archive", "may lack the newest changes").await?;
+        it.succeeds("export prune --keep 1 @archive", "Deleted 0 exports").await?;
         ensure!(it.branches().await?.len() == 2);
         Ok(())
     }))
@@ -315,6 +316,26 @@ fn a_repair_brings_back_only_bytes_and_an_import_names_or_skips_what_was_deleted
         client.apply("{kind: retention, rules: [{repositories: app, keep_newest: 1}]}").await?;
         it.succeeds("retention run", "").await?;
         ensure!(it.tags().await? == "hotfix");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_restore_deletes_the_documents_that_an_older_disk_has_brought_back() -> Result<()> {
+    with_backup(async |it| {
+        let client = it.cluster.client();
+        client.apply("{kind: retention, rules: [{repositories: app, keep_newest: 1}]}").await?;
+        let snapshot = it.folder.join("snapshot");
+        it.restart(|disk| copy(disk, &snapshot)).await?;
+        let path = "/api/v1/documents/retention/default";
+        client.delete(path).await?.expect(&[200, 204])?;
+        it.succeeds("export --everything @archive", "").await?;
+        it.restart(|disk| it.cluster.node(0).wipe().and_then(|()| copy(&snapshot, disk))).await?;
+
+        it.succeeds("import --restore --dry-run @archive", "retention/default would be deleted").await?;
+        it.cluster.client().get(path).await?.expect(&[200])?;
+        it.succeeds("import --restore @archive", "deleted retention/default").await?;
+        it.cluster.client().get(path).await?.expect(&[404])?;
         Ok(())
     })
 }

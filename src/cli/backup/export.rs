@@ -18,7 +18,7 @@ use reqwest::{Method, StatusCode};
 use super::catalog::{Catalog, file_name};
 use super::layout::{
     ANCESTORS, BLOB, BLOCK_TIMES, BLOCKED_TAGS, BLOCKS, BRANCH, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE,
-    ENDED, EVERYTHING, INDEX, Index, LOST, LOST_MANIFESTS, MARK, OCI_INDEX, PART, REVISION, ROLES,
+    ENDED, EVERYTHING, INDEX, Index, LOST, LOST_MANIFESTS, MARK, OCI_INDEX, PART, REVISION, ROLES, STALE,
 };
 use super::lineage::{self, Branch};
 use super::list::ListExports;
@@ -340,6 +340,9 @@ impl Export {
         ]);
         if self.everything {
             origin.insert(EVERYTHING.to_owned(), "true".to_owned());
+        }
+        if is_stale {
+            origin.insert(STALE.to_owned(), "true".to_owned());
         }
         let revision = listing.revision;
         let blobs = listing.blobs.len() - lost_blobs.len();

@@ -56,8 +56,11 @@ pub(super) const EVERYTHING: &str = "flotilla.everything";
 pub(super) const BLOCK_TIMES: &str = "flotilla.block-times";
 
 /// The annotation with the number of blobs and manifests that the registry had lost. Exports of releases before 0.13 have
-/// neither this one nor the next three.
+/// neither this one nor the next four.
 pub(super) const LOST: &str = "flotilla.lost";
+
+/// The annotation of an export from a node without a quorum, which may lack the newest changes.
+pub(super) const STALE: &str = "flotilla.stale";
 
 /// The annotation with the lost manifests, as `repository@digest`, separated by commas. The index does not list them.
 pub(super) const LOST_MANIFESTS: &str = "flotilla.lost-manifests";

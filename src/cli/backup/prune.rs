@@ -9,7 +9,7 @@ use object_store::ObjectMeta;
 
 use super::catalog::Catalog;
 use super::holdings::Holdings;
-use super::layout::{ANCESTORS, EXPORTS, INDEX, PART};
+use super::layout::{ANCESTORS, EXPORTS, INDEX, PART, STALE};
 use super::store::Archive;
 use crate::cli::confirm::NoQuestion;
 use crate::cli::output::{Format, counted, say};
@@ -126,6 +126,8 @@ pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dr
         let is_kept = if index.is_elsewhere() {
             // It belongs to the export that was written next.
             is_recent || is_next_kept
+        } else if index.annotations.contains_key(STALE) {
+            is_recent
         } else if newer.complete < keep && holdings.shortfall(&index).await?.is_complete() {
             newer.complete += 1;
             spared += u32::from(!is_recent);

@@ -1,6 +1,6 @@
 //! Keeps the scanner's keys in step with the other site, whose scans only count here if their key is known.
 
-use super::{CopyRound, UncopiedDocuments};
+use super::{CopyRound, Selection, UncopiedDocuments};
 use crate::documents::parse_stored;
 use crate::documents::scanner::ScannerKeys;
 use crate::process::blocking::blocking;
@@ -12,6 +12,7 @@ impl CopyRound<'_> {
     pub(super) async fn copy_scanner_keys(
         &self,
         listed: &SourceDocuments,
+        selection: Selection,
         uncopied: &mut UncopiedDocuments,
     ) -> Result<(), FollowError> {
         if !self.here.offers_scans() {
@@ -23,7 +24,10 @@ impl CopyRound<'_> {
             let own = here.scanner_keys()?;
             let theirs = their_text.and_then(|text| ScannerKeys::parse(&text).ok());
             let merged = match theirs {
-                Some(theirs) if here.has_accounts && own.has_had_key() => own.following(&theirs),
+                Some(theirs) if here.has_accounts && own.has_had_key() => match selection {
+                    Selection::Everything => own.following(&theirs),
+                    Selection::Restrictions => own.with_ends_of(&theirs),
+                },
                 _ => own.document.clone(),
             };
             if merged == own.document {

@@ -169,7 +169,9 @@ impl Import {
         source: &ImportSource,
         documents: ArchivedDocuments,
     ) -> anyhow::Result<bool> {
+        let withdrawn = if source.is_restore || self.restore { documents.withdrawn.as_slice() } else { &[] };
         if self.dry_run {
+            self.delete_withdrawn(withdrawn).await?;
             for document in documents.blocks.iter().chain(&documents.others) {
                 say(format_args!("{} would be applied.", document.name));
             }
@@ -192,9 +194,8 @@ impl Import {
         for Document { name, text, .. } in &documents.blocks {
             self.apply_block(source, &documents, text).await.with_context(|| format!("cannot apply {name}"))?;
         }
-        let withdrawn = if source.is_restore { documents.withdrawn } else { Vec::new() };
         let Some(entry) = &documents.all else {
-            self.delete_withdrawn(&withdrawn).await;
+            self.delete_withdrawn(withdrawn).await?;
             return Ok(true);
         };
         roles::restore(&self.node, entry).await.context("cannot restore the roles of the follow documents")?;
@@ -209,7 +210,7 @@ impl Import {
             }
             applied => applied?,
         }
-        self.delete_withdrawn(&withdrawn).await;
+        self.delete_withdrawn(withdrawn).await?;
         outdated.retain(|(account, _)| withdrawn.iter().all(|version| version.document != *account));
         // Last, because this user may be among them.
         for (account, revision) in outdated {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_raft::DocumentKind;
+use anyhow::anyhow;
+use flotilla_raft::{DocumentKind, DocumentName};
 use reqwest::header::IF_MATCH;
 use reqwest::{Method, RequestBuilder};
 
@@ -10,10 +11,13 @@ use super::opening::ImportPlan;
 use super::options::Import;
 use crate::api::documents::{DocumentVersions, ListedVersion};
 use crate::api::status::ClusterStatus;
+use crate::cli::api::{self, Failure, GaveUp};
 use crate::cli::backup::layout::{EVERYTHING, time_ms};
-use crate::cli::documents::texts_at;
-use crate::cli::output::complain;
+use crate::cli::documents::text_at;
+use crate::cli::output::{complain, say};
 use crate::documents::source::{has_source, source_in};
+
+const REASON: &str = "it was deleted before the backup";
 
 impl Import {
     /// The documents that are older than the cluster's own backup, and are not in it.
@@ -41,28 +45,43 @@ impl Import {
     }
 
     /// Deletes these documents, unless they have changed since or belong to a source. Names each one.
-    pub(super) async fn delete_withdrawn(&self, withdrawn: &[ListedVersion]) {
-        let reason = "it was deleted before the backup";
+    pub(super) async fn delete_withdrawn(&self, withdrawn: &[ListedVersion]) -> anyhow::Result<()> {
+        let mut has_old_default_rules = false;
         for ListedVersion { document, revision, .. } in withdrawn {
-            // A run that changes nothing leaves no trace, so the source may have declared it again.
-            let texts = texts_at(&self.node, vec![document.clone()], *revision).await.unwrap_or_default();
-            if let Some(source) = texts.first().and_then(|(_, text)| source_in(document, text)) {
-                complain(format_args!(
-                    "warning: {document} stays, although {reason}: apply {source} again, with --prune"
-                ));
-                continue;
-            }
-            let unchanged = |request: RequestBuilder| request.header(IF_MATCH, format!("\"{revision}\""));
-            match self.node.send(Method::DELETE, &format!("/api/v1/documents/{document}"), unchanged).await {
-                Ok(_) => complain(format_args!(
-                    "warning: deleted {document}, because {reason}; `flotilla rollback {document} --to {revision}` \
+            let is_retention = document.kind() == DocumentKind::Retention;
+            let deleted = if is_retention && has_old_default_rules {
+                Err(anyhow!("it may keep tags that retention/default would delete"))
+            } else {
+                api::with_retries(async || self.delete_unless_declared(document, *revision).await).await
+            };
+            match deleted {
+                Ok(()) if self.dry_run => say(format_args!("{document} would be deleted, because {REASON}.")),
+                Ok(()) => complain(format_args!(
+                    "warning: deleted {document}, because {REASON}; `flotilla rollback {document} --to {revision}` \
                      undoes that"
                 )),
-                Err(error) => complain(format_args!(
-                    "warning: {document} stays, although {reason}: check it, or run `flotilla delete {document}` \
-                     ({error:#})"
-                )),
+                Err(error) if error.is::<GaveUp>() => return Err(error.context(format!("cannot delete {document}"))),
+                Err(error) => {
+                    complain(format_args!("warning: check {document}, which stays although {REASON}: {error:#}"));
+                    has_old_default_rules |= is_retention && document.is_default();
+                }
             }
         }
+        Ok(())
+    }
+
+    async fn delete_unless_declared(&self, document: &DocumentName, revision: u64) -> Result<(), Failure> {
+        // A run that changes nothing leaves no trace, so the source may have declared it again.
+        let text = text_at(&self.node, document, revision).await.map_err(Failure::Temporary)?;
+        if let Some(source) = source_in(document, &text) {
+            return Err(Failure::Final(anyhow!("apply {source} again, with --prune")));
+        }
+        if self.dry_run {
+            return Ok(());
+        }
+        let path = format!("/api/v1/documents/{document}");
+        let unchanged = |request: RequestBuilder| request.header(IF_MATCH, format!("\"{revision}\""));
+        let response = self.node.open(Method::DELETE, &path, unchanged).await.map_err(Failure::Temporary)?;
+        api::succeeded(response).await.map(drop)
     }
 }
