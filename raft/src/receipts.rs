@@ -20,8 +20,8 @@ pub enum Receipt {
     },
 }
 
-/// Gets the actor and the receipt of a proposal, in the task that has made it. It must not block.
-pub type ReceiptObserver = Box<dyn Fn(&str, Receipt) + Send + Sync>;
+/// Gets the actor, the command and the receipt of a proposal, in the task that has made it. It must not block.
+pub type ReceiptObserver = Box<dyn Fn(&str, &Command, Receipt) + Send + Sync>;
 
 /// Hands a receipt to the observer when it is dropped.
 pub(crate) struct OpenReceipt<'a> {
@@ -44,7 +44,7 @@ impl Drop for OpenReceipt<'_> {
             && let Some(receipt) = self.receipt
             && !is_bookkeeping(&self.proposal.command)
         {
-            observer(&self.proposal.actor, receipt);
+            observer(&self.proposal.actor, &self.proposal.command, receipt);
         }
     }
 }

@@ -46,6 +46,11 @@ impl RestoreStage {
     pub fn is_running(self) -> bool {
         matches!(self, Self::Awaited | Self::Documents | Self::Images)
     }
+
+    /// See [`RestoreRecord::pauses_deletions`].
+    pub fn pauses_deletions(self, has_documents: bool) -> bool {
+        self.is_running() || (self == Self::Finished && !has_documents)
+    }
 }
 
 /// The last restore of a cluster.
@@ -87,6 +92,11 @@ impl RestoreRecord {
     /// Whether the cluster is being restored, or waits for that.
     pub fn is_running(&self) -> bool {
         self.stage.is_running()
+    }
+
+    /// Whether nothing is deleted automatically, because images may lack their tags, or the rules that keep them.
+    pub fn pauses_deletions(&self) -> bool {
+        self.stage.pauses_deletions(self.has_documents)
     }
 
     /// Whether only the cluster secret logs in, and every repository counts as pending.

@@ -146,6 +146,11 @@ impl Retained {
         Self { repositories: patterns.join("\0"), history_ms }
     }
 
+    /// A rule that keeps the others from shortening the history. It deletes nothing, because `-` is not a valid tag.
+    pub fn full_history(repositories: &str) -> Self {
+        Self { repositories: format!("{repositories}\0-"), history_ms: Some(u64::MAX) }
+    }
+
     /// The pattern for the repositories that the rule covers.
     pub fn pattern(&self) -> &str {
         self.repositories.split('\0').next().unwrap_or_default()
@@ -328,8 +333,8 @@ impl Rules {
     /// By how much the rules for a repository shorten [`Rules::history_ms`] for deleted manifests, in milliseconds. If
     /// several rules cover the repository, the longest time applies.
     pub(crate) fn history_reduction_ms(&self, repository: &RepositoryName) -> u64 {
-        let for_all_tags = self.retained_in(repository).filter(|terms| terms.tags.is_empty());
-        let times_ms = for_all_tags.map(|terms| terms.history_ms.unwrap_or(u64::MAX));
+        let deciding = self.retained_in(repository).filter(|terms| terms.tags.is_empty() || terms.history_ms.is_some());
+        let times_ms = deciding.map(|terms| terms.history_ms.unwrap_or(u64::MAX));
         let kept_ms = times_ms.filter(|time_ms| *time_ms != Retained::NO_SAY).max();
         kept_ms.map_or(0, |kept_ms| self.history_ms.saturating_sub(kept_ms))
     }

@@ -219,7 +219,13 @@ impl Facts for Written {
         let now_ms = self.now_ms;
         let scan = ScanHead::first(ScanOutcome::Complete, now_ms, now_ms);
         let summary = |findings: &Vec<DatedFinding>| {
-            Arc::new(ScanSummary { scan, reason: String::new(), findings: findings.clone(), report: None })
+            Arc::new(ScanSummary {
+                scan,
+                reason: String::new(),
+                findings: findings.clone(),
+                report: None,
+                dated_by: [].into(),
+            })
         };
         let result = ScanResult::of(Vec::from_iter(self.scans.get(&digest).map(summary)));
         Ok(ImageScans::Platforms(vec![(ScanTarget { digest, platform: None }, result)]))

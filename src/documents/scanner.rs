@@ -135,9 +135,14 @@ impl ScannerKeys {
         !self.signers.is_empty() || !self.document.revoked.is_empty()
     }
 
+    /// Whether this is the fingerprint of a revoked key.
+    pub(crate) fn has_revoked(&self, key: Digest) -> bool {
+        self.document.revoked.contains(&key)
+    }
+
     /// Whether this is the fingerprint of a former or a revoked key.
     pub(crate) fn has_retired(&self, key: Digest) -> bool {
-        self.document.revoked.contains(&key) || (self.current != Some(key) && self.signers.contains_key(&key))
+        self.has_revoked(key) || (self.current != Some(key) && self.signers.contains_key(&key))
     }
 
     /// What to store for a new version of the document. An old file must neither let a retired key log in again, nor drop
@@ -192,15 +197,12 @@ impl ScannerKeys {
         if self.current.is_none_or(|key| leader.current == Some(key) || leader.has_retired(key)) {
             return self.merged_with(leader);
         }
-        self.with_ends_of(leader)
+        self.with_revocations_of(leader)
     }
 
-    /// Retires and revokes the keys that another site has retired and revoked, and trusts no new one.
-    pub(crate) fn with_ends_of(&self, other: &Self) -> ScannerDocument {
+    /// Revokes the keys that another site has revoked. Its former keys may still be in use here.
+    pub(crate) fn with_revocations_of(&self, other: &Self) -> ScannerDocument {
         let mut document = self.document.clone();
-        if self.current.is_some_and(|key| other.has_retired(key)) {
-            document.retire_key();
-        }
         document.revoke(&other.document.revoked);
         document
     }

@@ -41,7 +41,8 @@ impl Auditing {
     /// Starts the tasks. Call it before the ports are open.
     pub(crate) async fn start(self, node: &Node) -> anyhow::Result<()> {
         let log = self.log.clone();
-        self.consensus.observe_proposals(Box::new(move |actor, receipt| log.add_receipt(actor, receipt)));
+        self.consensus
+            .observe_proposals(Box::new(move |actor, command, receipt| log.add_receipt(actor, command, receipt)));
         let log = self.log.clone();
         let has_state = !self.consensus.is_empty();
         if let Err(error) = blocking(move || log.changes().begin(has_state)).await? {

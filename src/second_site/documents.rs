@@ -41,7 +41,7 @@ const DOCUMENTS_PER_ENTRY: usize = 100;
 /// Which documents a site copies from the other one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Selection {
-    /// Only what restricts access: new blocks, and the secrets and keys that have ended. This is safe whichever site is ahead.
+    /// Only what restricts access: new blocks, ended secrets and revoked keys. This is safe whichever site is ahead.
     Restrictions,
     /// All accounts and blocks, including their deletions.
     Everything,
@@ -77,7 +77,7 @@ pub(super) struct UncopiedDocuments {
     pub(super) refused_robots: Vec<(DocumentName, String)>,
     /// Those that were deleted there before their texts could be fetched.
     vanished: Vec<DocumentName>,
-    /// The retention documents of which this site has kept a version of its own across a switch.
+    /// The retention documents of which this site has a different version of its own.
     pub(super) diverged: Vec<DocumentName>,
     /// Whether the other site's scanner has a key that is unknown here.
     pub(super) lacks_scanner_key: bool,

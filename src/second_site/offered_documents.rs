@@ -221,7 +221,7 @@ impl Offer {
 
     /// Whether the history of a document has a version with this digest.
     pub(crate) fn has_had_document(&self, name: &DocumentName, digest: Digest) -> Result<bool, StorageError> {
-        if !self.offers_document(name) && !self.offers_retention_of(name) {
+        if !self.offers_document(name) && !self.has_changed_retention_as_primary(name)? {
             return Ok(false);
         }
         let mut before = None;
@@ -232,6 +232,16 @@ impl Offer {
             before = Some(revision);
         }
         Ok(false)
+    }
+
+    /// Whether this site has changed a team's retention document in its present role. What it did as a replica, such as
+    /// deleting its own version to get the copy, is no decision for the other site.
+    fn has_changed_retention_as_primary(&self, name: &DocumentName) -> Result<bool, StorageError> {
+        if !self.offers_retention_of(name) {
+            return Ok(false);
+        }
+        let Some((revision, _)) = self.registry.document_version(name, None)? else { return Ok(false) };
+        Ok(self.registry.follows()?.iter().all(|record| record.since < revision || !record.scope.overlaps(&self.scope)))
     }
 
     /// Whether the last change of a document is a deletion that was not copied from another site.

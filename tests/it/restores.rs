@@ -280,6 +280,53 @@ fn only_the_missing_part_of_the_same_backup_completes_a_restore() -> Result<()> 
 }
 
 #[test]
+fn nothing_is_deleted_after_a_restore_without_its_documents_until_it_is_abandoned() -> Result<()> {
+    with_backup(async |it| {
+        it.cluster.client().apply("{kind: retention, rules: [{repositories: app, keep_newest: 9}]}").await?;
+        it.succeeds("export --everything @archive", "").await?;
+        for file in fs::read_dir(it.folder.join("archive/blobs/sha256"))? {
+            let path = file?.path();
+            if fs::read_to_string(&path).is_ok_and(|text| text.contains("keep_newest")) {
+                fs::write(path, "damaged")?;
+            }
+        }
+        it.reinstall().await?;
+        it.fails("import --everything @archive", "the configuration").await?;
+        it.succeeds("status --wait 30s", "are paused").await?;
+        it.fails("retention run", "being restored").await?;
+        it.succeeds("cluster abandon-restore", "retention may delete").await?;
+        it.succeeds("gc run", "").await
+    })
+}
+
+#[test]
+fn older_disks_are_noticed_although_the_last_backup_has_no_mark() -> Result<()> {
+    with_backup(async |it| {
+        let snapshot = it.folder.join("snapshot");
+        it.restart(|disk| copy(disk, &snapshot)).await?;
+        for tag in ["lost", "lost-too"] {
+            push_small(it.cluster, "app", tag).await?;
+        }
+        it.succeeds("export --everything --keep 1 @archive", "").await?;
+        let export = fs::read_dir(it.folder.join("archive/exports"))?.next().context("an export")??.path();
+        for path in [export, it.folder.join("archive/index.json")] {
+            let mut index: Value = serde_json::from_slice(&fs::read(&path)?)?;
+            for name in ["flotilla.mark", "flotilla.checksum"] {
+                index["annotations"].as_object_mut().and_then(|all| all.remove(name)).context(name)?;
+            }
+            fs::write(path, index.to_string())?;
+        }
+        it.restart(|disk| it.cluster.node(0).wipe().and_then(|()| copy(&snapshot, disk))).await?;
+        for tag in ["a", "b", "c"] {
+            push_small(it.cluster, "app", tag).await?;
+        }
+        it.succeeds("export --everything --keep 1 @archive", "gone back in time").await?;
+        ensure!(it.branches().await?.len() == 2);
+        Ok(())
+    })
+}
+
+#[test]
 fn a_rehearsal_needs_a_new_cluster_and_makes_no_backups() -> Result<()> {
     with_backup(async |it| {
         it.succeeds("block app:v1 --reason bad --yes", "").await?;
@@ -321,18 +368,22 @@ fn a_repair_brings_back_only_bytes_and_an_import_names_or_skips_what_was_deleted
 }
 
 #[test]
-fn a_restore_deletes_the_documents_that_an_older_disk_has_brought_back() -> Result<()> {
+fn a_restore_deletes_the_documents_and_names_the_tags_that_an_older_disk_has_brought_back() -> Result<()> {
     with_backup(async |it| {
         let client = it.cluster.client();
         client.apply("{kind: retention, rules: [{repositories: app, keep_newest: 1}]}").await?;
+        push_small(it.cluster, "app", "bad").await?;
         let snapshot = it.folder.join("snapshot");
         it.restart(|disk| copy(disk, &snapshot)).await?;
+        client.delete("/v2/app/manifests/bad").await?.expect(&[202])?;
         let path = "/api/v1/documents/retention/default";
-        client.delete(path).await?.expect(&[200, 204])?;
+        client.delete(path).await?.expect(&[200])?;
         it.succeeds("export --everything @archive", "").await?;
         it.restart(|disk| it.cluster.node(0).wipe().and_then(|()| copy(&snapshot, disk))).await?;
 
-        it.succeeds("import --restore --dry-run @archive", "retention/default would be deleted").await?;
+        push_small(it.cluster, "app", "later").await?;
+        let said = it.run("import --restore --dry-run @archive", true, "retention/default would be deleted").await?;
+        ensure!(said.contains("older ones: app:bad\n"), "{said}");
         it.cluster.client().get(path).await?.expect(&[200])?;
         it.succeeds("import --restore @archive", "deleted retention/default").await?;
         it.cluster.client().get(path).await?.expect(&[404])?;

@@ -75,7 +75,7 @@ pub(super) fn refusal(state: &State<'_>, command: &Command) -> Result<Option<Ref
         | Command::CollectUntagged { .. }
         | Command::DeleteUnneededManifest { .. }
         | Command::ReleaseBlobs(_)
-            if restore.is_running() =>
+            if restore.pauses_deletions() =>
         {
             return Ok(Some(Refusal::Restoring("the registry".to_owned())));
         }

@@ -97,6 +97,10 @@ fn advance(state: &mut State<'_>, run: u64, step: &RestoreStep) -> Applied {
         (RestoreStep::Finish { .. }, RestoreStage::Finished) | (RestoreStep::NoBackup, RestoreStage::NoBackup) => {
             return Ok(Ok(Outcome::Done));
         }
+        (RestoreStep::Abandon, _) if record.pauses_deletions() => {
+            record.is_incomplete = true;
+            return end(state, record, RestoreStage::Abandoned);
+        }
         _ if !record.is_running() => return conflict("the registry is not being restored"),
         // What a complete repository lacks now has been deleted since.
         (RestoreStep::Expect(_), RestoreStage::Documents) if record.is_listed => {}
@@ -127,10 +131,6 @@ fn advance(state: &mut State<'_>, run: u64, step: &RestoreStep) -> Applied {
             return end(state, record, RestoreStage::Finished);
         }
         (RestoreStep::NoBackup, RestoreStage::Awaited) => return end(state, record, RestoreStage::NoBackup),
-        (RestoreStep::Abandon, _) => {
-            record.is_incomplete = true;
-            return end(state, record, RestoreStage::Abandoned);
-        }
         _ => return conflict("the restore is at another stage: run the import again"),
     }
     store(state, record)

@@ -4,7 +4,8 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::time::{Duration, UNIX_EPOCH};
 
-use flotilla_raft::{Actor, Consensus, Receipt, WholeState as _};
+use flotilla_raft::command::FollowAction;
+use flotilla_raft::{Actor, Command, Consensus, Receipt, WholeState as _};
 use uuid::Uuid;
 
 use super::AuditLog;
@@ -29,10 +30,8 @@ const ADOPTED_TOGETHER: usize = 1000;
 
 impl AuditLog {
     /// Takes the receipt of a proposal. Never waits for the disk.
-    pub(crate) fn add_receipt(&self, actor: &str, receipt: Receipt) {
-        // Caches are left out, and a followed site records its own changes.
-        let is_copy = matches!(Actor::parse(actor), Actor::Upstream(_) | Actor::Eviction | Actor::Follower(_));
-        if is_copy || RequestReceipts::add_to_current(actor, receipt) {
+    pub(crate) fn add_receipt(&self, actor: &str, command: &Command, receipt: Receipt) {
+        if is_left_out(actor, command) || RequestReceipts::add_to_current(actor, receipt) {
             return;
         }
         let record = AuditRecord {
@@ -166,6 +165,14 @@ impl AuditLog {
             self.0.gaps.add(Gap::new(GapCause::NotRecorded, self.node(), after_ms, changes.began_ms));
         }
         changes.finish_adoption()
+    }
+}
+
+/// Caches are left out, and so are the images of a followed site. Its documents are not: they also reach the site that leads.
+fn is_left_out(actor: &str, command: &Command) -> bool {
+    match (Actor::parse(actor), command) {
+        (Actor::Follower(_), Command::Follow(follow)) => !matches!(follow.action, FollowAction::Documents { .. }),
+        (actor, _) => matches!(actor, Actor::Upstream(_) | Actor::Eviction | Actor::Follower(_)),
     }
 }
 

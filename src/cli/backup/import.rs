@@ -109,7 +109,7 @@ impl Import {
         plan.source.keeps_times = lineage.keeps_times;
         let is_own_history = lineage.has_mark == Some(true);
         if self.everything && !is_own_history && (last.is_some() || self.restore) {
-            plan.documents.withdrawn = self.withdrawn_documents(&plan).await?;
+            plan.documents.withdrawn = self.find_withdrawn(&plan).await?;
         }
         let continues = last.as_ref().is_some_and(|last| last.stage.is_running());
         match &last {

@@ -1,14 +1,17 @@
 //! Decides which branch of an archive a cluster continues (docs/adr/0037).
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashSet};
 
 use anyhow::bail;
 use flotilla_raft::restore::BackupId;
 use reqwest::{Method, RequestBuilder, StatusCode};
 
 use super::catalog::{Catalog, ExportSummary};
-use super::layout::{CLUSTER, MARK};
+use super::layout::{CLUSTER, CREATED, MARK, PART, time_ms};
+use super::listing::list_images;
 use super::store::Archive;
+use crate::api::images::ListedContent;
 use crate::api::restore::ClusterLineage;
 use crate::cli::api::{self, Failure, Node};
 use crate::cli::output::complain;
@@ -43,6 +46,24 @@ pub(super) async fn ask_for_backup(node: &Node) -> anyhow::Result<ClusterLineage
     }
 }
 
+/// Whether a tag was pushed after an export, but at a revision that the export covers. That reveals older disks if the
+/// export or the cluster is from before 0.17, and has no marks.
+async fn has_reused_revisions(node: &Node, archive: &Archive, export: &ExportSummary) -> anyhow::Result<bool> {
+    let index = archive.index(&export.path).await?;
+    let Some(made_ms) = index.created_ms() else { return Ok(false) };
+    let exported = HashSet::<_>::from_iter(index.manifests.iter().map(|entry| entry.digest));
+    let mut is_reused = false;
+    list_images(node, None, export.annotation(PART).unwrap_or("**"), ListedContent::Tags, async |page| {
+        for tag in page.tags {
+            let is_later = tag.pushed.as_deref().and_then(time_ms).is_some_and(|pushed_ms| pushed_ms > made_ms);
+            is_reused |= is_later && tag.revision <= export.id.revision && !exported.contains(&tag.digest);
+        }
+        Ok(())
+    })
+    .await?;
+    Ok(is_reused)
+}
+
 impl Branch {
     /// Finds the branch of a cluster. `cluster` is its id, or empty if this user may not see it.
     ///
@@ -65,12 +86,18 @@ impl Branch {
             }
         }
 
-        let newest = catalog.newest(|_| true);
+        let mut newest = catalog.newest(|_| true);
+        // Without marks, several branches may seem to fit.
+        newest.sort_by_key(|export| Reverse(export.annotation(CREATED)));
         let mut forgotten = None;
         for &export in newest.iter().filter(|export| export.annotation(CLUSTER).is_none_or(|other| other == cluster)) {
             let is_known = export.annotation(CLUSTER).is_some_and(|cluster| !cluster.is_empty());
-            match ask(node, export.annotation(MARK)).await?.has_mark {
-                Some(false) if is_known => forgotten = Some(export),
+            let mut has_mark = ask(node, export.annotation(MARK)).await?.has_mark;
+            if has_mark.is_none() && is_known && has_reused_revisions(node, archive, export).await? {
+                has_mark = Some(false);
+            }
+            match has_mark {
+                Some(false) if is_known => forgotten = forgotten.or(Some(export)),
                 Some(false) => {}
                 None if !is_known && parent.is_some_and(|parent| parent.id.branch == export.id.branch) => {}
                 _ => {

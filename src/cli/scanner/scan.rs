@@ -1,6 +1,6 @@
 //! One scan: passes an image to Trivy, dates the findings, and stores the result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -13,9 +13,7 @@ use super::socket::{Frames, SocketPath, TrivyFindings, TrivyReply, TrivyRequest}
 use crate::registry::image::{Artifact, Descriptor, Manifest, Platform};
 use crate::registry::oci::manifest_document::FOREIGN_LAYERS;
 use crate::trust::scanning::protocol::{ScanJob, ScanOrder};
-use crate::trust::scanning::summary::{
-    CompressedReport, DatedFinding, SUMMARY_MAX, ScanHead, ScanOutcome, ScanSummary,
-};
+use crate::trust::scanning::summary::{CompressedReport, SUMMARY_MAX, ScanHead, ScanOutcome, ScanSummary};
 use crate::values::{duration, size, timestamp};
 
 /// A larger image leaves the quick lane to others.
@@ -171,17 +169,18 @@ impl ScanAttempt<'_> {
 
 /// The summary of a scan, as if it were the first.
 fn dated(found: TrivyFindings, report: &[u8], database_ms: u64, time_ms: u64) -> ScanSummary {
-    let date =
-        |finding| DatedFinding { since_ms: time_ms, severe_since_ms: time_ms, fixable_since_ms: time_ms, ..finding };
     let described = CompressedReport {
         digest: Digest::of(Algorithm::Sha256, report),
         bytes: report.len() as u64,
         uncompressed_bytes: found.report_bytes,
     };
-    ScanSummary {
+    let mut summary = ScanSummary {
         scan: ScanHead::first(found.outcome, database_ms, time_ms),
         reason: format!("{:.300}", found.reason),
-        findings: found.findings.into_iter().map(date).collect(),
+        findings: found.findings,
         report: if report.is_empty() { None } else { Some(described) },
-    }
+        dated_by: BTreeSet::new(),
+    };
+    summary.make_first();
+    summary
 }

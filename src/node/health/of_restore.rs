@@ -26,6 +26,13 @@ pub(super) fn of_restore(restore: &RestoreRecord, now_ms: u64, release: Option<&
     let mut found = Vec::new();
     if restore.is_running() {
         found.push(progress(restore, age, &command("--everything")).degrading());
+    } else if restore.pauses_deletions() {
+        let message = "the restore has ended without some documents, so retention and garbage collection are paused";
+        let remedy = format!(
+            "Correct the cause, and run {}. Or apply the rules that keep images, and run `flotilla cluster abandon-restore`",
+            command("--restore")
+        );
+        found.push(Problem::new(ProblemKind::RestoreIncomplete, "", message, remedy));
     } else if let Some(message) = shortfall(restore, age) {
         let remedy = format!("If something should be here, correct the cause, and run {}", command("--restore"));
         found.push(Problem::new(ProblemKind::RestoreIncomplete, "", message, remedy));

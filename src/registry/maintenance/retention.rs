@@ -291,13 +291,13 @@ impl Maintenance {
 
     /// Whether a run may delete what it has found. Finding it may take minutes, in which the time may have jumped.
     pub(super) fn may_continue(&self, by: RunBy) -> Result<bool, StorageError> {
-        let is_restoring = self.consensus.registry().restore()?.is_running();
+        let is_restoring = self.consensus.registry().restore()?.pauses_deletions();
         Ok(!is_restoring && (by == RunBy::Person || self.consensus.timeline()?.allows_deletions()))
     }
 
     /// Refuses to begin a run during a restore.
     pub(super) fn check_not_restoring(&self) -> Result<(), CollectError> {
-        if self.consensus.registry().restore()?.is_running() { Err(CollectError::Restoring) } else { Ok(()) }
+        if self.consensus.registry().restore()?.pauses_deletions() { Err(CollectError::Restoring) } else { Ok(()) }
     }
 
     /// Deletes expired tags if the rules have been in force for long enough. Returns how many tags were deleted.

@@ -40,7 +40,7 @@ pub(crate) struct SourceContact {
     pub(crate) unreadable: Vec<DocumentName>,
     /// The robots of the source's teams that are not copied, each with the reason.
     pub(crate) refused_robots: Vec<(DocumentName, String)>,
-    /// The retention documents of which this site has kept a version of its own across a switch.
+    /// The retention documents of which this site has a different version of its own.
     pub(crate) diverged: Vec<DocumentName>,
     /// Whether the source's scanner has a key that is unknown here.
     pub(crate) lacks_scanner_key: bool,

@@ -1,9 +1,10 @@
 //! Copies the retention documents of teams, unless this site has its own. After a switch, such a document follows the other
-//! site's changes if that site has had the same version.
+//! site's changes if that site has had the same version, and has changed it as the primary.
 
 use std::collections::BTreeMap;
 
 use flotilla_raft::DocumentName;
+use flotilla_raft::second_site::FollowRecord;
 use flotilla_storage::{Digest, StorageError};
 
 use super::{CopyRound, UncopiedDocuments};
@@ -21,8 +22,8 @@ struct OutdatedCopies {
     deleted: Vec<DocumentName>,
     /// This site's documents from before a switch that the other site lacks, or has in another version.
     earlier: Vec<(DocumentName, Digest)>,
-    /// Such documents that must stay, because they may keep tags that only this site has.
-    wider: Vec<DocumentName>,
+    /// Its documents that differ, but stay: they were applied at the replica, or may keep tags that only this site has.
+    diverged: Vec<DocumentName>,
 }
 
 impl CopyRound<'_> {
@@ -34,10 +35,10 @@ impl CopyRound<'_> {
     ) -> Result<(), FollowError> {
         let Some(theirs) = listed.retention.clone() else { return Ok(()) };
         let here = self.here.clone();
-        let switched_at = if self.record.lead().number > 0 { self.record.since } else { 0 };
-        let OutdatedCopies { mut wanted, mut deleted, earlier, wider } =
-            blocking(move || outdated_copies(&here, theirs, switched_at)).await??;
-        uncopied.diverged.extend(wider);
+        let record = self.record.clone();
+        let OutdatedCopies { mut wanted, mut deleted, earlier, diverged } =
+            blocking(move || outdated_copies(&here, theirs, &record)).await??;
+        uncopied.diverged.extend(diverged);
         for part in earlier.chunks(TEXTS_MAX) {
             let answers = self.link.has_had(&FormerItems { images: Vec::new(), documents: part.to_vec() }).await?;
             for ((name, _), has_had) in part.iter().zip(answers.documents) {
@@ -68,16 +69,18 @@ impl CopyRound<'_> {
     }
 }
 
-/// `switched_at` is the revision from which this site follows after a switch, or 0. Does blocking I/O.
+/// Does blocking I/O.
 fn outdated_copies(
     here: &Offer,
     mut theirs: BTreeMap<DocumentName, Digest>,
-    switched_at: u64,
+    record: &FollowRecord,
 ) -> Result<OutdatedCopies, StorageError> {
     let mut found = OutdatedCopies::default();
     for (name, digest) in here.retention_digests()?.unwrap_or_default() {
         let their_digest = theirs.remove(&name);
         let Some((revision, version)) = here.registry.document_version(&name, None)? else { continue };
+        // `since` alone would not do, because it also moves with the scope.
+        let is_from_own_lead = revision < record.since && version.time_ms <= record.lead().time_ms;
         let text = version.text.unwrap_or_default();
         match retention_copy::scope_of(&text) {
             // It comes from a third site.
@@ -85,9 +88,12 @@ fn outdated_copies(
             Some(_) if their_digest.is_none() => found.deleted.push(name),
             Some(scope) if their_digest != Some(digest) || scope != here.scope => found.wanted.push(name),
             Some(_) => {}
-            None if revision >= switched_at || their_digest == Some(digest) => {}
-            None if RetentionRules::is_within(&text, &here.scope) => found.earlier.push((name, digest)),
-            None => found.wider.push(name),
+            None if their_digest == Some(digest) => {}
+            None if is_from_own_lead && RetentionRules::is_within(&text, &here.scope) => {
+                found.earlier.push((name, digest))
+            }
+            None if is_from_own_lead || their_digest.is_some() => found.diverged.push(name),
+            None => {}
         }
     }
     found.wanted.extend(theirs.into_keys().filter(|name| here.offers_retention_of(name)));

@@ -26,7 +26,7 @@ impl CopyRound<'_> {
             let merged = match theirs {
                 Some(theirs) if here.has_accounts && own.has_had_key() => match selection {
                     Selection::Everything => own.following(&theirs),
-                    Selection::Restrictions => own.with_ends_of(&theirs),
+                    Selection::Restrictions => own.with_revocations_of(&theirs),
                 },
                 _ => own.document.clone(),
             };

@@ -140,9 +140,15 @@ impl ScanReader<'_> {
             if read > SUMMARIES_MAX {
                 return Err(ScanReadError::Unread(format!("{subject} has more than {SUMMARIES_MAX} scans")));
             }
-            if let Some(summary) = self.verified.0.get_or_insert_with(&scan.manifest, || self.verify(subject, &scan))? {
-                history.current.push((scan, summary));
+            let verified = self.verified.0.get_or_insert_with(&scan.manifest, || self.verify(subject, &scan))?;
+            let Some(mut summary) = verified else { continue };
+            // A thief's clean scan would turn all findings into later ones.
+            if summary.dated_by.iter().any(|key| self.keys.has_revoked(*key)) {
+                let summary = Arc::make_mut(&mut summary);
+                summary.make_first();
+                summary.dated_by.insert(scan.label.key);
             }
+            history.current.push((scan, summary));
         }
         Ok(history)
     }
@@ -168,7 +174,8 @@ impl ScanReader<'_> {
             if statement.signers.is_empty() || statement.kind != SUMMARY_PREDICATE || statement.subjects != [*subject] {
                 return None;
             }
-            let SignedSummary { predicate } = serde_json::from_slice(&payload(layer.format(), content)?).ok()?;
+            let SignedSummary { mut predicate } = serde_json::from_slice(&payload(layer.format(), content)?).ok()?;
+            predicate.dated_by.insert(scan.label.key);
             (predicate.scan == scan.label.scan && predicate.scan.has_valid_times()).then(|| Arc::new(predicate))
         };
         self.with_content(&layer.digest(), layer.size(), verify).map_err(|error| unread(&error))

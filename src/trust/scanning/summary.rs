@@ -1,7 +1,7 @@
 //! What the scanner signs about one platform of an image, and how several such summaries add up.
 
 use std::cmp::Ordering;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -126,6 +126,9 @@ pub(crate) struct ScanSummary {
     pub(crate) findings: Vec<DatedFinding>,
     /// `None` if Trivy wrote none.
     pub(crate) report: Option<CompressedReport>,
+    /// The fingerprints of the keys that vouch for its dates. Whoever verifies it adds that of its own signature.
+    #[serde(default)]
+    pub(crate) dated_by: BTreeSet<Digest>,
 }
 
 /// Trivy's whole report.
@@ -203,6 +206,7 @@ impl ScanSummary {
         if !self.lacks_dates_of(earlier) {
             return;
         }
+        self.dated_by.extend(&earlier.dated_by);
         self.scan.first_scanned_ms = earlier.scan.first_scanned_ms;
         self.scan.first_database_ms = earlier.scan.first_database_ms;
         let mut known = HashMap::<(&str, &str, &str), Vec<&DatedFinding>>::new();
@@ -223,6 +227,18 @@ impl ScanSummary {
                 }
             }
             *finding = dated;
+        }
+    }
+
+    /// Drops the dates of earlier scans, so that this one counts as the first.
+    pub(crate) fn make_first(&mut self) {
+        let ScanHead { outcome, database_ms, scanned_ms, .. } = self.scan;
+        self.scan = ScanHead::first(outcome, database_ms, scanned_ms);
+        self.dated_by.clear();
+        for finding in &mut self.findings {
+            finding.since_ms = scanned_ms;
+            finding.severe_since_ms = scanned_ms;
+            finding.fixable_since_ms = scanned_ms;
         }
     }
 

@@ -7,8 +7,8 @@ mod permissions;
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Result, ensure};
-use chaos_tests::client::{Client, Way};
+use anyhow::{Context as _, Result, ensure};
+use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::image::Image;
 use chaos_tests::reports::Subject;
@@ -17,7 +17,7 @@ use chaos_tests::wait::until_ok;
 use chaos_tests::webhooks::{Hook, pod};
 use serde_json::json;
 
-use crate::fixture::{SOON, on_cluster_with, push_index_of, succeeds};
+use crate::fixture::{SOON, on_cluster_with, push_index_of, succeeds, want};
 use crate::problems::Views;
 use crate::{reporters, upstreams};
 
@@ -137,6 +137,29 @@ fn later_findings_and_a_dead_scanner_stop_nothing_without_a_grace() -> Result<()
         ensure!(succeeds(cluster, &["running", "--severity=critical"]).await?.contains(APP));
         client.apply(&POLICY.replace("true", "true, grace: 1s")).await?;
         denies(cluster, "v1", "CVE-2099-0004").await
+    })
+}
+
+#[test]
+#[ignore = "needs test tools"]
+fn the_clean_scan_of_a_revoked_key_excuses_no_later_finding() -> Result<()> {
+    on_policy(async |cluster, client| {
+        let thief = Scanner::new(&[ZLIB], &[])?;
+        let process = thief.start(cluster).await?;
+        push(client, "v1", &["openssl"]).await?;
+        admits(cluster, "v1", "").await?;
+        drop(process);
+        succeeds(cluster, &["scanner", "retire-key"]).await?;
+        let scanner = Scanner::new(&[OPENSSL], &[])?;
+        let _process = scanner.start(cluster).await?;
+        admits(cluster, "v1", OPENSSL[0]).await?;
+
+        let stored = client.get("/api/v1/documents/scanner/default").await?;
+        let text = stored.text();
+        let (revoking, _) = text.split_once("former_keys:").context("a former key")?;
+        let edit = [("if-match", stored.header("etag").context("a revision")?)];
+        want(client, Method::PUT, "/api/v1/documents", &edit, revoking.to_owned(), &[200]).await?;
+        denies(cluster, "v1", OPENSSL[0]).await
     })
 }
 

@@ -124,6 +124,12 @@ fn a_teams_retention_is_copied_for_the_followed_repositories_unless_the_site_has
         there.apply(&retention("pay", 1)).await?;
         document_when(&here, "retention/pay", 200).await?;
         ensure!(document_when(&here, "retention/web", 200).await?.trim() == retention("web", 7));
+        until_ok(SOON, "the difference is a problem", async || {
+            let (_, said) = command(b, &["status"]).await?;
+            ensure!(said.contains("retention/web differs"), "{said}");
+            Ok(())
+        })
+        .await?;
 
         succeeds(b, &["retention", "run"]).await?;
         ensure!(tags_of(&here, "pay/prod/app").await? == ["v1", "v2"]);

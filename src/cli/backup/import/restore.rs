@@ -49,11 +49,16 @@ type ByRepository = BTreeMap<RepositoryName, Vec<WantedImage>>;
 /// `flotilla cluster abandon-restore`
 pub(in crate::cli) async fn abandon_restore(node: &Node, consent: Consent) -> anyhow::Result<()> {
     let last = status(node, "").await?;
-    ensure!(last.stage.is_running(), "the registry is not being restored");
+    ensure!(last.stage.pauses_deletions(last.has_documents), "the registry is not being restored");
     let pending = Vec::from_iter(pending(node).await?.iter().map(|repository| repository.name.to_string()));
     warn("these repositories are not complete", &pending);
     if !last.is_listed {
         complain("warning: without the backup, revoked tokens from Git work again, and blocked images may run");
+    }
+    if !last.has_documents {
+        complain(
+            "warning: retention may delete what the rules in the backup would keep: check `flotilla retention plan`",
+        );
     }
     ensure!(consent.yes || confirm::ask("Give up the restore?", false).await? != Some(false), "nothing was changed");
     node.send(Method::DELETE, PATH, |request| request.timeout(api::LONG_TIMEOUT)).await?;

@@ -1,12 +1,14 @@
-//! The documents that older disks have brought back, although the cluster had deleted them before its backup.
+//! The documents and tags that older disks have brought back, although the cluster had deleted them before its backup.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::anyhow;
 use flotilla_raft::{DocumentKind, DocumentName};
 use reqwest::header::IF_MATCH;
 use reqwest::{Method, RequestBuilder};
 
+use super::deleted::warn;
 use super::opening::ImportPlan;
 use super::options::Import;
 use crate::api::documents::{DocumentVersions, ListedVersion};
@@ -20,14 +22,18 @@ use crate::documents::source::{has_source, source_in};
 const REASON: &str = "it was deleted before the backup";
 
 impl Import {
-    /// The documents that are older than the cluster's own backup, and are not in it.
-    pub(super) async fn withdrawn_documents(&self, plan: &ImportPlan) -> anyhow::Result<Vec<ListedVersion>> {
+    /// Finds what is older than the cluster's own backup, and is not in it. Names such tags, and returns such documents.
+    pub(super) async fn find_withdrawn(&self, plan: &ImportPlan) -> anyhow::Result<Vec<ListedVersion>> {
         let ImportPlan { source, documents, .. } = plan;
         let has_documents = documents.has_all() || source.annotation(EVERYTHING).is_some();
         let Some(export) = &source.export else { return Ok(Vec::new()) };
         let (ClusterStatus { cluster_id, .. }, _) = self.node.get("/api/v1/cluster").await?;
         if !has_documents || !cluster_id.parse().is_ok_and(|cluster| export.id.is_of(&cluster)) {
             return Ok(Vec::new());
+        }
+
+        if plan.is_whole {
+            self.name_withdrawn_tags(plan, export.id.revision).await?;
         }
 
         let archived = BTreeSet::from_iter(documents.others.iter().map(|document| &document.name));
@@ -42,6 +48,32 @@ impl Import {
         // The default retention rules must not outlast those of a team, which may keep more.
         versions.sort_by_key(|version| !version.document.is_default());
         Ok(versions)
+    }
+
+    /// They are not deleted, because a tag from a later import looks the same, and no backup has its image.
+    async fn name_withdrawn_tags(&self, plan: &ImportPlan, revision: u64) -> anyhow::Result<()> {
+        let mut present = self.present_tags().await?;
+        for (to, _) in &plan.images {
+            if let Some(tags) = present.get_mut(&to.repository)
+                && let Some(tag) = &to.tag
+            {
+                tags.remove(tag);
+            }
+        }
+        let made = UNIX_EPOCH + Duration::from_millis(plan.source.made_ms);
+        let mut names = Vec::new();
+        for (repository, tags) in present {
+            for (tag, here) in tags {
+                if here.revision <= revision && here.pushed.is_some_and(|pushed| pushed < made) {
+                    names.push(format!("{repository}:{tag}"));
+                }
+            }
+        }
+        names.sort();
+        let what = "these tags were deleted before the backup, and came back with the disks. Delete them again, or \
+                    retention may keep them instead of older ones";
+        warn(what, &names);
+        Ok(())
     }
 
     /// Deletes these documents, unless they have changed since or belong to a source. Names each one.

@@ -18,7 +18,13 @@ fn scan(day: u64, outcome: ScanOutcome, findings: &[(&str, DeniedSeverity, &str)
         }
     };
     let scan = ScanHead::first(outcome, day, day);
-    ScanSummary { scan, reason: String::new(), findings: findings.iter().map(finding).collect(), report: None }
+    ScanSummary {
+        scan,
+        reason: String::new(),
+        findings: findings.iter().map(finding).collect(),
+        report: None,
+        dated_by: BTreeSet::new(),
+    }
 }
 
 fn complete(day: u64, findings: &[(&str, DeniedSeverity, &str)]) -> ScanSummary {
