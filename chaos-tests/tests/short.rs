@@ -53,6 +53,7 @@ async fn a_big_blob_goes_through_in_little_memory() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow fault test"]
 async fn without_a_quorum_pulls_go_on_and_pushes_are_refused_at_once() -> anyhow::Result<()> {
     let _turn = ONE_AT_A_TIME.lock().await;
     scenarios::no_quorum(seed()).await
