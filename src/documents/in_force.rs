@@ -220,6 +220,16 @@ impl InForce {
         Ok(reviews.into_iter().filter_map(|(name, review)| Some((name, flaw(review)?))).collect())
     }
 
+    /// The retention documents with rules that no delegation covers.
+    pub(crate) fn undelegated_retention(&self, registry: &Registry) -> Result<Vec<DocumentName>, StorageError> {
+        let mut reviews = self.reviews(registry)?;
+        let defined = Defined::by(reviews.values().map(|review| &review.references));
+        reviews.retain(|name, review| {
+            name.kind() == DocumentKind::Retention && !defined.outside_paths(&review.references).is_empty()
+        });
+        Ok(reviews.into_keys().collect())
+    }
+
     /// The names of all documents, without the deleted ones.
     pub(crate) fn names(&self, registry: &Registry) -> Result<Vec<DocumentName>, StorageError> {
         Ok(self.reviews(registry)?.into_keys().collect())

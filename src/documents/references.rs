@@ -195,7 +195,8 @@ impl Defined {
         references.clients.iter().any(|(_, client)| others.missing(client).is_some() && self.missing(client).is_none())
     }
 
-    fn outside_paths(&self, references: &References) -> Vec<String> {
+    /// Why the document of a team, or some of its patterns, have no effect.
+    pub(super) fn outside_paths(&self, references: &References) -> Vec<String> {
         let Some(document) = &references.delegated else { return Vec::new() };
         let paths = Vec::from_iter(self.after(format!("path:{document}:")));
         let Some(first) = paths.first() else {

@@ -34,6 +34,14 @@ impl SecondSites {
             }
             problems.extend(self.warnings(record));
         }
+        // The other site can remove a team, and whoever does so sees no plan for this site.
+        if records.iter().any(FollowRecord::receives_accounts) {
+            for name in self.maintenance.documents().undelegated_retention(self.consensus.registry())? {
+                let message = format!("{name} has rules outside the paths of its team, which keep no tags");
+                let remedy = "Check `flotilla retention plan`. Then delegate these paths, or remove the rules";
+                problems.push(Problem::new(ProblemKind::DocumentIneffective, &name, message, remedy));
+            }
+        }
 
         // A document that has not taken effect, or whose worker keeps failing, cannot store its own error.
         for declared in self.declared()? {

@@ -97,7 +97,15 @@ fn the_robots_of_teams_leave_the_followers_own_robots_and_rules_alone() -> Resul
         }
         succeeds(b, &["retention", "run"]).await?;
         ensure!(tags_of(&here, "pay/app").await? == ["v2"]);
-        Ok(())
+
+        ensure!(!command(b, &["status"]).await?.1.contains("keep no tags"));
+        there.apply("{kind: access, rules: []}").await?;
+        until_ok(SOON, "the end of the delegation is a problem", async || {
+            let (_, said) = command(b, &["status"]).await?;
+            ensure!(said.contains("keep no tags"), "{said}");
+            Ok(())
+        })
+        .await
     })
 }
 
