@@ -37,7 +37,7 @@ impl SecondSites {
         // The other site can remove a team, and whoever does so sees no plan for this site.
         if records.iter().any(FollowRecord::receives_accounts) {
             for name in self.maintenance.documents().undelegated_retention(self.consensus.registry())? {
-                let message = format!("{name} has rules outside the paths of its team, which keep no tags");
+                let message = format!("some rules of {name} keep no tags, because their paths are not delegated");
                 let remedy = "Check `flotilla retention plan`. Then delegate these paths, or remove the rules";
                 problems.push(Problem::new(ProblemKind::DocumentIneffective, &name, message, remedy));
             }

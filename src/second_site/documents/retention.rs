@@ -69,7 +69,7 @@ impl CopyRound<'_> {
     }
 }
 
-/// Does blocking I/O.
+/// Compares the documents here with the other site's digests. Does blocking I/O.
 fn outdated_copies(
     here: &Offer,
     mut theirs: BTreeMap<DocumentName, Digest>,

@@ -70,8 +70,8 @@ impl Import {
             }
         }
         names.sort();
-        let what = "these tags were deleted before the backup, and came back with the disks. Delete them again, or \
-                    retention may keep them instead of older ones";
+        let what = "these tags are older than the backup, but not in it. If they came back with old disks, delete \
+                    them, or retention may keep them instead of older ones";
         warn(what, &names);
         Ok(())
     }
