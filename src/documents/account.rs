@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use argon2::PasswordHash;
+use argon2::{Params, PasswordHash};
 use flotilla_raft::secrets::{AccountSecret, Fingerprint};
 use flotilla_raft::{DocumentKind, DocumentName};
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,9 @@ pub(crate) const TOKENS_MAX: usize = 2;
 
 /// The highest cost of a bcrypt hash. Verifying one takes about a second, during which other logins wait.
 const BCRYPT_COST_MAX: u32 = 14;
+
+/// The highest cost of an argon2id hash: its memory in KiB, times its passes. That is twice the most that RFC 9106 recommends.
+const ARGON2_COST_MAX: u64 = 4 << 20;
 
 /// A person who logs in with a password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,6 +98,9 @@ impl User {
             };
         }
         match PasswordHash::new(&user.password) {
+            Ok(hash) if is_too_costly(&hash) => Err(InvalidDocument(format!(
+                "password: m times t can be at most {ARGON2_COST_MAX}; `flotilla user password NAME` sets a password"
+            ))),
             Ok(hash) if hash.algorithm == argon2::ARGON2ID_IDENT => Ok(user),
             _ => Err(InvalidDocument(
                 "password: expected an argon2id hash; `flotilla user password NAME` sets a password".to_owned(),
@@ -128,6 +134,12 @@ impl User {
 /// `john_doe` or an e-mail address.
 pub(crate) fn user_name(login: &str) -> String {
     login.trim().to_ascii_lowercase().replace(['_', '@', '+'], "-")
+}
+
+/// Whether checking a password against this hash could exhaust a node's memory, or hold up all other logins.
+fn is_too_costly(hash: &PasswordHash<'_>) -> bool {
+    let cost = |name: &str, default: u32| u64::from(hash.params.get_decimal(name).unwrap_or(default));
+    cost("m", Params::DEFAULT_M_COST) * cost("t", Params::DEFAULT_T_COST) > ARGON2_COST_MAX
 }
 
 /// Whether the hash of a password is one of bcrypt.
@@ -273,6 +285,9 @@ mod tests {
         let user = User::parse(&text).expect("valid");
         assert_eq!(user, User::new("alice".into(), vec!["payments".into()], HASH.into()));
         assert!(refusal(User::parse(&text.replace(HASH, "secret"))).contains("argon2id hash"));
+        for costs in ["m=4294967295,t=1", "m=19456,t=4294967295", "t=1000"] {
+            assert!(refusal(User::parse(&text.replace("m=19456,t=2", costs))).contains("m times t"));
+        }
         assert!(refusal(User::parse(&text.replace("alice", "corp/alice"))).starts_with("name:"));
         assert!(refusal(User::parse(&text.replace("payments", "Pay"))).starts_with("groups[0]:"));
     }

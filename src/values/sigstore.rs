@@ -44,6 +44,10 @@ const FIELDS: [&str; 5] = ["mediaType", "certificateAuthorities", "tlogs", "ctlo
 const BUNDLE_MAX: usize = 16 << 20;
 const VALUES_MAX: usize = 500_000;
 
+/// The most bytes of JSON for the certificates, timestamps and log entries of a bundle. Real ones have up to a quarter of
+/// that. The library's time for decoding a certificate can grow with the square of its size.
+const MATERIAL_MAX: usize = 64 << 10;
+
 /// The most characters of an issuer, an identity, a claim or an error that are kept.
 const TEXT_MAX: usize = 1000;
 
@@ -191,6 +195,12 @@ impl TrustedRoot {
             )));
         }
         let bundle: Bundle = serde_json::from_slice(bundle).map_err(|error| Unverified::malformed(bundle, &error))?;
+        if serde_json::to_vec(&bundle.verification_material).map_err(Unverified::because)?.len() > MATERIAL_MAX {
+            return Err(Unverified::because(format_args!(
+                "its certificates, timestamps and log entries can have at most {} KiB",
+                MATERIAL_MAX >> 10
+            )));
+        }
         if has_own_root(&bundle) {
             return Err(Unverified::because("its certificate chain contains a root certificate"));
         }

@@ -166,3 +166,17 @@ fn a_statement_that_would_take_too_much_memory_is_not_parsed() {
     let refused = TrustedRoot::public().verify(b"{}", SignedContent::Statement(statement.as_bytes(), &subject));
     assert!(refused.unwrap_err().reason.contains("at most 16 MiB"));
 }
+
+#[test]
+fn a_huge_certificate_is_refused_before_it_is_decoded() {
+    let root = TrustedRoot::parse(SIGSTORE_PRODUCTION_TRUSTED_ROOT).unwrap();
+    for (size, is_too_large) in [(1000, false), (MATERIAL_MAX, true)] {
+        let bundle = serde_json::json!({
+            "mediaType": "application/vnd.dev.sigstore.bundle.v0.3+json",
+            "verificationMaterial": {"certificate": {"rawBytes": BASE64_STANDARD.encode(vec![0; size])}},
+            "messageSignature": {"signature": "AAAA"},
+        });
+        let refusal = root.verify(bundle.to_string().as_bytes(), SignedContent::File(b"")).unwrap_err();
+        assert_eq!(refusal.reason.contains("at most 64 KiB"), is_too_large, "{}", refusal.reason);
+    }
+}
