@@ -214,6 +214,26 @@ fn neither_a_backup_nor_an_old_file_brings_back_a_revoked_key_of_the_scanner() -
 }
 
 #[test]
+fn a_rollback_revokes_no_key_of_the_scanner() -> Result<()> {
+    with_backup(async |it| {
+        let client = it.cluster.client();
+        let path = "/api/v1/documents/scanner/default";
+        client.apply("{kind: scanner}").await?;
+        let without_keys: u64 =
+            client.get(path).await?.header("etag").context("a revision")?.trim_matches('"').parse()?;
+        it.succeeds("scanner init --key-file @key", "").await?;
+        it.succeeds("scanner retire-key", "").await?;
+
+        let stored = client.get(path).await?;
+        let condition = [("if-match", stored.header("etag").context("a revision")?)];
+        let rollback = json!({"revision": without_keys}).to_string();
+        want(&client, Method::POST, &format!("{path}/rollback"), &condition, rollback, &[200]).await?;
+        ensure!(client.get(path).await?.text().contains("PUBLIC KEY"));
+        Ok(())
+    })
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_backup_without_a_quorum_fails_and_prunes_nothing() -> Result<()> {
     block_on(on_own_cluster(Options::default(), async |cluster| {

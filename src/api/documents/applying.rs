@@ -187,6 +187,8 @@ pub(crate) struct Terms {
     pub(super) is_sync: bool,
     /// Whether they were made from the versions in force.
     pub(super) is_edit: bool,
+    /// Whether they are earlier versions.
+    pub(super) is_rollback: bool,
 }
 
 impl Terms {
@@ -299,7 +301,8 @@ pub(super) async fn plan(
             }
             if document.name.kind() == DocumentKind::Scanner {
                 let keys = in_force.scanner(&registry)?.content;
-                keep_scanner_keys(&keys, &mut document, terms.is_restored, has_read).map_err(refused)?;
+                let may_revoke = has_read && !terms.is_rollback;
+                keep_scanner_keys(&keys, &mut document, terms.is_restored, may_revoke).map_err(refused)?;
             }
             if !terms.is_restored {
                 check_no_secret(&registry, &document, &config.secrets_dir)?;

@@ -66,7 +66,7 @@ pub(crate) async fn roll_back(
         text = without_source(&text);
     }
     let documents = blocking_http(move || parse_stored(&text).map_err(refused)).await?;
-    change(node, request, documents, Vec::new(), terms).await
+    change(node, request, documents, Vec::new(), Terms { is_rollback: true, ..terms }).await
 }
 
 async fn change(

@@ -46,8 +46,7 @@ impl CopyRound<'_> {
                 match (has_had, is_listed) {
                     (true, true) => wanted.push(name.clone()),
                     (true, false) => deleted.push(name.clone()),
-                    (false, true) => uncopied.diverged.push(name.clone()),
-                    (false, false) => {}
+                    (false, _) => uncopied.diverged.push(name.clone()),
                 }
             }
         }
