@@ -10,6 +10,7 @@ use flotilla_storage::{Algorithm, Digest, StorageError};
 use serde::Deserialize;
 use uuid::Uuid;
 
+use super::attestations::has_only_statements;
 use super::{Cached, Fetcher};
 use crate::cache::client::RemoteError;
 use crate::process::blocking::blocking;
@@ -41,6 +42,21 @@ struct RootFs {
     diff_ids: Vec<serde::de::IgnoredAny>,
 }
 
+/// A manifest whose age has been checked.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct AgeKey {
+    repository: RepositoryName,
+    digest: Digest,
+    /// If not, its dates were not read.
+    trusts_dates: bool,
+}
+
+impl AgeKey {
+    fn of(cached: &Cached, digest: Digest) -> Self {
+        Self { repository: cached.repository.clone(), digest, trusts_dates: cached.upstream.trusts_dates() }
+    }
+}
+
 impl Fetcher {
     /// Checks that the upstream has had an image for long enough; of an index, all images that its previous version does
     /// not have.
@@ -65,7 +81,10 @@ impl Fetcher {
         let mut uploaded = None;
         if cached.upstream.trusts_dates() {
             uploaded = self.uploaded_since(cached, manifest, previous).await?;
-            self.0.manifests.uploaded.insert((cached.repository.clone(), digest), uploaded);
+        }
+        // A statement that was asked for too early must pass as soon as its image is here.
+        if !has_only_statements(manifest) {
+            self.0.manifests.uploaded.insert(AgeKey::of(cached, digest), uploaded);
         }
         // A platform without a date counts from the sighting of its index.
         if uploaded.is_none() || !manifest.manifests.is_empty() {
@@ -81,11 +100,8 @@ impl Fetcher {
 
     /// As [`Fetcher::check_age`], if the manifest has been checked before.
     pub(super) async fn check_known_age(&self, cached: &Cached, digest: Digest) -> Result<(), RemoteError> {
-        let uploaded = self.0.manifests.uploaded.get(&(cached.repository.clone(), digest));
-        if uploaded.is_none() && cached.upstream.trusts_dates() {
-            return Ok(());
-        }
-        self.age(cached, digest, uploaded.flatten()).await?.map_or(Ok(()), |age| age.check(cached, digest))
+        let Some(uploaded) = self.0.manifests.uploaded.get(&AgeKey::of(cached, digest)) else { return Ok(()) };
+        self.age(cached, digest, uploaded).await?.map_or(Ok(()), |age| age.check(cached, digest))
     }
 
     /// Keeps a manifest that was cached without a sighting from having to wait after its eviction.

@@ -139,9 +139,7 @@ impl Fetcher {
         digest: Digest,
         manifest: &Manifest,
     ) -> Result<bool, RemoteError> {
-        let is_statement = |layer: &Descriptor| STATEMENTS.iter().any(|known| layer.media_type.starts_with(known));
-        let has_statements = !manifest.layers.is_empty() && manifest.layers.iter().all(is_statement);
-        if !has_statements || !manifest.manifests.is_empty() {
+        if !has_only_statements(manifest) {
             return Ok(false);
         }
         // Another node may have stored the image a moment ago.
@@ -156,4 +154,10 @@ impl Fetcher {
         let images = ImageGraph::new(self.0.consensus.registry(), &cached.repository);
         Ok(matches!(reference, Reference::Digest(_)) && images.is_listed(&digest)?)
     }
+}
+
+/// Whether a manifest has the form of an attestation or a signature.
+pub(super) fn has_only_statements(manifest: &Manifest) -> bool {
+    let is_statement = |layer: &Descriptor| STATEMENTS.iter().any(|known| layer.media_type.starts_with(known));
+    manifest.manifests.is_empty() && !manifest.layers.is_empty() && manifest.layers.iter().all(is_statement)
 }

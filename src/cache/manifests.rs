@@ -10,6 +10,7 @@ use flotilla_storage::{Algorithm, Digest};
 use quick_cache::sync::Cache;
 use serde::{Deserialize, Serialize};
 
+use super::age::AgeKey;
 use super::single_flight::RunningOnce;
 use super::{COMPARED_WITHIN, Cached, Fetcher, RETRY_EVERY};
 use crate::cache::client::{Fault, RemoteError, RemoteManifest};
@@ -88,7 +89,7 @@ pub(super) struct Manifests {
     /// When this node was last asked for a manifest, in milliseconds since the Unix epoch.
     used: Cache<(RepositoryName, Digest), u64>,
     /// When manifests were uploaded to their upstream, if that was checked; `None` without a plausible date.
-    pub(super) uploaded: Cache<(RepositoryName, Digest), Option<SystemTime>>,
+    pub(super) uploaded: Cache<AgeKey, Option<SystemTime>>,
 }
 
 impl Default for Manifests {
