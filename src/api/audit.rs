@@ -247,6 +247,7 @@ pub(crate) async fn search_within(
     let (here, mut pages) = futures::join!(search(node, wanted.clone(), limit), futures::future::join_all(searches));
     pages.push((&node.config.name, Ok(here?)));
     let mut coverage = ClusterCoverage::default();
+    let mut unreachable = Vec::new();
     for (name, found) in pages {
         match found {
             Ok(mut page) => {
@@ -260,7 +261,14 @@ pub(crate) async fn search_within(
             }
             Err(error) => {
                 tracing::debug!(%error, "a node did not search its audit log");
-                coverage.unreachable.push(name.clone());
+                unreachable.push(name.clone());
+                match error {
+                    // Its release lacks this kind of search.
+                    PeerError::Refused { status: StatusCode::NOT_FOUND, .. } => {
+                        coverage.not_recording.push(name.clone())
+                    }
+                    _ => coverage.unreachable.push(name.clone()),
+                }
             }
         }
     }
@@ -270,13 +278,7 @@ pub(crate) async fn search_within(
         record.sentence = Some(record.to_sentence());
     }
     let completeness = Some(coverage.completeness(&wanted, now_ms()));
-    Ok(AuditRecords {
-        records,
-        is_cut: next_until.is_some(),
-        next_until,
-        unreachable: coverage.unreachable,
-        completeness,
-    })
+    Ok(AuditRecords { records, is_cut: next_until.is_some(), next_until, unreachable, completeness })
 }
 
 /// The result of a search as CSV, the newest record first. If there are too many, the last line says so.

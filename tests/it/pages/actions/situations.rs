@@ -136,7 +136,7 @@ fn during_an_upgrade_there_are_no_actions_and_the_pages_say_why_records_are_miss
         let page = admin.page("/ui/actions/delete-tags/pay/app?tags=v1", 403).await?;
         ensure!(page.contains("until the upgrade is complete"), "{page}");
         let page = admin.page("/ui/teams/pay?tab=changes", 200).await?;
-        ensure!(page.contains("has not been upgraded yet") && !page.contains("did not answer"), "{page}");
+        ensure!(page.contains("n2 ran an earlier release") && !page.contains("did not answer"), "{page}");
         Ok(())
     })
 }
