@@ -420,8 +420,9 @@ fn retention_keeps_the_newest_releases_after_a_restore() -> Result<()> {
         let mut parts = index.split("\"flotilla.pushed\":\"");
         let first = parts.next().context("an index")?.to_owned();
         let old: Vec<_> = parts.map(|rest| format!("\"flotilla.pushed\":\"1996{}", &rest[4..])).collect();
-        ensure!(old.len() == 5, "{index}");
-        std::fs::write(archive.join("index.json"), first + old.concat().as_str())?;
+        ensure!(old.len() == 10, "each of five images and their tags has a date: {index}");
+        let edited = first + old.concat().as_str();
+        std::fs::write(archive.join("index.json"), edited.replace("flotilla.checksum", "edited"))?;
         client.delete("/api/v1/repositories/app").await?.expect(&[200])?;
         let (done, said) = import(cluster, &[name]).await?;
         ensure!(done && said.contains("changed 5 tags"), "{said}");

@@ -126,7 +126,9 @@ pub async fn kubernetes(Choice { scenario, machines, image, from }: Choice, seed
         _ => from,
     };
     // The short scenario checks an order of events, which must not depend on the speed of this computer.
-    let node_grace = Duration::from_secs(if scenario == Scenario::Short { 3600 } else { 50 });
+    // After a long hang of the API server, Kubernetes may declare all machines dead, which empties every Service.
+    let keeps_machines = matches!(scenario, Scenario::Short | Scenario::ApiServer);
+    let node_grace = Duration::from_secs(if keeps_machines { 3600 } else { 50 });
     let began = Instant::now();
     // Before 2.1, containerd waits 30 seconds for a node that drops packets, whatever hosts.toml says.
     let containerd_2 = scenario == Scenario::Zones;
