@@ -247,6 +247,7 @@ pub(crate) async fn search_within(
     let (here, mut pages) = futures::join!(search(node, wanted.clone(), limit), futures::future::join_all(searches));
     pages.push((&node.config.name, Ok(here?)));
     let mut coverage = ClusterCoverage::default();
+    // Clients before 0.17 know no gaps, so this list has every node whose records are missing.
     let mut unreachable = Vec::new();
     for (name, found) in pages {
         match found {

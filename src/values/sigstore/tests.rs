@@ -169,7 +169,7 @@ fn a_statement_that_would_take_too_much_memory_is_not_parsed() {
 
 #[test]
 fn a_huge_certificate_is_refused_before_it_is_decoded() {
-    let root = TrustedRoot::parse(SIGSTORE_PRODUCTION_TRUSTED_ROOT).unwrap();
+    let root = TrustedRoot::public();
     for (size, is_too_large) in [(1000, false), (MATERIAL_MAX, true)] {
         let bundle = serde_json::json!({
             "mediaType": "application/vnd.dev.sigstore.bundle.v0.3+json",
