@@ -20,7 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::LoginError;
-use crate::documents::account::is_bcrypt;
+use crate::documents::account::{is_bcrypt, is_too_costly};
 use crate::values::password::normalized;
 
 /// How long a verified password is remembered.
@@ -169,6 +169,9 @@ impl Guess {
         let forms = [Some(password.clone()), Some(normalized(password)).filter(|other| other != password)];
         if let Some(imported) = hash.as_deref().filter(|hash| is_bcrypt(hash)) {
             return forms.iter().flatten().any(|form| bcrypt::verify(form, imported).unwrap_or_default());
+        }
+        if parsed.as_ref().is_ok_and(is_too_costly) {
+            return false;
         }
         let fits =
             |hash| forms.iter().flatten().any(|form| Argon2::default().verify_password(form.as_bytes(), &hash).is_ok());
@@ -379,6 +382,13 @@ mod tests {
         passwords.verify(HERE, "alice", "old", hash("old")).await.expect("right");
         assert!(passwords.verify(HERE, "alice", "old", hash("new")).await.is_err());
         assert!(matches!(passwords.verify(HERE, "bob", "any", None).await, Err(LoginError::WrongPassword)));
+    }
+
+    #[tokio::test]
+    async fn a_hash_that_would_exhaust_the_memory_is_not_computed() {
+        let hash = hashed("right").expect("hashed").replace("m=19456", "m=4294967295");
+        let refused = Passwords::new().verify(HERE, "alice", "right", Some(hash)).await;
+        assert!(matches!(refused, Err(LoginError::WrongPassword)), "{refused:?}");
     }
 
     #[tokio::test]

@@ -98,14 +98,22 @@ impl User {
             };
         }
         match PasswordHash::new(&user.password) {
-            Ok(hash) if is_too_costly(&hash) => Err(InvalidDocument(format!(
-                "password: m times t can be at most {ARGON2_COST_MAX}; `flotilla user password NAME` sets a password"
-            ))),
             Ok(hash) if hash.algorithm == argon2::ARGON2ID_IDENT => Ok(user),
             _ => Err(InvalidDocument(
                 "password: expected an argon2id hash; `flotilla user password NAME` sets a password".to_owned(),
             )),
         }
+    }
+
+    /// Says so if logins refuse to check the password.
+    pub(crate) fn flaw(&self) -> Option<String> {
+        let hash = PasswordHash::new(&self.password).ok()?;
+        is_too_costly(&hash).then(|| {
+            format!(
+                "password: nobody can log in with this hash, because m times t is above {ARGON2_COST_MAX}; \
+                 `flotilla user password NAME` sets a password"
+            )
+        })
     }
 
     /// The fingerprints of the password.
@@ -137,7 +145,7 @@ pub(crate) fn user_name(login: &str) -> String {
 }
 
 /// Whether checking a password against this hash could exhaust a node's memory, or hold up all other logins.
-fn is_too_costly(hash: &PasswordHash<'_>) -> bool {
+pub(crate) fn is_too_costly(hash: &PasswordHash<'_>) -> bool {
     let cost = |name: &str, default: u32| u64::from(hash.params.get_decimal(name).unwrap_or(default));
     cost("m", Params::DEFAULT_M_COST) * cost("t", Params::DEFAULT_T_COST) > ARGON2_COST_MAX
 }
@@ -272,6 +280,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::documents::{parse_all, parse_stored};
 
     const HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$c29tZXNhbHRzb21l$fLwZbvh2cp8bzSnTI8rTvdnS5Xe3FOTDwtXrfMoMzMk";
 
@@ -285,11 +294,20 @@ mod tests {
         let user = User::parse(&text).expect("valid");
         assert_eq!(user, User::new("alice".into(), vec!["payments".into()], HASH.into()));
         assert!(refusal(User::parse(&text.replace(HASH, "secret"))).contains("argon2id hash"));
-        for costs in ["m=4294967295,t=1", "m=19456,t=4294967295", "t=1000"] {
-            assert!(refusal(User::parse(&text.replace("m=19456,t=2", costs))).contains("m times t"));
-        }
         assert!(refusal(User::parse(&text.replace("alice", "corp/alice"))).starts_with("name:"));
         assert!(refusal(User::parse(&text.replace("payments", "Pay"))).starts_with("groups[0]:"));
+    }
+
+    #[test]
+    fn a_stored_user_with_a_costly_hash_can_get_a_new_password() {
+        let usual = format!("kind: user\nname: alice\npassword: {HASH}\n");
+        assert!(parse_all(&usual).is_ok());
+        for costs in ["m=4294967295,t=1", "m=19456,t=4294967295", "t=1000"] {
+            let costly = usual.replace("m=19456,t=2", costs);
+            assert!(parse_all(&costly).is_err_and(|invalid| invalid.0.contains("m times t")));
+            assert!(parse_stored(&costly).is_ok());
+            assert_eq!(User::with_password(&costly, HASH.into()).unwrap(), usual);
+        }
     }
 
     #[test]

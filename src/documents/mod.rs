@@ -229,6 +229,7 @@ impl Document {
             }
             DocumentKind::User => {
                 let user = User::parse(padded).map_err(|invalid| at(&invalid))?;
+                flaw = user.flaw();
                 level = if user.has_bcrypt_hash() { level::SIGN_ON } else { level };
                 references.define("user", [&user.name]);
                 references.define("group", &user.groups);
