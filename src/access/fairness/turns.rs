@@ -1,4 +1,4 @@
-//! Lets clients take turns at work that keeps a processor busy: lists, pages and searches.
+//! Lets clients take turns at work that keeps a processor busy: lists, pages, searches, and making room for an upload.
 //!
 //! A turn only covers the work itself. A request that waits for a quorum or an upstream holds none.
 
@@ -55,11 +55,13 @@ pub(crate) struct Turn {
 impl Turns {
     /// Two for each processor, which keeps them busy while a turn is handed on.
     pub(super) fn for_processors() -> Self {
-        Self::up_to(2 * std::thread::available_parallelism().map_or(1, usize::from))
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        Self::up_to(2 * processors, Shortage::of(Pool::Lists))
     }
 
-    fn up_to(limit: usize) -> Self {
-        Self(Arc::new(TurnPool { limit, queues: Mutex::default(), shortage: Shortage::of(Pool::Lists) }))
+    /// Gives `limit` turns at a time, and reports to `shortage` who causes long waits.
+    pub(crate) fn up_to(limit: usize, shortage: Shortage) -> Self {
+        Self(Arc::new(TurnPool { limit, queues: Mutex::default(), shortage }))
     }
 
     pub(super) fn shortage(&self) -> &Shortage {
@@ -67,7 +69,7 @@ impl Turns {
     }
 
     /// Waits for a turn. The next one goes to the client that has the fewest.
-    pub(super) async fn take(&self, holder: &Holder) -> Result<Turn, Refused> {
+    pub(crate) async fn take(&self, holder: &Holder) -> Result<Turn, Refused> {
         let given = {
             let mut queues = self.0.queues.lock();
             if queues.may_start(holder, self.0.limit) {
@@ -172,7 +174,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_client_with_the_fewest_turns_gets_the_next_one() {
-        let turns = Turns::up_to(4);
+        let turns = Turns::up_to(4, Shortage::of(Pool::Lists));
         let mut of_ci: Vec<_> = (0..4).map(|_| at_once(&turns, "ci")).collect();
         let mut earlier = waiting(&turns, "ci");
         let _reserved = at_once(&turns, "alice");
@@ -186,7 +188,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_reserve_is_bounded_and_requests_that_left_are_passed_over() {
-        let turns = Turns::up_to(1);
+        let turns = Turns::up_to(1, Shortage::of(Pool::Lists));
         let mut held: Vec<_> = (0..=RESERVE).map(|number| at_once(&turns, &number.to_string())).collect();
         drop(waiting(&turns, "gone"));
         let last = waiting(&turns, "alice");
@@ -198,7 +200,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_queue_refuses_the_client_with_the_most_requests() {
-        let turns = Turns::up_to(1);
+        let turns = Turns::up_to(1, Shortage::of(Pool::Lists));
         let _held = [at_once(&turns, "ci"), at_once(&turns, "alice")];
         let mut of_ci: Vec<_> = (0..WAITING_MAX).map(|_| waiting(&turns, "ci")).collect();
         let _other = waiting(&turns, "alice");

@@ -53,7 +53,7 @@ pub(crate) async fn start(
     uploads.blobs().require_room().await?;
 
     let uploader = PoolClient::current().ok_or_else(HttpError::internal)?.holder;
-    let session = uploads.open_session(&repository, uploader).map_err(|error| http_error(error, None))?;
+    let session = uploads.open_session(&repository, uploader).await.map_err(|error| http_error(error, None))?;
     let Some(digest) = digest else { return Ok(progress(StatusCode::ACCEPTED, &session)) };
 
     let session = OneRequest(session);

@@ -15,6 +15,7 @@ use uuid::Uuid;
 use super::session::{Session, SessionContent, UploadError};
 use super::{Uploads, upload_id};
 use crate::access::fairness::crowding::{self, Holding, PAUSE_MAX};
+use crate::access::fairness::turns::Turns;
 use crate::access::fairness::{Holder, Pool, Shortage};
 use crate::http::memory::Budget;
 
@@ -33,16 +34,20 @@ pub(super) struct Sessions {
     memory: Budget,
     /// Whether bytes were refused for lack of space since the last sweep.
     was_disk_full: AtomicBool,
+    /// For new sessions while the table is full.
+    turns: Turns,
     shortage: Shortage,
 }
 
 impl Default for Sessions {
     fn default() -> Self {
+        let shortage = Shortage::of(Pool::Uploads);
         Self {
             table: Mutex::default(),
             memory: Budget::new(MEMORY_MAX),
             was_disk_full: AtomicBool::default(),
-            shortage: Shortage::of(Pool::Uploads),
+            turns: Turns::up_to(1, shortage.clone()),
+            shortage,
         }
     }
 }
@@ -93,11 +98,21 @@ impl Uploads {
     ///
     /// # Errors
     /// `TooMany` if too many sessions are open, and none can be ended.
-    pub(crate) fn open_session(
+    pub(crate) async fn open_session(
         &self,
         repository: &RepositoryName,
         uploader: Holder,
     ) -> Result<Arc<Session>, UploadError> {
+        if self.len() < self.blobs.config().max_uploads {
+            return self.insert_session(repository, uploader);
+        }
+        // Making room compares all sessions. So clients take turns at it, and other requests are served in between.
+        let _turn = self.sessions.turns.take(&uploader).await.map_err(|_| UploadError::TooMany)?;
+        tokio::task::yield_now().await;
+        self.insert_session(repository, uploader)
+    }
+
+    fn insert_session(&self, repository: &RepositoryName, uploader: Holder) -> Result<Arc<Session>, UploadError> {
         let mut table = self.sessions.table.lock();
         if table.len() >= self.blobs.config().max_uploads {
             let sessions: Vec<_> = table.values().collect();
