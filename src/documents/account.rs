@@ -146,8 +146,7 @@ pub(crate) fn user_name(login: &str) -> String {
 
 /// Whether checking a password against this hash could exhaust a node's memory, or hold up all other logins.
 pub(crate) fn is_too_costly(hash: &PasswordHash<'_>) -> bool {
-    let cost = |name: &str, default: u32| u64::from(hash.params.get_decimal(name).unwrap_or(default));
-    cost("m", Params::DEFAULT_M_COST) * cost("t", Params::DEFAULT_T_COST) > ARGON2_COST_MAX
+    Params::try_from(hash).is_ok_and(|costs| u64::from(costs.m_cost()) * u64::from(costs.t_cost()) > ARGON2_COST_MAX)
 }
 
 /// Whether the hash of a password is one of bcrypt.
@@ -302,7 +301,7 @@ mod tests {
     fn a_stored_user_with_a_costly_hash_can_get_a_new_password() {
         let usual = format!("kind: user\nname: alice\npassword: {HASH}\n");
         assert!(parse_all(&usual).is_ok());
-        for costs in ["m=4294967295,t=1", "m=19456,t=4294967295", "t=1000"] {
+        for costs in ["m=4294967295,t=1", "m=19456,t=4294967295", "t=1000", "t=2,t=1000"] {
             let costly = usual.replace("m=19456,t=2", costs);
             assert!(parse_all(&costly).is_err_and(|invalid| invalid.0.contains("m times t")));
             assert!(parse_stored(&costly).is_ok());
