@@ -321,6 +321,15 @@ fn nothing_is_deleted_after_a_restore_without_its_documents_until_it_is_abandone
 
 #[test]
 fn older_disks_are_noticed_although_the_last_backup_has_no_mark() -> Result<()> {
+    older_disks_without_a_mark(&["a", "b", "c"])
+}
+
+#[test]
+fn older_disks_without_a_mark_are_noticed_by_the_history_of_a_tag() -> Result<()> {
+    older_disks_without_a_mark(&["latest"; 5])
+}
+
+fn older_disks_without_a_mark(later_tags: &[&str]) -> Result<()> {
     with_backup(async |it| {
         let snapshot = it.folder.join("snapshot");
         it.restart(|disk| copy(disk, &snapshot)).await?;
@@ -337,7 +346,7 @@ fn older_disks_are_noticed_although_the_last_backup_has_no_mark() -> Result<()> 
             fs::write(path, index.to_string())?;
         }
         it.restart(|disk| it.cluster.node(0).wipe().and_then(|()| copy(&snapshot, disk))).await?;
-        for tag in ["a", "b", "c"] {
+        for tag in later_tags {
             push_small(it.cluster, "app", tag).await?;
         }
         it.succeeds("export --everything --keep 1 @archive", "gone back in time").await?;

@@ -6,13 +6,15 @@ use std::collections::{BTreeSet, HashSet};
 use anyhow::bail;
 use flotilla_raft::restore::BackupId;
 use reqwest::{Method, RequestBuilder, StatusCode};
+use serde::de::DeserializeOwned;
 
 use super::catalog::{Catalog, ExportSummary};
 use super::layout::{CLUSTER, CREATED, MARK, PART, time_ms};
 use super::listing::list_images;
 use super::store::Archive;
-use crate::api::images::ListedContent;
+use crate::api::images::{ListedContent, TagOfImage};
 use crate::api::restore::ClusterLineage;
+use crate::api::tags::{TagHistory, TagVersion};
 use crate::cli::api::{self, Failure, Node};
 use crate::cli::output::complain;
 
@@ -26,18 +28,26 @@ pub(super) struct Branch {
 
 /// Asks the cluster about its history, and whether that has a mark. Releases before 0.17 know nothing.
 pub(super) async fn ask(node: &Node, mark: Option<&str>) -> anyhow::Result<ClusterLineage> {
-    let fill = |request: RequestBuilder| request.query(&[("mark", mark)]).timeout(api::RETRY_TIMEOUT);
+    Ok(get_if_found(node, "/api/v1/lineage", ("mark", mark)).await?.unwrap_or_default())
+}
+
+async fn get_if_found<T: DeserializeOwned>(
+    node: &Node,
+    path: &str,
+    query: (&str, Option<&str>),
+) -> anyhow::Result<Option<T>> {
+    let fill = |request: RequestBuilder| request.query(&[query]).timeout(api::RETRY_TIMEOUT);
     api::with_retries(async || {
-        let response = node.open(Method::GET, "/api/v1/lineage", fill).await.map_err(Failure::Temporary)?;
+        let response = node.open(Method::GET, path, fill).await.map_err(Failure::Temporary)?;
         if response.status() == StatusCode::NOT_FOUND {
-            return Ok(ClusterLineage::default());
+            return Ok(None);
         }
         api::succeeded(response).await?.json().await.map_err(|error| Failure::Temporary(error.into()))
     })
     .await
 }
 
-/// The same, but fails if the cluster must not be backed up now.
+/// As [`ask`], but fails if the cluster must not be backed up now.
 pub(super) async fn ask_for_backup(node: &Node) -> anyhow::Result<ClusterLineage> {
     let lineage = ask(node, None).await?;
     match lineage.no_backups {
@@ -52,16 +62,34 @@ async fn has_reused_revisions(node: &Node, archive: &Archive, export: &ExportSum
     let index = archive.index(&export.path).await?;
     let Some(made_ms) = index.created_ms() else { return Ok(false) };
     let exported = HashSet::<_>::from_iter(index.manifests.iter().map(|entry| entry.digest));
+    let is_later = |time: &str| time_ms(time).is_some_and(|time_ms| time_ms > made_ms);
     let mut is_reused = false;
     list_images(node, None, export.annotation(PART).unwrap_or("**"), ListedContent::Tags, async |page| {
         for tag in page.tags {
-            let is_later = tag.pushed.as_deref().and_then(time_ms).is_some_and(|pushed_ms| pushed_ms > made_ms);
-            is_reused |= is_later && tag.revision <= export.id.revision && !exported.contains(&tag.digest);
+            if is_reused || !tag.pushed.as_deref().is_some_and(is_later) {
+                continue;
+            }
+            let mut digest = Some(tag.digest);
+            if tag.revision > export.id.revision {
+                let version = version_at(node, &tag, export.id.revision).await?;
+                digest =
+                    version.filter(|version| is_later(&version.time)).and_then(|version| version.digest?.parse().ok());
+            }
+            is_reused = digest.is_some_and(|digest| !exported.contains(&digest));
         }
         Ok(())
     })
     .await?;
     Ok(is_reused)
+}
+
+/// What a tag was at a revision, if its history still says so.
+async fn version_at(node: &Node, tag: &TagOfImage, revision: u64) -> anyhow::Result<Option<TagVersion>> {
+    let TagOfImage { repository, tag, .. } = tag;
+    let path = format!("/api/v1/repositories/{repository}/tags/{tag}/history");
+    let before = revision.saturating_add(1).to_string();
+    let found: Option<TagHistory> = get_if_found(node, &path, ("before", Some(&before))).await?;
+    Ok(found.and_then(|found| found.history.into_iter().next()))
 }
 
 impl Branch {

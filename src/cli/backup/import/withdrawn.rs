@@ -14,6 +14,7 @@ use super::options::Import;
 use crate::api::documents::{DocumentVersions, ListedVersion};
 use crate::api::status::ClusterStatus;
 use crate::cli::api::{self, Failure, GaveUp};
+use crate::cli::backup::inventory::ImageKey;
 use crate::cli::backup::layout::{EVERYTHING, time_ms};
 use crate::cli::documents::text_at;
 use crate::cli::output::{complain, say};
@@ -33,7 +34,7 @@ impl Import {
         }
 
         if plan.is_whole {
-            self.name_withdrawn_tags(plan, export.id.revision).await?;
+            self.name_withdrawn_tags(plan, export.id.revision, &export.lost).await?;
         }
 
         let archived = BTreeSet::from_iter(documents.others.iter().map(|document| &document.name));
@@ -51,7 +52,7 @@ impl Import {
     }
 
     /// They are not deleted, because a tag from a later import looks the same, and no backup has its image.
-    async fn name_withdrawn_tags(&self, plan: &ImportPlan, revision: u64) -> anyhow::Result<()> {
+    async fn name_withdrawn_tags(&self, plan: &ImportPlan, revision: u64, lost: &[ImageKey]) -> anyhow::Result<()> {
         let mut present = self.present_tags().await?;
         for (to, _) in &plan.images {
             if let Some(tags) = present.get_mut(&to.repository)
@@ -64,7 +65,9 @@ impl Import {
         let mut names = Vec::new();
         for (repository, tags) in present {
             for (tag, here) in tags {
-                if here.revision <= revision && here.pushed.is_some_and(|pushed| pushed < made) {
+                let is_older = here.revision <= revision && here.pushed.is_some_and(|pushed| pushed < made);
+                // The backup also lacks the tags of lost manifests, of which these disks may have the only copy.
+                if is_older && !lost.contains(&(repository.clone(), here.digest)) {
                     names.push(format!("{repository}:{tag}"));
                 }
             }
