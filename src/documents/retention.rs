@@ -329,6 +329,17 @@ impl RetentionRules {
         Self::parse(text).is_ok_and(|rules| rules.patterns().iter().all(|(_, pattern)| scope.covers(pattern)))
     }
 
+    /// Whether a document can be read, and concerns any repository of a scope.
+    pub(crate) fn overlaps(text: &str, scope: &FollowScope) -> bool {
+        let Ok(rules) = Self::parse(text) else { return false };
+        // A scope only has wildcards at the end.
+        let widened = |(_, pattern): (String, String)| match pattern.split_once(['*', '?', '[', '{']) {
+            Some((prefix, _)) => format!("{prefix}**"),
+            None => pattern,
+        };
+        scope.overlaps(&FollowScope(rules.patterns().into_iter().map(widened).collect()))
+    }
+
     /// The patterns for repositories, each after its place.
     pub(super) fn patterns(&self) -> Vec<(String, String)> {
         let rules = Vec::from_iter(self.space.retained.iter().map(|rule| rule.pattern().to_owned()));

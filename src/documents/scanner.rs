@@ -200,6 +200,15 @@ impl ScannerKeys {
         self.with_revocations_of(leader)
     }
 
+    /// Retires the current key if a site has done so while it led, and takes its revocations. Trusts no new key.
+    pub(crate) fn after_former_leader(&self, former: &Self) -> ScannerDocument {
+        let mut document = self.with_revocations_of(former);
+        if self.current.is_some_and(|key| former.has_retired(key)) {
+            document.retire_key();
+        }
+        document
+    }
+
     /// Revokes the keys that another site has revoked. Its former keys may still be in use here.
     pub(crate) fn with_revocations_of(&self, other: &Self) -> ScannerDocument {
         let mut document = self.document.clone();

@@ -81,6 +81,8 @@ pub(super) struct UncopiedDocuments {
     pub(super) diverged: Vec<DocumentName>,
     /// Whether the other site's scanner has a key that is unknown here.
     pub(super) lacks_scanner_key: bool,
+    /// Whether it has one that is retired here.
+    pub(super) has_retired_scanner_key: bool,
 }
 
 impl DocumentCopier {
@@ -91,6 +93,7 @@ impl DocumentCopier {
             refused_robots: self.uncopied.refused_robots.iter().take(TEXTS_MAX).cloned().collect(),
             diverged: self.uncopied.diverged.iter().take(TEXTS_MAX).cloned().collect(),
             lacks_scanner_key: self.uncopied.lacks_scanner_key,
+            has_retired_scanner_key: self.uncopied.has_retired_scanner_key,
             vanished: self.uncopied.vanished.iter().take(TEXTS_MAX).cloned().collect(),
         }
     }

@@ -113,6 +113,11 @@ impl SecondSites {
                 "Run `flotilla scanner retire-key` here, and give this site the Secret or key file of the other one";
             found.push(Problem::new(ProblemKind::DocumentIneffective, "scanner/default", message, remedy));
         }
+        if contact.has_retired_scanner_key {
+            let message = format!("the source of {name} still accepts a scanner key that has been retired here");
+            let remedy = "Run `flotilla scanner retire-key` there, and give both sites the same new key";
+            found.push(Problem::new(ProblemKind::DocumentIneffective, "scanner/default", message, remedy));
+        }
         let difference_ms = contact.clock_ahead_ms.unsigned_abs();
         if difference_ms >= CLOCKS_DIFFER_MS {
             let direction = if contact.clock_ahead_ms > 0 { "ahead" } else { "behind" };

@@ -511,6 +511,9 @@ pub(crate) struct SourceDocuments {
     /// The document `scanner`, if its scans and the accounts are followed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) scanner: Option<String>,
+    /// When that document last changed, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) scanner_ms: Option<u64>,
     /// The revision at which a secret was last revoked.
     #[serde(default)]
     pub(crate) ended: u64,

@@ -180,7 +180,13 @@ async fn scanner_obstacles(here: &Node, there: &Node, leads: bool) -> anyhow::Re
     let (other, _) = scanner::registered(there).await?;
     let (leader, follower) = if leads { (&own, &other) } else { (&other, &own) };
     let mut found = Vec::new();
-    if own.current != other.current {
+    if leader.current.is_some_and(|key| follower.has_retired(key)) {
+        found.push(
+            "the leading site accepts a scanner key that the follower has retired: run `flotilla scanner retire-key` \
+             at the leading site, and give both the same new key"
+                .to_owned(),
+        );
+    } else if own.current != other.current {
         found.push(
             "the scanners of both sites need the same Secret or key file: copy that of the leading site. If the \
              follower has a key of its own, run `flotilla scanner retire-key` there"

@@ -44,6 +44,8 @@ pub(crate) struct SourceContact {
     pub(crate) diverged: Vec<DocumentName>,
     /// Whether the source's scanner has a key that is unknown here.
     pub(crate) lacks_scanner_key: bool,
+    /// Whether it has one that is retired here.
+    pub(crate) has_retired_scanner_key: bool,
     /// Whether each site copies the accounts of the other, so that neither can change them.
     pub(crate) is_account_circle: bool,
 }

@@ -92,6 +92,7 @@ fn outdated_copies(
                 found.earlier.push((name, digest))
             }
             None if is_from_own_lead || their_digest.is_some() => found.diverged.push(name),
+            None if RetentionRules::overlaps(&text, &here.scope) => found.diverged.push(name),
             None => {}
         }
     }

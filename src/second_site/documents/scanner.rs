@@ -8,7 +8,8 @@ use crate::second_site::error::FollowError;
 use crate::second_site::protocol::SourceDocuments;
 
 impl CopyRound<'_> {
-    /// Repeats the rotations and revocations of the other site, if accounts are copied. Notes if its key stays unknown.
+    /// Repeats the rotations and revocations of the other site, if accounts are copied. Notes if its key stays unknown,
+    /// or is retired here.
     pub(super) async fn copy_scanner_keys(
         &self,
         listed: &SourceDocuments,
@@ -20,12 +21,15 @@ impl CopyRound<'_> {
         }
         let here = self.here.clone();
         let their_text = listed.scanner.clone();
+        // A replica must not stop the primary's scanner. But a lost primary may have retired a stolen key.
+        let is_from_before_switch = listed.scanner_ms.is_some_and(|time_ms| time_ms <= self.record.lead().time_ms);
         let read = move || {
             let own = here.scanner_keys()?;
             let theirs = their_text.and_then(|text| ScannerKeys::parse(&text).ok());
             let merged = match theirs {
                 Some(theirs) if here.has_accounts && own.has_had_key() => match selection {
                     Selection::Everything => own.following(&theirs),
+                    Selection::Restrictions if is_from_before_switch => own.after_former_leader(&theirs),
                     Selection::Restrictions => own.with_revocations_of(&theirs),
                 },
                 _ => own.document.clone(),
@@ -37,7 +41,8 @@ impl CopyRound<'_> {
             Ok((ScannerKeys::parse(&text)?, parse_stored(&text)?))
         };
         let (keys, changed) = blocking(read).await??;
-        let is_unknown = listed.scanner_key.is_some_and(|key| !keys.signers.contains_key(&key));
+        uncopied.has_retired_scanner_key = listed.scanner_key.is_some_and(|key| keys.has_retired(key));
+        let is_unknown = listed.scanner_key.is_some_and(|key| keys.current != Some(key) && !keys.has_retired(key));
         // A site that has never had a key does not rely on scans.
         uncopied.lacks_scanner_key = is_unknown && keys.has_had_key();
         self.put(changed, listed).await

@@ -37,6 +37,23 @@ async fn document_when(site: &Client, name: &str, status: u16) -> Result<String>
     .await
 }
 
+async fn status_says(site: &Cluster, text: &str) -> Result<()> {
+    until_ok(SOON, &format!("the status says \"{text}\""), async || {
+        let (_, said) = command(site, &["status"]).await?;
+        ensure!(said.contains(text), "{said}");
+        Ok(())
+    })
+    .await
+}
+
+async fn pair_with_scanner_key(primary: &Cluster, replica: &Cluster) -> Result<()> {
+    let key = primary.folder().join("key");
+    for site in [primary, replica] {
+        succeeds(site, &["scanner", "init", "--key-file", &key.to_string_lossy()]).await?;
+    }
+    pair(primary, replica, "accounts: true").await
+}
+
 #[test]
 fn the_robots_of_teams_leave_the_followers_own_robots_and_rules_alone() -> Result<()> {
     on_sites(async |a, b| {
@@ -100,12 +117,7 @@ fn the_robots_of_teams_leave_the_followers_own_robots_and_rules_alone() -> Resul
 
         ensure!(!command(b, &["status"]).await?.1.contains("keep no tags"));
         there.apply("{kind: access, rules: []}").await?;
-        until_ok(SOON, "the end of the delegation is a problem", async || {
-            let (_, said) = command(b, &["status"]).await?;
-            ensure!(said.contains("keep no tags"), "{said}");
-            Ok(())
-        })
-        .await
+        status_says(b, "keep no tags").await
     })
 }
 
@@ -132,12 +144,7 @@ fn a_teams_retention_is_copied_for_the_followed_repositories_unless_the_site_has
         there.apply(&retention("pay", 1)).await?;
         document_when(&here, "retention/pay", 200).await?;
         ensure!(document_when(&here, "retention/web", 200).await?.trim() == retention("web", 7));
-        until_ok(SOON, "the difference is a problem", async || {
-            let (_, said) = command(b, &["status"]).await?;
-            ensure!(said.contains("retention/web differs"), "{said}");
-            Ok(())
-        })
-        .await?;
+        status_says(b, "retention/web differs").await?;
 
         succeeds(b, &["retention", "run"]).await?;
         ensure!(tags_of(&here, "pay/prod/app").await? == ["v1", "v2"]);
@@ -152,21 +159,17 @@ fn a_teams_retention_is_copied_for_the_followed_repositories_unless_the_site_has
 #[test]
 fn a_former_primary_takes_over_what_became_of_its_retention_documents_and_of_the_scanners_key() -> Result<()> {
     on_sites(async |a, b| {
-        let key = |name: &str| a.folder().join(name).display().to_string();
         for document in [TEAMS.to_owned(), retention("pay", 1), retention("web", 1)] {
             a.client().apply(&document).await?;
         }
-        for site in [a, b] {
-            succeeds(site, &["scanner", "init", "--key-file", &key("old")]).await?;
-        }
-        pair(a, b, "accounts: true").await?;
+        pair_with_scanner_key(a, b).await?;
         document_when(&b.client(), "retention/web", 200).await?;
         succeeds(a, &["follow", "hand-over"]).await?;
 
         b.client().apply(&retention("web", 7)).await?;
         b.client().delete("/api/v1/documents/retention/pay").await?.expect(&[200])?;
         succeeds(b, &["scanner", "retire-key"]).await?;
-        succeeds(b, &["scanner", "init", "--key-file", &key("new")]).await?;
+        succeeds(b, &["scanner", "init", "--key-file", &a.folder().join("new").to_string_lossy()]).await?;
         let keys = document_when(&b.client(), "scanner/default", 200).await?;
         document_when(&a.client(), "retention/pay", 404).await?;
         until_ok(SOON, "both changes are copied", async || {
@@ -177,6 +180,41 @@ fn a_former_primary_takes_over_what_became_of_its_retention_documents_and_of_the
         .await?;
         let (_, said) = command(a, &["scanner", "retire-key"]).await?;
         ensure!(said.contains("retire the key at the primary site"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_scanner_key_that_a_lost_primary_had_retired_is_retired_at_the_new_one() -> Result<()> {
+    on_sites(async |a, b| {
+        pair_with_scanner_key(a, b).await?;
+        b.node(0).kill();
+        succeeds(a, &["scanner", "retire-key"]).await?;
+        a.node(0).kill();
+        b.node(0).restart()?;
+        b.wait_ready(SOON).await?;
+        succeeds(b, &["follow", "take-over", "--yes"]).await?;
+        a.node(0).restart()?;
+        until_ok(SOON, "the key cannot log in", async || {
+            let keys = document_when(&b.client(), "scanner/default", 200).await?;
+            ensure!(!keys.contains("login:") && keys.contains("former_keys:"), "{keys}");
+            Ok(())
+        })
+        .await
+    })
+}
+
+#[test]
+fn a_replica_warns_of_a_retention_document_and_a_retired_key_that_only_it_has() -> Result<()> {
+    on_sites(async |a, b| {
+        a.client().apply(TEAMS).await?;
+        pair_with_scanner_key(a, b).await?;
+        b.client().apply(&retention("pay", 1)).await?;
+        status_says(b, "retention/pay differs").await?;
+        b.client().apply("kind: scanner").await?;
+        status_says(b, "still accepts a scanner key").await?;
+        ensure!(command(b, &["follow", "check"]).await?.1.contains("that the follower has retired"));
+        ensure!(document_when(&a.client(), "scanner/default", 200).await?.contains("login:"));
         Ok(())
     })
 }
