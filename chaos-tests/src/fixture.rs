@@ -93,7 +93,7 @@ pub async fn stored(client: &Client) -> Result<BTreeSet<String>> {
         for kind in ["tags", "manifests"] {
             for row in rows[kind].as_array_mut().context("a list")? {
                 let fields = row.as_object_mut().context("an object")?;
-                fields.retain(|name, _| !["revision", "pushed"].contains(&name.as_str()));
+                fields.retain(|name, _| !["revision", "rank", "pushed"].contains(&name.as_str()));
                 all.insert(row.to_string());
             }
         }

@@ -66,6 +66,17 @@ pub(crate) struct TagOfImage {
     /// When it was last pushed or moved, in RFC 3339 format. Releases before 0.12 do not say it.
     #[serde(default)]
     pub(crate) pushed: Option<String>,
+    /// Orders the tags of a repository that have the same time. Only present if it differs from `revision`, as after an
+    /// import or an undo.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rank: Option<u64>,
+}
+
+impl TagOfImage {
+    /// Its place among the tags that have the same time.
+    pub(crate) fn rank(&self) -> u64 {
+        self.rank.unwrap_or(self.revision)
+    }
 }
 
 /// A manifest of a repository.
@@ -310,13 +321,14 @@ fn read(
                     if !only_tags && view.withholds(&digest)? {
                         continue;
                     }
-                    let (moved, pushed_ms) = last_push(&repository, &tag, revision)?;
+                    let LastPush { moved, rank, pushed_ms } = last_push(&repository, &tag, revision)?;
                     rows.tags.push(TagOfImage {
                         repository: repository.name().clone(),
                         tag,
                         digest,
                         revision: moved,
                         pushed: Some(rfc3339(pushed_ms)),
+                        rank: (rank != moved).then_some(rank),
                     });
                 }
                 let within = match last {
@@ -370,14 +382,23 @@ fn read(
     Ok(rows)
 }
 
-/// When a tag had last moved at a revision, and when it was last pushed, in milliseconds since the Unix epoch.
-fn last_push(repository: &Repository, tag: &Tag, revision: u64) -> Result<(u64, u64), StorageError> {
+/// The revision at which a tag last moved, and its place in the order of pushes.
+#[derive(Default)]
+struct LastPush {
+    moved: u64,
+    rank: u64,
+    pushed_ms: u64,
+}
+
+/// The last push of a tag, as of a revision.
+fn last_push(repository: &Repository, tag: &Tag, revision: u64) -> Result<LastPush, StorageError> {
     // Pushing the same image again is not part of the history.
     if let Some(current) = repository.tag(tag)?.filter(|current| current.revision <= revision) {
-        return Ok((current.pushed_revision(), current.time_ms));
+        return Ok(LastPush { moved: current.revision, rank: current.pushed_revision(), pushed_ms: current.time_ms });
     }
-    let then = repository.tag_at(tag, revision)?;
-    Ok(then.map(|(moved, version)| version.push(moved)).map_or((0, 0), |push| (push.revision, push.time_ms)))
+    let Some((moved, version)) = repository.tag_at(tag, revision)? else { return Ok(LastPush::default()) };
+    let push = version.push(moved);
+    Ok(LastPush { moved, rank: push.revision, pushed_ms: push.time_ms })
 }
 
 #[cfg(test)]

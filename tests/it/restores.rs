@@ -356,6 +356,18 @@ fn older_disks_without_a_mark(later_tags: &[&str]) -> Result<()> {
 }
 
 #[test]
+fn a_restored_tag_can_be_rolled_back_to_the_revision_that_is_listed() -> Result<()> {
+    with_backup(async |it| {
+        it.reinstall().await?;
+        it.succeeds("import --everything @archive", "").await?;
+        let listed = it.cluster.client().get("/api/v1/images").await?.json()["tags"][0].take();
+        push_small(it.cluster, "app", "v1").await?;
+        let rollback = format!("tag rollback app:v1 --to {}", listed["revision"]);
+        it.succeeds(&rollback, listed["digest"].as_str().context("a digest")?).await
+    })
+}
+
+#[test]
 fn a_rehearsal_needs_a_new_cluster_and_makes_no_backups() -> Result<()> {
     with_backup(async |it| {
         it.succeeds("block app:v1 --reason bad --yes", "").await?;

@@ -14,6 +14,8 @@ pub(super) type Place = (Repository, Manifest);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Inventory {
     pub(super) tags: BTreeMap<(Repository, Tag), Tagged>,
+    /// The revision at which each tag last moved. Unlike its place among the pushes, an undo does not bring that back.
+    pub(super) revisions: BTreeMap<(Repository, Tag), u64>,
     pub(super) manifests: BTreeSet<Place>,
     /// Deleted manifests that are kept for history.
     pub(super) former: BTreeSet<Place>,
@@ -25,7 +27,7 @@ pub(super) struct Inventory {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Tagged {
     pub(super) pushed: Option<String>,
-    pub(super) revision: u64,
+    pub(super) rank: u64,
     pub(super) manifest: Manifest,
 }
 
@@ -43,6 +45,7 @@ struct ListedTag {
     digest: String,
     pushed: Option<String>,
     revision: u64,
+    rank: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -76,9 +79,11 @@ impl Inventory {
     pub(super) async fn read(client: &Client, earlier: &Self) -> Result<Self> {
         let listing = Listing::read(client).await?;
         let mut found = Self::default();
-        for ListedTag { repository, tag, digest, pushed, revision } in listing.tags {
-            let tagged = Tagged { pushed, revision, manifest: Manifest::with_digest(&digest)? };
-            found.tags.insert((repository.parse()?, Tag::with_text(&tag)?), tagged);
+        for ListedTag { repository, tag, digest, pushed, revision, rank } in listing.tags {
+            let tagged = Tagged { pushed, rank: rank.unwrap_or(revision), manifest: Manifest::with_digest(&digest)? };
+            let name = (repository.parse()?, Tag::with_text(&tag)?);
+            found.tags.insert(name, tagged);
+            found.revisions.insert(name, revision);
         }
         for ListedManifest { repository, digest, blobs } in listing.manifests {
             let repository = repository.parse()?;
@@ -155,7 +160,7 @@ impl Inventory {
     pub(super) fn releases(&self, repository: Repository) -> Vec<Tag> {
         let mut tags: Vec<_> =
             self.tags.iter().filter(|((of, tag), _)| *of == repository && matches!(tag, Tag::Release(_))).collect();
-        tags.sort_by_key(|((_, tag), tagged)| (&tagged.pushed, tagged.revision, tag));
+        tags.sort_by_key(|((_, tag), tagged)| (&tagged.pushed, tagged.rank, tag));
         tags.into_iter().rev().map(|((_, tag), _)| *tag).collect()
     }
 }

@@ -189,7 +189,7 @@ impl Model {
         });
         for (&(repository, tag), tagged) in &held.tags {
             let manifest = tagged.manifest;
-            let revision = tagged.revision;
+            let revision = held.revisions.get(&(repository, tag)).copied().unwrap_or(tagged.rank);
             let versions = past.versions.entry((repository, tag)).or_default();
             match versions.last_mut().filter(|last| last.revision == revision) {
                 Some(last) => last.until = now,

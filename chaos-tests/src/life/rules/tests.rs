@@ -18,7 +18,9 @@ fn holding(names: &[&str]) -> Inventory {
         let manifest = manifest.expect("a manifest");
         let tag = tag.or(manifest.own_tag());
         held.tags.extend(
-            tag.map(|tag| ((repository, tag), Tagged { pushed: Some(format!("{revision}")), revision, manifest })),
+            tag.map(|tag| {
+                ((repository, tag), Tagged { pushed: Some(format!("{revision}")), rank: revision, manifest })
+            }),
         );
         for part in manifest.tree() {
             held.manifests.insert((repository, part));

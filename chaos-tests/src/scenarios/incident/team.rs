@@ -160,7 +160,7 @@ impl Team {
             for row in page.json()["tags"].as_array().context("a list of tags")? {
                 let text = |field: &str| row[field].as_str().map(str::to_owned).with_context(|| row.to_string());
                 ensure!(
-                    tags.insert((text("pushed")?, row["revision"].as_u64(), text("tag")?)),
+                    tags.insert((text("pushed")?, row["rank"].as_u64().or(row["revision"].as_u64()), text("tag")?)),
                     "{row} is listed twice"
                 );
             }

@@ -170,7 +170,7 @@ impl Listing {
 
     fn add_tags(&mut self, mut tags: Vec<TagOfImage>) {
         // An import changes tags in this order.
-        tags.sort_by(|one, other| (&one.pushed, one.revision).cmp(&(&other.pushed, other.revision)));
+        tags.sort_by(|one, other| (&one.pushed, one.rank()).cmp(&(&other.pushed, other.rank())));
         for TagOfImage { repository, tag, digest, pushed, .. } in tags {
             let mut annotations = BTreeMap::from([(REFERENCE.into(), format!("{repository}:{tag}"))]);
             annotations.extend(pushed.map(|pushed| (PUSHED.into(), pushed)));

@@ -16,6 +16,8 @@ pub(super) struct PresentTag {
     pub(super) digest: Digest,
     /// The revision at which it last moved.
     pub(super) revision: u64,
+    /// Its place among the tags that have the same time.
+    pub(super) rank: u64,
     /// When it was last pushed or moved. Releases before 0.12 do not say it.
     pub(super) pushed: Option<SystemTime>,
 }
@@ -39,11 +41,11 @@ impl TagPut {
 
     /// Its place among tags that are put by the same log entry, and so have the same time.
     pub(super) fn place(&self) -> (u64, &Tag) {
-        let revision = match &self.present {
-            Some(present) if self.is_again() => present.revision,
+        let rank = match &self.present {
+            Some(present) if self.is_again() => present.rank,
             _ => u64::MAX,
         };
-        (revision, &self.tag)
+        (rank, &self.tag)
     }
 
     pub(super) fn change(&self, repository: &RepositoryName) -> Change {
@@ -138,7 +140,7 @@ mod tests {
     fn tag(name: &str, pushed_s: Option<u64>, revision: Option<u64>) -> TagPut {
         let digest = Digest::of(Algorithm::Sha256, name.as_bytes());
         let pushed = pushed_s.map(|seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
-        let present = revision.map(|revision| PresentTag { digest, revision, pushed });
+        let present = revision.map(|revision| PresentTag { digest, revision, rank: revision, pushed });
         TagPut { tag: name.parse().unwrap(), digest, pushed, present, original: None }
     }
 

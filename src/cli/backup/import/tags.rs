@@ -197,9 +197,11 @@ impl Import {
         let mut present = HashMap::<_, HashMap<_, _>>::new();
         let pattern = self.into.as_ref().map_or(self.repository.as_str(), RepositoryName::as_str);
         list_images(&self.node, None, pattern, ListedContent::Tags, async |page| {
-            for TagOfImage { repository, tag, digest, revision, pushed } in page.tags {
+            for listed in page.tags {
+                let rank = listed.rank();
+                let TagOfImage { repository, tag, digest, revision, pushed, .. } = listed;
                 let pushed = pushed.and_then(|time| humantime::parse_rfc3339(&time).ok());
-                present.entry(repository).or_default().insert(tag, PresentTag { digest, revision, pushed });
+                present.entry(repository).or_default().insert(tag, PresentTag { digest, revision, rank, pushed });
             }
             Ok(())
         })

@@ -180,7 +180,10 @@ impl Company {
         let list =
             site.client.get(&format!("/api/v1/images?manifests=false&repository={glob}")).await?.expect(&[200])?;
         let mut tags = list.json()["tags"].as_array().context("a list of tags")?.clone();
-        tags.sort_by_key(|tag| (tag["repository"].to_string(), tag["pushed"].to_string(), tag["revision"].as_u64()));
+        tags.sort_by_key(|tag| {
+            let rank = tag["rank"].as_u64().or(tag["revision"].as_u64());
+            (tag["repository"].to_string(), tag["pushed"].to_string(), rank)
+        });
         let tags = tags.iter().map(|tag| format!("{} {:.16}", tag["tag"], tag["digest"].to_string()).replace('"', ""));
 
         let list = site.client.get("/api/v1/documents").await?.expect(&[200])?.json();
