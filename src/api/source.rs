@@ -383,8 +383,7 @@ fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
         found.scanner_key = keys.current;
         if offer.has_accounts {
             found.scanner = keys.document.text().ok();
-            let version = offer.registry.document_version(&DocumentName::default_of(DocumentKind::Scanner), None)?;
-            found.scanner_ms = version.map(|(_, version)| version.time_ms);
+            found.scanner_before_following = offer.scanner_before_following()?;
         }
     }
     Ok(found)

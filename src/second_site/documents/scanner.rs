@@ -1,5 +1,7 @@
 //! Keeps the scanner's keys in step with the other site, whose scans only count here if their key is known.
 
+use flotilla_raft::second_site::Lead;
+
 use super::{CopyRound, Selection, UncopiedDocuments};
 use crate::documents::parse_stored;
 use crate::documents::scanner::ScannerKeys;
@@ -22,14 +24,17 @@ impl CopyRound<'_> {
         let here = self.here.clone();
         let their_text = listed.scanner.clone();
         // A replica must not stop the primary's scanner. But a lost primary may have retired a stolen key.
-        let is_from_before_switch = listed.scanner_ms.is_some_and(|time_ms| time_ms <= self.record.lead().time_ms);
+        let has_switched = self.record.lead().is_after(&Lead::default());
+        let former_text = if has_switched { listed.scanner_before_following.clone() } else { None };
         let read = move || {
             let own = here.scanner_keys()?;
             let theirs = their_text.and_then(|text| ScannerKeys::parse(&text).ok());
+            let former = former_text.and_then(|text| ScannerKeys::parse(&text).ok()).unwrap_or_default();
+            let was_retired = own.current.is_some_and(|key| former.has_retired(key));
             let merged = match theirs {
                 Some(theirs) if here.has_accounts && own.has_had_key() => match selection {
                     Selection::Everything => own.following(&theirs),
-                    Selection::Restrictions if is_from_before_switch => own.after_former_leader(&theirs),
+                    Selection::Restrictions if was_retired => own.after_former_leader(&theirs),
                     Selection::Restrictions => own.with_revocations_of(&theirs),
                 },
                 _ => own.document.clone(),

@@ -188,13 +188,14 @@ fn a_former_primary_takes_over_what_became_of_its_retention_documents_and_of_the
 fn a_scanner_key_that_a_lost_primary_had_retired_is_retired_at_the_new_one() -> Result<()> {
     on_sites(async |a, b| {
         pair_with_scanner_key(a, b).await?;
-        b.node(0).kill();
-        succeeds(a, &["scanner", "retire-key"]).await?;
         a.node(0).kill();
-        b.node(0).restart()?;
-        b.wait_ready(SOON).await?;
         succeeds(b, &["follow", "take-over", "--yes"]).await?;
+        b.node(0).kill();
+        // The primary has not heard of the take-over.
         a.node(0).restart()?;
+        a.wait_ready(SOON).await?;
+        succeeds(a, &["scanner", "retire-key"]).await?;
+        b.node(0).restart()?;
         until_ok(SOON, "the key cannot log in", async || {
             let keys = document_when(&b.client(), "scanner/default", 200).await?;
             ensure!(!keys.contains("login:") && keys.contains("former_keys:"), "{keys}");
