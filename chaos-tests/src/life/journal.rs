@@ -38,7 +38,10 @@ impl Journal {
     pub(super) fn record(&mut self, old: &Inventory, new: &Inventory) {
         let Some(step) = self.steps.len().checked_sub(1) else { return };
         for &key @ (repository, tag) in old.tags.keys().chain(new.tags.keys()).collect::<BTreeSet<_>>() {
-            if !repository.is_cached() && old.tag(repository, tag) != new.tag(repository, tag) {
+            let has_moved = old.tag(repository, tag) != new.tag(repository, tag);
+            // An undo can return a tag to an earlier push of the same image.
+            let has_returned = self.steps[step].operation.is_undo() && old.tags.get(&key) != new.tags.get(&key);
+            if !repository.is_cached() && (has_moved || has_returned) {
                 self.tags.entry(key).or_default().push(Edit { step, before: old.tags.get(&key).cloned() });
             }
         }
