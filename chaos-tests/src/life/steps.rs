@@ -340,6 +340,12 @@ impl Life {
         let was_on = !self.model.upstream.is_off;
         self.switch_upstream(false);
         let archive = self.export().await?;
+        if self.model.held.manifests.iter().any(|(repository, _)| repository.is_cached()) {
+            // Without the settings, no upstream excuses the parts that a cached image lacks.
+            let plain = self.world.another_registry().await?;
+            plain.run(&["import", &archive], "").await?;
+            restored::compare_images(&self.model, &plain).await.context("without the documents")?;
+        }
         let copy = self.world.another_registry().await?;
         copy.run(&["import", "--everything", &archive], "").await?;
         let held = restored::compare(&self.model, &self.world.registry, &copy).await?;

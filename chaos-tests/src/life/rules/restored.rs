@@ -10,13 +10,19 @@ use crate::life::model::Model;
 use crate::life::names::{Architecture, Blob, Reference, Repository, Tag};
 use crate::life::world::{Ended, Registry};
 
-/// Compares two registries whose upstream is off. Returns what the copy holds.
-pub(in crate::life) async fn compare(model: &Model, original: &Registry, copy: &Registry) -> Result<Inventory> {
+/// Checks that a copy has the tags, manifests and blobs of the model. Returns what it holds.
+pub(in crate::life) async fn compare_images(model: &Model, copy: &Registry) -> Result<Inventory> {
     let mut held = Inventory::read(&copy.client, &Inventory::default()).await?;
     held.verify_blobs(&copy.client).await?;
     same("tags", &tags(&model.held), &tags(&held))?;
     same("manifests", &model.held.manifests, &held.manifests)?;
     same("blobs", &named_blobs(&model.held), &held.blobs)?;
+    Ok(held)
+}
+
+/// Compares two registries whose upstream is off. Returns what the copy holds.
+pub(in crate::life) async fn compare(model: &Model, original: &Registry, copy: &Registry) -> Result<Inventory> {
+    let held = compare_images(model, copy).await?;
     same("blocked manifests", &model.held.blocked(), &held.blocked())?;
     for repository in Repository::ALL {
         let before = model.held.releases(*repository);
