@@ -24,7 +24,7 @@ const BUGS: [(&str, &[&str], &[&str]); 21] = [
     ("ServeUnverified", &["damage"], &["wrong bytes"]),
     ("ForgetVote", &["run", "--minutes", "3"], &["catching up", "panicked", "inverted log order"]),
     ("CollectWithoutGrace", &["garbage"], &["too few nodes can be reached"]),
-    ("SkipRow", &["catch-up"], &["internal error", "tags, ", "the state of this node"]),
+    ("SkipRow", &["catch-up"], &["internal error", "tags, ", "is not in the repository", "the state of this node"]),
     ("ApplyDifferently", &["upgrade"], &["the state of this node", "the nodes have different states"]),
     ("CountOrphansAsReleases", LIFE, &["after `retain`: what is protected", "after `retain`: what is due"]),
     ("ImportPartialAsWhole", LIFE, &["a backup must restore everything"]),
