@@ -23,7 +23,8 @@ pub fn http() -> reqwest::ClientBuilder {
     // reqwest needs a cryptography provider even without TLS. After the first call, one is already installed.
     #[expect(deprecated, reason = "the registry uses ring, too")]
     let _ = rustls::crypto::ring::default_provider().install_default();
-    reqwest::Client::builder().no_proxy()
+    // Without a name, nodes would take this client for the CLI of an early release.
+    reqwest::Client::builder().no_proxy().user_agent(env!("CARGO_PKG_NAME"))
 }
 
 /// An HTTP client for loopback: no proxies, no redirects, no certificates.

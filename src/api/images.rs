@@ -5,6 +5,7 @@ use std::fmt::{self, Display};
 use std::str::FromStr;
 
 use actix_web::http::StatusCode;
+use actix_web::http::header::{ACCEPT, USER_AGENT};
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, get, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::http::checked;
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::http::request::query;
+use crate::http::request::{header, query};
 use crate::http::revision::answer;
 use crate::node::Node;
 use crate::registry::oci::extract::encoded;
@@ -32,6 +33,9 @@ const PAGE_BYTES: u64 = 1 << 20;
 
 /// How many manifests are read at a time.
 const MANIFESTS_MAX: usize = 50;
+
+/// How the user agents of the releases begin that send one, and do not know `rank`.
+const AGENTS_WITHOUT_RANK: [&str; 3] = ["flotilla/0.14.", "flotilla/0.15.", "flotilla/0.16."];
 
 /// A page of the images of all repositories at one revision.
 #[derive(Debug, Serialize, Deserialize)]
@@ -60,7 +64,7 @@ pub(crate) struct TagOfImage {
     pub(crate) tag: Tag,
     #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
-    /// The revision at which it last moved.
+    /// The revision at which it last moved. The CLI of a release before 0.17 gets `rank` here, because it sorts by this field.
     #[serde(default)]
     pub(crate) revision: u64,
     /// When it was last pushed or moved, in RFC 3339 format. Releases before 0.12 do not say it.
@@ -241,8 +245,13 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
     let freshness = node.catch_up().await?;
     let revision = past::revision(&node.oci, &request).await?.unwrap_or(node.consensus.applied_index());
     let view = View::of(&request)?;
-    let rows = blocking_http(move || read(&view, revision, after, &wanted, listed)).await?;
+    let mut rows = blocking_http(move || read(&view, revision, after, &wanted, listed)).await?;
     past::still_kept(&node.oci, revision)?;
+    if sorts_by_revision(&request) {
+        for tag in &mut rows.tags {
+            tag.revision = tag.rank();
+        }
+    }
 
     let mut images = Images {
         revision,
@@ -280,6 +289,16 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
     }
     let body = serde_json::to_vec(&images).map_err(|_| HttpError::internal())?;
     Ok(response.content_type("application/json").body(node.oci.lists.share().hold(body)?))
+}
+
+/// Whether the client is the CLI of a release that does not know `rank`. If its backup had the tags in another order,
+/// retention would delete the wrong ones after a restore.
+fn sorts_by_revision(request: &HttpRequest) -> bool {
+    match header(request, USER_AGENT) {
+        Some(agent) => AGENTS_WITHOUT_RANK.iter().any(|release| agent.starts_with(release)),
+        // Earlier releases only send the default header of their HTTP library.
+        None => header(request, ACCEPT) == Some("*/*"),
+    }
 }
 
 /// Reads the state for one page.
