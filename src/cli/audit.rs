@@ -160,7 +160,9 @@ impl Audit {
                 complain(hint);
             }
         } else {
-            complain("no records match: this cluster did not ask for a login, and with auth = off it keeps none");
+            complain(
+                "no records match: this cluster did not ask for a login, so it only keeps records with audit.without_auth",
+            );
         }
         if let Some(hint) = self.repository.as_deref().and_then(image_names::hint_at_host) {
             complain(hint);

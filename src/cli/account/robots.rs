@@ -202,7 +202,12 @@ fn explain_refusal(error: anyhow::Error, name: &str) -> anyhow::Error {
 /// Says how the new robot of a team gets rights, unless a rule names it.
 async fn suggest_rule(node: &Node, robot: &str, team: &str) {
     let subject = Actor::Robot(robot).to_string();
-    for document in [team, "default"] {
+    let mut documents = vec![team];
+    // An owner may not read the default rules, and the audit log would record the attempt.
+    if matches!(teams::TeamOwner::with_short_list(node).await, Ok(None)) {
+        documents.push("default");
+    }
+    for document in documents {
         let rules = AccessRules::parse(&teams::access_text(node, document).await.unwrap_or_default());
         if rules.is_ok_and(|rules| !rules.granted(std::slice::from_ref(&subject)).is_empty()) {
             return;
