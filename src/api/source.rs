@@ -383,7 +383,6 @@ fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
         found.scanner_key = keys.current;
         if offer.has_accounts {
             found.scanner = keys.document.text().ok();
-            found.scanner_before_following = offer.scanner_before_following()?;
         }
     }
     Ok(found)

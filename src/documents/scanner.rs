@@ -44,6 +44,13 @@ pub(crate) struct ScannerDocument {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[cfg_attr(test, schema(value_type = Vec<String>))]
     revoked: BTreeSet<Digest>,
+    /// The fingerprints of the former keys that another site may still use: this site retired them as a replica, or found them in a backup.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
+    retired_only_here: BTreeSet<Digest>,
+    /// Whether this site has lost its key because the other site retired or revoked it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) awaits_key: bool,
 }
 
 impl Default for ScannerDocument {
@@ -54,6 +61,8 @@ impl Default for ScannerDocument {
             login: None,
             former_keys: Vec::new(),
             revoked: BTreeSet::new(),
+            retired_only_here: BTreeSet::new(),
+            awaits_key: false,
         }
     }
 }
@@ -63,11 +72,20 @@ impl ScannerDocument {
     pub(crate) fn retire_key(&mut self) {
         self.former_keys.extend(self.key.take());
         self.login = None;
+        self.awaits_key = false;
+    }
+
+    /// Keeps the other site from retiring a key because this document lists it as a former one.
+    pub(crate) fn note_retired_only_here(&mut self, key: Digest) {
+        if !self.revoked.contains(&key) {
+            self.retired_only_here.insert(key);
+        }
     }
 
     /// Records keys as revoked, and removes all revoked ones.
     fn revoke<'a>(&mut self, fingerprints: impl IntoIterator<Item = &'a Digest>) {
         self.revoked.extend(fingerprints);
+        self.retired_only_here.retain(|key| !self.revoked.contains(key));
         let is_revoked =
             |pem: &String| PublicKey::parse(pem).is_ok_and(|key| self.revoked.contains(&key.fingerprint()));
         self.former_keys.retain(|pem| !is_revoked(pem));
@@ -152,6 +170,8 @@ impl ScannerKeys {
             return Err(InvalidDocument("scanner: its key has been retired; leave this document out".to_owned()));
         }
         let mut document = new.document.clone();
+        document.retired_only_here.clone_from(&self.document.retired_only_here);
+        document.awaits_key &= self.document.awaits_key && new.current.is_none();
         if self.current.is_some_and(|key| !new.signers.contains_key(&key)) {
             document.former_keys.extend(self.document.key.clone());
         }
@@ -174,7 +194,8 @@ impl ScannerKeys {
     pub(crate) fn merged_with(&self, backup: &Self) -> ScannerDocument {
         let is_valid =
             |keys: &&Self| keys.current.is_some_and(|key| !self.has_retired(key) && !backup.has_retired(key));
-        let mut merged = ScannerDocument::default();
+        let awaits_key = if self.has_had_key() { self.document.awaits_key } else { backup.document.awaits_key };
+        let mut merged = ScannerDocument { awaits_key, ..ScannerDocument::default() };
         let mut listed = BTreeSet::new();
         if let Some(keys) = [self, backup].into_iter().find(is_valid) {
             merged = ScannerDocument { former_keys: Vec::new(), ..keys.document.clone() };
@@ -187,6 +208,7 @@ impl ScannerKeys {
                 }
             }
         }
+        merged.retired_only_here = &self.document.retired_only_here | &backup.document.retired_only_here;
         merged.revoke(self.document.revoked.union(&backup.document.revoked));
         merged
     }
@@ -195,16 +217,27 @@ impl ScannerKeys {
     /// site's key would count as retired here.
     pub(crate) fn following(&self, leader: &Self) -> ScannerDocument {
         if self.current.is_none_or(|key| leader.current == Some(key) || leader.has_retired(key)) {
-            return self.merged_with(leader);
+            let mut document = self.merged_with(leader);
+            document.retired_only_here.retain(|key| !leader.has_retired(*key));
+            // That site gave the key up as a replica, which was no decision to stop scanning at this one.
+            if document.key.is_none()
+                && self.current.is_some_and(|key| leader.document.retired_only_here.contains(&key))
+            {
+                document.awaits_key = true;
+            }
+            return document;
         }
         self.with_revocations_of(leader)
     }
 
-    /// Retires the current key if a site has done so while it led, and takes its revocations. Trusts no new key.
+    /// Retires the current key if another site has retired it as the primary. Also takes its revocations, but trusts no
+    /// new key.
     pub(crate) fn after_former_leader(&self, former: &Self) -> ScannerDocument {
         let mut document = self.with_revocations_of(former);
-        if self.current.is_some_and(|key| former.has_retired(key)) {
+        if self.current.is_some_and(|key| former.has_retired(key) && !former.document.retired_only_here.contains(&key))
+        {
             document.retire_key();
+            document.awaits_key = true;
         }
         document
     }
@@ -213,6 +246,9 @@ impl ScannerKeys {
     pub(crate) fn with_revocations_of(&self, other: &Self) -> ScannerDocument {
         let mut document = self.document.clone();
         document.revoke(&other.document.revoked);
+        if self.current.is_some_and(|key| other.has_revoked(key)) {
+            document.awaits_key = true;
+        }
         document
     }
 }
@@ -258,5 +294,50 @@ impl ScanSettings {
     /// Whether a database of this time is too old.
     pub(crate) fn is_outdated(&self, database_ms: u64, now_ms: u64) -> bool {
         Duration::from_millis(now_ms.saturating_sub(database_ms)) > self.max_database_age
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trust::scanning::key::ScannerKey;
+
+    fn stored(document: &ScannerDocument) -> ScannerKeys {
+        ScannerKeys::parse(&document.text().unwrap()).unwrap()
+    }
+
+    /// A document with a new key, and the same one after the key has been retired.
+    fn current_and_retired() -> (ScannerKeys, ScannerDocument) {
+        let none = ScannerKeys::default();
+        let key = ScannerKey::parse(ScannerKey::generate(&none).unwrap().as_bytes()).unwrap();
+        let current = ScannerKeys::parse(&key.registration(&none).unwrap().unwrap()).unwrap();
+        let mut retired = current.document.clone();
+        retired.retire_key();
+        (current, retired)
+    }
+
+    #[test]
+    fn a_key_that_a_replica_has_retired_is_only_lost_once_that_site_leads() {
+        let (own, mut other) = current_and_retired();
+        let turned_off = own.following(&stored(&other));
+        assert!(turned_off.key.is_none() && !turned_off.awaits_key);
+
+        other.note_retired_only_here(own.current.unwrap());
+        assert_eq!(own.after_former_leader(&stored(&other)), own.document);
+        let lost = own.following(&stored(&other));
+        assert!(lost.key.is_none() && lost.awaits_key);
+    }
+
+    #[test]
+    fn neither_a_restore_nor_a_switch_ends_the_wait_for_a_key() {
+        let (backup, retired) = current_and_retired();
+        let waiting = stored(&backup.after_former_leader(&stored(&retired)));
+        assert!(waiting.current.is_none() && waiting.document.awaits_key);
+        assert!(waiting.merged_with(&backup).awaits_key);
+        assert!(waiting.following(&stored(&retired)).awaits_key);
+        assert!(ScannerKeys::default().merged_with(&waiting).awaits_key);
+
+        let (rotated, _) = current_and_retired();
+        assert!(!waiting.following(&rotated).awaits_key);
     }
 }

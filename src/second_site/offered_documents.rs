@@ -63,15 +63,6 @@ impl Offer {
         Ok(text.and_then(|text| ScannerKeys::parse(&text).ok()).unwrap_or_default())
     }
 
-    /// The text of the document `scanner` when this site last began to follow, or the current one if it does not follow.
-    pub(crate) fn scanner_before_following(&self) -> Result<Option<String>, StorageError> {
-        let records = self.registry.follows()?;
-        let following = records.iter().find(|record| record.role.copies() && record.scope.covers(SCANS));
-        let name = DocumentName::default_of(DocumentKind::Scanner);
-        let version = self.registry.document_version(&name, following.map(|record| record.since))?;
-        Ok(version.and_then(|(_, version)| version.text))
-    }
-
     fn offers_retention(&self) -> bool {
         self.has_accounts && self.level >= level::COPIED_RETENTION
     }

@@ -511,9 +511,6 @@ pub(crate) struct SourceDocuments {
     /// The document `scanner`, if its scans and the accounts are followed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) scanner: Option<String>,
-    /// That document without the changes since this site last began to follow.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) scanner_before_following: Option<String>,
     /// The revision at which a secret was last revoked.
     #[serde(default)]
     pub(crate) ended: u64,

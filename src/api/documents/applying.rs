@@ -15,7 +15,7 @@ use flotilla_storage::StorageError;
 use tokio::sync::Mutex;
 
 use super::copies::{CopyChanges, CopyHandling};
-use super::scanner_keys::keep_scanner_keys;
+use super::scanner_keys::{is_replica, keep_scanner_keys};
 use super::{ChangedDocument, DocumentResult, refused};
 use crate::api::{propose, require_level};
 use crate::documents::access_review::{AccessReview, ChangeAuthor};
@@ -302,7 +302,8 @@ pub(super) async fn plan(
             if document.name.kind() == DocumentKind::Scanner {
                 let keys = in_force.scanner(&registry)?.content;
                 let may_revoke = has_read && !terms.is_rollback;
-                keep_scanner_keys(&keys, &mut document, terms.is_restored, may_revoke).map_err(refused)?;
+                let is_replica = is_replica(&registry)?;
+                keep_scanner_keys(&keys, &mut document, terms.is_restored, may_revoke, is_replica).map_err(refused)?;
             }
             if !terms.is_restored {
                 check_no_secret(&registry, &document, &config.secrets_dir)?;

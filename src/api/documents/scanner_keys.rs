@@ -1,5 +1,10 @@
 //! Merges a new version of the document `scanner` with the one in force.
 
+use flotilla_raft::Registry;
+use flotilla_raft::names::SCANS;
+use flotilla_raft::second_site::FollowRecord;
+use flotilla_storage::StorageError;
+
 use crate::documents::scanner::ScannerKeys;
 use crate::documents::{Document, InvalidDocument};
 
@@ -10,9 +15,19 @@ pub(super) fn keep_scanner_keys(
     document: &mut Document,
     is_restored: bool,
     has_read: bool,
+    is_replica: bool,
 ) -> Result<(), InvalidDocument> {
     let new = ScannerKeys::parse(&document.text)?;
-    let merged = if is_restored { in_force.merged_with(&new) } else { in_force.successor(&new, has_read)? };
+    let mut merged = if is_restored { in_force.merged_with(&new) } else { in_force.successor(&new, has_read)? };
+    let keys = ScannerKeys::parse(&merged.text()?)?;
+    for &key in keys.signers.keys() {
+        let is_retired_now = keys.has_retired(key) && !in_force.has_retired(key);
+        // The current key of a backup gives way to the one in force, although nobody has retired it.
+        let is_only_here = if is_restored { new.current == Some(key) } else { is_replica };
+        if is_retired_now && is_only_here {
+            merged.note_retired_only_here(key);
+        }
+    }
     if merged != new.document {
         document.text = merged.text()?;
         let stored = ScannerKeys::parse(&document.text)?.signers;
@@ -26,4 +41,10 @@ pub(super) fn keep_scanner_keys(
         }
     }
     Ok(())
+}
+
+/// Whether this site gets its scans or its accounts from another one. Does blocking I/O.
+pub(super) fn is_replica(registry: &Registry) -> Result<bool, StorageError> {
+    let receives_scans = |record: &FollowRecord| record.role.copies() && record.scope.covers(SCANS);
+    Ok(registry.follows()?.iter().any(|record| record.receives_accounts() || receives_scans(record)))
 }

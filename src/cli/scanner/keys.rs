@@ -68,6 +68,8 @@ impl RetireKey {
         let (mut known, revision) = registered(&self.node).await?;
         if known.current.is_some() {
             check_not_copied(&self.node).await?;
+        }
+        if known.current.is_some() || known.document.awaits_key {
             known.document.retire_key();
             store(&self.node, known.document.text()?, revision).await?;
         }

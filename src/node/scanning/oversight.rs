@@ -123,15 +123,20 @@ impl Oversight {
         } else if keys.content.current.is_some() {
             let expected_for = leads_for.min(Duration::from_millis(now_ms.abs_diff(keys.since_ms)));
             problems.extend(scanner_problem(self.hear(node).await.as_ref(), expected_for, &settings, now_ms));
+        } else if keys.content.document.awaits_key {
+            let remedy = "Give it the other site's new key, or make one, with `flotilla scanner init`. To do without \
+                          a scanner, run `flotilla scanner retire-key`";
+            problems.push(stopped("the scanner cannot log in, because the other site has retired its key", remedy));
         } else if let Some(policy) = policies.iter().find(|policy| policy.requires_scans()) {
             let remedy = "Set the chart's value scanner.enabled, or run `flotilla scanner init`";
             problems.push(stopped(&format!("policy/{} requires scans, but there is no scanner", policy.name), remedy));
         }
 
-        if keys.content.current.is_none() && !policies.iter().any(Policy::requires_scans) {
-            self.running = None;
-        } else {
+        let expects_scanner = keys.content.current.is_some() || keys.content.document.awaits_key;
+        if expects_scanner || policies.iter().any(Policy::requires_scans) {
             self.count(node).await;
+        } else {
+            self.running = None;
         }
         problems.extend(self.running.iter().flat_map(|running| running_problems(running, now_ms)));
         Ok(problems)

@@ -25,16 +25,13 @@ impl CopyRound<'_> {
         let their_text = listed.scanner.clone();
         // A replica must not stop the primary's scanner. But a lost primary may have retired a stolen key.
         let has_switched = self.record.lead().is_after(&Lead::default());
-        let former_text = if has_switched { listed.scanner_before_following.clone() } else { None };
         let read = move || {
             let own = here.scanner_keys()?;
             let theirs = their_text.and_then(|text| ScannerKeys::parse(&text).ok());
-            let former = former_text.and_then(|text| ScannerKeys::parse(&text).ok()).unwrap_or_default();
-            let was_retired = own.current.is_some_and(|key| former.has_retired(key));
             let merged = match theirs {
                 Some(theirs) if here.has_accounts && own.has_had_key() => match selection {
                     Selection::Everything => own.following(&theirs),
-                    Selection::Restrictions if was_retired => own.after_former_leader(&theirs),
+                    Selection::Restrictions if has_switched => own.after_former_leader(&theirs),
                     Selection::Restrictions => own.with_revocations_of(&theirs),
                 },
                 _ => own.document.clone(),

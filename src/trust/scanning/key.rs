@@ -66,6 +66,7 @@ impl ScannerKey {
         let mut document = known.document.clone();
         document.key = Some(self.pair.public_key_pem());
         document.login = Some(hash);
+        document.awaits_key = false;
         Ok(Some(document.text()?))
     }
 

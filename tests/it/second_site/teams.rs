@@ -201,7 +201,42 @@ fn a_scanner_key_that_a_lost_primary_had_retired_is_retired_at_the_new_one() -> 
             ensure!(!keys.contains("login:") && keys.contains("former_keys:"), "{keys}");
             Ok(())
         })
+        .await?;
+        status_says(b, "the other site has retired its key").await?;
+
+        succeeds(b, &["scanner", "retire-key"]).await?;
+        until_ok(SOON, "the site does without a scanner", async || {
+            let (_, said) = command(b, &["status"]).await?;
+            ensure!(!said.contains("scanner_stopped"), "{said}");
+            Ok(())
+        })
         .await
+    })
+}
+
+#[test]
+fn a_scanner_key_that_a_replica_retires_after_a_switch_stays_valid_at_the_primary() -> Result<()> {
+    on_sites(async |a, b| {
+        pair_with_scanner_key(a, b).await?;
+        succeeds(a, &["follow", "hand-over"]).await?;
+        catch_up(a, &b.client()).await?;
+        succeeds(a, &["scanner", "retire-key"]).await?;
+        let path = "/api/v1/follows";
+        let name = a.client().get(path).await?.json()["follows"][0]["name"].take();
+        succeeds(a, &["delete", &format!("follow/{}", name.as_str().context("a name")?), "--yes"]).await?;
+
+        // The second block arrives in a later round than the first, so the keys have been compared by then.
+        for (name, digit) in [("first", "1"), ("second", "2")] {
+            let digest = format!("sha256:{}", digit.repeat(64));
+            a.client()
+                .apply(&format!(
+                    "{{kind: block, name: {name}, image: '{digest}', digests: ['{digest}'], reason: test}}"
+                ))
+                .await?;
+            document_when(&b.client(), &format!("block/{name}"), 200).await?;
+        }
+        ensure!(document_when(&b.client(), "scanner/default", 200).await?.contains("login:"));
+        Ok(())
     })
 }
 
