@@ -34,7 +34,7 @@ const PAGE_BYTES: u64 = 1 << 20;
 /// How many manifests are read at a time.
 const MANIFESTS_MAX: usize = 50;
 
-/// How the user agents of the releases begin that send one, and do not know `rank`.
+/// The prefixes of the user agents that do not know `rank`. Releases before 0.14 send no user agent.
 const AGENTS_WITHOUT_RANK: [&str; 3] = ["flotilla/0.14.", "flotilla/0.15.", "flotilla/0.16."];
 
 /// A page of the images of all repositories at one revision.

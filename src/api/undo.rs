@@ -3,7 +3,6 @@
 mod irreversible;
 
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, get, post, web};
-use flotilla_raft::actor::ANONYMOUS;
 use flotilla_raft::json::Object;
 use flotilla_raft::{Actor, RepositoryName, UnchangedRepository, level};
 use flotilla_storage::StorageError;
@@ -133,8 +132,7 @@ async fn undo_changes(
     let is_dry_run = asked.dry_run;
     let incident = blocking_http(move || asked.incident(owned)).await?;
     let is_in_future = *incident.times_ms.start() > node.consensus.now_ms();
-    // Rows have an empty name for a client without a login.
-    let account = incident.actor.clone().map(|actor| if actor.is_empty() { ANONYMOUS.to_owned() } else { actor });
+    let account = incident.actor.as_deref().map(|actor| undo::account(actor).to_owned());
     let unnamed = AuditOperation { account, ..AuditOperation::unnamed(AuditVerb::Undo) };
     notes.set([unnamed.clone()]);
     let mut report = undo::undo(&node.consensus, &node.maintenance, incident.clone(), is_dry_run, None).await?;

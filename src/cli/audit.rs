@@ -102,7 +102,7 @@ impl Audit {
         } else if found.records.is_empty() {
             self.explain_empty();
         }
-        self.tell_completeness(&found, ToldGaps::default().add(&found));
+        tell_completeness(&found, ToldGaps::default().add(&found));
         Ok(())
     }
 
@@ -123,30 +123,8 @@ impl Audit {
             asked.until = found.next_until;
             found = self.search(&asked).await?;
         }
-        self.tell_completeness(&found, &told.sentences);
+        tell_completeness(&found, &told.sentences);
         Ok(())
-    }
-
-    fn tell_completeness(&self, found: &AuditRecords, gaps: &[String]) {
-        // Without logins, there is no log, which has been explained.
-        if found.records.is_empty() && !self.query.node.has_login() {
-            return;
-        }
-        for gap in gaps {
-            complain(format_args!("warning: {gap}"));
-        }
-        match &found.completeness {
-            Some(completeness) => {
-                let verdict = if gaps.is_empty() { "nothing is missing in this period; " } else { "" };
-                complain(format_args!(
-                    "note: {verdict}the log is complete since {}",
-                    output::time(&completeness.since)
-                ));
-            }
-            None => {
-                complain("warning: this node runs an earlier release, which cannot tell whether records are missing")
-            }
-        }
     }
 
     fn explain_empty(&self) {
@@ -160,13 +138,24 @@ impl Audit {
                 complain(hint);
             }
         } else {
-            complain(
-                "no records match: this cluster did not ask for a login, so it only keeps records with audit.without_auth",
-            );
+            complain("no records match; with auth = off, nodes only keep records if audit.without_auth is set");
         }
         if let Some(hint) = self.repository.as_deref().and_then(image_names::hint_at_host) {
             complain(hint);
         }
+    }
+}
+
+fn tell_completeness(found: &AuditRecords, gaps: &[String]) {
+    for gap in gaps {
+        complain(format_args!("warning: {gap}"));
+    }
+    match &found.completeness {
+        Some(completeness) => {
+            let verdict = if gaps.is_empty() { "nothing is missing in this period; " } else { "" };
+            complain(format_args!("note: {verdict}the log is complete since {}", output::time(&completeness.since)));
+        }
+        None => complain("warning: this node runs an earlier release, which cannot tell whether records are missing"),
     }
 }
 

@@ -92,7 +92,7 @@ impl Incident {
 }
 
 /// The name under which an actor is shown to people.
-pub(super) fn account(actor: &str) -> &str {
+pub(crate) fn account(actor: &str) -> &str {
     if actor.is_empty() { ANONYMOUS } else { actor }
 }
 

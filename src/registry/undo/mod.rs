@@ -30,8 +30,8 @@ use crate::access::fairness;
 use crate::http::error::{HttpError, blocking_http};
 use crate::registry::maintenance::{CollectError, Maintenance};
 use crate::values::timestamp::rfc3339;
-pub(crate) use incident::{Incident, OtherLogins, OwnedScope};
-use incident::{Touched, account};
+use incident::Touched;
+pub(crate) use incident::{Incident, OtherLogins, OwnedScope, account};
 use plan::UndoPlan;
 pub(crate) use summary::{PushedKind, PushedManifest, Reversal, UndoLeftover, UndoReport};
 

@@ -7,11 +7,23 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use chaos_tests::audit_export::{remarks, tags};
 use chaos_tests::client::{Method, Way};
+use chaos_tests::cluster::Options;
 use chaos_tests::image::Image;
 use chaos_tests::wait::until_ok;
 
 use super::{administrator, on_protected_with, run_as};
-use crate::fixture::SOON;
+use crate::fixture::{SOON, on_cluster_with, succeeds};
+
+#[test]
+fn an_empty_search_without_logins_names_the_node_that_did_not_answer() -> Result<()> {
+    let extra_args = vec!["--audit-without-auth=true".to_owned()];
+    on_cluster_with(Options { extra_args, ..Options::default() }, async |cluster| {
+        cluster.node(2).kill();
+        let said = succeeds(cluster, &["audit", "--by", "alice"]).await?;
+        ensure!(said.contains("no records match") && said.contains("the node n3 did not answer"), "{said}");
+        Ok(())
+    })
+}
 
 #[test]
 #[ignore = "slow"]
