@@ -96,6 +96,7 @@ def measure_cluster(case: Case, workload: Workload, cluster: Cluster, upstream_d
     else:
         retry("the push fails", lambda: cluster.nodes[0].push(image))
         cluster.wait_for_copies(image.largest_layer)
+    cluster.wait_for_idle_links()
     victim = choose_victim(cluster, image) if case is Case.KILL else None
     watch = Watch(cluster, victim)
     rollout = asyncio.run(roll_out(steps_of(case, image), workload, cluster.nodes, watch, victim))

@@ -2,6 +2,7 @@
 
 import json
 import re
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -29,6 +30,10 @@ VOTERS_MAX = 5
 CACHED = "cached"
 
 STATUS_TIMEOUT_SECONDS = 5
+
+# A link is idle if it sends less than this, which suffices for Raft and pings, but not for a blob.
+IDLE_BYTES_MAX = 256 << 10
+IDLE_SECONDS = 1
 
 
 @dataclass(frozen=True)
@@ -105,6 +110,18 @@ class Cluster:
 
         retry("the push does not complete", require_copies)
         self.wait_until_settled()
+
+    def wait_for_idle_links(self) -> None:
+        """Waits until no node sends blobs. A copy over these links may start a race (ADR 0036), which outlasts it."""
+
+        def require_idle() -> None:
+            before = [node.machine.sent_bytes() for node in self.nodes]
+            time.sleep(IDLE_SECONDS)
+            for node, sent_before in zip(self.nodes, before, strict=True):
+                if node.machine.sent_bytes() - sent_before > IDLE_BYTES_MAX:
+                    raise NotReadyError(f"{node.name} still sends")
+
+        retry("the links do not become idle", require_idle)
 
     def cache(self, upstream: Server) -> None:
         """Caches the upstream's repositories below `CACHED`, under the same names."""

@@ -4,15 +4,24 @@ This program and its clients use the bridge's own address, so nothing limits wha
 """
 
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-# How long a packet may wait for a link before it is dropped.
-QUEUE_MS = 50
+# The address of the bridge, and so of all clients.
+CLIENTS_ADDRESS = "10.0.0.1"
 
-# How much a link may send at once after a pause. It exceeds the largest packet that TCP passes to a device.
+# A link has this many queues for clients, and as many for other servers. The remote port chooses among them.
+QUEUES = 128
+
+# The queues take turns, and each sends this much in its turn. It is the largest packet that TCP passes to a device.
+TURN_BYTES = 64 << 10
+
+# A queue that sends less than this share of the link's rate does not wait for its turn, as with fq_codel.
+SPARSE_SHARE = 0.002
+
+# How much a link may send at once after a pause. It exceeds the largest packet.
 BURST_BYTES_MIN = 96 << 10
 BURST_SECONDS = 0.004
 
@@ -71,8 +80,7 @@ class Network:
         run("mount", "-t", "tmpfs", "none", "/run/netns")
         # Without a fixed hardware address, a bridge takes that of one of its ports, and these come and go.
         run("ip", "link", "add", "switch", "address", "02:00:00:00:00:01", "up", "type", "bridge")
-        run("ip", "address", "add", "10.0.0.1/16", "dev", "switch")
-        self.has_fq_codel = succeeds("tc", "qdisc", "add", "dev", "lo", "root", "fq_codel")
+        run("ip", "address", "add", f"{CLIENTS_ADDRESS}/16", "dev", "switch")
         self.has_iptables = succeeds("iptables", "--list", "OUTPUT", "--numeric")
 
     @property
@@ -82,9 +90,8 @@ class Network:
 
     def describe(self) -> str:
         """The properties of the links that affect the results."""
-        queue = "fq_codel" if self.has_fq_codel else f"one FIFO queue of {QUEUE_MS} ms (the kernel has no fq_codel)"
         congestion_control = Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text().strip()
-        return f"{self.rate_mbit:g} Mbit/s, tbf with {queue}, TCP with {congestion_control}"
+        return f"{self.rate_mbit:g} Mbit/s, fair queueing, TCP with {congestion_control}"
 
     @contextmanager
     def machine(self, subnet: int, host: int) -> Iterator[Machine]:
@@ -106,18 +113,30 @@ class Network:
             run("ip", "netns", "delete", name)
 
     def _limit(self, machine: Machine) -> None:
+        """Limits the outgoing link, and shares it fairly. Not every kernel has fq_codel, so this uses HTB classes."""
         burst_bytes = max(BURST_BYTES_MIN, round(self.bytes_per_second * BURST_SECONDS))
-        add = ["tc", "-n", machine.name, "qdisc", "add", "dev", "eth0"]
-        limits = ["rate", f"{self.rate_mbit}mbit", "burst", str(burst_bytes), "latency", f"{QUEUE_MS}ms"]
-        run(*add, "root", "handle", "1:", "tbf", *limits)
-        if self.has_fq_codel:
-            run(*add, "parent", "1:1", "fq_codel")
+        burst = f"burst {burst_bytes} cburst {burst_bytes}"
+        rate = f"{self.rate_mbit}mbit"
+        shares = f"rate {self.rate_mbit * SPARSE_SHARE:f}mbit ceil {rate} cburst {burst_bytes} quantum {TURN_BYTES}"
+        commands = [
+            "qdisc add dev eth0 root handle 1: htb",
+            f"class add dev eth0 parent 1: classid 1:1 htb rate {rate} {burst} quantum {TURN_BYTES}",
+        ]
+        for priority, destination in enumerate([CLIENTS_ADDRESS, "0.0.0.0/0"], start=1):
+            for index in range(QUEUES):
+                queue = f"1:{priority * QUEUES + index:x}"
+                # Linux prefers even ports for outgoing connections, so the lowest bit is left out.
+                match = f"match ip dst {destination} match ip dport {index << 1} {(QUEUES - 1) << 1:#x}"
+                commands.append(f"class add dev eth0 parent 1:1 classid {queue} htb {shares}")
+                commands.append(f"filter add dev eth0 parent 1: protocol ip prio {priority} u32 {match} flowid {queue}")
+        run("tc", "-n", machine.name, "-batch", "-", lines=commands)
         run(*machine.command("sh", "-c", f"echo {SEND_BUFFERS} >/proc/sys/net/ipv4/tcp_wmem"))
 
 
-def run(*command: str) -> str:
-    """Runs a command that must succeed, and returns its output."""
-    result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+def run(*command: str, lines: Iterable[str] = ()) -> str:
+    """Runs a command that must succeed, with `lines` as its input, and returns its output."""
+    text = "".join(f"{line}\n" for line in lines)
+    result = subprocess.run(command, input=text, capture_output=True, text=True, timeout=60, check=False)
     if result.returncode != 0:
         raise RuntimeError(f"`{' '.join(command)}` failed: {result.stderr.strip()}")
     return result.stdout

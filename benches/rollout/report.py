@@ -15,8 +15,7 @@ BASE_NODES = 3
 RELIEF_MIN = {6: 1.7, 9: 2.3}
 
 # The least speed-up of that case. It is lower, because a rollout of a few seconds does not keep every link full.
-# Six nodes have none: their time mostly shows how the kernel has shared a holder's link (benches/README.md).
-SPEED_UP_MIN = {9: 1.5}
+SPEED_UP_MIN = {6: 1.2, 9: 1.5}
 
 MEMORY_BYTES_MAX = 512 * MIB
 
@@ -117,7 +116,7 @@ def of_pulls(result: Result) -> list[str]:
 
 def of_speed(result: Result, results: list[Result]) -> list[str]:
     """More nodes are faster."""
-    if result.case is not Case.LAYER or result.nodes not in RELIEF_MIN:
+    if result.case is not Case.LAYER or result.nodes not in SPEED_UP_MIN:
         return []
     base = next((other for other in results if other.case is Case.LAYER and other.nodes == BASE_NODES), None)
     if base is None:
@@ -127,7 +126,7 @@ def of_speed(result: Result, results: list[Result]) -> list[str]:
     if relief < RELIEF_MIN[result.nodes]:
         messages.append(f"the busiest link has {relief:.2f} times fewer bytes; the goal is {RELIEF_MIN[result.nodes]}")
     measured = base.rollout.seconds / result.rollout.seconds
-    if result.nodes in SPEED_UP_MIN and measured < SPEED_UP_MIN[result.nodes]:
+    if measured < SPEED_UP_MIN[result.nodes]:
         messages.append(f"{measured:.2f} times as fast as {BASE_NODES} nodes; the goal is {SPEED_UP_MIN[result.nodes]}")
     return messages
 
