@@ -31,7 +31,8 @@ const BUGS: [(&str, &[&str], &[&str]); 21] = [
     ("SkipConfigOfSignature", LIFE, &["all or a part of", "a backup must restore everything"]),
     ("IgnoreTagBeforeDigest", LIFE, &["without any of [Sig, Bundle]", "--admitted-in said true"]),
     ("ImportReplacesBlocks", LIFE, &["blocked manifests: ", "after `restore`: what is blocked must be refused"]),
-    ("TakeOverKeepsNumber", SITES, &["the site that has just taken over must lead"]),
+    // A hand-over only ends when the other site has a later lead.
+    ("TakeOverKeepsNumber", SITES, &["the site that has just taken over must lead", r#"state: "handing-over""#]),
     ("IgnoreEndedSecrets", SITES, &["a token that has ended must not work again"]),
     ("ServeDeletedLayers", SITES, &["what the source has deleted must not be served"]),
     ("QuotaStopsCopies", SITES, &["quota"]),
