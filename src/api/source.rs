@@ -378,9 +378,9 @@ fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
         found.retention = offer.retention_digests()?;
         found.ended = offer.registry.kind_revision(DocumentKind::Revocations)?;
     }
-    if offer.offers_scans() {
+    if offer.offers_scanner_keys() {
         let keys = offer.scanner_keys()?;
-        found.scanner_key = keys.current;
+        found.scanner_keys = Some(keys.fingerprints());
         if offer.has_accounts {
             found.scanner = keys.document.text().ok();
         }

@@ -113,6 +113,30 @@ pub(crate) struct ScannerKeys {
     pub(crate) signers: BTreeMap<Digest, Arc<Signer>>,
 }
 
+/// The fingerprints of a site's scanner keys, by which two sites compare them.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(default)]
+pub(crate) struct KeyFingerprints {
+    /// The key that can log in.
+    #[cfg_attr(test, schema(value_type = Option<String>))]
+    pub(crate) current: Option<Digest>,
+    /// The retired keys, whose scans still count.
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
+    former: BTreeSet<Digest>,
+    /// The keys whose scans do not count.
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
+    revoked: BTreeSet<Digest>,
+}
+
+impl KeyFingerprints {
+    /// Whether a key can log in although the other site has retired it, or counts although that site has revoked it.
+    pub(crate) fn accepts_key_ended_by(&self, other: &Self) -> bool {
+        let logs_in = self.current.is_some_and(|key| other.former.contains(&key) || other.revoked.contains(&key));
+        logs_in || !self.former.is_disjoint(&other.revoked)
+    }
+}
+
 impl ScannerKeys {
     /// Parses the document.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
@@ -146,6 +170,12 @@ impl ScannerKeys {
         let fingerprint = signer.fingerprint();
         self.signers.insert(fingerprint, signer.into());
         Ok(fingerprint)
+    }
+
+    /// What another site may know about the keys.
+    pub(crate) fn fingerprints(&self) -> KeyFingerprints {
+        let former = self.signers.keys().copied().filter(|key| self.has_retired(*key)).collect();
+        KeyFingerprints { current: self.current, former, revoked: self.document.revoked.clone() }
     }
 
     /// Whether the registry has ever had a scanner.
@@ -210,6 +240,10 @@ impl ScannerKeys {
         }
         merged.retired_only_here = &self.document.retired_only_here | &backup.document.retired_only_here;
         merged.revoke(self.document.revoked.union(&backup.document.revoked));
+        // A replica gave the key up, which was no decision to stop scanning at this site.
+        if merged.key.is_none() && self.current.is_some_and(|key| backup.document.retired_only_here.contains(&key)) {
+            merged.awaits_key = true;
+        }
         merged
     }
 
@@ -219,27 +253,27 @@ impl ScannerKeys {
         if self.current.is_none_or(|key| leader.current == Some(key) || leader.has_retired(key)) {
             let mut document = self.merged_with(leader);
             document.retired_only_here.retain(|key| !leader.has_retired(*key));
-            // That site gave the key up as a replica, which was no decision to stop scanning at this one.
-            if document.key.is_none()
-                && self.current.is_some_and(|key| leader.document.retired_only_here.contains(&key))
-            {
-                document.awaits_key = true;
-            }
             return document;
         }
         self.with_revocations_of(leader)
     }
 
-    /// Retires the current key if another site has retired it as the primary. Also takes its revocations, but trusts no
-    /// new key.
-    pub(crate) fn after_former_leader(&self, former: &Self) -> ScannerDocument {
-        let mut document = self.with_revocations_of(former);
-        if self.current.is_some_and(|key| former.has_retired(key) && !former.document.retired_only_here.contains(&key))
-        {
+    /// Retires and revokes what the site that leads has, but trusts no new key.
+    pub(crate) fn with_ended_keys_of(&self, leader: &Self) -> ScannerDocument {
+        let mut document = self.with_revocations_of(leader);
+        if self.current.is_some_and(|key| leader.has_retired(key)) {
             document.retire_key();
             document.awaits_key = true;
         }
         document
+    }
+
+    /// Like [`Self::with_ended_keys_of`], but keeps a key that the other site did not retire as the primary.
+    pub(crate) fn after_former_leader(&self, former: &Self) -> ScannerDocument {
+        if self.current.is_some_and(|key| former.document.retired_only_here.contains(&key)) {
+            return self.with_revocations_of(former);
+        }
+        self.with_ended_keys_of(former)
     }
 
     /// Revokes the keys that another site has revoked. Its former keys may still be in use here.
@@ -326,6 +360,22 @@ mod tests {
         assert_eq!(own.after_former_leader(&stored(&other)), own.document);
         let lost = own.following(&stored(&other));
         assert!(lost.key.is_none() && lost.awaits_key);
+        assert!(own.merged_with(&stored(&other)).awaits_key);
+    }
+
+    #[test]
+    fn a_site_notices_each_key_that_only_the_other_one_has_ended() {
+        let (current, mut document) = current_and_retired();
+        let retired = stored(&document).fingerprints();
+        document.revoke(&current.current);
+        let stages = [current.fingerprints(), retired, stored(&document).fingerprints()];
+        let unrelated = current_and_retired().0.fingerprints();
+        for (own_stage, own) in stages.iter().enumerate() {
+            for (other_stage, other) in stages.iter().enumerate() {
+                assert_eq!(own.accepts_key_ended_by(other), own_stage < other_stage, "{own_stage}, {other_stage}");
+            }
+            assert!(!own.accepts_key_ended_by(&unrelated) && !unrelated.accepts_key_ended_by(own));
+        }
     }
 
     #[test]

@@ -33,6 +33,7 @@ use crate::documents::revocations::{NO_REVOCATIONS, Revocations, revocations_nam
 use crate::documents::source::name_without_login;
 use crate::documents::{self, Document, account_changes, readable};
 use crate::process::blocking::blocking;
+use crate::registry::other_clusters::contacts::KeyDifferences;
 
 /// The most documents that one log entry writes or deletes. Apply looks at all accounts for each entry, so thousands of
 /// robots must not take thousands of entries.
@@ -79,10 +80,7 @@ pub(super) struct UncopiedDocuments {
     vanished: Vec<DocumentName>,
     /// The retention documents of which this site has a different version of its own.
     pub(super) diverged: Vec<DocumentName>,
-    /// Whether the other site's scanner has a key that is unknown here.
-    pub(super) lacks_scanner_key: bool,
-    /// Whether it has one that is retired here.
-    pub(super) has_retired_scanner_key: bool,
+    pub(super) scanner_keys: KeyDifferences,
 }
 
 impl DocumentCopier {
@@ -92,8 +90,7 @@ impl DocumentCopier {
             unreadable: self.uncopied.unreadable.iter().take(TEXTS_MAX).cloned().collect(),
             refused_robots: self.uncopied.refused_robots.iter().take(TEXTS_MAX).cloned().collect(),
             diverged: self.uncopied.diverged.iter().take(TEXTS_MAX).cloned().collect(),
-            lacks_scanner_key: self.uncopied.lacks_scanner_key,
-            has_retired_scanner_key: self.uncopied.has_retired_scanner_key,
+            scanner_keys: self.uncopied.scanner_keys,
             vanished: self.uncopied.vanished.iter().take(TEXTS_MAX).cloned().collect(),
         }
     }
@@ -130,7 +127,7 @@ impl DocumentCopier {
             self.uncopied = round.mirror(listed).await?;
         } else {
             round.add_blocks(&listed).await?;
-            round.copy_scanner_keys(&listed, selection, &mut UncopiedDocuments::default()).await?;
+            self.uncopied.scanner_keys = round.copy_scanner_keys(&listed, selection).await?;
         }
 
         link.set_blocks_revision(theirs);
@@ -272,7 +269,7 @@ impl CopyRound<'_> {
         let mut uncopied = self.put_all(&wanted, &listed, &copies, Selection::Everything).await?;
         self.delete(deleted_blocks, &listed).await?;
         self.copy_retention(&listed, &mut uncopied).await?;
-        self.copy_scanner_keys(&listed, Selection::Everything, &mut uncopied).await?;
+        uncopied.scanner_keys = self.copy_scanner_keys(&listed, Selection::Everything).await?;
 
         // The next round would replace or delete whatever is recorded as a copy, and nobody here could change it.
         let mut copied = listed.digests;

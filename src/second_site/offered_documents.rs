@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_raft::names::SCANS;
 use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _};
 use flotilla_raft::{Actor, DocumentKind, DocumentName, Place, Provenance, actor, level};
@@ -48,13 +47,13 @@ impl Offer {
         let accounts = self.accounts_revision()?;
         let retention =
             if self.offers_retention() { self.registry.kind_revision(DocumentKind::Retention)? } else { 0 };
-        let scanner = if self.offers_scans() { self.registry.kind_revision(DocumentKind::Scanner)? } else { 0 };
+        let scanner = if self.offers_scanner_keys() { self.registry.kind_revision(DocumentKind::Scanner)? } else { 0 };
         Ok(blocks.max(ended).max(accounts).max(retention).max(scanner))
     }
 
-    /// Whether the results of the scanner are followed, by a site that can use them.
-    pub(crate) fn offers_scans(&self) -> bool {
-        self.scope.covers(SCANS) && self.level >= level::SCANNER
+    /// Whether the sites compare the scanner's keys. The scope does not matter, because a key can pull every image.
+    pub(crate) fn offers_scanner_keys(&self) -> bool {
+        self.level >= level::SCANNER
     }
 
     /// The keys of this site's scanner.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use flotilla_raft::WholeState as _;
 use flotilla_raft::second_site::{FollowRecord, FollowRole};
+use flotilla_raft::{DocumentName, WholeState as _};
 use flotilla_storage::StorageError;
 
 use super::SecondSites;
@@ -11,6 +11,7 @@ use super::failure::SOURCE_REPLACED;
 use super::role_check::{BOTH_LEAD, FOLLOWS_ITSELF};
 use super::status::{FollowState, FollowStatus};
 use crate::process::problems::{Problem, ProblemKind};
+use crate::registry::other_clusters::contacts::KeyDifferences;
 use crate::values::timestamp::duration;
 
 /// The lag at which a failure becomes a problem.
@@ -74,6 +75,9 @@ impl SecondSites {
             let remedy = "Upgrade that site, and run `flotilla cluster upgrade` there";
             found.push(Problem::new(ProblemKind::UpgradeWaiting, name, message, remedy));
         }
+        if let Some(heard) = self.last_answer(record) {
+            found.extend(key_problem(name, heard.contact.scanner_keys));
+        }
         if record.role != FollowRole::Following {
             return found;
         }
@@ -107,17 +111,6 @@ impl SecondSites {
                           whether it keeps tags that are not replicated";
             found.push(Problem::new(ProblemKind::DocumentIneffective, document, message, remedy));
         }
-        if contact.lacks_scanner_key {
-            let message = format!("the scans that {name} copies do not count, because their key is unknown here");
-            let remedy =
-                "Run `flotilla scanner retire-key` here, and give this site the Secret or key file of the other one";
-            found.push(Problem::new(ProblemKind::DocumentIneffective, "scanner/default", message, remedy));
-        }
-        if contact.has_retired_scanner_key {
-            let message = format!("the source of {name} still accepts a scanner key that has been retired here");
-            let remedy = "Run `flotilla scanner retire-key` there, and give both sites the same new key";
-            found.push(Problem::new(ProblemKind::DocumentIneffective, "scanner/default", message, remedy));
-        }
         let difference_ms = contact.clock_ahead_ms.unsigned_abs();
         if difference_ms >= CLOCKS_DIFFER_MS {
             let direction = if contact.clock_ahead_ms > 0 { "ahead" } else { "behind" };
@@ -131,6 +124,35 @@ impl SecondSites {
         }
         found
     }
+}
+
+/// The most serious difference between the scanner's keys here and at the site of a `follow` document.
+fn key_problem(name: &DocumentName, keys: KeyDifferences) -> Option<Problem> {
+    let end_it = |place: &str| {
+        format!(
+            "Compare `flotilla get scanner` at both sites. If it is the `key` {place}, run `flotilla scanner retire-key` \
+             {place}, and give both sites the same new key. If it is revoked, also remove it from `former_keys` with \
+             `flotilla edit scanner`"
+        )
+    };
+    let (message, remedy) = if keys.is_ended_only_there {
+        (
+            format!("this site still accepts a scanner key that the site of {name} has retired or revoked"),
+            end_it("here"),
+        )
+    } else if keys.is_ended_only_here {
+        (
+            format!("the site of {name} still accepts a scanner key that has been retired or revoked here"),
+            end_it("there"),
+        )
+    } else if keys.is_unknown_here {
+        let remedy =
+            "Run `flotilla scanner retire-key` here, and give this site the Secret or key file of the other one";
+        (format!("the scans that {name} copies do not count, because their key is unknown here"), remedy.to_owned())
+    } else {
+        return None;
+    };
+    Some(Problem::new(ProblemKind::DocumentIneffective, "scanner/default", message, &remedy))
 }
 
 /// The problem of a document that does not do what its role is for. Unless the document is only behind, the problem

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::documents::former_tag::FormerTag;
+use crate::documents::scanner::KeyFingerprints;
 
 /// The error of a follower whose source waits for it in turn.
 pub(crate) const NOBODY_LEADS: &str =
@@ -504,11 +505,10 @@ pub(crate) struct SourceDocuments {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = Option<BTreeMap<String, String>>))]
     pub(crate) retention: Option<BTreeMap<DocumentName, Digest>>,
-    /// The fingerprint of the scanner's key, if its scans are followed.
+    /// The fingerprints of the scanner's keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schema(value_type = Option<String>))]
-    pub(crate) scanner_key: Option<Digest>,
-    /// The document `scanner`, if its scans and the accounts are followed.
+    pub(crate) scanner_keys: Option<KeyFingerprints>,
+    /// The document `scanner`, if the accounts are followed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) scanner: Option<String>,
     /// The revision at which a secret was last revoked.

@@ -2,7 +2,7 @@
 
 use flotilla_raft::Registry;
 use flotilla_raft::names::SCANS;
-use flotilla_raft::second_site::FollowRecord;
+use flotilla_raft::second_site::{FollowRecord, FollowRole};
 use flotilla_storage::StorageError;
 
 use crate::documents::scanner::ScannerKeys;
@@ -43,8 +43,9 @@ pub(super) fn keep_scanner_keys(
     Ok(())
 }
 
-/// Whether this site gets its scans or its accounts from another one. Does blocking I/O.
+/// Whether this site gets its scans or its accounts from another one, or has lost the lead. Does blocking I/O.
 pub(super) fn is_replica(registry: &Registry) -> Result<bool, StorageError> {
     let receives_scans = |record: &FollowRecord| record.role.copies() && record.scope.covers(SCANS);
-    Ok(registry.follows()?.iter().any(|record| record.receives_accounts() || receives_scans(record)))
+    let has_lost_lead = |record: &FollowRecord| matches!(record.role, FollowRole::Superseded { .. });
+    Ok(registry.follows()?.iter().any(|it| it.receives_accounts() || receives_scans(it) || has_lost_lead(it)))
 }

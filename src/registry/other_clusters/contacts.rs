@@ -42,12 +42,21 @@ pub(crate) struct SourceContact {
     pub(crate) refused_robots: Vec<(DocumentName, String)>,
     /// The retention documents of which this site has a different version of its own.
     pub(crate) diverged: Vec<DocumentName>,
-    /// Whether the source's scanner has a key that is unknown here.
-    pub(crate) lacks_scanner_key: bool,
-    /// Whether it has one that is retired here.
-    pub(crate) has_retired_scanner_key: bool,
+    pub(crate) scanner_keys: KeyDifferences,
     /// Whether each site copies the accounts of the other, so that neither can change them.
     pub(crate) is_account_circle: bool,
+}
+
+/// How the scanner's keys differ from those of the other site.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct KeyDifferences {
+    /// Whether the scans that are copied have a key that is unknown here.
+    pub(crate) is_unknown_here: bool,
+    /// Whether the other site accepts a key that is retired or revoked here.
+    pub(crate) is_ended_only_here: bool,
+    /// Whether this site accepts a key that is retired or revoked there.
+    pub(crate) is_ended_only_there: bool,
 }
 
 /// The last request of a follower.

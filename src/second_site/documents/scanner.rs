@@ -1,39 +1,37 @@
-//! Keeps the scanner's keys in step with the other site, whose scans only count here if their key is known.
+//! Keeps the scanner's keys in step with the other site: its scans only count here if their key is known, and a key
+//! that it has ended should not log in here.
 
-use flotilla_raft::second_site::Lead;
+use flotilla_raft::names::SCANS;
+use flotilla_raft::second_site::{FollowRecord, FollowRole, Lead};
 
-use super::{CopyRound, Selection, UncopiedDocuments};
+use super::{CopyRound, Selection};
 use crate::documents::parse_stored;
-use crate::documents::scanner::ScannerKeys;
+use crate::documents::scanner::{ScannerDocument, ScannerKeys};
 use crate::process::blocking::blocking;
+use crate::registry::other_clusters::contacts::KeyDifferences;
 use crate::second_site::error::FollowError;
 use crate::second_site::protocol::SourceDocuments;
 
 impl CopyRound<'_> {
-    /// Repeats the rotations and revocations of the other site, if accounts are copied. Notes if its key stays unknown,
-    /// or is retired here.
+    /// Repeats the rotations and revocations of the other site, if accounts are copied. Returns how the keys differ
+    /// afterwards.
     pub(super) async fn copy_scanner_keys(
         &self,
         listed: &SourceDocuments,
         selection: Selection,
-        uncopied: &mut UncopiedDocuments,
-    ) -> Result<(), FollowError> {
-        if !self.here.offers_scans() {
-            return Ok(());
-        }
+    ) -> Result<KeyDifferences, FollowError> {
+        let Some(their_keys) = listed.scanner_keys.as_ref().filter(|_| self.here.offers_scanner_keys()) else {
+            return Ok(KeyDifferences::default());
+        };
         let here = self.here.clone();
+        let record = self.record.clone();
         let their_text = listed.scanner.clone();
-        // A replica must not stop the primary's scanner. But a lost primary may have retired a stolen key.
-        let has_switched = self.record.lead().is_after(&Lead::default());
+        let copies_scans = selection == Selection::Everything && here.scope.covers(SCANS);
         let read = move || {
             let own = here.scanner_keys()?;
             let theirs = their_text.and_then(|text| ScannerKeys::parse(&text).ok());
             let merged = match theirs {
-                Some(theirs) if here.has_accounts && own.has_had_key() => match selection {
-                    Selection::Everything => own.following(&theirs),
-                    Selection::Restrictions if has_switched => own.after_former_leader(&theirs),
-                    Selection::Restrictions => own.with_revocations_of(&theirs),
-                },
+                Some(theirs) if here.has_accounts && own.has_had_key() => merge(&own, &theirs, &record, copies_scans),
                 _ => own.document.clone(),
             };
             if merged == own.document {
@@ -43,10 +41,30 @@ impl CopyRound<'_> {
             Ok((ScannerKeys::parse(&text)?, parse_stored(&text)?))
         };
         let (keys, changed) = blocking(read).await??;
-        uncopied.has_retired_scanner_key = listed.scanner_key.is_some_and(|key| keys.has_retired(key));
-        let is_unknown = listed.scanner_key.is_some_and(|key| keys.current != Some(key) && !keys.has_retired(key));
-        // A site that has never had a key does not rely on scans.
-        uncopied.lacks_scanner_key = is_unknown && keys.has_had_key();
-        self.put(changed, listed).await
+        self.put(changed, listed).await?;
+
+        let own_keys = keys.fingerprints();
+        let is_unknown = their_keys.current.is_some_and(|key| keys.current != Some(key) && !keys.has_retired(key));
+        Ok(KeyDifferences {
+            // A site that has never had a key does not rely on scans.
+            is_unknown_here: is_unknown && copies_scans && keys.has_had_key(),
+            is_ended_only_here: their_keys.accepts_key_ended_by(&own_keys),
+            is_ended_only_there: own_keys.accepts_key_ended_by(their_keys),
+        })
+    }
+}
+
+/// The document with what this site takes from the other one in its role. It only trusts new keys if it copies their scans.
+fn merge(own: &ScannerKeys, theirs: &ScannerKeys, record: &FollowRecord, copies_scans: bool) -> ScannerDocument {
+    if copies_scans {
+        own.following(theirs)
+    } else if record.role.copies() || matches!(record.role, FollowRole::Superseded { .. }) {
+        own.with_ended_keys_of(theirs)
+    } else if record.lead().is_after(&Lead::default()) {
+        // A lost primary may have retired a stolen key.
+        own.after_former_leader(theirs)
+    } else {
+        // A replica must not stop the primary's scanner.
+        own.with_revocations_of(theirs)
     }
 }

@@ -3,6 +3,7 @@
 
 mod bad_days;
 mod mistakes;
+mod scanner_keys;
 mod teams;
 
 use anyhow::{Context as _, Result, ensure};

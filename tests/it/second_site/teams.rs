@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::bad_days::pair;
+use super::scanner_keys::pair_with_scanner_key;
 use super::{catch_up, follow, on_sites, single, status_when};
 use crate::fixture::{SOON, add, command, on_cluster_with, push_small, succeeds, tags_of, want};
 use crate::stand_in::{Proxy, status};
@@ -29,7 +30,7 @@ fn retention(team: &str, count: u8) -> String {
 }
 
 /// Waits until a request for a document has this status. Returns the body.
-async fn document_when(site: &Client, name: &str, status: u16) -> Result<String> {
+pub(super) async fn document_when(site: &Client, name: &str, status: u16) -> Result<String> {
     let path = format!("/api/v1/documents/{name}");
     until_ok(SOON, &format!("{name} has the status {status}"), async || {
         Ok(site.get(&path).await?.expect(&[status])?.text())
@@ -37,21 +38,13 @@ async fn document_when(site: &Client, name: &str, status: u16) -> Result<String>
     .await
 }
 
-async fn status_says(site: &Cluster, text: &str) -> Result<()> {
+pub(super) async fn status_says(site: &Cluster, text: &str) -> Result<()> {
     until_ok(SOON, &format!("the status says \"{text}\""), async || {
         let (_, said) = command(site, &["status"]).await?;
         ensure!(said.contains(text), "{said}");
         Ok(())
     })
     .await
-}
-
-async fn pair_with_scanner_key(primary: &Cluster, replica: &Cluster) -> Result<()> {
-    let key = primary.folder().join("key");
-    for site in [primary, replica] {
-        succeeds(site, &["scanner", "init", "--key-file", &key.to_string_lossy()]).await?;
-    }
-    pair(primary, replica, "accounts: true").await
 }
 
 #[test]
@@ -162,7 +155,7 @@ fn a_former_primary_takes_over_what_became_of_its_retention_documents_and_of_the
         for document in [TEAMS.to_owned(), retention("pay", 1), retention("web", 1)] {
             a.client().apply(&document).await?;
         }
-        pair_with_scanner_key(a, b).await?;
+        pair_with_scanner_key(a, b, "accounts: true").await?;
         document_when(&b.client(), "retention/web", 200).await?;
         succeeds(a, &["follow", "hand-over"]).await?;
 
@@ -185,66 +178,10 @@ fn a_former_primary_takes_over_what_became_of_its_retention_documents_and_of_the
 }
 
 #[test]
-fn a_scanner_key_that_a_lost_primary_had_retired_is_retired_at_the_new_one() -> Result<()> {
-    on_sites(async |a, b| {
-        pair_with_scanner_key(a, b).await?;
-        a.node(0).kill();
-        succeeds(b, &["follow", "take-over", "--yes"]).await?;
-        b.node(0).kill();
-        // The primary has not heard of the take-over.
-        a.node(0).restart()?;
-        a.wait_ready(SOON).await?;
-        succeeds(a, &["scanner", "retire-key"]).await?;
-        b.node(0).restart()?;
-        until_ok(SOON, "the key cannot log in", async || {
-            let keys = document_when(&b.client(), "scanner/default", 200).await?;
-            ensure!(!keys.contains("login:") && keys.contains("former_keys:"), "{keys}");
-            Ok(())
-        })
-        .await?;
-        status_says(b, "the other site has retired its key").await?;
-
-        succeeds(b, &["scanner", "retire-key"]).await?;
-        until_ok(SOON, "the site does without a scanner", async || {
-            let (_, said) = command(b, &["status"]).await?;
-            ensure!(!said.contains("scanner_stopped"), "{said}");
-            Ok(())
-        })
-        .await
-    })
-}
-
-#[test]
-fn a_scanner_key_that_a_replica_retires_after_a_switch_stays_valid_at_the_primary() -> Result<()> {
-    on_sites(async |a, b| {
-        pair_with_scanner_key(a, b).await?;
-        succeeds(a, &["follow", "hand-over"]).await?;
-        catch_up(a, &b.client()).await?;
-        succeeds(a, &["scanner", "retire-key"]).await?;
-        let path = "/api/v1/follows";
-        let name = a.client().get(path).await?.json()["follows"][0]["name"].take();
-        succeeds(a, &["delete", &format!("follow/{}", name.as_str().context("a name")?), "--yes"]).await?;
-
-        // The second block arrives in a later round than the first, so the keys have been compared by then.
-        for (name, digit) in [("first", "1"), ("second", "2")] {
-            let digest = format!("sha256:{}", digit.repeat(64));
-            a.client()
-                .apply(&format!(
-                    "{{kind: block, name: {name}, image: '{digest}', digests: ['{digest}'], reason: test}}"
-                ))
-                .await?;
-            document_when(&b.client(), &format!("block/{name}"), 200).await?;
-        }
-        ensure!(document_when(&b.client(), "scanner/default", 200).await?.contains("login:"));
-        Ok(())
-    })
-}
-
-#[test]
 fn a_replica_warns_of_a_retention_document_and_a_retired_key_that_only_it_has() -> Result<()> {
     on_sites(async |a, b| {
         a.client().apply(TEAMS).await?;
-        pair_with_scanner_key(a, b).await?;
+        pair_with_scanner_key(a, b, "accounts: true").await?;
         b.client().apply(&retention("pay", 1)).await?;
         status_says(b, "retention/pay differs").await?;
         b.client().apply("kind: scanner").await?;
