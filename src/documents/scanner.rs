@@ -44,10 +44,22 @@ pub(crate) struct ScannerDocument {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[cfg_attr(test, schema(value_type = Vec<String>))]
     revoked: BTreeSet<Digest>,
-    /// The fingerprints of the former keys that another site may still use: this site retired them as a replica, or found them in a backup.
+    /// The fingerprints of the former keys that nobody has retired: they were current in an imported backup.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
+    imported: BTreeSet<Digest>,
+    /// The fingerprints of the former keys that this site retired as a replica, so the primary may still use them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[cfg_attr(test, schema(value_type = Vec<String>))]
     retired_only_here: BTreeSet<Digest>,
+    /// The fingerprints of the keys that were still current here when another site had retired them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
+    retired_elsewhere: BTreeSet<Digest>,
+    /// The fingerprints of the keys that still count here, although another site has revoked them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
+    revoked_elsewhere: BTreeSet<Digest>,
     /// Whether this site has lost its key because the other site retired or revoked it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) awaits_key: bool,
@@ -61,7 +73,10 @@ impl Default for ScannerDocument {
             login: None,
             former_keys: Vec::new(),
             revoked: BTreeSet::new(),
+            imported: BTreeSet::new(),
             retired_only_here: BTreeSet::new(),
+            retired_elsewhere: BTreeSet::new(),
+            revoked_elsewhere: BTreeSet::new(),
             awaits_key: false,
         }
     }
@@ -82,10 +97,22 @@ impl ScannerDocument {
         }
     }
 
+    /// Adds what another version of the document has noted about the keys. An old file must not erase that.
+    fn add_notes_of(&mut self, other: &Self) {
+        self.imported.extend(&other.imported);
+        self.retired_only_here.extend(&other.retired_only_here);
+        self.retired_elsewhere.extend(&other.retired_elsewhere);
+        self.revoked_elsewhere.extend(&other.revoked_elsewhere);
+    }
+
     /// Records keys as revoked, and removes all revoked ones.
     fn revoke<'a>(&mut self, fingerprints: impl IntoIterator<Item = &'a Digest>) {
         self.revoked.extend(fingerprints);
-        self.retired_only_here.retain(|key| !self.revoked.contains(key));
+        let notes =
+            [&mut self.imported, &mut self.retired_only_here, &mut self.retired_elsewhere, &mut self.revoked_elsewhere];
+        for keys in notes {
+            keys.retain(|key| !self.revoked.contains(key));
+        }
         let is_revoked =
             |pem: &String| PublicKey::parse(pem).is_ok_and(|key| self.revoked.contains(&key.fingerprint()));
         self.former_keys.retain(|pem| !is_revoked(pem));
@@ -114,27 +141,19 @@ pub(crate) struct ScannerKeys {
 }
 
 /// The fingerprints of a site's scanner keys, by which two sites compare them.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(default)]
 pub(crate) struct KeyFingerprints {
     /// The key that can log in.
     #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(crate) current: Option<Digest>,
-    /// The retired keys, whose scans still count.
+    /// The keys that have been retired, but not revoked.
     #[cfg_attr(test, schema(value_type = Vec<String>))]
-    former: BTreeSet<Digest>,
+    retired: BTreeSet<Digest>,
     /// The keys whose scans do not count.
     #[cfg_attr(test, schema(value_type = Vec<String>))]
     revoked: BTreeSet<Digest>,
-}
-
-impl KeyFingerprints {
-    /// Whether a key can log in although the other site has retired it, or counts although that site has revoked it.
-    pub(crate) fn accepts_key_ended_by(&self, other: &Self) -> bool {
-        let logs_in = self.current.is_some_and(|key| other.former.contains(&key) || other.revoked.contains(&key));
-        logs_in || !self.former.is_disjoint(&other.revoked)
-    }
 }
 
 impl ScannerKeys {
@@ -174,8 +193,27 @@ impl ScannerKeys {
 
     /// What another site may know about the keys.
     pub(crate) fn fingerprints(&self) -> KeyFingerprints {
-        let former = self.signers.keys().copied().filter(|key| self.has_retired(*key)).collect();
-        KeyFingerprints { current: self.current, former, revoked: self.document.revoked.clone() }
+        let retired = self.signers.keys().copied().filter(|key| self.has_ended(*key)).collect();
+        KeyFingerprints { current: self.current, retired, revoked: self.document.revoked.clone() }
+    }
+
+    /// Notes the keys that another site has ended, and this one has not. The warning must outlast the loss of that site.
+    pub(crate) fn noting(&self, other: &KeyFingerprints) -> ScannerDocument {
+        let mut document = self.document.clone();
+        document.retired_elsewhere.extend(self.current.filter(|key| other.retired.contains(key)));
+        document.revoked_elsewhere.extend(self.signers.keys().filter(|key| other.revoked.contains(key)));
+        document
+    }
+
+    /// Whether the current key can log in, although another site has retired or revoked it.
+    pub(crate) fn is_current_ended_elsewhere(&self) -> bool {
+        let ScannerDocument { retired_elsewhere, revoked_elsewhere, .. } = &self.document;
+        self.current.is_some_and(|key| retired_elsewhere.contains(&key) || revoked_elsewhere.contains(&key))
+    }
+
+    /// Whether the scans of a key count, although another site has revoked it.
+    pub(crate) fn trusts_key_revoked_elsewhere(&self) -> bool {
+        self.signers.keys().any(|key| self.document.revoked_elsewhere.contains(key))
     }
 
     /// Whether the registry has ever had a scanner.
@@ -193,15 +231,22 @@ impl ScannerKeys {
         self.has_revoked(key) || (self.current != Some(key) && self.signers.contains_key(&key))
     }
 
+    /// Whether somebody has retired or revoked this key. An imported one may rightly be in use at another site.
+    pub(crate) fn has_ended(&self, key: Digest) -> bool {
+        self.has_retired(key) && !self.document.imported.contains(&key)
+    }
+
     /// What to store for a new version of the document. An old file must neither let a retired key log in again, nor drop
     /// any key. A former key that it lacks is only revoked if its author `has_read` the version in force.
     pub(crate) fn successor(&self, new: &Self, has_read: bool) -> Result<ScannerDocument, InvalidDocument> {
         if new.current.is_some_and(|key| self.has_retired(key)) {
             return Err(InvalidDocument("scanner: its key has been retired; leave this document out".to_owned()));
         }
-        let mut document = new.document.clone();
-        document.retired_only_here.clone_from(&self.document.retired_only_here);
-        document.awaits_key &= self.document.awaits_key && new.current.is_none();
+        let ScannerDocument { key, login, former_keys, revoked, awaits_key, .. } = new.document.clone();
+        let awaits_key = awaits_key && self.document.awaits_key && new.current.is_none();
+        let mut document =
+            ScannerDocument { key, login, former_keys, revoked, awaits_key, ..ScannerDocument::default() };
+        document.add_notes_of(&self.document);
         if self.current.is_some_and(|key| !new.signers.contains_key(&key)) {
             document.former_keys.extend(self.document.key.clone());
         }
@@ -222,12 +267,12 @@ impl ScannerKeys {
 
     /// Adds the keys of a backup, so that the scans of both count. The current key stays, unless the backup has retired it.
     pub(crate) fn merged_with(&self, backup: &Self) -> ScannerDocument {
-        let is_valid =
-            |keys: &&Self| keys.current.is_some_and(|key| !self.has_retired(key) && !backup.has_retired(key));
+        let is_valid = |keys: &&Self| keys.current.is_some_and(|key| !self.has_retired(key) && !backup.has_ended(key));
         let awaits_key = if self.has_had_key() { self.document.awaits_key } else { backup.document.awaits_key };
         let mut merged = ScannerDocument { awaits_key, ..ScannerDocument::default() };
         let mut listed = BTreeSet::new();
-        if let Some(keys) = [self, backup].into_iter().find(is_valid) {
+        let in_force = [self, backup].into_iter().find(is_valid);
+        if let Some(keys) = in_force {
             merged = ScannerDocument { former_keys: Vec::new(), ..keys.document.clone() };
             listed.extend(keys.current);
         }
@@ -238,7 +283,11 @@ impl ScannerKeys {
                 }
             }
         }
-        merged.retired_only_here = &self.document.retired_only_here | &backup.document.retired_only_here;
+        merged.add_notes_of(&self.document);
+        merged.add_notes_of(&backup.document);
+        merged.imported.extend(backup.current);
+        let current = in_force.and_then(|keys| keys.current);
+        merged.imported.retain(|&key| current != Some(key) && !self.has_ended(key) && !backup.has_ended(key));
         merged.revoke(self.document.revoked.union(&backup.document.revoked));
         // A replica gave the key up, which was no decision to stop scanning at this site.
         if merged.key.is_none() && self.current.is_some_and(|key| backup.document.retired_only_here.contains(&key)) {
@@ -250,9 +299,9 @@ impl ScannerKeys {
     /// Adds what the site that leads knows. If this site has a key of its own, it only takes the revocations: the other
     /// site's key would count as retired here.
     pub(crate) fn following(&self, leader: &Self) -> ScannerDocument {
-        if self.current.is_none_or(|key| leader.current == Some(key) || leader.has_retired(key)) {
+        if self.current.is_none_or(|key| leader.current == Some(key) || leader.has_ended(key)) {
             let mut document = self.merged_with(leader);
-            document.retired_only_here.retain(|key| !leader.has_retired(*key));
+            document.retired_only_here.retain(|key| !leader.has_ended(*key));
             return document;
         }
         self.with_revocations_of(leader)
@@ -261,7 +310,7 @@ impl ScannerKeys {
     /// Retires and revokes what the site that leads has, but trusts no new key.
     pub(crate) fn with_ended_keys_of(&self, leader: &Self) -> ScannerDocument {
         let mut document = self.with_revocations_of(leader);
-        if self.current.is_some_and(|key| leader.has_retired(key)) {
+        if self.current.is_some_and(|key| leader.has_ended(key)) {
             document.retire_key();
             document.awaits_key = true;
         }
@@ -364,18 +413,33 @@ mod tests {
     }
 
     #[test]
-    fn a_site_notices_each_key_that_only_the_other_one_has_ended() {
-        let (current, mut document) = current_and_retired();
-        let retired = stored(&document).fingerprints();
-        document.revoke(&current.current);
-        let stages = [current.fingerprints(), retired, stored(&document).fingerprints()];
-        let unrelated = current_and_retired().0.fingerprints();
-        for (own_stage, own) in stages.iter().enumerate() {
-            for (other_stage, other) in stages.iter().enumerate() {
-                assert_eq!(own.accepts_key_ended_by(other), own_stage < other_stage, "{own_stage}, {other_stage}");
-            }
-            assert!(!own.accepts_key_ended_by(&unrelated) && !unrelated.accepts_key_ended_by(own));
-        }
+    fn a_key_that_another_site_has_revoked_stays_noted_until_it_is_revoked_here() {
+        let (own, mut other) = current_and_retired();
+        let noted = stored(&own.noting(&stored(&other).fingerprints()));
+        assert!(noted.is_current_ended_elsewhere() && !noted.trusts_key_revoked_elsewhere());
+
+        let retired = stored(&other);
+        other.revoke(&own.current);
+        let noted = stored(&own.noting(&stored(&other).fingerprints()));
+        let after_old_file = stored(&noted.successor(&own, true).unwrap());
+        assert!(after_old_file.is_current_ended_elsewhere());
+        let replaced = stored(&after_old_file.successor(&retired, true).unwrap());
+        assert!(!replaced.is_current_ended_elsewhere() && replaced.trusts_key_revoked_elsewhere());
+        assert_eq!(replaced.successor(&ScannerKeys::default(), true).unwrap(), other);
+    }
+
+    #[test]
+    fn importing_the_backup_of_a_site_does_not_end_its_key() {
+        let (one, retired) = current_and_retired();
+        let (other, _) = current_and_retired();
+        let seeded = stored(&other.merged_with(&one));
+        assert_eq!((seeded.current, seeded.signers.len()), (other.current, 2));
+        assert_eq!(one.noting(&seeded.fingerprints()), one.document);
+        assert_eq!(one.with_ended_keys_of(&seeded), one.document);
+        assert_eq!(one.following(&seeded), one.document);
+        assert_eq!(stored(&one.merged_with(&seeded)).current, one.current);
+
+        assert!(stored(&seeded.merged_with(&stored(&retired))).has_ended(one.current.unwrap()));
     }
 
     #[test]

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use flotilla_raft::WholeState as _;
 use flotilla_raft::second_site::{FollowRecord, FollowRole};
-use flotilla_raft::{DocumentName, WholeState as _};
 use flotilla_storage::StorageError;
 
 use super::SecondSites;
 use super::failure::SOURCE_REPLACED;
 use super::role_check::{BOTH_LEAD, FOLLOWS_ITSELF};
 use super::status::{FollowState, FollowStatus};
+use crate::documents::scanner::ScannerKeys;
 use crate::process::problems::{Problem, ProblemKind};
-use crate::registry::other_clusters::contacts::KeyDifferences;
 use crate::values::timestamp::duration;
 
 /// The lag at which a failure becomes a problem.
@@ -24,6 +24,8 @@ const LAGS_AFTER_SECONDS: u64 = 5 * 60;
 /// a difference.
 const CLOCKS_DIFFER_MS: u64 = 60_000;
 
+const SCANNER_DOCUMENT: &str = "scanner/default";
+
 impl SecondSites {
     /// The problems of all documents. Does blocking I/O.
     pub(crate) fn problems(&self) -> Result<Vec<Problem>, StorageError> {
@@ -34,6 +36,13 @@ impl SecondSites {
                 problems.push(problem);
             }
             problems.extend(self.warnings(record));
+        }
+        if let Some(problem) =
+            ended_key_problem(&self.maintenance.documents().scanner(self.consensus.registry())?.content)
+        {
+            // It is more serious than the other problems of the keys.
+            problems.retain(|other| other.key() != problem.key());
+            problems.push(problem);
         }
         // The other site can remove a team, and whoever does so sees no plan for this site.
         if records.iter().any(FollowRecord::receives_accounts) {
@@ -75,9 +84,6 @@ impl SecondSites {
             let remedy = "Upgrade that site, and run `flotilla cluster upgrade` there";
             found.push(Problem::new(ProblemKind::UpgradeWaiting, name, message, remedy));
         }
-        if let Some(heard) = self.last_answer(record) {
-            found.extend(key_problem(name, heard.contact.scanner_keys));
-        }
         if record.role != FollowRole::Following {
             return found;
         }
@@ -111,6 +117,17 @@ impl SecondSites {
                           whether it keeps tags that are not replicated";
             found.push(Problem::new(ProblemKind::DocumentIneffective, document, message, remedy));
         }
+        if contact.scanner_keys.is_unknown_here {
+            let message = format!("the scans that {name} copies do not count, because their key is unknown here");
+            let remedy =
+                "Run `flotilla scanner retire-key` here, and give this site the Secret or key file of the other one";
+            found.push(Problem::new(ProblemKind::DocumentIneffective, SCANNER_DOCUMENT, message, remedy));
+        }
+        if contact.scanner_keys.is_ended_only_here {
+            let message = format!("the source of {name} still accepts a scanner key that has been retired here");
+            let remedy = "Run `flotilla scanner retire-key` there, and give both sites the same new key";
+            found.push(Problem::new(ProblemKind::DocumentIneffective, SCANNER_DOCUMENT, message, remedy));
+        }
         let difference_ms = contact.clock_ahead_ms.unsigned_abs();
         if difference_ms >= CLOCKS_DIFFER_MS {
             let direction = if contact.clock_ahead_ms > 0 { "ahead" } else { "behind" };
@@ -126,33 +143,22 @@ impl SecondSites {
     }
 }
 
-/// The most serious difference between the scanner's keys here and at the site of a `follow` document.
-fn key_problem(name: &DocumentName, keys: KeyDifferences) -> Option<Problem> {
-    let end_it = |place: &str| {
-        format!(
-            "Compare `flotilla get scanner` at both sites. If it is the `key` {place}, run `flotilla scanner retire-key` \
-             {place}, and give both sites the same new key. If it is revoked, also remove it from `former_keys` with \
-             `flotilla edit scanner`"
-        )
-    };
-    let (message, remedy) = if keys.is_ended_only_there {
+/// The problem of a site that still accepts a scanner key that another one has ended.
+fn ended_key_problem(keys: &ScannerKeys) -> Option<Problem> {
+    let (message, remedy) = if keys.is_current_ended_elsewhere() {
         (
-            format!("this site still accepts a scanner key that the site of {name} has retired or revoked"),
-            end_it("here"),
+            "this site still accepts a scanner key that another site has retired",
+            "Run `flotilla scanner retire-key` here, and give both sites the same new key",
         )
-    } else if keys.is_ended_only_here {
+    } else if keys.trusts_key_revoked_elsewhere() {
         (
-            format!("the site of {name} still accepts a scanner key that has been retired or revoked here"),
-            end_it("there"),
+            "the scans of a former key still count here, although another site has revoked it",
+            "Remove it from `former_keys` with `flotilla edit scanner`",
         )
-    } else if keys.is_unknown_here {
-        let remedy =
-            "Run `flotilla scanner retire-key` here, and give this site the Secret or key file of the other one";
-        (format!("the scans that {name} copies do not count, because their key is unknown here"), remedy.to_owned())
     } else {
         return None;
     };
-    Some(Problem::new(ProblemKind::DocumentIneffective, "scanner/default", message, &remedy))
+    Some(Problem::new(ProblemKind::DocumentIneffective, SCANNER_DOCUMENT, message, remedy))
 }
 
 /// The problem of a document that does not do what its role is for. Unless the document is only behind, the problem

@@ -16,7 +16,6 @@ use super::link::SiteLink;
 use super::offer::Offer;
 use super::protocol::{ClaimedRole, SiteInfo};
 use super::roles::{OwnRoles, RoleChange};
-use crate::registry::other_clusters::contacts::SourceContact;
 
 /// The pause between two requests to the other site.
 const ASK_EVERY: Duration = Duration::from_secs(2);
@@ -187,7 +186,7 @@ impl RoleCheck {
         }
     }
 
-    /// Copies the new blocks and ended secrets of the other site after each of its answers, and compares the scanner's keys.
+    /// Copies the new blocks and ended secrets of the other site after each of its answers.
     async fn keep_copying_restrictions(&self) -> std::convert::Infallible {
         let mut answers = self.answers.subscribe();
         let mut copier = DocumentCopier::default();
@@ -199,11 +198,7 @@ impl RoleCheck {
             if let Err(error) = copied.await {
                 let follow = &self.link.follow.name;
                 tracing::warn!(follow, %error, "cannot take the blocks and revoked secrets of the other site yet");
-                continue;
             }
-            let scanner_keys = copier.uncopied().scanner_keys;
-            let contact = SourceContact { role_since: self.record.since, scanner_keys, ..SourceContact::default() };
-            self.site.maintenance.contacts().hear_source(self.record.name.clone(), contact);
         }
     }
 }

@@ -268,13 +268,8 @@ impl SecondSites {
         Ok(FollowStatus::new(record, &lag, missing, reached, now_ms))
     }
 
-    /// The last answer that a document has received since it began to follow; `None` in any other role.
-    pub(super) fn contact(&self, record: &FollowRecord) -> Option<Aged<SourceContact>> {
-        self.last_answer(record).filter(|_| record.role == FollowRole::Following)
-    }
-
     /// The last answer that a document has received in its current role.
-    pub(super) fn last_answer(&self, record: &FollowRecord) -> Option<Aged<SourceContact>> {
+    pub(super) fn contact(&self, record: &FollowRecord) -> Option<Aged<SourceContact>> {
         self.maintenance.contacts().source(&record.name).filter(|heard| heard.contact.role_since == record.since)
     }
 

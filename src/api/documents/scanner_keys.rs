@@ -19,12 +19,9 @@ pub(super) fn keep_scanner_keys(
 ) -> Result<(), InvalidDocument> {
     let new = ScannerKeys::parse(&document.text)?;
     let mut merged = if is_restored { in_force.merged_with(&new) } else { in_force.successor(&new, has_read)? };
-    let keys = ScannerKeys::parse(&merged.text()?)?;
-    for &key in keys.signers.keys() {
-        let is_retired_now = keys.has_retired(key) && !in_force.has_retired(key);
-        // The current key of a backup gives way to the one in force, although nobody has retired it.
-        let is_only_here = if is_restored { new.current == Some(key) } else { is_replica };
-        if is_retired_now && is_only_here {
+    if is_replica && !is_restored {
+        let keys = ScannerKeys::parse(&merged.text()?)?;
+        for &key in keys.signers.keys().filter(|key| keys.has_retired(**key) && !in_force.has_retired(**key)) {
             merged.note_retired_only_here(key);
         }
     }

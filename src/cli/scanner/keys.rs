@@ -66,7 +66,9 @@ impl InitScanner {
 impl RetireKey {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let (mut known, revision) = registered(&self.node).await?;
-        if known.current.is_some() {
+        // A note about another site's keys is also written by a `follow` document, but makes no key.
+        let has_note = known.is_current_ended_elsewhere() || known.trusts_key_revoked_elsewhere();
+        if known.current.is_some() && !has_note {
             check_not_copied(&self.node).await?;
         }
         if known.current.is_some() || known.document.awaits_key {

@@ -47,7 +47,7 @@ pub(crate) struct SourceContact {
     pub(crate) is_account_circle: bool,
 }
 
-/// How the scanner's keys differ from those of the other site.
+/// What is wrong with the current key of the other site's scanner.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct KeyDifferences {
@@ -55,8 +55,6 @@ pub(crate) struct KeyDifferences {
     pub(crate) is_unknown_here: bool,
     /// Whether the other site accepts a key that is retired or revoked here.
     pub(crate) is_ended_only_here: bool,
-    /// Whether this site accepts a key that is retired or revoked there.
-    pub(crate) is_ended_only_there: bool,
 }
 
 /// The last request of a follower.

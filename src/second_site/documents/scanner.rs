@@ -13,16 +13,17 @@ use crate::second_site::error::FollowError;
 use crate::second_site::protocol::SourceDocuments;
 
 impl CopyRound<'_> {
-    /// Repeats the rotations and revocations of the other site, if accounts are copied. Returns how the keys differ
-    /// afterwards.
+    /// Repeats the rotations and revocations of the other site, if accounts are copied, and notes those that it does
+    /// not repeat. Returns what is wrong with the other site's current key.
     pub(super) async fn copy_scanner_keys(
         &self,
         listed: &SourceDocuments,
         selection: Selection,
     ) -> Result<KeyDifferences, FollowError> {
-        let Some(their_keys) = listed.scanner_keys.as_ref().filter(|_| self.here.offers_scanner_keys()) else {
+        let Some(their_keys) = listed.scanner_keys.clone().filter(|_| self.here.offers_scanner_keys()) else {
             return Ok(KeyDifferences::default());
         };
+        let their_key = their_keys.current;
         let here = self.here.clone();
         let record = self.record.clone();
         let their_text = listed.scanner.clone();
@@ -34,6 +35,7 @@ impl CopyRound<'_> {
                 Some(theirs) if here.has_accounts && own.has_had_key() => merge(&own, &theirs, &record, copies_scans),
                 _ => own.document.clone(),
             };
+            let merged = ScannerKeys::parse(&merged.text()?)?.noting(&their_keys);
             if merged == own.document {
                 return anyhow::Ok((own, Vec::new()));
             }
@@ -43,13 +45,11 @@ impl CopyRound<'_> {
         let (keys, changed) = blocking(read).await??;
         self.put(changed, listed).await?;
 
-        let own_keys = keys.fingerprints();
-        let is_unknown = their_keys.current.is_some_and(|key| keys.current != Some(key) && !keys.has_retired(key));
+        let is_unknown = their_key.is_some_and(|key| !keys.signers.contains_key(&key) && !keys.has_revoked(key));
         Ok(KeyDifferences {
             // A site that has never had a key does not rely on scans.
             is_unknown_here: is_unknown && copies_scans && keys.has_had_key(),
-            is_ended_only_here: their_keys.accepts_key_ended_by(&own_keys),
-            is_ended_only_there: own_keys.accepts_key_ended_by(their_keys),
+            is_ended_only_here: their_key.is_some_and(|key| keys.has_ended(key)),
         })
     }
 }

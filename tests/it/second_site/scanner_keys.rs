@@ -11,7 +11,7 @@ use super::{catch_up, on_sites, status_when};
 use crate::fixture::{SOON, command, succeeds, want};
 
 const ACCEPTED_HERE: &str = "this site still accepts a scanner key";
-const ACCEPTED_THERE: &str = "still accepts a scanner key that has been retired or revoked here";
+const STILL_COUNTS: &str = "the scans of a former key still count here";
 
 /// Gives two sites the same key, and pairs them. `more` has further fields of their `follow` documents.
 pub(super) async fn pair_with_scanner_key(primary: &Cluster, replica: &Cluster, more: &str) -> Result<()> {
@@ -63,20 +63,28 @@ fn a_replica_that_copies_accounts_but_no_scans_ends_the_keys_that_the_primary_en
 }
 
 #[test]
-fn sites_that_copy_no_accounts_warn_until_both_have_ended_a_key() -> Result<()> {
+fn a_site_that_copies_no_accounts_warns_of_an_ended_key_even_after_the_other_is_lost() -> Result<()> {
     on_sites(async |a, b| {
         pair_with_scanner_key(a, b, "repositories: [team/**]").await?;
         succeeds(a, &["scanner", "retire-key"]).await?;
         status_says(b, ACCEPTED_HERE).await?;
-        status_says(a, ACCEPTED_THERE).await?;
-        succeeds(b, &["scanner", "retire-key"]).await?;
-        for site in [a, b] {
-            status_lacks(site, "still accepts").await?;
-        }
+        revoke(a).await?;
+        until_ok(SOON, "the revocation is noted", async || {
+            ensure!(document_when(&b.client(), "scanner/default", 200).await?.contains("revoked_elsewhere:"));
+            Ok(())
+        })
+        .await?;
 
+        a.node(0).kill();
+        b.node(0).kill();
+        b.node(0).restart()?;
+        b.wait_ready(SOON).await?;
+        status_says(b, ACCEPTED_HERE).await?;
+        succeeds(b, &["scanner", "retire-key"]).await?;
+        succeeds(b, &["follow", "take-over", "--yes"]).await?;
+        status_says(b, STILL_COUNTS).await?;
         revoke(b).await?;
-        status_says(a, ACCEPTED_HERE).await?;
-        status_says(b, ACCEPTED_THERE).await
+        status_lacks(b, "scanner").await
     })
 }
 
