@@ -148,12 +148,27 @@ pub(crate) struct KeyFingerprints {
     /// The key that can log in.
     #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(crate) current: Option<Digest>,
-    /// The keys that have been retired, but not revoked.
+    /// The former keys that an import has added.
+    #[cfg_attr(test, schema(value_type = Vec<String>))]
+    imported: BTreeSet<Digest>,
+    /// The other former keys.
     #[cfg_attr(test, schema(value_type = Vec<String>))]
     retired: BTreeSet<Digest>,
     /// The keys whose scans do not count.
     #[cfg_attr(test, schema(value_type = Vec<String>))]
     revoked: BTreeSet<Digest>,
+}
+
+impl KeyFingerprints {
+    /// See [`ScannerKeys::end_imported_keys`].
+    pub(crate) fn end_imported_keys(&mut self) {
+        self.retired.append(&mut self.imported);
+    }
+
+    /// The keys whose scans count, but that cannot log in.
+    pub(crate) fn former(&self) -> impl Iterator<Item = Digest> {
+        self.retired.union(&self.imported).copied()
+    }
 }
 
 impl ScannerKeys {
@@ -194,7 +209,13 @@ impl ScannerKeys {
     /// What another site may know about the keys.
     pub(crate) fn fingerprints(&self) -> KeyFingerprints {
         let retired = self.signers.keys().copied().filter(|key| self.has_ended(*key)).collect();
-        KeyFingerprints { current: self.current, retired, revoked: self.document.revoked.clone() }
+        let ScannerDocument { imported, revoked, .. } = self.document.clone();
+        KeyFingerprints { current: self.current, imported, retired, revoked }
+    }
+
+    /// Counts the imported keys as retired. A replica does that with the primary's, because these cannot log in there.
+    pub(crate) fn end_imported_keys(&mut self) {
+        self.document.imported.clear();
     }
 
     /// Notes the keys that another site has ended, and this one has not. The warning must outlast the loss of that site.

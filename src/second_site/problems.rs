@@ -127,6 +127,10 @@ impl SecondSites {
             let message = format!("the source of {name} still accepts a scanner key that has been retired here");
             let remedy = "Run `flotilla scanner retire-key` there, and give both sites the same new key";
             found.push(Problem::new(ProblemKind::DocumentIneffective, SCANNER_DOCUMENT, message, remedy));
+        } else if contact.scanner_keys.is_revoked_only_here {
+            let message = format!("the source of {name} still trusts the scans of a key that has been revoked here");
+            let remedy = "Remove it from `former_keys` there, with `flotilla edit scanner`";
+            found.push(Problem::new(ProblemKind::DocumentIneffective, SCANNER_DOCUMENT, message, remedy));
         }
         let difference_ms = contact.clock_ahead_ms.unsigned_abs();
         if difference_ms >= CLOCKS_DIFFER_MS {

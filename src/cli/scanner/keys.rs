@@ -91,7 +91,7 @@ async fn check_not_copied(node: &Node) -> anyhow::Result<()> {
     ensure!(
         follows.iter().all(|follow| follow.name != name || follow.takes_pushes),
         "follow/{name} copies the scanner's keys: retire the key at the primary site, and bring its new Secret or file here. \
-         If that site is unreachable, remove `key` and `login` with `flotilla edit scanner`"
+         If that site is unreachable or has another key, remove `key` and `login` with `flotilla edit scanner`"
     );
     Ok(())
 }

@@ -47,7 +47,7 @@ pub(crate) struct SourceContact {
     pub(crate) is_account_circle: bool,
 }
 
-/// What is wrong with the current key of the other site's scanner.
+/// What is wrong with the keys of the other site's scanner.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct KeyDifferences {
@@ -55,6 +55,8 @@ pub(crate) struct KeyDifferences {
     pub(crate) is_unknown_here: bool,
     /// Whether the other site accepts a key that is retired or revoked here.
     pub(crate) is_ended_only_here: bool,
+    /// Whether the other site trusts the scans of a former key that is revoked here.
+    pub(crate) is_revoked_only_here: bool,
 }
 
 /// The last request of a follower.

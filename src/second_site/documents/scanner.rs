@@ -14,28 +14,31 @@ use crate::second_site::protocol::SourceDocuments;
 
 impl CopyRound<'_> {
     /// Repeats the rotations and revocations of the other site, if accounts are copied, and notes those that it does
-    /// not repeat. Returns what is wrong with the other site's current key.
+    /// not repeat. Returns what is wrong with the other site's keys.
     pub(super) async fn copy_scanner_keys(
         &self,
         listed: &SourceDocuments,
         selection: Selection,
     ) -> Result<KeyDifferences, FollowError> {
-        let Some(their_keys) = listed.scanner_keys.clone().filter(|_| self.here.offers_scanner_keys()) else {
+        let (true, Some(mut their_keys)) = (self.here.offers_scanner_keys(), listed.scanner_keys.clone()) else {
             return Ok(KeyDifferences::default());
         };
-        let their_key = their_keys.current;
+        if is_led(&self.record) {
+            their_keys.end_imported_keys();
+        }
         let here = self.here.clone();
         let record = self.record.clone();
         let their_text = listed.scanner.clone();
         let copies_scans = selection == Selection::Everything && here.scope.covers(SCANS);
+        let fingerprints = their_keys.clone();
         let read = move || {
             let own = here.scanner_keys()?;
             let theirs = their_text.and_then(|text| ScannerKeys::parse(&text).ok());
             let merged = match theirs {
-                Some(theirs) if here.has_accounts && own.has_had_key() => merge(&own, &theirs, &record, copies_scans),
+                Some(theirs) if here.has_accounts && own.has_had_key() => merge(&own, theirs, &record, copies_scans),
                 _ => own.document.clone(),
             };
-            let merged = ScannerKeys::parse(&merged.text()?)?.noting(&their_keys);
+            let merged = ScannerKeys::parse(&merged.text()?)?.noting(&fingerprints);
             if merged == own.document {
                 return anyhow::Ok((own, Vec::new()));
             }
@@ -45,26 +48,32 @@ impl CopyRound<'_> {
         let (keys, changed) = blocking(read).await??;
         self.put(changed, listed).await?;
 
-        let is_unknown = their_key.is_some_and(|key| !keys.signers.contains_key(&key) && !keys.has_revoked(key));
+        let is_unknown =
+            their_keys.current.is_some_and(|key| !keys.signers.contains_key(&key) && !keys.has_revoked(key));
         Ok(KeyDifferences {
             // A site that has never had a key does not rely on scans.
             is_unknown_here: is_unknown && copies_scans && keys.has_had_key(),
-            is_ended_only_here: their_key.is_some_and(|key| keys.has_ended(key)),
+            is_ended_only_here: their_keys.current.is_some_and(|key| keys.has_ended(key)),
+            is_revoked_only_here: their_keys.former().any(|key| keys.has_revoked(key)),
         })
     }
 }
 
+/// Whether the other site decides for this one.
+fn is_led(record: &FollowRecord) -> bool {
+    record.role.copies() || matches!(record.role, FollowRole::Superseded { .. })
+}
+
 /// The document with what this site takes from the other one in its role. It only trusts new keys if it copies their scans.
-fn merge(own: &ScannerKeys, theirs: &ScannerKeys, record: &FollowRecord, copies_scans: bool) -> ScannerDocument {
-    if copies_scans {
-        own.following(theirs)
-    } else if record.role.copies() || matches!(record.role, FollowRole::Superseded { .. }) {
-        own.with_ended_keys_of(theirs)
+fn merge(own: &ScannerKeys, mut theirs: ScannerKeys, record: &FollowRecord, copies_scans: bool) -> ScannerDocument {
+    if is_led(record) {
+        theirs.end_imported_keys();
+        if copies_scans { own.following(&theirs) } else { own.with_ended_keys_of(&theirs) }
     } else if record.lead().is_after(&Lead::default()) {
         // A lost primary may have retired a stolen key.
-        own.after_former_leader(theirs)
+        own.after_former_leader(&theirs)
     } else {
         // A replica must not stop the primary's scanner.
-        own.with_revocations_of(theirs)
+        own.with_revocations_of(&theirs)
     }
 }

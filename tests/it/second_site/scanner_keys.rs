@@ -7,7 +7,7 @@ use chaos_tests::wait::until_ok;
 
 use super::bad_days::pair;
 use super::teams::{document_when, status_says};
-use super::{catch_up, on_sites, status_when};
+use super::{catch_up, follow, on_sites, status_when};
 use crate::fixture::{SOON, command, succeeds, want};
 
 const ACCEPTED_HERE: &str = "this site still accepts a scanner key";
@@ -85,6 +85,24 @@ fn a_site_that_copies_no_accounts_warns_of_an_ended_key_even_after_the_other_is_
         status_says(b, STILL_COUNTS).await?;
         revoke(b).await?;
         status_lacks(b, "scanner").await
+    })
+}
+
+#[test]
+fn a_replica_ends_a_key_that_the_primary_only_knows_from_a_backup_and_warns_once_it_revokes_it() -> Result<()> {
+    on_sites(async |a, b| {
+        for site in [a, b] {
+            succeeds(site, &["scanner", "init", "--key-file", &site.folder().join("key").to_string_lossy()]).await?;
+        }
+        let backup = b.folder().join("backup").to_string_lossy().into_owned();
+        succeeds(b, &["export", "--everything", &backup]).await?;
+        succeeds(a, &["import", "--everything", "--yes", &backup]).await?;
+
+        // The primary has no `follow` document, so it copies nothing back.
+        follow(b, a, "repositories: [team/**]\naccounts: true").await?;
+        ended_in(b, "former_keys:").await?;
+        revoke(b).await?;
+        status_says(b, "still trusts the scans of a key that has been revoked here").await
     })
 }
 
