@@ -37,6 +37,7 @@ pub mod scanner;
 pub mod scenarios;
 pub mod script;
 pub mod signing;
+pub mod slow_import;
 pub mod tools;
 mod undo;
 pub mod wait;

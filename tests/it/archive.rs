@@ -10,6 +10,7 @@ use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::fixture::stored;
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, random_bytes, sha256};
 use chaos_tests::process::Process;
+use chaos_tests::slow_import::SlowImport;
 use chaos_tests::wait::until_ok;
 use chaos_tests::{ports, tools};
 use serde_json::json;
@@ -472,19 +473,15 @@ fn an_interrupted_import_keeps_the_order_of_more_than_a_thousand_tags() -> Resul
             tags.extend((1..=12).map(|minor| (format!("{team}/app:1.{minor}"), None)));
         }
         tags.sort();
-        write_archive(folder.path(), &Image::random(&mut rand::rng(), &[1_000]), tags.into_iter())?;
+        let image = Image::random(&mut rand::rng(), &[1_000]);
+        write_archive(folder.path(), &image, tags.into_iter())?;
 
         let client = cluster.client();
-        let url = &cluster.node(0).url;
-        let mut command = std::process::Command::new(binary()?);
-        command.args(["import", archive, "--url", url]);
-        let mut first = Process::start(command)?;
-        until_ok(SOON, "some tags are there", async || {
-            ensure!(first.ended()?.is_none(), "the import ended before it was killed");
-            ensure!(tags_of(&client, "big").await?.len() > NEWEST);
-            Ok(())
-        })
-        .await?;
+        // Earlier requests name the newest tag as well, but only the one that creates it has a condition.
+        let last_change = format!(r#""tag":"{}","digest":"{}","if_"#, commits[TAGS - 1], image.digest);
+        let first = SlowImport::start(cluster, folder.path(), &[], last_change).await?;
+        let imported = tags_of(&client, "big").await?.len();
+        ensure!(imported > NEWEST && imported < TAGS, "{imported} tags are there");
         drop(first);
         let (done, said) = import(cluster, &[archive]).await?;
         ensure!(done && !said.contains("changed 0 tags"), "{said}");

@@ -4,7 +4,6 @@
 //! the second site takes over, and must not notice the restore.
 
 mod company;
-mod slow_import;
 
 use std::path::PathBuf;
 
@@ -17,9 +16,9 @@ use super::site::{PairedSite, REPOSITORY, TIMEOUT};
 use super::step::SiteName;
 use crate::image::{Image, sha256};
 use crate::life::Failure;
+use crate::slow_import::SlowImport;
 use crate::wait::{until_ok, with_retries};
 use company::{Company, Observation, SLOW, SiteChange};
-use slow_import::SlowImport;
 
 /// How far the disaster has got.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -201,7 +200,8 @@ impl Disaster {
 
     async fn begin(&mut self) -> Result<()> {
         if self.import.is_none() {
-            self.import = Some(SlowImport::start(&self.site, &self.archive(), self.slow_layer.clone()).await?);
+            let layer = self.slow_layer.clone();
+            self.import = Some(SlowImport::start(&self.site.cluster, &self.archive(), &["--everything"], layer).await?);
         }
         self.stage = Stage::Restoring;
         Ok(())

@@ -1,7 +1,8 @@
-//! An import that gets no answer when it comes to one layer.
+//! An import that gets no answer when it comes to one layer or tag.
 
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -10,35 +11,37 @@ use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::cluster::binary;
-use crate::life::sites::site::{PairedSite, TIMEOUT};
+use crate::cluster::{Cluster, binary};
 use crate::ports;
 
-/// Dropping it kills the import.
-pub(super) struct SlowImport {
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// An import that waits. Dropping it kills the import.
+#[derive(Debug)]
+pub struct SlowImport {
     child: Child,
-    /// `None` until the import reaches the layer, and then whether it may go on.
+    /// `None` until the import sends the text, and then whether it may go on.
     may_go_on: watch::Sender<Option<bool>>,
     _relay: JoinSet<()>,
 }
 
 impl SlowImport {
-    /// Starts an import, and waits until it asks for the layer.
-    pub(super) async fn start(site: &PairedSite, archive: &Path, layer: String) -> Result<Self> {
+    /// Starts an import with these options, and waits until it sends a request that contains `text`.
+    pub async fn start(cluster: &Cluster, archive: &Path, options: &[&str], text: String) -> Result<Self> {
         let listener = TcpListener::bind(("127.0.0.1", ports::free(1)?[0])).await?;
         let mut command = Command::new(binary()?);
-        command.args(["import", "--everything", "--url", &format!("http://{}", listener.local_addr()?)]).arg(archive);
-        command.env("FLOTILLA_SECRET_FILE", site.cluster.secret_file());
+        command.args(["import", "--url", &format!("http://{}", listener.local_addr()?)]).args(options).arg(archive);
+        command.env("FLOTILLA_SECRET_FILE", cluster.secret_file());
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
 
         let (may_go_on, mut reached) = watch::channel(None);
-        let node = site.cluster.node(0).url.trim_start_matches("http://").to_owned();
+        let node = cluster.node(0).url.trim_start_matches("http://").to_owned();
         let gate = may_go_on.clone();
         let mut relay = JoinSet::new();
         relay.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
-                connections.spawn(pass_on(client, node.clone(), layer.clone(), gate.clone()));
+                connections.spawn(pass_on(client, node.clone(), text.clone(), gate.clone()));
             }
         });
         let has_reached = tokio::select! {
@@ -50,7 +53,7 @@ impl SlowImport {
     }
 
     /// Lets the import go on. It must succeed.
-    pub(super) async fn finish(self) -> Result<()> {
+    pub async fn finish(self) -> Result<()> {
         self.may_go_on.send_replace(Some(true));
         let output = tokio::time::timeout(TIMEOUT, self.child.wait_with_output()).await??;
         ensure!(output.status.success(), "the import fails: {output:?}");
@@ -58,7 +61,7 @@ impl SlowImport {
     }
 }
 
-async fn pass_on(mut client: TcpStream, node: String, layer: String, gate: watch::Sender<Option<bool>>) -> Result<()> {
+async fn pass_on(mut client: TcpStream, node: String, text: String, gate: watch::Sender<Option<bool>>) -> Result<()> {
     let mut server = TcpStream::connect(node).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
@@ -67,7 +70,7 @@ async fn pass_on(mut client: TcpStream, node: String, layer: String, gate: watch
     let requests = async {
         let mut buffer = vec![0; 65536];
         while let length @ 1.. = from_client.read(&mut buffer).await? {
-            if String::from_utf8_lossy(&buffer[..length]).contains(&layer) {
+            if String::from_utf8_lossy(&buffer[..length]).contains(&text) {
                 gate.send_modify(|may_go_on| *may_go_on = may_go_on.or(Some(false)));
                 gate.subscribe().wait_for(|may_go_on| *may_go_on == Some(true)).await?;
             }
