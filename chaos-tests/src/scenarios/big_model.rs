@@ -71,6 +71,9 @@ async fn run(origin: &Cluster, cache: &Cluster, blob: &GeneratedBlob) -> anyhow:
     println!("{} MiB pulled through the cache in {RANGES} ranges: {}", blob.mib, rate(blob.mib, began));
     until_ok(REQUEST_TIMEOUT, "every node has a copy", async || {
         ensure!(cache.nodes().iter().all(|node| node.blob_file(&blob.digest).exists()), "not yet");
+        // The files come first. An export only has the layer once the log names it.
+        let list = client.get("/api/v1/repositories").await?.expect(&[200])?.json();
+        ensure!(list["bytes"].as_u64().is_some_and(|bytes| bytes >= size), "the repository lacks it: {list}");
         Ok(())
     })
     .await?;
@@ -112,6 +115,7 @@ async fn export(cache: &Cluster, blob: &GeneratedBlob) -> anyhow::Result<()> {
     let urls = cache.urls().join(",");
     let began = Instant::now();
     let arguments = ["export", "--everything", "--url", &urls, folder.path().to_str().context("a path")?];
+    let hex = blob.digest.trim_start_matches("sha256:");
     let files = || fs::read_dir(folder.path().join("blobs/sha256")).into_iter().flatten().flatten();
     let kill = async {
         until_ok(REQUEST_TIMEOUT, "a quarter is exported", async || {
@@ -124,11 +128,12 @@ async fn export(cache: &Cluster, blob: &GeneratedBlob) -> anyhow::Result<()> {
     let exported = async {
         let (is_done, said) = flotilla(&arguments).await?;
         ensure!(is_done, "{said}");
+        // Otherwise, the other half would wait for it until it times out.
+        ensure!(folder.path().join("blobs/sha256").join(hex).exists(), "the export lacks the layer: {said}");
         Ok(())
     };
     tokio::try_join!(exported, kill)?;
     println!("{} MiB exported: {}", blob.mib, rate(blob.mib, began));
-    let hex = blob.digest.trim_start_matches("sha256:");
     let sum =
         tokio::process::Command::new("sha256sum").arg(folder.path().join("blobs/sha256").join(hex)).output().await?;
     ensure!(sum.stdout.starts_with(hex.as_bytes()), "the export has other bytes");
