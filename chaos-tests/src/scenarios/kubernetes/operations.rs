@@ -38,6 +38,8 @@ pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()>
         Ok(())
     };
 
+    // The earlier release may report a lost quorum while its pods look for each other to create the cluster.
+    let lost = lost_quorums(on).await?;
     let load = Load::start(on, &login).await?;
     load.during("upgrade to this release", async {
         on.apply(&CHART, ADMISSION).await?;
@@ -58,7 +60,7 @@ pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()>
     rollback.end = permissions::position(on)?;
     webhooks::are_trusted(on).await?;
     on.run_pod("default", &on.cluster.all[1], "public/app:upgraded").await?.map_err(anyhow::Error::msg)?;
-    none_of("quorum lost", &lost_quorums(on).await?)?;
+    has_kept_quorum(on, &lost).await?;
     // Pods before 0.15 count on each other if they stop together, so this step may lose the quorum.
     load.during("upgrade while the leader's pod is deleted", async {
         let leader = is_healthy(&login.client, 3).await?.leader.context("no leader")?;
@@ -82,9 +84,7 @@ pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()>
         settled(on).await
     })
     .await?;
-    let mut lost_since = lost_quorums(on).await?;
-    lost_since.retain(|event| !lost.contains(event));
-    none_of("quorum lost", &lost_since)?;
+    has_kept_quorum(on, &lost).await?;
     load.end().await?.is_on_every_pod(on, &login).await?;
     webhooks::are_trusted(on).await?;
     on.runs_pushed_image(&login, "v1", &Vec::from_iter(&on.cluster.all)).await?;
@@ -95,6 +95,13 @@ pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()>
 async fn lost_quorums(on: &Installation) -> anyhow::Result<Vec<String>> {
     let names = on.kubectl(&["get", "events", "--field-selector=reason=QuorumLost", "-o=name"]).await?;
     Ok(names.lines().map(str::to_owned).collect())
+}
+
+/// Checks that no Event but these `earlier` ones reports a lost quorum.
+async fn has_kept_quorum(on: &Installation, earlier: &[String]) -> anyhow::Result<()> {
+    let mut lost = lost_quorums(on).await?;
+    lost.retain(|event| !earlier.contains(event));
+    none_of("quorum lost", &lost)
 }
 
 async fn settled(on: &Installation) -> anyhow::Result<()> {
