@@ -69,8 +69,12 @@ async fn pass_on(mut client: TcpStream, node: String, text: String, gate: watch:
     let (mut from_server, mut to_server) = server.split();
     let requests = async {
         let mut buffer = vec![0; 65536];
+        let mut recent = Vec::new();
         while let length @ 1.. = from_client.read(&mut buffer).await? {
-            if String::from_utf8_lossy(&buffer[..length]).contains(&text) {
+            // The text may begin in the previous read.
+            recent.drain(..recent.len().saturating_sub(text.len()));
+            recent.extend_from_slice(&buffer[..length]);
+            if String::from_utf8_lossy(&recent).contains(&text) {
                 gate.send_modify(|may_go_on| *may_go_on = may_go_on.or(Some(false)));
                 gate.subscribe().wait_for(|may_go_on| *may_go_on == Some(true)).await?;
             }

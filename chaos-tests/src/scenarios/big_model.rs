@@ -116,6 +116,7 @@ async fn export(cache: &Cluster, blob: &GeneratedBlob) -> anyhow::Result<()> {
     let began = Instant::now();
     let arguments = ["export", "--everything", "--url", &urls, folder.path().to_str().context("a path")?];
     let hex = blob.digest.trim_start_matches("sha256:");
+    let layer = folder.path().join("blobs/sha256").join(hex);
     let files = || fs::read_dir(folder.path().join("blobs/sha256")).into_iter().flatten().flatten();
     let kill = async {
         until_ok(REQUEST_TIMEOUT, "a quarter is exported", async || {
@@ -128,14 +129,13 @@ async fn export(cache: &Cluster, blob: &GeneratedBlob) -> anyhow::Result<()> {
     let exported = async {
         let (is_done, said) = flotilla(&arguments).await?;
         ensure!(is_done, "{said}");
-        // Otherwise, the other half would wait for it until it times out.
-        ensure!(folder.path().join("blobs/sha256").join(hex).exists(), "the export lacks the layer: {said}");
+        // Without this check, `kill` would wait for the layer until it times out.
+        ensure!(layer.exists(), "the export lacks the layer: {said}");
         Ok(())
     };
     tokio::try_join!(exported, kill)?;
     println!("{} MiB exported: {}", blob.mib, rate(blob.mib, began));
-    let sum =
-        tokio::process::Command::new("sha256sum").arg(folder.path().join("blobs/sha256").join(hex)).output().await?;
+    let sum = tokio::process::Command::new("sha256sum").arg(&layer).output().await?;
     ensure!(sum.stdout.starts_with(hex.as_bytes()), "the export has other bytes");
     Ok(())
 }
