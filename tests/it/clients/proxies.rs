@@ -32,12 +32,22 @@ async fn a_client_logs_in_pushes_and_pulls_through_each_proxy_of_the_manual_also
             ensure!(challenge.contains(&format!("realm=\"{}/token\"", proxy.url())), "{product:?}: {challenge}");
             round_trip(proxy, &login).await.map_err(|error| error.context(format!("{product:?}")))?;
         }
+        let dead = cluster.urls()[0].replace("http://", "");
+        let caddy_log = cluster.folder().join("caddy/log");
         cluster.node(0).kill();
         // It may have been the leader.
         let survivor = cluster.client_of(cluster.node(1)).logged_in("alice", &password);
         let image = Image::random(&mut rand::rng(), &[2_000]);
         until_ok(SOON, "the others accept pushes", async || {
             Ok(survivor.push("direct", "v1", &image, Way::Put).await?)
+        })
+        .await?;
+        // As the manual says, Caddy fails the uploads that it sends to a dead node.
+        until_ok(SOON, "Caddy's health check finds the dead node", async || {
+            let log = fs::read_to_string(&caddy_log)?;
+            let found = log.lines().any(|line| line.contains("health_checker.active") && line.contains(&dead));
+            ensure!(found, "{log}");
+            Ok(())
         })
         .await?;
         for (product, proxy) in &proxies {
