@@ -37,6 +37,8 @@ pub struct Proxy {
     pub host: String,
     /// The certificate of the authority that clients must trust.
     pub authority: PathBuf,
+    /// The file with its output.
+    pub log: PathBuf,
     _process: Process,
 }
 
@@ -68,10 +70,10 @@ impl Proxy {
         let mut command = Command::new(program);
         command.env_clear().current_dir(&site.folder).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
         let authority = configure(&site, &mut command)?;
-        let proxy = Self { host: site.host, authority, _process: Process::start(command)? };
+        let proxy = Self { host: site.host, authority, log, _process: Process::start(command)? };
         let serves = async || Ok(proxy.client()?.get("/readyz").await?.expect(&[200])?);
         let ready = until_ok(READY_WITHIN, &format!("{name} serves"), serves).await;
-        ready.with_context(|| fs::read_to_string(&log).unwrap_or_default())?;
+        ready.with_context(|| fs::read_to_string(&proxy.log).unwrap_or_default())?;
         Ok(proxy)
     }
 

@@ -33,7 +33,6 @@ async fn a_client_logs_in_pushes_and_pulls_through_each_proxy_of_the_manual_also
             round_trip(proxy, &login).await.map_err(|error| error.context(format!("{product:?}")))?;
         }
         let dead = cluster.urls()[0].replace("http://", "");
-        let caddy_log = cluster.folder().join("caddy/log");
         cluster.node(0).kill();
         // It may have been the leader.
         let survivor = cluster.client_of(cluster.node(1)).logged_in("alice", &password);
@@ -42,17 +41,25 @@ async fn a_client_logs_in_pushes_and_pulls_through_each_proxy_of_the_manual_also
             Ok(survivor.push("direct", "v1", &image, Way::Put).await?)
         })
         .await?;
-        // As the manual says, Caddy fails the uploads that it sends to a dead node.
-        until_ok(SOON, "Caddy's health check finds the dead node", async || {
-            let log = fs::read_to_string(&caddy_log)?;
-            let found = log.lines().any(|line| line.contains("health_checker.active") && line.contains(&dead));
-            ensure!(found, "{log}");
-            Ok(())
-        })
-        .await?;
         for (product, proxy) in &proxies {
+            // As the manual says, Caddy fails the uploads that it sends to a dead node. The others must not.
+            if *product == Product::Caddy {
+                wait_for_failed_health_check(proxy, &dead).await?;
+            }
             round_trip(proxy, &login).await.map_err(|error| error.context(format!("{product:?}, a node is down")))?;
         }
+        Ok(())
+    })
+    .await
+}
+
+/// Waits until Caddy's health check cannot connect to the node at this address.
+async fn wait_for_failed_health_check(caddy: &Proxy, address: &str) -> Result<()> {
+    let refusal = format!("{address}: connect: connection refused");
+    until_ok(SOON, "Caddy's health check finds the dead node", async || {
+        let log = fs::read_to_string(&caddy.log)?;
+        let found = log.lines().any(|line| line.contains("health_checker.active") && line.contains(&refusal));
+        ensure!(found, "{log}");
         Ok(())
     })
     .await
