@@ -11,7 +11,7 @@ metadata:
     app.kubernetes.io/instance: flotilla-reporter
     app.kubernetes.io/name: flotilla-reporter
     app.kubernetes.io/part-of: flotilla
-    app.kubernetes.io/version: 0.17.0
+    app.kubernetes.io/version: 0.18.0
 automountServiceAccountToken: false
 ---
 # Source: flotilla/templates/reporter.yaml
@@ -23,7 +23,7 @@ metadata:
     app.kubernetes.io/instance: flotilla-reporter
     app.kubernetes.io/name: flotilla-reporter
     app.kubernetes.io/part-of: flotilla
-    app.kubernetes.io/version: 0.17.0
+    app.kubernetes.io/version: 0.18.0
 rules:
   # The images in use, and the platforms of the machines.
   - apiGroups: [""]
@@ -55,7 +55,7 @@ metadata:
     app.kubernetes.io/instance: flotilla-reporter
     app.kubernetes.io/name: flotilla-reporter
     app.kubernetes.io/part-of: flotilla
-    app.kubernetes.io/version: 0.17.0
+    app.kubernetes.io/version: 0.18.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -73,7 +73,7 @@ metadata:
     app.kubernetes.io/instance: flotilla-reporter
     app.kubernetes.io/name: flotilla-reporter
     app.kubernetes.io/part-of: flotilla
-    app.kubernetes.io/version: 0.17.0
+    app.kubernetes.io/version: 0.18.0
 spec:
   replicas: 1
   strategy:
@@ -87,7 +87,7 @@ spec:
         app.kubernetes.io/instance: flotilla-reporter
         app.kubernetes.io/name: flotilla-reporter
         app.kubernetes.io/part-of: flotilla
-        app.kubernetes.io/version: 0.17.0
+        app.kubernetes.io/version: 0.18.0
     spec:
       serviceAccountName: flotilla-reporter
       automountServiceAccountToken: true
@@ -102,7 +102,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: reporter
-          image: my-images.invalid/flotilla:0.17.0
+          image: my-images.invalid/flotilla:0.18.0
           args: [reporter, run]
           terminationMessagePolicy: FallbackToLogsOnError
           env:

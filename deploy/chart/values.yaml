@@ -4,7 +4,7 @@ image:
   # The name under which your worker nodes can pull Flotilla's image. It must be in another registry. Only a published
   # chart has a default
   repository: ""
-  # Default: the version of the chart. A digest can follow, as in 0.17.0@sha256:…
+  # Default: the version of the chart. A digest can follow, as in 0.18.0@sha256:…
   tag: ""
   # Always, IfNotPresent or Never. Default: that of Kubernetes
   pullPolicy: ""

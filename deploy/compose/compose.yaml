@@ -2,7 +2,7 @@
 name: flotilla
 services:
   flotilla:
-    image: localhost/flotilla:0.17.0
+    image: localhost/flotilla:0.18.0
     # Also the name of the node
     hostname: flotilla
     restart: unless-stopped

@@ -11,7 +11,7 @@ metadata:
     app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/part-of: flotilla
-    app.kubernetes.io/version: 0.17.0
+    app.kubernetes.io/version: 0.18.0
 spec:
   podSelector:
     matchLabels:
@@ -39,7 +39,7 @@ metadata:
     app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/part-of: flotilla
-    app.kubernetes.io/version: 0.17.0
+    app.kubernetes.io/version: 0.18.0
 spec:
   maxUnavailable: 1
   # Otherwise, two nodes that are not ready would keep their machines from ever being drained.
@@ -59,7 +59,7 @@ metadata:
     app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/part-of: flotilla
-    app.kubernetes.io/version: 0.17.0
+    app.kubernetes.io/version: 0.18.0
 # Only the nodes get a token: the StatefulSet asks for it.
 automountServiceAccountToken: false
 ---
@@ -73,7 +73,7 @@ metadata:
     app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/part-of: flotilla
-    app.kubernetes.io/version: 0.17.0
+    app.kubernetes.io/version: 0.18.0
 rules:
   # Logins with the tokens of ServiceAccounts, and permissions from roles in Kubernetes.
   - nonResourceURLs: [/openid/v1/jwks]
@@ -105,7 +105,7 @@ metadata:
     app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/part-of: flotilla
-    app.kubernetes.io/version: 0.17.0
+    app.kubernetes.io/version: 0.18.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -125,7 +125,7 @@ metadata:
     app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/part-of: flotilla
-    app.kubernetes.io/version: 0.17.0
+    app.kubernetes.io/version: 0.18.0
 rules:
   - apiGroups: [""]
     resources: [secrets]
@@ -293,7 +293,7 @@ metadata:
     app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/part-of: flotilla
-    app.kubernetes.io/version: 0.17.0
+    app.kubernetes.io/version: 0.18.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -312,7 +312,7 @@ metadata:
     app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/part-of: flotilla
-    app.kubernetes.io/version: 0.17.0
+    app.kubernetes.io/version: 0.18.0
 spec:
   trafficDistribution: PreferClose
   selector:
@@ -334,7 +334,7 @@ metadata:
     app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/part-of: flotilla
-    app.kubernetes.io/version: 0.17.0
+    app.kubernetes.io/version: 0.18.0
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -362,7 +362,7 @@ metadata:
     app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/part-of: flotilla
-    app.kubernetes.io/version: 0.17.0
+    app.kubernetes.io/version: 0.18.0
 spec:
   replicas: 3
   serviceName: flotilla-peers
@@ -383,7 +383,7 @@ spec:
         app.kubernetes.io/instance: flotilla
         app.kubernetes.io/name: flotilla
         app.kubernetes.io/part-of: flotilla
-        app.kubernetes.io/version: 0.17.0
+        app.kubernetes.io/version: 0.18.0
       annotations:
         checksum/settings: 23bbff34773c73641e7ce9373bfe159cb754d1edac4734f7adb9483089b1b544
     spec:
@@ -427,7 +427,7 @@ spec:
         - name: flotilla
           # `kubectl describe pod` shows why a node did not start.
           terminationMessagePolicy: FallbackToLogsOnError
-          image: flotilla:0.17.0
+          image: flotilla:0.18.0
           args: [serve]
           envFrom:
             - configMapRef:

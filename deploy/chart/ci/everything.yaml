@@ -1,4 +1,4 @@
-image: {repository: registry.example.com/flotilla, tag: 0.17.0, pullSecrets: [{name: images}]}
+image: {repository: registry.example.com/flotilla, tag: 0.18.0, pullSecrets: [{name: images}]}
 hosts: [registry.example.com, 192.0.2.10]
 storage: {size: 500Gi, className: fast}
 settings: {FLOTILLA_RAFT_KEEP: 1000000, FLOTILLA_AUDIT_STDOUT: true}
