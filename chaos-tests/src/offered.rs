@@ -17,7 +17,7 @@ const REQUIRED: &str = " (required)";
 type Lines = BTreeMap<String, String>;
 
 /// Checks that all that a list names is still offered, and works without anything new. With `UPDATE_SURFACE=1`, then adds
-/// what is new to the list. Nothing ever removes a line.
+/// what is new to the list. Lines are only removed by hand, so that no break goes unnoticed.
 ///
 /// # Errors
 /// Something is missing, or the list cannot be read or written.
@@ -30,7 +30,8 @@ pub fn still_offered(list: &str, now: impl IntoIterator<Item = String>) -> anyho
     let broken = broken(&recorded, &now);
     ensure!(
         broken.is_empty(),
-        "a release offered this, so it must keep working (an alias that no help shows is enough); see {list}:\n{}",
+        "a release offered this. If users gain by the break, give the upgrade step under \"Action required\" in \
+         CHANGELOG.md, and delete the line from tests/surface/{list}:\n{}",
         broken.join("\n")
     );
     if env::var_os("UPDATE_SURFACE").is_some() {
