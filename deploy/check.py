@@ -140,7 +140,7 @@ def check_company(documents):
     variables = [variable["name"] for variable in pod["containers"][0]["env"]]
     assert variables.index("PROXY_PASSWORD") < variables.index("HTTPS_PROXY"), "only earlier variables are expanded"
     assert pod["affinity"].keys() == {"nodeAffinity", "podAntiAffinity"}
-    assert [spread["labelSelector"] for spread in pod["topologySpreadConstraints"]] == [kinds["StatefulSet"]["spec"]["selector"]]
+    assert [spread["labelSelector"] for spread in pod["topologySpreadConstraints"]] == 2 * [kinds["StatefulSet"]["spec"]["selector"]]
 
 
 def check_reporter(documents):

@@ -99,6 +99,7 @@ pub struct ApiServer {
     ports: Vec<u16>,
     turn: AtomicUsize,
     timeout: Duration,
+    mutate_path: String,
 }
 
 impl ApiServer {
@@ -117,7 +118,13 @@ impl ApiServer {
             .https_only(true)
             .timeout(timeout)
             .build()?;
-        Ok(Self { http, ports, turn: AtomicUsize::new(0), timeout })
+        Ok(Self { http, ports, turn: AtomicUsize::new(0), timeout, mutate_path: "mutate".to_owned() })
+    }
+
+    /// Calls the mutating webhook with a key.
+    #[must_use]
+    pub fn with_key(self, key: &str) -> Self {
+        Self { mutate_path: format!("mutate/{key}"), ..self }
     }
 
     /// How long an answer may take: the webhooks leave a fifth of the time for the way.
@@ -142,7 +149,7 @@ impl ApiServer {
 
     /// Asks a node by its number.
     pub async fn call_at(&self, node: usize, hook: Hook, review: &Value) -> anyhow::Result<Verdict> {
-        let name = if hook == Hook::Mutate { "mutate" } else { "validate" };
+        let name = if hook == Hook::Mutate { &self.mutate_path } else { "validate" };
         let port = self.ports[node];
         let url = format!("https://{SERVICE}:{port}/admission/{name}?timeout={}s", self.timeout.as_secs());
         let began = Instant::now();

@@ -21,8 +21,8 @@ nameOverride: ""
 replicas: 3
 
 # Let a pod wait rather than crowd the nodes: `hosts` spreads them evenly over worker nodes, and `zones` over zones, too, which
-# needs the label topology.kubernetes.io/zone. In an existing registry, spread the nodes first: see docs/install/operate.md
-strictSpreading: false
+# needs the label topology.kubernetes.io/zone. With `false`, the scheduler only prefers that. See docs/install/operate.md
+strictSpreading: hosts
 
 # Worker nodes and clients in the cluster use the nodes in their own zone first, because clouds charge for traffic between zones. Turn
 # this off if most worker nodes are in one zone: they would leave the other registry nodes idle. See docs/reference/kubernetes.md
@@ -259,10 +259,10 @@ admission:
   excludedNamespaces: []
   # On AKS: also exclude the namespaces that Azure manages, by their label. Default: as in the installed webhooks
   excludeAksNamespaces: null
-  # The addresses or networks from which the API server reaches pods, such as [10.0.0.0/28]. Without them, every pod can call
-  # the webhooks, and so learn which private images exist
+  # Only these addresses or networks may call the webhooks: those from which the API server reaches pods, such as [10.0.0.0/28]
   callers: []
-  # The cluster's certificate authority, as `flotilla ca` prints it. The nodes then need not change the webhook configurations
+  # The cluster's certificate authority, as `flotilla ca` prints it. The nodes then do not change the webhook configurations,
+  # so this needs `callers`
   caBundle: ""
 
 # Scan images with Trivy, so that a policy can deny vulnerable ones. See docs/vulnerabilities.md. Its pod also uses

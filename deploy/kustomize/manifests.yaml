@@ -385,7 +385,7 @@ spec:
         app.kubernetes.io/part-of: flotilla
         app.kubernetes.io/version: 0.18.0
       annotations:
-        checksum/settings: 23bbff34773c73641e7ce9373bfe159cb754d1edac4734f7adb9483089b1b544
+        checksum/settings: bb27e61e1586f4e656b165602349fed52f1b93a21f852f4ad619d1f30ba4b9de
     spec:
       serviceAccountName: flotilla
       automountServiceAccountToken: true
@@ -410,7 +410,9 @@ spec:
               app.kubernetes.io/name: flotilla
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
+          whenUnsatisfiable: DoNotSchedule
+          # Otherwise, a control plane would count as an empty place, for which the pods wait in vain.
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: flotilla

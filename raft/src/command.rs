@@ -310,6 +310,20 @@ pub enum Command {
         /// The manifest's digest.
         digest: Digest,
     },
+    /// Records whether the upstream of a repository serves it without credentials. From level 11 on.
+    RecordVisibility {
+        /// The repository that caches the upstream.
+        repository: RepositoryName,
+        /// What the upstream has answered.
+        visibility: UpstreamVisibility,
+    },
+    /// Ends one session of a browser. From level 11 on.
+    EndSession {
+        /// The full name of the session's account, such as `user:alice`.
+        account: String,
+        /// When the session began, in milliseconds since the Unix epoch.
+        issued_ms: u64,
+    },
 }
 
 /// The condition that no tag or manifest of a repository has changed after a revision. It also fails if that cannot be
@@ -375,6 +389,15 @@ pub enum UndoAction {
     Withdraw(Digest),
     /// Forgets the deletion of the repository that began at this revision.
     ForgetDeletion(u64),
+}
+
+/// What an upstream has answered to a request without credentials.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpstreamVisibility {
+    /// The hash of the repository's URL at the upstream. The answer says nothing about any other URL.
+    pub source: Digest,
+    /// Whether it has served an image of the repository.
+    pub is_public: bool,
 }
 
 /// When a manifest was last pulled.
@@ -522,6 +545,8 @@ impl Command {
             Self::Restore(_) => "restore",
             Self::ImportTags(_) => "import-tags",
             Self::RecordSighting { .. } => "record-sighting",
+            Self::RecordVisibility { .. } => "record-visibility",
+            Self::EndSession { .. } => "end-session",
         }
     }
 
@@ -562,6 +587,8 @@ impl Command {
             Self::RecordDeclared(_) => level::DECLARED_DOCUMENTS,
             Self::ChangeClock(_) => level::CLOCKS,
             Self::RecordSighting { .. } => level::SIGHTINGS,
+            Self::RecordVisibility { .. } => level::PRIVATE_CACHES,
+            Self::EndSession { .. } => level::LOGOUTS,
             Self::Restore(_) | Self::ImportTags(_) => level::RESTORES,
             Self::ChangeAsOwner(_) | Self::UndoAsOwner(_) => level::TEAMS,
             Self::CountPulls(_) => level::PULL_COUNTS,
@@ -630,6 +657,8 @@ impl Command {
             | Self::SetSurplus(_)
             | Self::RecordDeclared(_)
             | Self::RecordSighting { .. }
+            | Self::RecordVisibility { .. }
+            | Self::EndSession { .. }
             | Self::ChangeClock(_)
             | Self::EvictManifest { .. } => 0,
             Self::Undo(steps) | Self::UndoIfUnchanged(_, steps) | Self::UndoAsOwner(steps) => {
@@ -699,6 +728,8 @@ impl Command {
             | Self::SetSurplus(_)
             | Self::RecordDeclared(_)
             | Self::RecordSighting { .. }
+            | Self::RecordVisibility { .. }
+            | Self::EndSession { .. }
             | Self::ChangeClock(_)
             | Self::RequestReports
             | Self::EvictManifest { .. } => None,

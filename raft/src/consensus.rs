@@ -177,6 +177,8 @@ struct ConsensusInner {
     held_members: parking_lot::Mutex<BTreeMap<NodeId, HeldMember>>,
     /// The members that the cluster is meant to do without.
     surplus: parking_lot::Mutex<BTreeSet<NodeId>>,
+    /// Why this node does not complete an upgrade by itself.
+    upgrade_holds: parking_lot::Mutex<BTreeSet<&'static str>>,
     latencies: Latencies,
     blobs: parking_lot::Mutex<BlobCounts>,
     /// The fingerprint of the secrets in use.
@@ -301,6 +303,7 @@ impl Consensus {
             own_move: parking_lot::Mutex::new(OwnMove::new(has_moved)),
             held_members: parking_lot::Mutex::default(),
             surplus: parking_lot::Mutex::default(),
+            upgrade_holds: parking_lot::Mutex::default(),
             blobs: parking_lot::Mutex::default(),
             secret: AtomicU32::new(0),
             tasks: Tasks::default(),

@@ -133,7 +133,7 @@ pub const SURPLUS_NODES: u32 = 8;
 pub const DECLARED_DOCUMENTS: u32 = 8;
 
 /// The last level that has changed what a document can contain. A later level that does so must raise this.
-pub const NEWEST_DOCUMENTS: u32 = 10;
+pub const NEWEST_DOCUMENTS: u32 = 11;
 
 /// Nodes in Kubernetes record the zones of their machines. Earlier releases would erase them at every start.
 pub const LEARNT_ZONES: u32 = 9;
@@ -183,6 +183,20 @@ pub const CLAIMED_GROUPS: u32 = 10;
 /// A document may have comments of any length.
 pub const LONG_COMMENTS: u32 = 10;
 
+/// A rule keeps every manifest that it deletes for history, and spares those that were pulled recently. The state
+/// records which attachments have lost their image.
+pub const UNTAGGED_HISTORY: u32 = 11;
+
+/// The state records which cached repositories are public at their upstream, and anonymous clients only get those. An
+/// upstream can have `share_private`.
+pub const PRIVATE_CACHES: u32 = 11;
+
+/// The state records the sessions that have been ended by logging out.
+pub const LOGOUTS: u32 = 11;
+
+/// The admission webhooks only tell digests to a caller that has their key.
+pub const WEBHOOK_KEYS: u32 = 11;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {
@@ -200,7 +214,7 @@ impl Default for Levels {
 
 impl Levels {
     /// The levels that this release supports.
-    pub const SUPPORTED: Self = Self { lowest: FIRST, highest: RESTORES };
+    pub const SUPPORTED: Self = Self { lowest: FIRST, highest: UNTAGGED_HISTORY };
 
     /// Returns an `Incompatible` error if a state of this level is not supported. Its text says what to do.
     pub(crate) fn check(self, level: u32) -> Result<(), StorageError> {

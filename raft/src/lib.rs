@@ -57,6 +57,7 @@ mod wire_tests;
 
 pub use actor::Actor;
 pub use answer::{Answer, Collected, Outcome, Refusal};
+pub use command::UpstreamVisibility;
 pub use command::{
     Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange, TagRollback,
     UnchangedRepository, UndoAction, UndoStep,
@@ -80,6 +81,7 @@ pub use records::{
     Candidate, Change, Changed, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Referrer,
     RepositoryDeletion, RepositorySize, TagPush, TagRecord, TagVersion, TotalSize,
 };
-pub use registry::{Holding, PostponedManifest, Registry, Replicas, Untagged, Whereabouts};
+pub use registry::{BlockedUsesVersion, Holding, PostponedManifest, Registry, Replicas, Untagged, Whereabouts};
+pub use state_machine::logouts::Logouts;
 pub use state_machine::{BLOCKS_MAX, DELEGABLE_MAX, DOCUMENTS_MAX, DocumentRoom, OWNED_MAX, VERSIONS_MAX};
 pub use tasks::{LONG_ROUND, RoundFailure, SHORT_ROUND, Task, TaskRecord, Tasks};

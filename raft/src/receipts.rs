@@ -60,6 +60,8 @@ fn is_bookkeeping(command: &Command) -> bool {
             | Command::RecordPulls(_)
             | Command::CountPulls(_)
             | Command::RecordSighting { .. }
+            | Command::RecordVisibility { .. }
+            | Command::EndSession { .. }
             | Command::MoveCursor { .. }
             | Command::ChangeReport(_)
             | Command::ChangeFollowers(_)

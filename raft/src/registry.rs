@@ -2,6 +2,7 @@
 //! [`crate::Consensus::read_barrier`] first.
 
 mod accounts;
+mod blob_uses;
 mod deleted;
 mod documents;
 mod follows;
@@ -23,6 +24,7 @@ use flotilla_storage::{Digest, Keyspace, PresentRows, StorageError};
 use uuid::Uuid;
 
 use crate::clock::ClockHistory;
+use crate::command::UpstreamVisibility;
 use crate::machine::{StateRows, may_block};
 use crate::member::SurplusRecords;
 use crate::names::{RepositoryName, Tag};
@@ -32,6 +34,7 @@ use crate::state_machine::{keys, long_rows};
 use crate::state_store::AppliedRow;
 use crate::wire::{self, Kind};
 
+pub use blob_uses::BlockedUsesVersion;
 pub use follows::PostponedManifest;
 pub use garbage::{Holding, Untagged, Whereabouts};
 pub use replicas::Replicas;
@@ -159,6 +162,11 @@ impl Registry {
         let id = SightingId::of(repository, digest);
         let row: Vec<Sighting> = self.row(&id.key())?.unwrap_or_default();
         Ok(row.iter().find(|known| known.id == id).map(|known| known.time_ms))
+    }
+
+    /// Whether the upstream of a repository serves it without credentials; `None` if that has not been recorded.
+    pub fn visibility(&self, repository: &RepositoryName) -> Result<Option<UpstreamVisibility>, StorageError> {
+        self.row(&keys::visibility(repository))
     }
 
     /// The record of a tag.

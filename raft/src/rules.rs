@@ -330,6 +330,11 @@ impl Rules {
         values_for(&self.collect_untagged, repository).next().or_else(by_retention)
     }
 
+    /// How long a pull keeps a manifest without a tag from being deleted, in milliseconds.
+    pub fn pull_keeps_ms(&self, repository: &RepositoryName) -> u64 {
+        self.history_ms.max(self.untagged_after_ms(repository).unwrap_or(0))
+    }
+
     /// By how much the rules for a repository shorten [`Rules::history_ms`] for deleted manifests, in milliseconds. If
     /// several rules cover the repository, the longest time applies.
     pub(crate) fn history_reduction_ms(&self, repository: &RepositoryName) -> u64 {

@@ -600,6 +600,20 @@ pub(crate) fn sighting() -> Command {
     Command::RecordSighting { repository: "hub/app".parse().expect("a name"), digest: digest("seen") }
 }
 
+pub(crate) fn visibility_and_logout() -> Vec<Command> {
+    let visibility = crate::UpstreamVisibility { source: digest("source"), is_public: true };
+    vec![
+        Command::RecordVisibility { repository: "hub/app".parse().expect("a name"), visibility },
+        Command::EndSession { account: "user:alice".to_owned(), issued_ms: 1_800_000_000_000 },
+    ]
+}
+
+#[test]
+fn visibilities_and_logouts_keep_their_form() {
+    golden("commands-visibility-logout", Kind::Entry, &visibility_and_logout());
+    golden("row-logouts", Kind::Row, &crate::state_machine::logouts::tests::sample());
+}
+
 #[test]
 fn sightings_keep_their_form() {
     golden("command-sighting", Kind::Entry, &sighting());

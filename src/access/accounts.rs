@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::claimed_groups::ClaimedGroups;
 use super::token::Claims;
-use super::{ADMINS, LoginError};
+use super::{ADMINS, LoginError, PrivateCaches};
 use crate::documents::access::{AccessRules, Permission, subjects};
 use crate::documents::account::{Robot, User, account_secret};
 use crate::documents::in_force::InForce;
@@ -89,6 +89,8 @@ pub(super) struct Accounts {
     pub(super) claimed_groups: ClaimedGroups,
     /// `None` if their document is unreadable.
     revocations: Option<Arc<Revocations>>,
+    /// `None` until the accounts have been read.
+    private_caches: Option<PrivateCaches>,
 }
 
 /// Why a client may do something.
@@ -127,14 +129,21 @@ impl Reason {
 
 impl Accounts {
     /// Collects all accounts and rules. Does blocking I/O.
-    pub(super) fn read(documents: &InForce, registry: &Registry, changed: u64) -> Result<Self, StorageError> {
+    pub(super) fn read(
+        documents: &InForce,
+        registry: &Registry,
+        changed: u64,
+        caches: PrivateCaches,
+    ) -> Result<Self, StorageError> {
         let cluster = registry.cluster_id()?.unwrap_or_default();
         let issuers =
             documents.issuers(registry)?.into_iter().map(|issuer| (issuer.revision, issuer.content)).collect();
         let rules = documents.access(registry)?;
         let revocations = documents.revocations(registry)?;
         let claimed_groups = ClaimedGroups::of(&rules);
-        let mut accounts = Self { cluster, changed, issuers, rules, claimed_groups, revocations, ..Self::default() };
+        let private_caches = Some(caches);
+        let mut accounts =
+            Self { cluster, changed, issuers, rules, claimed_groups, revocations, private_caches, ..Self::default() };
         let disabled = registry.disabled_secrets()?;
         for user in documents.users(registry)? {
             accounts.add_user(&user.content, user.revision, &disabled);
@@ -345,7 +354,20 @@ impl Accounts {
             Permission::Pull if holds_scans && rule(Permission::Audit, None).is_none() => Permission::Follow,
             _ => needed,
         };
-        rule(needed, repository).map(Reason::Rule)
+        let number = rule(needed, repository)?;
+        let is_withheld = |repository| self.private_caches.as_ref().is_some_and(|caches| caches.withholds(repository));
+        if needed == Permission::Pull && self.is_stranger(identity) && repository.is_some_and(is_withheld) {
+            let by_name = [identity.name.to_string()];
+            return self.rules.allowing(&by_name, identity.highest(), needed, repository).map(Reason::Rule);
+        }
+        Some(Reason::Rule(number))
+    }
+
+    /// Whether anybody could be this client: it has not logged in, or an issuer that is open to all has put it into no
+    /// group.
+    pub(super) fn is_stranger(&self, identity: &Identity) -> bool {
+        identity.groups.is_empty()
+            && (identity.name.is_empty() || self.issuer_of(&identity.name).is_some_and(Issuer::is_open_to_all))
     }
 
     /// What an access rule says.

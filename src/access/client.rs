@@ -316,6 +316,11 @@ impl Client {
         self.accounts.is_some() && self.name().is_empty()
     }
 
+    /// Whether anybody could be this client, although clients must log in.
+    pub(crate) fn is_stranger(&self) -> bool {
+        self.accounts.as_ref().is_some_and(|accounts| accounts.is_stranger(&self.identity))
+    }
+
     /// Whether everyone may do everything.
     pub(crate) fn is_unrestricted(&self) -> bool {
         self.accounts.is_none()

@@ -22,6 +22,7 @@ mod passes;
 mod password_hints;
 pub(crate) mod passwords;
 mod person;
+mod private_caches;
 mod refusals;
 mod restoring;
 mod robots;
@@ -63,6 +64,7 @@ use login_check::LoginChecks;
 pub(crate) use login_report::{ExplainedLogin, LoginReport, MissedCondition};
 pub(crate) use passes::SESSION_LIFETIME;
 use passwords::Passwords;
+pub(crate) use private_caches::PrivateCaches;
 use refusals::LoginRefusals;
 pub(crate) use restoring::RESTORE_KEY_PREFIX;
 pub(crate) use sign_on::{Callback, SIGN_ON_TIMEOUT};
@@ -168,6 +170,7 @@ struct AccessInner {
     advertise_url: String,
     /// Knows the roles of ServiceAccounts, unless these do not count.
     kubernetes: Option<Kubernetes>,
+    private_caches: PrivateCaches,
     accounts: Mutex<Arc<Accounts>>,
     /// The log index at which these accounts were last compared with the state.
     compared: AtomicU64,
@@ -206,6 +209,7 @@ impl Access {
         secret: ClusterSecret,
         config: &Config,
         kubernetes: Option<Kubernetes>,
+        private_caches: PrivateCaches,
     ) -> Self {
         Self(Arc::new(AccessInner {
             consensus,
@@ -221,6 +225,7 @@ impl Access {
             secrets_dir: config.secrets_dir.clone(),
             advertise_url: config.advertise_url.clone(),
             kubernetes: if config.kubernetes.access_reviews { kubernetes } else { None },
+            private_caches,
             accounts: Mutex::default(),
             compared: AtomicU64::new(0),
             announced: Mutex::default(),
@@ -291,7 +296,8 @@ impl Access {
         };
         let documents = self.0.documents.clone();
         let registry = self.0.consensus.registry().clone();
-        let read = tokio::task::spawn_blocking(move || Accounts::read(&documents, &registry, changed)).await;
+        let caches = self.0.private_caches.clone();
+        let read = tokio::task::spawn_blocking(move || Accounts::read(&documents, &registry, changed, caches)).await;
         let read = Arc::new(read.map_err(|error| StorageError::Corrupt { what: format!("accounts: {error}") })??);
         *self.0.accounts.lock() = read.clone();
         self.0.refusals.forget(|subject| known.revision_of(subject) != read.revision_of(subject));
@@ -475,6 +481,11 @@ impl Access {
         let allowed = kubernetes.allows(&account, needed, repository).await;
         let allowed = allowed.ok_or_else(|| LoginError::Unavailable("the API server of Kubernetes".to_owned()))?;
         Ok(allowed.then_some(Reason::Kubernetes))
+    }
+
+    /// Whether a repository is a cache that the rules for `anonymous` do not reach.
+    pub(crate) fn is_private_cache(&self, repository: &RepositoryName) -> bool {
+        self.0.private_caches.withholds(repository)
     }
 
     /// Why an account or the members of a group may do something. Only `asking` has the groups of its issuer.

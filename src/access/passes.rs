@@ -5,8 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::level;
+use flotilla_raft::{Command, ProposeError, WholeState as _, level};
 use sha2::{Digest as _, Sha256};
+use uuid::Uuid;
 
 use super::accounts::{Accounts, Identity};
 use super::pass::Pass;
@@ -56,11 +57,29 @@ impl Access {
             lacks_groups,
             source: token::source_tag(credential, &self.0.secret.get()),
             revoked_ms: accounts.revoked_ms(&who).ok_or(LoginError::Ended)?,
-            issued_ms: now_ms,
+            issued_ms: self.0.consensus.registry().logouts(&who)?.first_unused_ms(now_ms),
             expires_ms: client.expires_ms.unwrap_or(u64::MAX).min(now_ms + SESSION_LIFETIME.as_millis() as u64),
             who,
         };
         Ok(self.0.secret.get().seal(KeyPurpose::Sessions, accounts.cluster, &pass))
+    }
+
+    /// Ends the session of a client at every node, also for copies of its cookie.
+    ///
+    /// # Errors
+    /// There is no quorum.
+    pub(crate) async fn end_session(&self, client: &Client) -> Result<(), ProposeError> {
+        let consensus = &self.0.consensus;
+        let Some(session) = &client.session else { return Ok(()) };
+        if consensus.level() < level::LOGOUTS {
+            return Ok(());
+        }
+        let command = Command::EndSession { account: session.who.clone(), issued_ms: session.issued_ms };
+        let answer = consensus.propose(Uuid::new_v4(), command).await?;
+        // Apply only refuses a request that has waited for too long.
+        answer.result.map_err(|_| ProposeError::OutcomeUnknown)?;
+        consensus.wait_applied_everywhere(answer.revision).await;
+        Ok(())
     }
 
     /// The person whose session this is, or an anonymous client if it has ended.
@@ -131,6 +150,9 @@ impl Access {
             return Err(LoginError::PersonalTokenExpired(Duration::from_millis(pass.expires_ms)));
         }
         if accounts.revoked_ms(who).is_none_or(|last_ms| last_ms > pass.revoked_ms) {
+            return Err(LoginError::Revoked);
+        }
+        if login == Login::Session && self.0.consensus.registry().logouts(who)?.has_ended(pass.issued_ms) {
             return Err(LoginError::Revoked);
         }
         let identity = match (accounts.account(who), accounts.issuer_of(who)) {

@@ -86,7 +86,7 @@ impl Case {
             is_stale: false,
             refusal: None,
         };
-        let answer = match answer(webhook, &grounds, body)? {
+        let answer = match answer(webhook, super::caller::Caller::ApiServer, &grounds, body)? {
             Reply::BadRequest(reason) => return Ok(json!({ "http_status": 400, "reason": reason })),
             Reply::Review(answer) => answer,
         };

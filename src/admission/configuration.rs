@@ -10,6 +10,7 @@ use k8s_openapi::api::admissionregistration::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement, ObjectMeta};
 
 use super::review::{POD_RESOURCES, TEMPLATES};
+use crate::kubernetes::{KEYED_PIN_WEBHOOK, PIN_WEBHOOK};
 
 /// The name of both configurations.
 const NAME: &str = "flotilla";
@@ -31,6 +32,8 @@ pub(crate) struct Target {
     pub(crate) url: Option<String>,
     /// The certificate authority of the webhooks, in PEM format.
     pub(crate) authority: Vec<u8>,
+    /// The key of the mutating webhook, if it needs one.
+    pub(crate) key: Option<String>,
 }
 
 /// The configurations for built-in kinds and for custom `workloads`, each written as `GROUP/RESOURCE`.
@@ -44,7 +47,7 @@ pub(crate) fn configurations<'a>(
     let metadata =
         || ObjectMeta { name: Some(NAME.into()), annotations: Some(annotations.clone()), ..ObjectMeta::default() };
     let mutate = MutatingWebhook {
-        name: "pin.flotilla.dev".into(),
+        name: PIN_WEBHOOK.into(),
         admission_review_versions: vec!["v1".into()],
         side_effects: "None".into(),
         // If this webhook does not answer, the other one still checks the object.
@@ -57,6 +60,13 @@ pub(crate) fn configurations<'a>(
         rules: Some(rules.clone()),
         ..MutatingWebhook::default()
     };
+    let mut mutating = Vec::new();
+    if let Some(key) = &target.key {
+        let client_config = target.client_config(&format!("/admission/mutate/{key}"));
+        mutating.push(MutatingWebhook { name: KEYED_PIN_WEBHOOK.into(), client_config, ..mutate.clone() });
+    }
+    // During an upgrade or after a rollback, this one reaches the nodes of the previous release.
+    mutating.push(mutate);
     let validate = ValidatingWebhook {
         name: "judge.flotilla.dev".into(),
         admission_review_versions: vec!["v1".into()],
@@ -70,7 +80,7 @@ pub(crate) fn configurations<'a>(
         ..ValidatingWebhook::default()
     };
     (
-        MutatingWebhookConfiguration { metadata: metadata(), webhooks: Some(vec![mutate]) },
+        MutatingWebhookConfiguration { metadata: metadata(), webhooks: Some(mutating) },
         ValidatingWebhookConfiguration { metadata: metadata(), webhooks: Some(vec![validate]) },
     )
 }
@@ -146,6 +156,7 @@ mod tests {
             port: 8443,
             url: None,
             authority: Vec::new(),
+            key: None,
         }
     }
 

@@ -8,6 +8,7 @@
 
 mod answer;
 mod basis;
+mod caller;
 pub(crate) mod cases;
 pub(crate) mod configuration;
 mod decide;
@@ -38,6 +39,7 @@ use crate::cache::Fetcher;
 use crate::documents::in_force::InForce;
 use crate::http::memory::Budget;
 use crate::http::readiness::Readiness;
+use crate::peers::secret::ClusterSecret;
 use crate::process::blocking::blocking;
 use crate::process::config::Config;
 use crate::registry::oci::Oci;
@@ -64,8 +66,8 @@ pub(crate) struct Admission {
     stale: Mutex<Option<(Instant, Instant)>>,
     /// When the last review arrived.
     called: Mutex<Option<Instant>>,
-    /// The address of a caller that `admission.callers` does not name, and when it was refused.
-    refused_caller: Mutex<Option<(String, Instant)>>,
+    callers: caller::SeenCallers,
+    secret: ClusterSecret,
     pub(crate) scan_requests: scan_requests::ScanRequests,
     pub(crate) metrics: metrics::Metrics,
 }
@@ -91,6 +93,7 @@ impl Admission {
         in_force: InForce,
         readiness: Readiness,
         fetcher: Fetcher,
+        secret: ClusterSecret,
     ) -> Self {
         let documents = documents::Documents::new(in_force, config.admission.policies.is_some(), own_names(&config));
         Self {
@@ -103,7 +106,8 @@ impl Admission {
             fetcher,
             stale: Mutex::default(),
             called: Mutex::default(),
-            refused_caller: Mutex::default(),
+            callers: caller::SeenCallers::default(),
+            secret,
             scan_requests: scan_requests::ScanRequests::default(),
             metrics: metrics::Metrics::default(),
         }

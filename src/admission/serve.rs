@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::Admission;
 use super::basis::UNREADABLE;
+use super::caller::Caller;
 use super::lookups::Lookups;
 use super::metrics::{DENIED, Denial, FAILED};
 use super::review::{Head, Review};
@@ -44,10 +45,6 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// A stopping node closes this port after so long without a review, and at the latest after the second time.
 const QUIET_FOR: Duration = Duration::from_secs(1);
 const DRAINED_WITHIN: Duration = Duration::from_secs(5);
-
-/// How often a refused caller is logged, and for how long it is a problem.
-const LOGGED_EVERY: Duration = Duration::from_secs(10);
-const REPORTED_FOR: Duration = Duration::from_secs(10 * 60);
 
 /// The validating webhook.
 pub(crate) async fn validate(admission: Arc<Admission>, request: HttpRequest, payload: web::Payload) -> HttpResponse {
@@ -101,6 +98,9 @@ async fn call(
         Err(refusal) => return refusal,
     };
     admission.metrics.answered(answer.counted.clone(), began.elapsed(), answer.is_stale);
+    if answer.lacks_key {
+        admission.callers.note_unpinned();
+    }
     if answer.counted.decision == DENIED {
         admission.metrics.denied(Denial {
             time: rfc3339(admission.consensus.now_ms()),
@@ -122,9 +122,7 @@ async fn review(
     payload: web::Payload,
 ) -> Result<(Box<WebhookAnswer>, Option<String>), HttpResponse> {
     let began = Instant::now();
-    if let Some(refusal) = admission.refuse_stranger(request) {
-        return Err(refusal);
-    }
+    let caller = admission.caller(request).map_err(|refusal| *refusal)?;
     *admission.called.lock() = Some(began);
     let limit = deadline(query(request, "timeout").as_deref());
     let mut memory = admission.bodies.share();
@@ -135,7 +133,7 @@ async fn review(
         Err(_) => return Err(HttpResponse::RequestTimeout().body("the body did not arrive in time\n")),
     };
     let left = limit.mul_f64(DECIDED_WITHIN).saturating_sub(began.elapsed());
-    let decided = timeout(left, decide(admission, webhook, limit / 4, body.clone(), memory)).await;
+    let decided = timeout(left, decide(admission, webhook, caller, limit / 4, body.clone(), memory)).await;
     let (reply, unavailable) = decided.unwrap_or_else(|_| {
         (without_decision(webhook, &body, "there was no decision within the time limit; retry"), None)
     });
@@ -152,6 +150,7 @@ async fn review(
 async fn decide(
     admission: &Arc<Admission>,
     webhook: Webhook,
+    caller: Caller,
     max_wait: Duration,
     body: Bytes,
     memory: Share,
@@ -167,7 +166,7 @@ async fn decide(
     let decided = blocking(move || {
         // This continues after a timeout, and the body uses memory until it ends.
         let _memory = memory;
-        match admission.on_grounds(is_stale, &lookups, |grounds, _| answer(webhook, grounds, &review)) {
+        match admission.on_grounds(is_stale, &lookups, |grounds, _| answer(webhook, caller, grounds, &review)) {
             Ok(answered) => answered,
             Err(error) => {
                 tracing::error!(%error, "cannot decide a review");
@@ -247,33 +246,6 @@ fn log(answer: &WebhookAnswer, took: Duration) {
 }
 
 impl Admission {
-    /// The response to a caller that `admission.callers` does not name. A review would show it which private images exist.
-    fn refuse_stranger(&self, request: &HttpRequest) -> Option<HttpResponse> {
-        let callers = &self.config.admission.callers;
-        let address = request.peer_addr().map(|peer| peer.ip().to_canonical());
-        if callers.is_empty() || address.is_some_and(|address| callers.iter().any(|network| network.contains(&address)))
-        {
-            return None;
-        }
-        let address = address.map(|address| address.to_string()).unwrap_or_default();
-        let mut refused = self.refused_caller.lock();
-        if refused.as_ref().is_none_or(|(_, at)| at.elapsed() > LOGGED_EVERY) {
-            tracing::warn!(target: "flotilla::admission", address, "refused a review: admission.callers does not name its sender");
-            *refused = Some((address.clone(), Instant::now()));
-        }
-        Some(HttpResponse::Forbidden().body(format!("admission.callers does not name {address}\n")))
-    }
-
-    /// The address of a caller that was refused lately, if no other was accepted. It may be the API server.
-    pub(crate) fn refused_caller(&self) -> Option<String> {
-        let is_called = self.called.lock().is_some_and(|called| called.elapsed() < REPORTED_FOR);
-        if is_called {
-            return None;
-        }
-        let (address, refused_at) = self.refused_caller.lock().clone()?;
-        (refused_at.elapsed() < REPORTED_FOR).then_some(address)
-    }
-
     /// Waits until the API server no longer sends reviews to this stopping node.
     pub(crate) async fn drain(&self) {
         let began = Instant::now();

@@ -6,6 +6,7 @@ use kube::core::admission::{AdmissionResponse, Operation};
 use serde_json::{Value, json};
 
 use super::answer;
+use super::caller::{Caller, hide_digests};
 use super::decide::{Decision, Effect, Facts, Subject, decide, pin};
 use super::metrics::{self, ALLOWED, Answered, DENIED, FAILED, UNREGULATED};
 use super::review::{Head, HeadOfRequest, Pinning, Review, Unreadable};
@@ -59,10 +60,17 @@ pub(crate) struct WebhookAnswer {
     pub(crate) user: String,
     /// Whether the decision may be based on stale data.
     pub(crate) is_stale: bool,
+    /// Whether tags stay unpinned because the caller is unknown.
+    pub(crate) lacks_key: bool,
 }
 
 /// Handles a call.
-pub(crate) fn answer(webhook: Webhook, grounds: &Grounds<'_>, body: &[u8]) -> Result<Reply, StorageError> {
+pub(crate) fn answer(
+    webhook: Webhook,
+    caller: Caller,
+    grounds: &Grounds<'_>,
+    body: &[u8],
+) -> Result<Reply, StorageError> {
     let review = match Review::parse(body, grounds.facts.rules()) {
         Ok(review) => review,
         Err(Unreadable::NoReview(reason)) => return Ok(Reply::BadRequest(reason)),
@@ -87,6 +95,15 @@ pub(crate) fn answer(webhook: Webhook, grounds: &Grounds<'_>, body: &[u8]) -> Re
         Some(refusal) => (refused(webhook, &request.uid, refusal), FAILED, "none"),
         None => judged(webhook, grounds, &request.uid, &subject, review.pinning)?,
     };
+    let mut lacks_key = false;
+    if caller == Caller::Unknown {
+        // The other call, which has the key, comes first. So this one usually finds nothing to pin.
+        lacks_key = response.patch.is_some();
+        if lacks_key {
+            response = answer::allowed(&request.uid);
+        }
+        hide_digests(&mut response, &subject.images);
+    }
     if let Some(place) = missing_template
         && webhook == Webhook::Validate
         && grounds.policies.iter().any(|policy| policy.selects(&subject.namespace))
@@ -115,6 +132,7 @@ pub(crate) fn answer(webhook: Webhook, grounds: &Grounds<'_>, body: &[u8]) -> Re
         name: request.name,
         user: request.user_info.username.unwrap_or_default(),
         is_stale,
+        lacks_key,
     })))
 }
 
@@ -184,6 +202,7 @@ fn unreadable(webhook: Webhook, uid: &str, head: &Head, reason: &str) -> Webhook
         name: String::new(),
         user: String::new(),
         is_stale: false,
+        lacks_key: false,
     }
 }
 

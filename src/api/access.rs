@@ -70,6 +70,7 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
     if let Some(expired) = if_expired(guard, &who) {
         return Ok(expired);
     }
+    let is_private_cache = repository.as_ref().is_some_and(|repository| guard.access().is_private_cache(repository));
     let allowed_for = Vec::from_iter(issuer_groups.iter().flatten().map(|group| Actor::Group(group).to_string()));
     Ok(ExplainedAccess {
         allowed: reason.is_some(),
@@ -89,6 +90,10 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
             }
             None if issuer_groups.is_some() => {
                 format!("no rule allows it by name{near_miss}, or to any group of the issuer")
+            }
+            None if may_audit && who.is_empty() && is_private_cache => {
+                "its upstream is not known to serve it without credentials, and does not have `share_private`"
+                    .to_owned()
             }
             None => format!("no rule of the document access allows it{near_miss}"),
         },

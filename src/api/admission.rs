@@ -1,6 +1,7 @@
-//! The HTTP API that explains admission decisions.
+//! The HTTP API that explains admission decisions, and helps to register the webhooks.
 
 use actix_web::{HttpRequest, HttpResponse, get, web};
+use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
 use crate::admission::explain::Explanation;
@@ -30,4 +31,19 @@ pub(crate) async fn explain_image(node: web::Data<Node>, request: HttpRequest) -
     let namespace = wanted("namespace")?;
     let explanation = explained(&node.admission, namespace, image, wanted("service_account").ok()).await?;
     Ok(at_revision(explanation.revision, Freshness::Current, &explanation))
+}
+
+/// The key of the mutating admission webhook.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct WebhookKey {
+    /// It follows `/admission/mutate/` in the path. Null if the webhook needs none.
+    pub(crate) key: Option<String>,
+}
+
+/// For `flotilla policy webhooks`: returns the key with which an API server gets tags pinned.
+#[cfg_attr(test, utoipa::path(responses((status = 200, body = WebhookKey))))]
+#[get("/api/v1/admission/key")]
+pub(crate) async fn webhook_key(node: web::Data<Node>) -> web::Json<WebhookKey> {
+    web::Json(WebhookKey { key: node.admission.webhook_key() })
 }

@@ -5,7 +5,7 @@
 
 pub(crate) mod access;
 pub(crate) mod account;
-mod admission;
+pub(crate) mod admission;
 pub(crate) mod audit;
 pub(crate) mod blocks;
 pub(crate) mod cluster;
@@ -52,7 +52,7 @@ use routes::Routes;
 
 /// Registers the routes that Flotilla adds to those of the specification. The OpenAPI document describes them.
 pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(admission::explain_image);
+    routes.service(admission::explain_image).service(admission::webhook_key);
     probes::configure(routes);
     cluster::configure(routes);
     routes.service(metrics::metrics_page);

@@ -24,6 +24,7 @@ mod read;
 mod read_repair;
 mod remote;
 mod replication;
+mod room;
 mod targets;
 mod traffic;
 mod verified;
@@ -39,7 +40,7 @@ use flotilla_storage::{BlobStore, Digest, Latency, StorageError};
 use futures::Stream;
 use futures::stream::BoxStream;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, mpsc};
 
 use crate::peers::client::PeerClient;
 use crate::process::blocking::blocking;
@@ -58,6 +59,7 @@ pub(crate) use local_blobs::{Compared, Presence, ScannedBlobs};
 pub(crate) use pieces::{BodyError, Pieces, Transfer};
 pub(crate) use read_repair::DigestGuard;
 pub(crate) use replication::{Redundancy, ReplicaSource, Replication};
+pub(crate) use room::{RoomFor, RoomRequest};
 pub(crate) use traffic::{Meter, Traffic};
 pub(crate) use writer::StagingWriter;
 
@@ -104,12 +106,15 @@ struct BlobsInner {
     /// The digests whose number of copies differs from the configuration.
     replicas: RwLock<Replicas>,
     suspected: broadcast::Sender<Digest>,
+    /// `None` until the cache has started.
+    room_requests: Mutex<Option<mpsc::Sender<RoomRequest>>>,
 }
 
 impl Blobs {
     /// Creates the blobs of a node. `disk` has this node's files, and `peers` reaches the files of the other nodes.
     pub(crate) fn new(consensus: Consensus, disk: BlobStore, config: Arc<Config>, peers: PeerClient) -> Self {
         let inner = BlobsInner {
+            room_requests: Mutex::default(),
             peers,
             // Each of the other nodes may have as many open sessions as this one.
             copies: UploadCopies::new(config.max_uploads.saturating_mul(config.replicas)),

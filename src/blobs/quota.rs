@@ -7,7 +7,7 @@ use flotilla_raft::{Command, Refusal, RepositoryName, WholeState as _, level};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
-use super::Blobs;
+use super::{Blobs, RoomFor};
 use crate::process::blocking::blocking;
 
 /// How many blobs one log entry removes.
@@ -52,6 +52,10 @@ impl Blobs {
             if consensus.registry().link(&oldest_repository, &oldest_blob)?.is_some() {
                 break;
             }
+        }
+        // A cache may share the quota.
+        if consensus.registry().over_quota(&rules, repository, digest, size)?.is_some() {
+            Box::pin(self.wait_for_room(size, RoomFor::Quota(repository.clone(), *digest))).await;
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
 //! Makes room for fetched images where a quota is reached: those that were pulled longest ago are deleted first. They can
-//! be fetched again.
+//! be fetched again. [`super::reserve`] does the same where the disk fills up.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
@@ -16,7 +16,7 @@ use crate::registry::image::ImageGraph;
 use crate::registry::maintenance::InUse;
 
 /// The most images that are found at a time. If their space is not enough, the repositories are read again.
-const FOUND_MAX: usize = 1000;
+pub(super) const FOUND_MAX: usize = 1000;
 
 /// This part of a quota is freed at least, so that not every pull has to look for images.
 const FREED_PART: u64 = 20;
@@ -46,14 +46,25 @@ struct Shortage {
     size: u64,
 }
 
-type Images = HashSet<(RepositoryName, Digest)>;
+pub(super) type Images = HashSet<(RepositoryName, Digest)>;
 
 /// An image that can be deleted. The one that was pulled last is the greatest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Unneeded {
+pub(super) struct Unneeded {
     used_ms: u64,
-    repository: RepositoryName,
-    digest: Digest,
+    pub(super) repository: RepositoryName,
+    pub(super) digest: Digest,
+}
+
+/// Which images to look for.
+#[derive(Default)]
+pub(super) struct EvictionScope {
+    /// Only those below this quota.
+    pub(super) quota: Option<Quota>,
+    /// Not those that name this blob.
+    pub(super) needed: Option<Digest>,
+    /// Not these.
+    pub(super) spared: Images,
 }
 
 impl Fetcher {
@@ -64,13 +75,18 @@ impl Fetcher {
 
     /// Makes sure that a repository may hold `size` bytes more, for the manifest or blob `needed`. Returns whether that is
     /// possible.
-    pub(super) async fn make_room(&self, cached: &Cached, needed: &Digest, size: u64) -> Result<bool, StorageError> {
+    pub(super) async fn make_room(
+        &self,
+        repository: &RepositoryName,
+        needed: &Digest,
+        size: u64,
+    ) -> Result<bool, StorageError> {
         let registry = self.0.consensus.registry();
         let rules = self.0.consensus.rules();
-        let mut quotas: Vec<_> = rules.quotas(&cached.repository).collect();
+        let mut quotas: Vec<_> = rules.quotas(repository).collect();
         // Whatever is deleted for a narrow quota also makes room in the others.
         quotas.sort_by_key(|quota| Reverse((quota.path().len(), quota.folder().is_none(), !quota.covers_own_name())));
-        let full_for = if self.0.maintenance.asks_kubernetes() { FULL_FOR_IN_KUBERNETES } else { FULL_FOR };
+        let full_for = self.full_for();
         for quota in quotas {
             let shortage = Shortage { quota: quota.clone(), needed: *needed, size };
             if !self.lacks(&shortage, size)? {
@@ -86,10 +102,43 @@ impl Fetcher {
                 // The first time stays. Otherwise, frequent pulls would put off the next attempt for ever.
                 full.entry(quota.repositories.clone()).or_insert_with(Instant::now);
                 // The state machine decides whether the blob belongs to a signature.
-                return registry.has_room_for_signature(&rules, &cached.repository, size);
+                return registry.has_room_for_signature(&rules, repository, size);
             }
         }
         Ok(true)
+    }
+
+    /// Makes room for a push, if a cache shares one of the quotas of its repository.
+    pub(super) async fn make_room_for_push(
+        &self,
+        repository: &RepositoryName,
+        needed: &Digest,
+        size: u64,
+    ) -> Result<(), StorageError> {
+        if !self.has_upstreams() {
+            return Ok(());
+        }
+        let fetcher = self.clone();
+        let pushed = repository.clone();
+        let is_shared = blocking(move || {
+            let rules = fetcher.0.consensus.rules();
+            for other in fetcher.0.consensus.registry().walk_repositories() {
+                let other = other?;
+                if rules.quotas(&pushed).any(|quota| quota.covers(&other)) && fetcher.cached(&other)?.is_some() {
+                    return Ok(true);
+                }
+            }
+            Ok::<_, StorageError>(false)
+        });
+        if is_shared.await?? {
+            self.make_room(repository, needed, size).await?;
+        }
+        Ok(())
+    }
+
+    /// How long to wait after nothing could be deleted.
+    pub(super) fn full_for(&self) -> Duration {
+        if self.0.maintenance.asks_kubernetes() { FULL_FOR_IN_KUBERNETES } else { FULL_FOR }
     }
 
     /// Whether `size` bytes more would exceed the quota.
@@ -108,7 +157,8 @@ impl Fetcher {
             is_useful = false;
             let Ok(in_use) = tokio::time::timeout(max_wait, self.in_use()).await else { return Ok(false) };
             let Some(in_use) = in_use else { break };
-            let (images, bytes) = self.unneeded(quota.clone(), *needed, in_use).await?;
+            let scope = EvictionScope { quota: Some(quota.clone()), needed: Some(*needed), spared: Images::new() };
+            let (images, bytes) = self.unneeded(scope, in_use).await?;
             let used = self.0.consensus.registry().used_bytes(quota)?;
             // They would be deleted in vain.
             if images.len() < FOUND_MAX && used.saturating_add(*size) > quota.bytes.saturating_add(bytes) {
@@ -138,32 +188,34 @@ impl Fetcher {
     }
 
     /// `None` if it is not known what runs, so that nothing may be deleted.
-    async fn in_use(&self) -> Option<InUse> {
+    pub(super) async fn in_use(&self) -> Option<InUse> {
         let in_use = self.0.maintenance.recently_in_use().await;
         in_use.inspect_err(|error| tracing::warn!(%error, "cannot make room for images of other registries")).ok()
     }
 
-    /// The fetched images below a quota that were pulled longest ago, oldest first, and their size in bytes. Leaves out those
-    /// that are or may be in use or have an immutable tag or one that somebody set, and those that need `needed`.
-    async fn unneeded(
+    /// The fetched images that were pulled longest ago, oldest first, and their size in bytes. Leaves out those that are or may
+    /// be in use, or have an immutable tag or one that somebody set.
+    pub(super) async fn unneeded(
         &self,
-        quota: Quota,
-        needed: Digest,
+        scope: EvictionScope,
         in_use: InUse,
     ) -> Result<(Vec<Unneeded>, u64), StorageError> {
+        let EvictionScope { quota, needed, spared } = scope;
         let fetcher = self.clone();
         blocking(move || {
             let registry = fetcher.0.consensus.registry();
             let mut oldest = BinaryHeap::new();
             let mut kept = in_use.manifests(registry)?;
+            kept.extend(spared);
             let mut indexes = HashMap::new();
             for repository in registry.walk_repositories() {
                 let repository = &repository?;
-                if quota.covers(repository) && fetcher.cached(repository)?.is_some() {
+                if quota.as_ref().is_none_or(|quota| quota.covers(repository)) && fetcher.cached(repository)?.is_some()
+                {
                     fetcher.keep_tagged(repository, &mut kept)?;
                     let evidence = ImageGraph::new(registry, repository).whole(fetcher.blocked_in(repository)?)?;
                     kept.extend(evidence.into_iter().map(|digest| (repository.clone(), digest)));
-                    fetcher.each_unneeded(repository, &needed, &kept, &mut indexes, |image| {
+                    fetcher.each_unneeded(repository, needed, &kept, &mut indexes, |image| {
                         oldest.push(image);
                         if oldest.len() > FOUND_MAX {
                             oldest.pop();
@@ -236,7 +288,7 @@ impl Fetcher {
     fn each_unneeded(
         &self,
         repository: &RepositoryName,
-        needed: &Digest,
+        needed: Option<Digest>,
         kept: &Images,
         indexes: &mut HashMap<(RepositoryName, Digest), u64>,
         mut each: impl FnMut(Unneeded),
@@ -252,7 +304,8 @@ impl Fetcher {
                 let latest = indexes.entry((repository.clone(), child)).or_default();
                 *latest = used_ms.max(*latest);
             }
-            let is_kept = kept.contains(&(repository.clone(), *digest)) || record.blobs.contains(needed);
+            let is_kept = kept.contains(&(repository.clone(), *digest))
+                || needed.is_some_and(|needed| record.blobs.contains(&needed));
             // An attachment is evicted after its image.
             if is_kept || self.has_subject(repository, images.subject_of(digest)?)? {
                 continue;
@@ -266,7 +319,7 @@ impl Fetcher {
     }
 
     /// Returns whether the image was deleted.
-    async fn evict(&self, Unneeded { repository, digest, .. }: Unneeded) -> bool {
+    pub(super) async fn evict(&self, Unneeded { repository, digest, .. }: Unneeded) -> bool {
         let consensus = &self.0.consensus;
         self.remember_served(&repository, digest).await;
         loop {

@@ -1,9 +1,10 @@
 //! The tags and referrers that an upstream lists. Each node asks for them itself, and remembers them for `fresh_for`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use flotilla_raft::{RepositoryName, Tag};
+use flotilla_raft::{RepositoryName, Tag, paging};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 use futures::future::join_all;
 use quick_cache::Weighter;
@@ -18,6 +19,9 @@ use crate::registry::view::Repository;
 /// The most tags of a repository, and the most referrers of a manifest. Longer lists are partial.
 const TAGS_MAX: usize = 100_000;
 const REFERRERS_MAX: usize = 1000;
+
+/// How many stored tags are read at a time.
+const STORED_PAGE: usize = 500;
 
 /// How many referrers are fetched at a time.
 const FETCHED_AT_ONCE: usize = 4;
@@ -39,26 +43,33 @@ pub(super) struct UpstreamList {
 }
 
 impl UpstreamList {
-    /// Up to `limit` tags after `after`, with those that are stored here if the list is partial; `None` if no tag is known
-    /// then. Does blocking I/O.
+    /// Up to `limit` tags after `after`, with those that were pushed here. If the list is partial, all stored tags are added,
+    /// and the result is `None` if no tag is known. Does blocking I/O.
     pub(super) fn page(
         &self,
         stored: &Repository,
         after: Option<&str>,
         limit: usize,
+        is_pushed: impl Fn(&Tag) -> Result<bool, StorageError>,
     ) -> Result<Option<Vec<String>>, StorageError> {
-        let first = self.names.partition_point(|name| Some(name.as_str()) <= after);
-        let mut page: Vec<_> = self.names[first..].iter().take(limit).cloned().collect();
-        if self.error.is_some() {
-            if self.names.is_empty() && stored.tags(None, 1)?.is_empty() {
-                return Ok(None);
-            }
-            page.extend(stored.tags(after, limit)?.into_iter().map(String::from));
-            page.sort();
-            page.dedup();
-            page.truncate(limit);
+        if self.error.is_some() && self.names.is_empty() && stored.tags(None, 1)?.is_empty() {
+            return Ok(None);
         }
-        Ok(Some(page))
+        let first = self.names.partition_point(|name| Some(name.as_str()) <= after);
+        let mut page = BTreeSet::from_iter(self.names[first..].iter().take(limit).cloned());
+        for tag in paging::rows(|last: Option<&Tag>| stored.tags(last.map(Tag::as_str).or(after), STORED_PAGE)) {
+            let tag = tag?;
+            if page.len() >= limit && page.last().is_none_or(|last| last.as_str() < tag.as_str()) {
+                break;
+            }
+            if self.error.is_some() || is_pushed(&tag)? {
+                page.insert(tag.into());
+            }
+            if page.len() > limit {
+                page.pop_last();
+            }
+        }
+        Ok(Some(page.into_iter().collect()))
     }
 
     fn is_of_node(&self) -> bool {

@@ -6,7 +6,7 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError as _};
 use flotilla_raft::clock::AHEAD_MAX_MS;
 use flotilla_raft::{Condition, ManifestRecord, RepositoryName, Tag, WholeState as _, actor};
-use flotilla_storage::{Algorithm, Digest};
+use flotilla_storage::{Algorithm, Digest, StorageError};
 use quick_cache::sync::Cache;
 use serde::{Deserialize, Serialize};
 
@@ -136,6 +136,9 @@ impl Fetcher {
             Reference::Digest(_) => {}
             Reference::Tag(tag) => {
                 self.check_name_is_not_blocked(cached, tag)?;
+                if self.is_pushed(cached, tag)? {
+                    return Ok(Fetched::default());
+                }
                 let known = self.0.manifests.compared.get(&(cached.repository.clone(), tag.clone()));
                 let lasts = |known: &Compared| known.warning.as_ref().map_or(fresh_for, |_| fresh_for.min(RETRY_EVERY));
                 if let Some(Compared { warning, is_refused, blocked, .. }) =
@@ -162,6 +165,14 @@ impl Fetcher {
         // It continues, so a later request gets the new version.
         let found = tokio::time::timeout(COMPARED_WITHIN, found).await.unwrap_or_else(|_| Err(cached.late()));
         Ok(found.unwrap_or_else(|problem| Fetched::stale(&problem)))
+    }
+
+    /// Whether somebody has pushed a tag, for example before its repository had an upstream. The upstream never moves it.
+    pub(super) fn is_pushed(&self, cached: &Cached, tag: &Tag) -> Result<bool, StorageError> {
+        let registry = self.0.consensus.registry();
+        let Some(record) = registry.tag(&cached.repository, tag)? else { return Ok(false) };
+        // After an undo, a rollback or a restore, only the manifest says where a tag has come from.
+        Ok(!super::follows_upstream(&record.actor) && !registry.is_fetched(&cached.repository, &record.digest)?)
     }
 
     /// A tag whose digest was unknown when it was blocked must not be fetched later.
@@ -288,6 +299,12 @@ impl Fetcher {
             }
             Reference::Digest(_) => None,
         };
+        // This node may know more than the one that has asked. Apply only moves the tag if it still points at `current`.
+        if let Reference::Tag(tag) = reference
+            && self.is_pushed(cached, tag)?
+        {
+            return Ok(Fetched::default());
+        }
         match self.fetch(cached, reference, current).await {
             Err(problem) if current.is_some() => {
                 let registry = cached.upstream.registry();
@@ -362,7 +379,7 @@ impl Fetcher {
             let size = body.len() as u64;
             // A part of an image would be of no use.
             if !self.could_hold(cached, size.saturating_add(document.blob_bytes()))
-                || !self.make_room(cached, &digest, size).await?
+                || !self.make_room(&cached.repository, &digest, size).await?
             {
                 let message = format!("a quota leaves no room for it in {}", cached.repository);
                 return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
@@ -372,7 +389,10 @@ impl Fetcher {
             manifests::store(oci, &cached.repository, tag, digest, media_type, body, ManifestOrigin::Upstream).await
         };
         match actor::on_behalf_of(cached.actor(), kept).await {
-            Ok(()) => Ok(Fetched::default()),
+            Ok(()) => {
+                self.store_answer_soon(cached);
+                Ok(Fetched::default())
+            }
             // Another node has fetched it as well, perhaps a newer version.
             Err(error) if error.status_code() == StatusCode::PRECONDITION_FAILED => Ok(Fetched::default()),
             // A client must not get a version of the tag that the next one will not get.

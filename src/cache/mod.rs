@@ -13,15 +13,18 @@
 mod age;
 mod attestations;
 mod blobs;
+mod blocked;
 pub(crate) mod client;
 mod eviction;
 mod lists;
 mod manifests;
 mod pull;
+mod reserve;
 pub(crate) mod serve;
 mod signatures;
 mod single_flight;
 mod stored;
+mod visibility;
 mod whole;
 
 use std::collections::HashMap;
@@ -33,6 +36,7 @@ use flotilla_raft::{Actor, Consensus, Member, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
 
+use crate::access::PrivateCaches;
 use crate::blobs::{Blobs, placement};
 use crate::cache::client::{Metrics, Observed, RemoteClient, RemoteError, RemoteRepository};
 use crate::documents::in_force::Upstreams;
@@ -49,6 +53,7 @@ use lists::Lists;
 use manifests::Manifests;
 pub(crate) use pull::serve;
 use signatures::FetchedSignatures;
+use visibility::Visibilities;
 
 /// How long clients wait for the upstream if there is a copy that they can have.
 const COMPARED_WITHIN: Duration = Duration::from_secs(3);
@@ -95,6 +100,8 @@ struct FetcherInner {
     attestations: Attestations,
     signatures: FetchedSignatures,
     manifests: Manifests,
+    visibilities: Visibilities,
+    blocked_layers: blocked::BlockedLayers,
     /// The blobs that are on their way. By their repository, too: a client may only see what it could pull there.
     arrivals: Mutex<HashMap<(RepositoryName, Digest), Arrival>>,
 }
@@ -130,7 +137,7 @@ impl Cached {
 }
 
 impl Fetcher {
-    pub(crate) fn new(blobs: Blobs, oci: Arc<Oci>, maintenance: Maintenance) -> Self {
+    pub(crate) fn new(blobs: Blobs, oci: Arc<Oci>, maintenance: Maintenance, private_caches: PrivateCaches) -> Self {
         Self(Arc::new(FetcherInner {
             upstreams: maintenance.documents().upstreams(),
             config: blobs.config().clone(),
@@ -145,12 +152,23 @@ impl Fetcher {
             attestations: Attestations::default(),
             signatures: FetchedSignatures::default(),
             manifests: Manifests::default(),
+            visibilities: Visibilities::new(private_caches),
+            blocked_layers: blocked::BlockedLayers::default(),
             arrivals: Mutex::default(),
         }))
     }
 
-    /// Starts the task that notices when a failing upstream works again.
+    /// Starts the tasks that keep room for pushes, ask which repositories are public, and notice when a failing upstream works
+    /// again.
     pub(crate) fn start(&self, tasks: &flotilla_raft::Tasks) {
+        tasks.spawn("room for pushes", |task| self.clone().keep_reserve(task));
+        tasks.every_within(
+            "public caches",
+            visibility::COMPLETED_EVERY,
+            flotilla_raft::LONG_ROUND,
+            self,
+            |this| async move { this.complete_visibilities().await },
+        );
         tasks.every_within("upstreams", CHECK_EVERY, flotilla_raft::LONG_ROUND, self, |this| async move {
             if !this.outages()?.is_empty() {
                 this.client()?.check_outages().await;

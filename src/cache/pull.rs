@@ -130,6 +130,14 @@ impl CachedPull {
     async fn blob_in_time(self, digest: Digest) -> Result<HttpResponse, HttpError> {
         // Some registries send manifests as blobs, too.
         self.fetcher.0.oci.check_not_blocked(&digest)?;
+        let repository = Repository::of(&self.request)?;
+        repository.prepare_blob(digest).await?;
+        let is_withheld = repository.withholds_blocked_blob(&digest)?
+            || (!repository.may_read_all_blobs()
+                && Box::pin(self.fetcher.is_layer_of_blocked(&self.cached, &digest)).await?);
+        if is_withheld {
+            return Err(HttpError::blob_unknown(&digest));
+        }
         let is_whole = header(&self.request, RANGE).is_none_or(|range| range == "bytes=0-");
         if self.request.method() != Method::GET || !is_whole {
             return self.blob(digest).await;
@@ -178,8 +186,10 @@ impl CachedPull {
         let listing = fetcher.list(cached, None).await;
         let stored = Repository::of(request)?;
         let error = listing.error.clone();
+        let lister = fetcher.clone();
+        let of = cached.clone();
         let response = tags::list_tags_by(&fetcher.0.oci, request, &cached.repository, move |after, limit| {
-            listing.page(&stored, after, limit)
+            listing.page(&stored, after, limit, |tag| lister.is_pushed(&of, tag))
         });
         match (response.await, error) {
             (Err(unknown), Some(error)) if unknown.status_code() == StatusCode::NOT_FOUND && !error.is_missing() => {

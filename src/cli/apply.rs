@@ -40,7 +40,7 @@ const LISTED_MAX: usize = 20;
 /// Apply documents from files: all of them or none. They are settings, policies, signers, blocks, access
 /// rules, retention rules with quotas, issuers, accounts, hooks, and other clusters and sites.
 ///
-/// Each replaces the whole document with its name; other documents only change with --prune. In a terminal, the command asks before
+/// Each replaces the whole document with its name; other documents only change with --prune. The command asks before
 /// it removes immutable tags, quotas, retention rules, access rules, or parts of an enforced policy, before it
 /// stops images that run in Kubernetes from starting again, before it applies retention rules that delete something, before it
 /// replaces what an owner wrote, and before it locks out the account in use.
@@ -66,12 +66,12 @@ pub(super) struct Apply {
     #[arg(long, requires = "config_map", conflicts_with = "file")]
     if_changed: bool,
 
-    /// Only check the documents, without contacting a node
+    /// Only check the documents, without contacting a node. With --diff: only show the differences
     #[arg(long)]
     dry_run: bool,
 
     /// Show the differences to the active documents. They are only applied if you confirm them, or with --yes
-    #[arg(long, conflicts_with = "dry_run")]
+    #[arg(long)]
     diff: bool,
 
     /// Do not ask for confirmation
@@ -146,7 +146,7 @@ impl Apply {
         // The node checks them again, but only this check can name the file in its errors.
         let documents = self.read_all()?;
         let source = self.prune.then(|| self.source(file)).transpose()?;
-        if !self.dry_run {
+        if self.diff || !self.dry_run {
             return api::run(self.in_time(async || self.apply(&documents, source.as_ref()).await));
         }
         if let Some(flaw) = documents.iter().find_map(|document| document.flaw.as_ref()) {
@@ -164,7 +164,7 @@ impl Apply {
         }
         documents.iter().for_each(|document| say(format_args!("{} is valid", document.name)));
         complain(
-            "note: nothing was applied, because --dry-run only checks the files; --diff shows what they would change",
+            "note: nothing was applied, because --dry-run only checks the files; add --diff to see what they would change",
         );
         self.format.report(&json!({ "valid": Vec::from_iter(documents.iter().map(|document| &document.name)) }))
     }
@@ -356,23 +356,18 @@ impl Apply {
         if let Some(refusal) = refusal {
             return Err(refusal);
         }
-        if is_asked && !self.yes {
-            match confirm::ask("Apply this?", self.is_piped()).await? {
-                Some(is_confirmed) => ensure!(is_confirmed, "Nothing was changed"),
-                None if self.diff => {
-                    preview.remove_from(&mut planned);
-                    planned.iter().for_each(tell_warnings);
-                    // On both streams, because a job may keep only one of them.
-                    let names = Vec::from_iter(pending.into_iter().map(|change| change.name));
-                    say(format_args!("NOT applied: {}", listed(&names, LISTED_MAX)));
-                    complain(
-                        "warning: nothing was changed, because without a terminal, --diff only shows the differences: add \
-                         --yes to apply this",
-                    );
-                    return self.format.report(&json!({ "changes": [] }));
-                }
-                None => {}
+        if self.dry_run {
+            preview.remove_from(&mut planned);
+            planned.iter().for_each(tell_warnings);
+            if !pending.is_empty() {
+                let names = Vec::from_iter(pending.into_iter().map(|change| change.name));
+                say(format_args!("NOT applied: {}", listed(&names, LISTED_MAX)));
             }
+            complain("note: nothing was applied, because of --dry-run");
+            return self.format.report(&json!({ "changes": [] }));
+        }
+        if is_asked && !self.yes {
+            self.confirm().await?;
         }
 
         let fill = |request: RequestBuilder| match self.if_match {
@@ -392,6 +387,16 @@ impl Apply {
             retention::warn_of_deletions(&self.node).await;
         }
         Ok(())
+    }
+
+    async fn confirm(&self) -> anyhow::Result<()> {
+        const QUESTION: &str = "Apply this?";
+        const UNCHANGED: &str = "Nothing was changed";
+        if self.is_piped() {
+            confirm::require_after_pipe(QUESTION, UNCHANGED).await
+        } else {
+            confirm::require(QUESTION, UNCHANGED).await
+        }
     }
 
     async fn preview(&self, body: &str) -> ShownPreview {

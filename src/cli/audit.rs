@@ -17,6 +17,7 @@ use crate::values::escape;
 /// Search the audit logs of all nodes, and print who did what.
 ///
 /// It prints the newest 1,000 matching records, and the --until for the next page. Owners get what concerns their teams.
+/// The exit status is 3 if records of the period are missing, for example because a node is down.
 ///
 /// Example: `flotilla audit --changes --repository 'payments/**' --since 7d`
 #[derive(Debug, clap::Args)]
@@ -67,8 +68,7 @@ impl Audit {
         api::run(async {
             let asked = self.asked().await?;
             if self.csv { self.export(asked).await } else { self.print_page(&asked).await }
-        })?;
-        Ok(ExitCode::SUCCESS)
+        })
     }
 
     async fn asked(&self) -> anyhow::Result<AuditQuery> {
@@ -94,7 +94,7 @@ impl Audit {
         Ok(found.completed(asked))
     }
 
-    async fn print_page(&self, asked: &AuditQuery) -> anyhow::Result<()> {
+    async fn print_page(&self, asked: &AuditQuery) -> anyhow::Result<ExitCode> {
         let found = self.search(asked).await?;
         self.query.show(&found, table)?;
         if let Some(until) = &found.next_until {
@@ -102,12 +102,11 @@ impl Audit {
         } else if found.records.is_empty() {
             self.explain_empty();
         }
-        tell_completeness(&found, ToldGaps::default().add(&found));
-        Ok(())
+        Ok(tell_completeness(&found, ToldGaps::default().add(&found)))
     }
 
     /// Prints one page after the other.
-    async fn export(&self, mut asked: AuditQuery) -> anyhow::Result<()> {
+    async fn export(&self, mut asked: AuditQuery) -> anyhow::Result<ExitCode> {
         let mut found = self.search(&asked).await?;
         output::say(CSV_HEADER);
         if found.records.is_empty() && !found.is_cut {
@@ -123,8 +122,7 @@ impl Audit {
             asked.until = found.next_until;
             found = self.search(&asked).await?;
         }
-        tell_completeness(&found, &told.sentences);
-        Ok(())
+        Ok(tell_completeness(&found, &told.sentences))
     }
 
     fn explain_empty(&self) {
@@ -146,7 +144,8 @@ impl Audit {
     }
 }
 
-fn tell_completeness(found: &AuditRecords, gaps: &[String]) {
+/// Says which records are missing, and returns the exit status.
+fn tell_completeness(found: &AuditRecords, gaps: &[String]) -> ExitCode {
     for gap in gaps {
         complain(format_args!("warning: {gap}"));
     }
@@ -157,6 +156,7 @@ fn tell_completeness(found: &AuditRecords, gaps: &[String]) {
         }
         None => complain("warning: this node runs an earlier release, which cannot tell whether records are missing"),
     }
+    input::success_if_complete(gaps.is_empty())
 }
 
 /// The hint for a name without a kind. It never asks a node, so it cannot tell an owner which accounts exist.

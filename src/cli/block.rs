@@ -181,8 +181,7 @@ impl BlockCommand {
             return Ok(ExitCode::SUCCESS);
         }
         if !is_agreed {
-            let answer = confirm::ask("Block it?", false).await?;
-            ensure!(answer.context("Nothing was blocked: add --yes to block this")?, "Nothing was blocked");
+            confirm::require("Block it?", "Nothing was blocked").await?;
             written = Some(self.write(&plan).await?);
         }
         let is_confirmed = written.as_ref().is_some_and(Result::is_ok);

@@ -8,16 +8,17 @@ use anyhow::{Context as _, ensure};
 use reqwest::Method;
 
 use super::api::{self, Node, Query};
-use super::confirm::{Consent, NoQuestion};
+use super::confirm::{self, Consent, NoQuestion};
 use super::data_dir::AtNextStart;
 use super::node::Decommission;
-use super::output::say;
+use super::output::{complain, say};
 use super::reset_time::ResetTime;
 use super::status::Status;
 use crate::api::cluster::ConfirmedMove;
 use crate::api::status::{ClusterStatus, Verdict};
 use crate::kubernetes::Installation;
 use crate::node::cluster::recovery::StartRequest;
+use crate::process::problems::{Problem, ProblemKind};
 
 /// How long a pod may take to start or end, and how often to check.
 const CHANGE_MAX: Duration = Duration::from_secs(300);
@@ -33,10 +34,12 @@ pub(super) enum Cluster {
     Resize(Resize),
     /// Complete the upgrade to a new release now instead of after a day. After that, no node can go back to the previous release
     ///
+    /// It asks first if some clients would lose something.
+    ///
     /// Example: `flotilla cluster upgrade`
     Upgrade {
         #[command(flatten)]
-        _yes: NoQuestion,
+        consent: Consent,
 
         #[command(flatten)]
         node: Node,
@@ -83,10 +86,8 @@ impl Cluster {
                 api::run(super::backup::abandon_restore(&node, consent))?;
                 Ok(ExitCode::SUCCESS)
             }
-            Self::Upgrade { node, .. } => {
-                api::run(async {
-                    node.send(Method::POST, "/api/v1/cluster/upgrade", |request| request).await.map(drop)
-                })?;
+            Self::Upgrade { consent, node } => {
+                api::run(complete_upgrade(&node, consent))?;
                 say(format_args!("The upgrade is complete."));
                 Ok(ExitCode::SUCCESS)
             }
@@ -104,6 +105,20 @@ impl Cluster {
             }
         }
     }
+}
+
+async fn complete_upgrade(node: &Node, consent: Consent) -> anyhow::Result<()> {
+    let (status, _): (ClusterStatus, _) = node.get("/api/v1/cluster").await?;
+    let mut effects = status.problems;
+    // The problem without a subject is the upgrade itself.
+    effects.retain(|problem| problem.name == ProblemKind::UpgradeWaiting.name() && !problem.subject.is_empty());
+    for Problem { message, remedy, .. } in &effects {
+        complain(format_args!("warning: {message}. {remedy}"));
+    }
+    if !effects.is_empty() && !consent.yes {
+        confirm::require("Complete the upgrade?", "Nothing was changed").await?;
+    }
+    node.send(Method::POST, "/api/v1/cluster/upgrade", |request| request).await.map(drop)
 }
 
 async fn confirm_move(query: Query) -> anyhow::Result<()> {

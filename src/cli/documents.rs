@@ -376,7 +376,7 @@ impl Rollback {
                 return self.format.report(&json!({ "changes": [] }));
             }
             if (removes || has_risk || stops || preview.needs_confirmation()) && !self.yes {
-                ensure!(confirm::ask("Restore it?", false).await? != Some(false), "Nothing was changed");
+                confirm::require("Restore it?", "Nothing was changed").await?;
             }
             let fill = |request: RequestBuilder| {
                 let request = reviving(request.json(&DocumentRollback { revision: to }), self.revive_secrets);
@@ -448,7 +448,7 @@ impl Delete {
                 return self.format.report(&json!({ "changes": [] }));
             }
             if (removes || is_cluster || has_risk || stops || preview.needs_confirmation()) && !self.yes {
-                ensure!(confirm::ask("Delete it?", false).await? != Some(false), "Nothing was changed");
+                confirm::require("Delete it?", "Nothing was changed").await?;
             }
             show_changes_after(&preview, self.node.send(Method::DELETE, &path, |request| request).await?, self.format)
                 .await

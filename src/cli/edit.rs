@@ -93,7 +93,7 @@ impl Edit {
             if error.is::<EditConflict>() {
                 bail!("your text is in {path}: run `flotilla edit {}` again, and repeat your change", self.document);
             }
-            if self.yes || !matches!(api::run(confirm::ask("Edit it again?", false)), Ok(Some(true))) {
+            if self.yes || !matches!(api::run(confirm::offer("Edit it again?")), Ok(true)) {
                 let apply = format!("apply it with `flotilla apply --if-match {revision} -f {path}`");
                 ensure!(!error.is::<NoAnswer>(), NoAnswer(format!("your text is kept: {apply}")));
                 bail!("your text is kept: correct the file, then {apply}");
@@ -157,7 +157,7 @@ impl Edit {
             self.document
         ));
         if !self.yes {
-            ensure!(api::run(confirm::ask("Edit it here?", false))? != Some(false), "Nothing was changed");
+            api::run(confirm::require("Edit it here?", "Nothing was changed"))?;
         }
         Ok(())
     }

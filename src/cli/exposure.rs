@@ -1,9 +1,12 @@
 //! `flotilla running --cve`, `--package` and `--severity`: which images that run are affected.
 
+use std::process::ExitCode;
+
 use reqwest::{Method, RequestBuilder};
 
 use super::api::{self, Query};
 use super::image_names::accepted;
+use super::input::success_if_complete;
 use super::inspect::made;
 use super::output::table;
 use crate::admission::workloads::{ExposedImage, Exposure};
@@ -14,7 +17,7 @@ use crate::trust::scans::Question;
 const UNKNOWN_MAX: usize = 20;
 
 /// Asks a node, and prints its answer.
-pub(super) async fn search(query: &Query, question: &Question, cluster: Option<&str>) -> anyhow::Result<()> {
+pub(super) async fn search(query: &Query, question: &Question, cluster: Option<&str>) -> anyhow::Result<ExitCode> {
     let parameter = match question {
         Question::Vulnerability(id) => ("cve", id.clone()),
         Question::Package(..) => ("package", question.to_string()),
@@ -27,7 +30,8 @@ pub(super) async fn search(query: &Query, question: &Question, cluster: Option<&
     query.show(&found, |found: &Exposure| {
         let tables = [affected(found, question), unknown(found)].into_iter().flatten();
         Vec::from_iter(tables.chain([found.summary(question).join("\n")])).join("\n\n")
-    })
+    })?;
+    Ok(success_if_complete(found.warnings.is_empty()))
 }
 
 fn name(one: &ExposedImage) -> String {

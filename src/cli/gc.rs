@@ -8,6 +8,7 @@ use reqwest::Method;
 use super::api::{self, Query};
 use super::confirm::NoQuestion;
 use super::image_names::{self, Digestible};
+use super::input::success_if_complete;
 use super::output::{counted, table, time};
 use crate::api::gc::{
     DeletionPause, DigestUse, GcCandidate, GcPlan, GcReport, UntaggedDeleter, UntaggedImages, Unused,
@@ -60,29 +61,29 @@ impl Gc {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(async {
             match self {
-                Self::Plan(query) => query.print(Method::GET, PLAN, plan).await.map(drop),
-                Self::Run { dry_run: true, query, .. } => query.print(Method::GET, PLAN, what_is_due).await.map(drop),
-                Self::Run { dry_run: false, query, .. } => collect(&query).await,
+                Self::Plan(query) => drop(query.print(Method::GET, PLAN, plan).await?),
+                Self::Run { dry_run: true, query, .. } => drop(query.print(Method::GET, PLAN, what_is_due).await?),
+                Self::Run { dry_run: false, query, .. } => return collect(&query).await,
                 Self::Explain(Explain { digest, query }) => {
                     let path = format!("/api/v1/gc/blobs/{}", digest.digest(&query.node).await?);
-                    query.print(Method::GET, &path, |found| explanation(found).join("\n")).await.map(drop)
+                    query.print(Method::GET, &path, |found| explanation(found).join("\n")).await?;
                 }
             }
-        })?;
-        Ok(ExitCode::SUCCESS)
+            Ok(ExitCode::SUCCESS)
+        })
     }
 }
 
-async fn collect(query: &Query) -> anyhow::Result<()> {
+async fn collect(query: &Query) -> anyhow::Result<ExitCode> {
     let done = query.print(Method::POST, "/api/v1/gc/run", report).await?;
-    if query.json || done.bytes > 0 {
-        return Ok(());
-    }
     // The collection has succeeded, also if there is no explanation.
-    match query.node.get::<GcPlan>(PLAN).await {
-        Ok((left, _)) => query.show(&left, what_stays),
-        Err(_) => Ok(()),
+    if !query.json
+        && done.bytes == 0
+        && let Ok((left, _)) = query.node.get::<GcPlan>(PLAN).await
+    {
+        query.show(&left, what_stays)?;
     }
+    Ok(success_if_complete(done.untagged_error.is_none()))
 }
 
 fn plan(plan: &GcPlan) -> String {
@@ -119,8 +120,8 @@ fn what_is_due(plan: &GcPlan) -> String {
     if !repositories.is_empty() {
         let more = if repositories.len() > SHOWN_MAX { ", …" } else { "" };
         lines.push(format!(
-            "This run would delete images without a tag in {}{more}, unless they run, are blocked or are kept by \
-             `keep_pulled`.",
+            "This run would delete images without a tag in {}{more}, unless they run, are blocked or were pulled \
+             recently.",
             repositories[..repositories.len().min(SHOWN_MAX)].join(", ")
         ));
     }
@@ -178,7 +179,7 @@ fn untagged_table(untagged: &UntaggedImages) -> String {
         let deleted = match one.deleted_by {
             UntaggedDeleter::Rule => format!("from {} on", time(one.due_at.as_deref().unwrap_or_default())),
             UntaggedDeleter::Source => "by the site that it follows".to_owned(),
-            UntaggedDeleter::Eviction => "when the cache reaches a quota".to_owned(),
+            UntaggedDeleter::Eviction => "when the cache needs room".to_owned(),
             UntaggedDeleter::Nothing => "never: no rule".to_owned(),
         };
         table.add_row([one.repository.clone(), one.images.to_string(), ByteSize(one.bytes).to_string(), deleted]);
@@ -201,7 +202,7 @@ fn untagged_notes(untagged: &UntaggedImages) -> Vec<String> {
     }
     if let Some(first) = untagged.repositories.iter().filter_map(|one| one.due_at.as_deref()).min() {
         lines.push(format!(
-            "Rules delete such images from {} on, unless they run, are blocked or are kept by `keep_pulled`.",
+            "Rules delete such images from {} on, unless they run, are blocked or were pulled recently.",
             time(first)
         ));
     }
@@ -267,7 +268,7 @@ fn explanation(found: &DigestUse) -> Vec<String> {
         match &place.untagged_due_at {
             Some(due_at) => lines.push(format!(
                 "deleted from {name} after {}: a manifest without a tag. It stays for as long as it runs, is blocked or is \
-                 kept by `keep_pulled`",
+                 being pulled",
                 time(due_at)
             )),
             None if place.is_untagged => {

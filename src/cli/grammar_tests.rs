@@ -141,7 +141,9 @@ fn whatever_asks_for_confirmation_reads_the_option_yes() {
         let code = fs::read_to_string(&path).unwrap();
         // `login` asks for a name, and the other two define the functions.
         let is_exempt = ["login.rs", "confirm.rs", "output.rs"].iter().any(|file| path.ends_with(file));
-        if !is_exempt && (code.contains("confirm::ask(") || code.contains("prompt(")) {
+        if !is_exempt
+            && (code.contains("confirm::require") || code.contains("confirm::offer(") || code.contains("prompt("))
+        {
             asking += 1;
             if !code.contains(".yes") {
                 mistakes.push(path.display().to_string());

@@ -15,6 +15,14 @@ use crate::values::timestamp::{now, rfc3339};
 /// Exit status for invalid arguments or configuration, as in clap.
 pub(super) const EXIT_USAGE: u8 = 2;
 
+/// Exit status for a result that lacks something, although the command has done all that it could.
+const EXIT_INCOMPLETE: u8 = 3;
+
+/// The exit status of a command that has printed a result.
+pub(super) fn success_if_complete(is_complete: bool) -> ExitCode {
+    if is_complete { ExitCode::SUCCESS } else { ExitCode::from(EXIT_INCOMPLETE) }
+}
+
 /// Loads the configuration, or prints the error and returns the exit status.
 pub(super) fn load(flags: &Flags) -> Result<Loaded, ExitCode> {
     Loaded::load(flags, std::env::vars_os()).map_err(|refused| {

@@ -1,6 +1,5 @@
 //! `flotilla cluster reset-time`: the way back after the nodes have run with a date in the future.
 
-use anyhow::{Context as _, ensure};
 use reqwest::Method;
 
 use super::api::{LONG_TIMEOUT, Query};
@@ -36,9 +35,7 @@ impl ResetTime {
         }
         if !self.consent.yes {
             complain(format_args!("{}", describe(&self.send(true).await?)));
-            let answer = confirm::ask("Is the date of the nodes right?", false).await?;
-            let is_confirmed = answer.context("Nothing was changed: add --yes if the date of the nodes is right")?;
-            ensure!(is_confirmed, "Nothing was changed");
+            confirm::require("Is the date of the nodes right?", "Nothing was changed").await?;
         }
         self.query.show(&self.send(false).await?, describe)
     }

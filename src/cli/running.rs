@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use reqwest::{Method, StatusCode};
 
 use super::api::{self, Query};
+use super::input::success_if_complete;
 use super::output::{complain, table};
 use super::{exposure, reporter};
 use crate::admission::workloads::{RunningImage, RunningImages};
@@ -20,6 +21,8 @@ use crate::values::registry_host::registry_of;
 /// policies admit it.
 ///
 /// With --cve, --package or --severity, searches the scans and SBOMs of these images instead, and says which images have none.
+///
+/// The exit status is 3 if a cluster is missing from the result.
 ///
 /// Example: `flotilla running`
 #[derive(Debug, clap::Args)]
@@ -57,8 +60,7 @@ pub(super) struct RunningCommand {
 impl RunningCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         if let Some(question) = self.cve.as_ref().or(self.package.as_ref()).or(self.severity.as_ref()) {
-            return api::run(exposure::search(&self.query, question, self.cluster.as_deref()))
-                .map(|()| ExitCode::SUCCESS);
+            return api::run(exposure::search(&self.query, question, self.cluster.as_deref()));
         }
         api::run(async {
             let (mut is_complete, fetched) =
@@ -81,7 +83,7 @@ impl RunningCommand {
                 );
             }
             self.query.show(&found, text)?;
-            Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+            Ok(if is_complete { success_if_complete(found.warnings.is_empty()) } else { ExitCode::FAILURE })
         })
     }
 

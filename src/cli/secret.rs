@@ -3,6 +3,9 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::Context as _;
+use rustix::fs::{FileType, Mode};
+
 use super::api::{ConfiguredNode, SECRET_FILE};
 use super::output::say_lines;
 use crate::peers::secret;
@@ -13,9 +16,9 @@ pub(super) enum SecretCommand {
     New(New),
 }
 
-/// Print a new cluster secret.
+/// Print a new cluster secret. If the output goes to a file, only its owner can read that file afterwards.
 ///
-/// Example: `(umask 077; flotilla secret new > cluster.secret)`
+/// Example: `flotilla secret new > cluster.secret`
 ///
 /// Use the same file on every node (`secret_file`). Anyone who has it can read and change everything. It contains a
 /// secret line and a certificate authority. A rotation needs a new secret line: `flotilla secret new | head -n 1`.
@@ -41,9 +44,19 @@ pub(super) struct Ca {
 impl SecretCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let Self::New(New { names }) = self;
+        make_output_private().context("cannot make the file private")?;
         say_lines(secret::generate(&names)?.trim_end());
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// A shell creates the file of `> FILE` with the user's umask, which usually lets everybody read it.
+fn make_output_private() -> rustix::io::Result<()> {
+    let output = std::io::stdout();
+    if FileType::from_raw_mode(rustix::fs::fstat(&output)?.st_mode) == FileType::RegularFile {
+        rustix::fs::fchmod(&output, Mode::RUSR | Mode::WUSR)?;
+    }
+    Ok(())
 }
 
 impl Ca {

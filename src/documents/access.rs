@@ -198,7 +198,12 @@ impl AccessRules {
             rules.iter().filter_map(move |rule| {
                 let within = rule.repositories.iter().filter(|glob| default.allows(part, glob.as_str()));
                 let repositories: Vec<_> = within.cloned().collect();
-                (!repositories.is_empty()).then(|| Rule { repositories, team: part.name.clone(), ..rule.clone() })
+                let mut who = rule.who.clone();
+                if part.name.as_deref().and_then(|name| default.teams.get(name)).is_some_and(Team::must_stay_private) {
+                    who.remove(ANONYMOUS);
+                }
+                let has_effect = !repositories.is_empty() && !who.is_empty();
+                has_effect.then(|| Rule { who, repositories, team: part.name.clone(), ..rule.clone() })
             })
         });
         let for_owners = default.teams.iter().filter_map(Rule::for_owners);

@@ -207,6 +207,22 @@ impl Robot {
 }
 
 impl RobotToken {
+    /// Whether a version of a robot's document has this token.
+    pub(crate) fn is_in(&self, text: &str) -> bool {
+        Robot::parse(text).is_ok_and(|robot| robot.tokens.contains(self))
+    }
+
+    /// For how long the token was made, if it was first stored at `stored_at`, since the Unix epoch. `None` if it never
+    /// expires, or had expired by then.
+    pub(crate) fn lifetime(&self, stored_at: Duration) -> Option<Duration> {
+        let left = self.expires_at()?.checked_sub(stored_at)?;
+        // It was stored a little after it was made. Without the rounding, each rotation would shorten the lifetime.
+        let unit_s = [24 * 60 * 60, 60 * 60, 60].into_iter().find(|unit_s| left.as_secs() >= *unit_s).unwrap_or(1);
+        let units = (left.as_secs() + unit_s / 2 + 1) / unit_s;
+        let rounded = Duration::from_secs(units * unit_s);
+        Some(if rounded.abs_diff(left) <= left / 20 || unit_s == 1 { rounded } else { left })
+    }
+
     pub(crate) fn hash(&self) -> Option<[u8; 32]> {
         let mut hash = [0; 32];
         hex::decode_to_slice(&self.sha256, &mut hash).ok().map(|()| hash)

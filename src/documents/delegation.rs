@@ -88,6 +88,9 @@ impl Part {
         for team in self.teams.iter() {
             let paths = |kind| Vec::from_iter(team.paths.iter().map(|path| format!("{kind}/{}:{path}", team.name)));
             references.define("path", &paths(kind));
+            if team.must_stay_private() {
+                references.define("private", [&format!("{kind}/{}", team.name)]);
+            }
             if let Some(owners) = &team.owners {
                 level = level::TEAMS;
                 references.define("path", &paths(DocumentKind::Retention));

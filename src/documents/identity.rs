@@ -6,29 +6,14 @@ use std::sync::Arc;
 use flotilla_raft::rules::GlobMatcher;
 use flotilla_storage::{Algorithm, Digest};
 
+use super::strangers::{self, GITLAB, excludes};
 use crate::values::patterns::compile_pattern;
 use crate::values::sigstore::{CLAIMS, GITHUB, SigningCertificate, TrustedRoot};
-use crate::values::witness;
 
 /// The claims that say who called a workflow.
 const CALLERS: [&str; 4] = ["repository", "repository_id", "owner", "owner_id"];
 
 const WILDCARDS: [char; 3] = ['*', '?', '['];
-
-/// The issuer of the jobs on gitlab.com.
-const GITLAB: &str = "https://gitlab.com";
-
-// What the certificates of a made-up stranger say, as regular expressions. The stranger's name contains the byte 1, which only
-// a wildcard matches. Everything else is open, because strangers can copy the names of repositories, files and branches.
-
-/// The URL of a stranger's account, or of anything in it.
-const STRANGERS_URL: &str = r"https://[^/]+/[^/]*\x01.*";
-
-/// The id of a stranger's account or repository.
-const STRANGERS_ID: &str = r"[0-9]*\x01[0-9]*";
-
-/// An e-mail address in a stranger's domain: the name is in one of its last two labels.
-const STRANGERS_ADDRESS: &str = r"[^@/]+@[a-z0-9.-]*(\x01[a-z0-9-]*\.[a-z]+|\.[a-z]*\x01[a-z]*)";
 
 /// Who may make keyless signatures.
 #[derive(Debug)]
@@ -91,19 +76,15 @@ impl KeylessIdentity {
     /// Why a stranger could sign as this identity, beginning with the field. This is no error of [`Self::new`], because
     /// earlier releases accepted such signers, and a stored one stays in force.
     pub(super) fn flaw(&self) -> Option<String> {
-        // A pattern that is too complex to search may match anything.
-        let excludes = |pattern: &GlobMatcher, stranger: &str| {
-            !pattern.as_str().contains(WILDCARDS) || witness::overlaps(pattern, stranger) == Some(false)
-        };
         let mut callers = self.claims.iter().filter(|(name, _)| CALLERS.contains(&name.as_str()));
-        if callers.any(|(name, it)| excludes(it, if name.ends_with("_id") { STRANGERS_ID } else { STRANGERS_URL })) {
+        if callers.any(|(name, it)| excludes(it, if name.ends_with("_id") { strangers::ID } else { strangers::URL })) {
             return None;
         }
         let flaw = if is_github(&self.issuer) {
             "claims: other owners match them, too: write each owner without wildcards, or add `owner_id`"
-        } else if self.issuer == GITLAB && !excludes(&self.identity, STRANGERS_URL) {
+        } else if self.issuer == GITLAB && !excludes(&self.identity, strangers::URL) {
             "identity: other groups on gitlab.com match it, too: begin it with https://gitlab.com/GROUP/"
-        } else if self.issuer != GITLAB && !excludes(&self.identity, STRANGERS_ADDRESS) {
+        } else if self.issuer != GITLAB && !excludes(&self.identity, strangers::ADDRESS) {
             "identity: addresses in other domains match it, too: end it with your domain, as in *@example.com"
         } else {
             return None;

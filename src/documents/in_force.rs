@@ -216,7 +216,9 @@ impl InForce {
     pub(crate) fn flaws(&self, registry: &Registry) -> Result<Vec<(DocumentName, String)>, StorageError> {
         let reviews = self.reviews(registry)?;
         let defined = Defined::by(reviews.values().map(|review| &review.references));
-        let flaw = |review: DocumentReview| review.flaw.or_else(|| defined.flaw(&review.references));
+        let flaw = |DocumentReview { flaw, references }: DocumentReview| {
+            flaw.or_else(|| defined.flaw(&references)).or_else(|| defined.without_public(&references))
+        };
         Ok(reviews.into_iter().filter_map(|(name, review)| Some((name, flaw(review)?))).collect())
     }
 

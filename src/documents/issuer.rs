@@ -16,6 +16,7 @@ use super::account::{check_name, is_name};
 use super::claims::{EMAIL, Mismatch, TrustedClaims};
 #[cfg(test)]
 use super::stand_ins;
+use super::strangers::PublicIssuer;
 use super::{InvalidDocument, authorities, yaml};
 use crate::values::patterns::compile_pattern;
 use crate::values::syntax::{or_empty, present};
@@ -55,7 +56,8 @@ pub(super) struct Written {
     #[serde(default = "subject")]
     #[cfg_attr(test, schema(default = subject))]
     username: String,
-    /// The groups that clients belong to, depending on their claims.
+    /// The groups that clients belong to, depending on their claims. At a public issuer such as GitHub Actions, each must
+    /// name an owner.
     #[serde(default, deserialize_with = "or_empty")]
     groups: Vec<WrittenGroup>,
     /// A claim whose values are groups, such as `groups`. Access rules refer to them as `group:ISSUER/NAME`. Changing this
@@ -130,6 +132,8 @@ pub(crate) struct Issuer {
     pub(crate) groups_claim: Option<String>,
     /// `None` if people cannot log in with a browser.
     pub(crate) login: Option<BrowserLogin>,
+    /// Which group of the document strangers would be in. Such groups are left out, so they have no members.
+    pub(super) flaw: Option<String>,
 }
 
 /// How people log in at an issuer.
@@ -181,7 +185,36 @@ impl Issuer {
         });
         let login = login.map(WrittenLogin::checked).transpose();
         let login = login.map_err(|reason| InvalidDocument(format!("login.{reason}")))?;
-        Ok(Self { groups: groups.collect::<Result<_, _>>()?, name, url, audience, ca, username, groups_claim, login })
+        let groups = groups.collect::<Result<_, _>>()?;
+        let mut issuer = Self { groups, name, url, audience, ca, username, groups_claim, login, flaw: None };
+        issuer.drop_groups_of_strangers();
+        Ok(issuer)
+    }
+
+    /// Whether anybody can get a token there.
+    pub(crate) fn is_open_to_all(&self) -> bool {
+        PublicIssuer::at(&self.url).is_some()
+    }
+
+    fn drop_groups_of_strangers(&mut self) {
+        let Some(public) = PublicIssuer::at(&self.url) else { return };
+        let mut flaws = Vec::new();
+        for (number, (name, conditions)) in std::mem::take(&mut self.groups).into_iter().enumerate() {
+            if conditions.iter().any(|(claim, pattern)| public.excludes_strangers(claim, pattern)) {
+                self.groups.push((name, conditions));
+            } else {
+                let advice = public.advice;
+                flaws.push(format!(
+                    "groups[{number}].claims: strangers can match them, so they put nobody into {name}: {advice}"
+                ));
+            }
+        }
+        if let Some(claim) = self.groups_claim.take_if(|claim| !public.names_owner(claim)) {
+            flaws.push(format!(
+                "groups_claim: strangers can choose their `{claim}`, so it gives no groups: use `groups`"
+            ));
+        }
+        self.flaw = flaws.into_iter().next();
     }
 
     /// The full name of a client with these claims, such as `user:corp/alice`.
@@ -455,7 +488,7 @@ mod tests {
 
     const GITHUB: &str = "kind: issuer
 name: github
-url: https://token.actions.githubusercontent.com
+url: https://github.example.net/_services/token
 audience: registry.example.com
 groups:
 - {name: payments-ci, claims: {repository: acme/payments, ref: 'refs/heads/**'}}
@@ -533,7 +566,7 @@ groups:
         for (old, new, said) in [
             ("github\n", "a/b\n", "name: "),
             ("groups:", "ca: /etc/ca.crt\ngroups:", "ca: "),
-            ("https://token", "http://token", "url: expected https"),
+            ("https://github", "http://github", "url: expected https"),
             ("registry.example.com", "''", "audience: "),
             ("{repository: acme/payments, ref: 'refs/heads/**'}", "{}", "groups[0].claims: name 1 to"),
             ("refs/heads/**", "refs/heads**", "groups[0].claims.ref: ** must be"),

@@ -65,6 +65,7 @@ mod spelling;
 mod split;
 #[cfg(test)]
 mod stand_ins;
+mod strangers;
 pub(crate) mod team_review;
 pub(crate) mod teams;
 mod unknown_authority;
@@ -246,6 +247,7 @@ impl Document {
                 let issuer = Issuer::parse(padded).map_err(|invalid| at(&invalid))?;
                 let is_discovery = issuer.url.ends_with("/.well-known/openid-configuration");
                 flaw = is_discovery.then(|| "url: leave out /.well-known/openid-configuration".to_owned());
+                flaw = flaw.or_else(|| issuer.flaw.clone());
                 level = if issuer.login.is_some() { level::SIGN_ON } else { level };
                 warnings = issuer.warnings();
                 references.define("issuer", [&issuer.name]);

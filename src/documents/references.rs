@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_raft::actor::ANONYMOUS;
 use flotilla_raft::{Actor, DocumentKind, DocumentName, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 
@@ -27,7 +28,8 @@ const SUGGESTION: &str = "; did you mean ";
 pub(crate) struct References {
     /// `user:NAME`, `robot:NAME`, `group:NAME`, `issuer:NAME`, `signer:NAME`, and `registry:NAME` for each name of this registry,
     /// `login:NAME`, `groups-claim:NAME` and `email:NAME` for each issuer with `login`, with `groups_claim` and with
-    /// `username: email`, `cache:PATTERN` for each upstream, and `path:DOCUMENT:PATH` for each delegation.
+    /// `username: email`, `cache:PATTERN` for each upstream, `path:DOCUMENT:PATH` for each delegation, and
+    /// `private:DOCUMENT` for each one with owners that lacks `public: true`.
     defines: Vec<String>,
     /// The clients in access rules and the signers in policies, each after its place.
     pub(super) clients: Vec<(String, String)>,
@@ -145,6 +147,7 @@ impl Defined {
         references
             .with_registry(is_own)
             .chain(self.outside_paths(references))
+            .chain(self.without_public(references))
             .chain(clients)
             .take(WARNINGS_MAX)
             .collect()
@@ -206,6 +209,15 @@ impl Defined {
         outside
             .map(|(place, it)| format!("{place}: {it:?} has no effect, because it does not begin with {first}/"))
             .collect()
+    }
+
+    /// Why `anonymous` has no effect in the document of a team, if it is there.
+    pub(super) fn without_public(&self, references: &References) -> Option<String> {
+        let document = references.delegated.as_ref()?;
+        let (place, _) = references.clients.iter().find(|(_, client)| client == ANONYMOUS)?;
+        self.0.contains(&format!("private:{document}")).then(|| {
+            format!("{place}: anonymous has no effect, because the delegation has `owners`, but not `public: true`")
+        })
     }
 
     /// Why an issuer that exists can give nobody this name or this group.

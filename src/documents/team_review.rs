@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_raft::actor::ANONYMOUS;
 use flotilla_raft::rules::Quota;
 use flotilla_raft::{Actor, DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
@@ -159,7 +158,7 @@ impl<'a> TeamReview<'a> {
 
     fn warn_of_former_teams(&self, warnings: &mut Vec<String>) -> Result<(), StorageError> {
         let retention = delegation::of_retention(&self.retention_after, &self.after);
-        for Team { name, owners, may_publish, .. } in self.before.iter() {
+        for Team { name, owners, .. } in self.before.iter() {
             let now = self.after.get(name);
             if let (None, Some(robots)) = (now, self.robots_of(name)) {
                 warnings.push(format!("the delegation {name} is gone, so its robots can no longer log in: {robots}"));
@@ -170,13 +169,6 @@ impl<'a> TeamReview<'a> {
                     "retention/{name} no longer has any effect, so other rules may delete what it kept. `owners: []` keeps it \
                      active without owners"
                 ));
-            }
-            if *may_publish
-                && now.is_some_and(|team| !team.may_publish)
-                && let Some(Ok(rules)) = self.kept(DocumentKind::Access, name)?.as_deref().map(AccessRules::parse)
-                && !rules.granted(&[ANONYMOUS.to_owned()]).is_empty()
-            {
-                warnings.push(format!("what access/{name} has made public stays so: remove `anonymous` there"));
             }
         }
         Ok(())

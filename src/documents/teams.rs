@@ -80,6 +80,13 @@ impl From<Team> for Teams {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Teams(BTreeMap<String, Arc<Team>>);
 
+impl Team {
+    /// Whether `anonymous` has no effect in its access document. Owners can write that document, so they need `public: true`.
+    pub(super) fn must_stay_private(&self) -> bool {
+        self.owners.is_some() && !self.may_publish
+    }
+}
+
 impl Teams {
     /// The team with this name.
     pub(crate) fn get(&self, name: &str) -> Option<&Team> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use flotilla_raft::rules::{MissingContent, MissingContentRule};
 use flotilla_raft::{RepositoryName, level};
-use flotilla_storage::Digest;
+use flotilla_storage::{Algorithm, Digest};
 use reqwest::Url;
 use serde::Deserialize;
 
@@ -33,6 +33,7 @@ pub(crate) struct Upstream {
     login_url: Option<Result<Url, String>>,
     storage_hosts: Vec<Result<HostAndPort, String>>,
     pub(crate) credentials: Option<PathBuf>,
+    share_private: Option<bool>,
     pub(crate) fresh_for: Duration,
     pub(crate) ca: Option<String>,
     pub(crate) min_age: Duration,
@@ -97,6 +98,10 @@ pub(super) struct WrittenUpstream {
     /// same content. Without this, pulls are anonymous.
     #[cfg_attr(test, schema(value_type = Option<String>))]
     credentials: Option<PathBuf>,
+    /// Whether the access rules for `anonymous` also cover the repositories that the upstream only serves with `credentials`.
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(default = false))]
+    share_private: Option<bool>,
     /// How long a tag is served before the upstream is asked whether it has moved.
     #[serde(default = "default_fresh_for", deserialize_with = "duration::deserialize")]
     #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
@@ -133,6 +138,7 @@ impl From<WrittenUpstream> for Upstream {
             login_url: written.login_url.as_deref().map(parse_login_url),
             storage_hosts: written.storage_hosts.iter().map(|host| url::host(host)).collect(),
             credentials: written.credentials,
+            share_private: written.share_private,
             fresh_for: written.fresh_for,
             ca: written.ca,
             min_age: written.min_age,
@@ -197,6 +203,7 @@ impl Upstream {
             login_url: None,
             storage_hosts: Vec::new(),
             credentials,
+            share_private: None,
             fresh_for: default_fresh_for(),
             ca: None,
             min_age: Duration::ZERO,
@@ -207,6 +214,9 @@ impl Upstream {
 
     /// The lowest level of the state at which all nodes understand this entry.
     pub(super) fn level(&self) -> u32 {
+        if self.share_private.is_some() {
+            return level::PRIVATE_CACHES;
+        }
         if self.age_from.is_some() || self.released.is_some() {
             return level::SIGHTINGS;
         }
@@ -218,6 +228,22 @@ impl Upstream {
             return level::LOGIN_URLS;
         }
         if self.ca.is_some() || !self.min_age.is_zero() { level::EVICTION } else { level::UPSTREAMS }
+    }
+
+    /// Whether an administrator lets anonymous clients have what only its credentials open.
+    pub(crate) fn shares_private(&self) -> bool {
+        self.share_private == Some(true)
+    }
+
+    /// The same registry, as a client without credentials sees it.
+    pub(crate) fn without_credentials(&self) -> Self {
+        Self { credentials: None, ..self.clone() }
+    }
+
+    /// Stands for the place from which a repository here is fetched.
+    pub(crate) fn source(&self, repository: &RepositoryName) -> Digest {
+        let remote = self.remote(repository).map(String::from).unwrap_or_default();
+        Digest::of(Algorithm::Sha256, format!("{}/v2/{}{remote}", self.url(), self.folder()).as_bytes())
     }
 
     /// Whether `min_age` may count from the dates that the upstream and its images state.

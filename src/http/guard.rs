@@ -22,7 +22,6 @@ use futures::{FutureExt as _, stream};
 use ipnet::IpNet;
 use tracing::Instrument as _;
 
-use super::certificate::PortCertificate;
 use super::connection::Connection;
 use super::error::{Code, HttpError};
 use super::locations::Location;
@@ -136,9 +135,8 @@ impl Guard {
         audit: Option<AuditLog>,
         metrics: RequestMetrics,
         config: &Config,
-        certificate: Option<Arc<PortCertificate>>,
+        mirror: Mirror,
     ) -> Self {
-        let mirror = Mirror::new(consensus.clone(), access.documents().upstreams(), config, certificate);
         Self {
             consensus,
             readiness,

@@ -12,10 +12,12 @@ use std::sync::Arc;
 
 use flotilla_raft::{Consensus, RepositoryName, WholeState as _};
 use flotilla_storage::StorageError;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use reqwest::Url;
 
 use super::certificate::PortCertificate;
+use super::route::Route;
 use crate::documents::in_force::Upstreams;
 use crate::documents::upstreams::Named;
 use crate::process::config::Config;
@@ -24,8 +26,16 @@ use crate::values::registry_host::host_of;
 /// The most registries that the log mentions. Any client can send another name.
 const REPORTED_MAX: usize = 50;
 
+/// The cache, as far as the guard needs it.
+pub(crate) trait AskUpstream: Send + Sync {
+    /// Begins to ask whether the upstream serves the repository of a pull without credentials, if that matters and is
+    /// due. The future ends when the access rules can use the answer, or when it is late.
+    fn ask_whether_public(&self, route: &Route) -> Option<BoxFuture<'static, ()>>;
+}
+
 /// Finds the repository that a request with `ns` is for.
-pub(super) struct Mirror {
+pub(crate) struct Mirror {
+    pub(super) cache: Box<dyn AskUpstream>,
     upstreams: Upstreams,
     consensus: Consensus,
     /// The names in `tls.names`.
@@ -36,14 +46,15 @@ pub(super) struct Mirror {
 }
 
 impl Mirror {
-    pub(super) fn new(
+    pub(crate) fn new(
         consensus: Consensus,
         upstreams: Upstreams,
         config: &Config,
         certificate: Option<Arc<PortCertificate>>,
+        cache: Box<dyn AskUpstream>,
     ) -> Self {
         let names = config.tls.names.iter().map(|name| name.to_lowercase()).collect();
-        Self { upstreams, consensus, names, certificate, reported: Mutex::default() }
+        Self { cache, upstreams, consensus, names, certificate, reported: Mutex::default() }
     }
 
     /// Finds the local repository for a repository of the registry `namespace`. Returns `None` if the image belongs to

@@ -15,7 +15,7 @@ pub(crate) mod handshake;
 pub(crate) mod last_hour;
 mod locations;
 pub(crate) mod memory;
-mod mirror;
+pub(crate) mod mirror;
 pub(crate) mod operations;
 mod origin;
 mod read_ahead;

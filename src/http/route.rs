@@ -135,6 +135,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/documents/{kind}/{name}/history", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
         Resource::new("/api/v1/documents/{kind}/{name}/rollback", CaughtUp, &[("POST", ADMIN)]).also_for_owners(),
         Resource::new("/api/v1/admission/explain", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/api/v1/admission/key", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/blocks/plan", CaughtUp, &[("GET", ADMIN)]),
         Resource::new("/api/v1/blocks/tags", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/running", CaughtUp, &[("GET", AUDIT)]),

@@ -20,17 +20,20 @@ const LEADER_CHECKED_EVERY: Duration = Duration::from_millis(100);
 const PENDING_MAX: usize = 100;
 
 /// Serves an installation until its node stops.
-pub(crate) struct Controller<Authority> {
+pub(crate) struct Controller<Authority, Key> {
     pub(crate) installation: Installation,
     pub(crate) consensus: Consensus,
     /// Returns the certificate authority of the cluster, in PEM format.
     pub(crate) authority: Authority,
+    /// Returns the key of the mutating webhook, if it needs one.
+    pub(crate) webhook_key: Key,
+    pub(crate) has_webhooks: bool,
     /// Whether it issues the webhooks' certificate.
     pub(crate) signs_webhooks: bool,
     pub(crate) problems: Problems,
 }
 
-impl<Authority: Fn() -> String> Controller<Authority> {
+impl<Authority: Fn() -> String, Key: Fn() -> Option<String>> Controller<Authority, Key> {
     /// Runs until the node stops.
     pub(crate) async fn run(self, task: Task) {
         // Until the API server has answered, no member counts as one without a pod.
@@ -89,8 +92,12 @@ impl<Authority: Fn() -> String> Controller<Authority> {
         if let Some(cluster_id) = self.consensus.registry().cluster_id()? {
             self.installation.keep_cluster(cluster_id, &authority).await?;
         }
-        if self.signs_webhooks {
-            self.installation.keep_webhooks_trusted(&authority).await?;
+        let key = (self.webhook_key)();
+        if self.has_webhooks && (self.signs_webhooks || key.is_some()) {
+            let authority = self.signs_webhooks.then_some(authority.as_str());
+            let has_key = self.installation.complete_webhooks(authority, key.as_deref()).await?;
+            let reason = "the admission webhooks lack their key: register them again with `flotilla policy webhooks`";
+            self.consensus.hold_upgrade(reason, key.is_some() && !has_key);
         }
         Ok(self.installation.size().await?.map(|size| size.replicas))
     }

@@ -67,10 +67,14 @@ pub(crate) use running_images::MentionedImages;
 pub(crate) use scheduling::Scheduling;
 pub(crate) use stateful_set::DOCUMENTS_ANNOTATION;
 pub(crate) use surplus::SurplusIds;
+pub(crate) use webhooks::{KEYED_PIN_WEBHOOK, PIN_WEBHOOK};
 pub(crate) use workloads::{ForbiddenLists, Workloads};
 
 /// The API group of the resource `repositories` in roles.
 const GROUP: &str = "flotilla";
+
+/// An API group that no role names. Whoever has a permission there has it by a wildcard.
+const MADE_UP_GROUP: &str = "wildcard-check.flotilla.invalid";
 
 /// How long an answer about a permission is valid, and how long to wait after a failure.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(30);
@@ -321,24 +325,49 @@ impl Kubernetes {
         }
     }
 
+    /// A wildcard for the API group grants nothing, because it was not meant for Flotilla. Kubernetes does not say which roles
+    /// have allowed something, so an account with such a wildcard only keeps what its groups have without one.
     async fn ask(&self, question: &Question) -> anyhow::Result<bool> {
-        let Question { account: ServiceAccount { namespace, name }, verb, repository } = question;
+        let ServiceAccount { namespace, name } = &question.account;
+        let groups = [
+            format!("system:serviceaccounts:{namespace}"),
+            "system:serviceaccounts".to_owned(),
+            "system:authenticated".to_owned(),
+        ];
+        let user = Some(format!("system:serviceaccount:{namespace}:{name}"));
+        let mut subjects = vec![SubjectAccessReviewSpec { user, groups: Some(groups.to_vec()), ..Default::default() }];
+        for first in 0..groups.len() {
+            subjects.push(SubjectAccessReviewSpec { groups: Some(groups[first..].to_vec()), ..Default::default() });
+        }
+        for subject in subjects {
+            if !self.review(question, &subject, GROUP).await? {
+                return Ok(false);
+            }
+            if !self.review(question, &subject, MADE_UP_GROUP).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether roles allow a subject to do what a question asks, if the resource is in this API group.
+    async fn review(
+        &self,
+        question: &Question,
+        subject: &SubjectAccessReviewSpec,
+        group: &str,
+    ) -> anyhow::Result<bool> {
+        let Question { verb, repository, .. } = question;
         let (first, rest) = repository.as_str().split_once('/').unwrap_or((repository.as_str(), ""));
         let attributes = ResourceAttributes {
-            group: Some(GROUP.to_owned()),
+            group: Some(group.to_owned()),
             resource: Some("repositories".to_owned()),
             namespace: Some(first.to_owned()),
             name: Some(rest.to_owned()),
             verb: Some(verb.clone()),
             ..ResourceAttributes::default()
         };
-        let groups = ["serviceaccounts".to_owned(), format!("serviceaccounts:{namespace}"), "authenticated".to_owned()];
-        let spec = SubjectAccessReviewSpec {
-            user: Some(format!("system:serviceaccount:{namespace}:{name}")),
-            groups: Some(groups.map(|group| format!("system:{group}")).to_vec()),
-            resource_attributes: Some(attributes),
-            ..SubjectAccessReviewSpec::default()
-        };
+        let spec = SubjectAccessReviewSpec { resource_attributes: Some(attributes), ..subject.clone() };
         let review = SubjectAccessReview { spec, ..SubjectAccessReview::default() };
         let answer = Api::all(self.client.clone()).create(&PostParams::default(), &review).await?;
         Ok(answer.status.is_some_and(|status| status.allowed))

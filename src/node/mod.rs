@@ -14,6 +14,7 @@ use actix_web::web::Data;
 use flotilla_raft::{Consensus, Tasks};
 
 use crate::access::Access;
+use crate::access::PrivateCaches;
 use crate::access::audit::AuditLog;
 use crate::admission::Admission;
 use crate::admission::workloads::RunningWorkloads;
@@ -26,6 +27,7 @@ use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::guard::Guard;
+use crate::http::mirror::Mirror;
 use crate::http::readiness::Readiness;
 use crate::http::record::RequestMetrics;
 use crate::kubernetes::{Declared, Installation, Kubernetes, Obstacles};
@@ -41,6 +43,7 @@ use crate::process::problems::Problems;
 use crate::registry::maintenance::Maintenance;
 use crate::registry::oci::Oci;
 use crate::registry::uploads::Uploads;
+use crate::registry::view::BlockedBlobs;
 use crate::second_site::SecondSites;
 use crate::trust::inspection::Inspector;
 
@@ -92,6 +95,8 @@ pub(crate) struct Node {
     pub(crate) installation: Option<Installation>,
     /// What has become of the documents that its ConfigMap declares.
     pub(crate) declared: Declared,
+    /// Which blobs only blocked images have.
+    pub(crate) blocked_blobs: BlockedBlobs,
     /// What keeps the pods of dead nodes in its Services.
     pub(crate) obstacles: Obstacles,
 }
@@ -128,11 +133,12 @@ impl Node {
             kubernetes.clone(),
             installation.clone(),
         );
-        let oci = Arc::new(Oci::new(uploads.clone(), maintenance.pulls().clone(), documents.clone()));
-        let fetcher = Fetcher::new(blobs.clone(), oci.clone(), maintenance.clone());
+        let oci = Arc::new(Oci::new(uploads.clone(), maintenance.clone(), documents.clone()));
+        let private_caches = PrivateCaches::new(consensus.clone(), documents.upstreams());
+        let fetcher = Fetcher::new(blobs.clone(), oci.clone(), maintenance.clone(), private_caches.clone());
         let needs_login = config.auth != Auth::Off;
         let issuer = if needs_login { kubernetes.clone() } else { None };
-        let access = Access::new(consensus.clone(), documents.clone(), secret.clone(), &config, issuer);
+        let access = Access::new(consensus.clone(), documents.clone(), secret.clone(), &config, issuer, private_caches);
         let admission = Arc::new(Admission::new(
             config.clone(),
             consensus.clone(),
@@ -140,10 +146,12 @@ impl Node {
             documents.clone(),
             readiness.clone(),
             fetcher.clone(),
+            secret.clone(),
         ));
         let tls = certificates.clients.clone();
+        let mirror = Mirror::new(consensus.clone(), documents.upstreams(), &config, tls, Box::new(fetcher.clone()));
         let guard =
-            Guard::new(consensus.clone(), readiness.clone(), access, audit.clone(), requests.clone(), &config, tls);
+            Guard::new(consensus.clone(), readiness.clone(), access, audit.clone(), requests.clone(), &config, mirror);
         Self {
             workloads: RunningWorkloads::new(
                 blobs.clone(),
@@ -157,6 +165,7 @@ impl Node {
             admission,
             guard: Data::new(guard),
             scanning: scanning::Scanning::default(),
+            blocked_blobs: BlockedBlobs::default(),
             departure: Departure::default(),
             problems: Problems::default(),
             file_problems: FileProblems::default(),

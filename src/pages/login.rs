@@ -117,8 +117,15 @@ pub(super) async fn log_out(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    if client(&request)?.has_session() {
+    let client = client(&request)?;
+    if client.has_session() {
         check_form(&node, &request, payload).await?;
+    }
+    // The cookie stays after a failure, so that the person can try again.
+    if node.guard.access().end_session(&client).await.is_err() {
+        return Err(HttpError::unavailable(
+            "you are still logged in, because the cluster has no quorum. Try again later, or delete this site's cookies",
+        ));
     }
     let url = public_url(&request);
     Ok(see("/").append_header(Cookie::session(&url).delete()).append_header(Cookie::claims(&url).delete()).finish())

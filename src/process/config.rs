@@ -301,8 +301,8 @@ pub(crate) struct AdmissionConfig {
     #[arg(id = "admission.client_ca", long = "admission-client-ca", value_name = "FILE")]
     pub(crate) client_ca: Option<PathBuf>,
 
-    /// Addresses or networks from which the API server calls the webhooks, separated by commas. Others get 403; default: any
-    /// address may call them
+    /// Addresses or networks from which the API server calls the webhooks, separated by commas. Others get 403, and these
+    /// need no key; default: any address may call them
     #[arg(id = "admission.callers", long = "admission-callers", value_name = "NETWORK,…")]
     #[arg(value_delimiter = ',', value_parser = values::network)]
     pub(crate) callers: Vec<IpNet>,
@@ -526,6 +526,16 @@ impl Loaded {
 }
 
 impl Config {
+    /// Whether only their key tells an API server from any pod that calls the admission webhooks.
+    pub(crate) fn needs_webhook_key(&self) -> bool {
+        self.auth != Auth::Off && self.admission.callers.is_empty() && self.admission.client_ca.is_none()
+    }
+
+    /// Whether an operator has to add that key to the webhook configurations. The nodes of the Helm chart do it themselves.
+    pub(crate) fn needs_webhook_key_by_hand(&self) -> bool {
+        self.admission.listen.is_some() && self.kubernetes_release.is_none() && self.needs_webhook_key()
+    }
+
     /// A pod must answer in whichever family its cluster uses. The chart cannot ask for `[::]` itself: it also runs the
     /// images of earlier releases, which would then not start on a kernel without IPv6.
     fn with_both_families_in_a_pod(mut self) -> Self {

@@ -295,11 +295,14 @@ fn start_tasks(node: &web::Data<Node>) {
         tasks.spawn("failover", |task| failover.run(task));
         Shrinking::start(installation.clone(), consensus.clone(), config.kubernetes.remove_after, tasks);
         let secret = node.secret.clone();
+        let admission = node.admission.clone();
         let controller = Controller {
             installation,
             consensus: consensus.clone(),
             authority: move || secret.get().authority.clone(),
-            signs_webhooks: config.admission.listen.is_some() && config.admission.tls().is_none(),
+            webhook_key: move || admission.webhook_key(),
+            has_webhooks: config.admission.listen.is_some(),
+            signs_webhooks: config.admission.tls().is_none(),
             problems: node.problems.clone(),
         };
         tasks.spawn("kubernetes", |task| controller.run(task));
@@ -418,7 +421,9 @@ fn options(config: &Config, node_id: NodeId, clusters: ClusterIds) -> Options {
         min_copies: config.min_copies,
         // Pods of a StatefulSet with the same name share a volume, whose lock only one of them gets.
         replace_lost_nodes: config.kubernetes_release.is_some(),
-        upgrade_after: (config.upgrade == Upgrade::Auto).then_some(Options::UPGRADE_AFTER),
+        // Completing it would end the pinning for webhooks that were registered without a key.
+        upgrade_after: (config.upgrade == Upgrade::Auto && !config.needs_webhook_key_by_hand())
+            .then_some(Options::UPGRADE_AFTER),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         levels: Levels::SUPPORTED,
     }

@@ -175,6 +175,7 @@ fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Serv
             .app_data(node.clone())
             // The module `http` must not depend on `Node`, so its middleware gets the guard separately.
             .app_data(node.guard.clone())
+            .app_data(node.blocked_blobs.clone())
             .wrap(from_fn(guard))
             .wrap(from_fn(pages::finish))
             // `/v2` comes first, because all other routes are compared with the path one by one.
@@ -240,6 +241,7 @@ fn serve_webhooks(
             .route("/admission/validate", web::post().to(validate))
             .route("/admission/confirm", web::post().to(confirm))
             .route("/admission/mutate", web::post().to(mutate))
+            .route("/admission/mutate/{key}", web::post().to(mutate))
             .route("/readyz", web::get().to(|node: Data<Node>| webhooks::readyz(node.admission.clone())))
     };
     let server = HttpServer::new(app)

@@ -303,6 +303,8 @@ fn handlers_and_pages_only_get_content_from_the_view() -> Result<()> {
         "registry/oci/manifests",
         // It only asks whether an index has been pushed before.
         "registry/oci/nesting",
+        // It only reads which platforms a deleted index had.
+        "registry/oci/platforms",
         // It stores a manifest again where it was.
         "registry/oci/rollback",
         "registry/oci/shared_rows",
@@ -333,8 +335,9 @@ fn only_the_image_module_and_the_strict_parser_read_the_fields_of_manifests() ->
 /// Otherwise, a new command could print the control characters of a pod or an upstream.
 #[test]
 fn commands_only_print_through_the_functions_that_escape() -> Result<()> {
-    // The records of the audit log, the output of the drill's own command, one fixed sentence, and the log.
-    let accepted = ["access/audit/writer", "cli/drill/run", "cli/output", "lib", "process/log"];
+    // The records of the audit log, the output of the drill's own command, the mode of a secret's file, one fixed
+    // sentence, and the log.
+    let accepted = ["access/audit/writer", "cli/drill/run", "cli/output", "cli/secret", "lib", "process/log"];
     let prints = |code: &str| {
         let code = code.replace("().is_terminal()", "");
         ["print!(", "println!(", "io::stdout()", "io::stderr()", "(stdout()", "(stderr()", "comfy_table"]

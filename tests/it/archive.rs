@@ -404,14 +404,14 @@ fn retention_keeps_the_newest_releases_after_a_restore() -> Result<()> {
         let client = cluster.client();
         let newest = ["1.10.0", "1.11.0", "1.12.0"];
         client.delete("/api/v1/repositories/app").await?.expect(&[200])?;
-        let (done, said) = import(cluster, &[name]).await?;
+        let (done, said) = import(cluster, &["--yes", name]).await?;
         ensure!(done, "{said}");
         retain(cluster, "keep_newest: 3").await?;
         delete_expired_tags(cluster).await?;
         ensure!(tags_of(&client, "app").await? == newest);
 
         // Releases that come back must not displace newer ones that are still here.
-        let (done, said) = import(cluster, &[name]).await?;
+        let (done, said) = import(cluster, &["--yes", name]).await?;
         ensure!(done && said.contains("changed 2 tags"), "{said}");
         delete_expired_tags(cluster).await?;
         ensure!(tags_of(&client, "app").await? == newest);
@@ -425,7 +425,7 @@ fn retention_keeps_the_newest_releases_after_a_restore() -> Result<()> {
         let edited = first + old.concat().as_str();
         std::fs::write(archive.join("index.json"), edited.replace("flotilla.checksum", "edited"))?;
         client.delete("/api/v1/repositories/app").await?.expect(&[200])?;
-        let (done, said) = import(cluster, &[name]).await?;
+        let (done, said) = import(cluster, &["--yes", name]).await?;
         ensure!(done && said.contains("changed 5 tags"), "{said}");
         for rule in ["keep_for: 30s", "keep_pulled: 30s"] {
             retain(cluster, rule).await?;

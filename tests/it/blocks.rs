@@ -15,7 +15,8 @@ use flotilla_raft::DOCUMENTS_MAX;
 use futures::future::try_join_all;
 
 use crate::fixture::{
-    SOON, add, block_on, command, each, flotilla, is_error, on_cluster_with, push_index, push_small, succeeds,
+    SOON, add, block_on, command, each, flotilla, is_deleted, is_error, on_cluster_with, push_index, push_small,
+    succeeds,
 };
 use crate::stand_in::{Proxy, on_registries, on_registries_with, status};
 use crate::upstreams::settings;
@@ -207,7 +208,7 @@ fn a_blocked_image_is_kept_as_evidence_and_is_blocked_after_a_restore() -> Resul
             for path in ["/api/v1/retention/run", "/api/v1/gc/run"] {
                 client.post(path).await?.expect(&[200])?;
             }
-            Ok(client.manifest("team/app", &unblocked.digest).await?.expect(&[404])?)
+            is_deleted(&client, "team/app", &unblocked.digest).await
         })
         .await?;
         is_error(&client.delete(&format!("/v2/team/app/manifests/{}", first.digest)).await?, &[403], &["DENIED"])?;

@@ -210,8 +210,11 @@ fn scripts_get_json_and_can_tell_no_from_no_answer() -> Result<()> {
         bob.write("rules.yaml", "kind: retention\nrules: [{repositories: app, keep_newest: 1}]")?;
         ensure!(bob.json("retention plan -f rules.yaml").await?["tags"][0]["tag"] == "v1");
         ensure!(bob.json("retention plan").await?["total"] == 0, "the preview has applied the rules");
-        bob.sees("$F apply -f rules.yaml", 0, "these rules delete 1 tag").await?;
+        bob.sees("$F apply -f rules.yaml --yes", 0, "these rules delete 1 tag").await?;
         bob.sees("$F retention plan", 0, "Deletion begins at 20").await?;
+
+        // Without logins, there is no audit log.
+        bob.sees("$F audit --since 2026-01-31 --json", 3, r#""records":[]"#).await?;
 
         let digest = &image.digest;
         for (command, field, wanted) in [
@@ -219,14 +222,13 @@ fn scripts_get_json_and_can_tell_no_from_no_answer() -> Result<()> {
             ("apply -f rules.yaml --diff", "/changes/0/result", json!("unchanged")),
             ("get retention", "/documents/0/content/rules/0/keep_newest", json!(1)),
             ("history retention", "/versions/0/deleted", json!(false)),
-            ("delete retention", "/changes/0/result", json!("deleted")),
+            ("delete retention --yes", "/changes/0/result", json!("deleted")),
             ("user add eve", "/name", json!("eve")),
             ("get users", "/documents/0/content/name", json!("eve")),
             ("user delete eve", "/changes/0/document", json!("user/eve")),
             ("tag list docker://app", "/tags", json!(["v1", "v2"])),
             (&format!("gc explain docker-pullable://reg.example/app@{digest}"), "/digest", json!(digest)),
             ("node list", "/nodes/0/url", json!(url)),
-            ("audit --since 2026-01-31", "/records", json!([])),
             ("export backup --keep 1", "/pruned/exports", json!(0)),
             ("export list backup", "/exports/0/tags", json!(2)),
             ("export verify backup", "/damaged", json!([])),

@@ -112,7 +112,7 @@ fn exceptions_apply_until_they_end_and_are_reported_like_expiring_attestations()
                 ))
                 .await?;
             ensure!(run("blocked", "mesh:v1").await?.err.contains("it is blocked"), "no exception lifts a block");
-            succeeds(cluster, &["delete", "block/mesh"]).await?;
+            succeeds(cluster, &["delete", "block/mesh", "--yes"]).await?;
             client.apply(&policy(&mesh(-1))).await?;
             ensure!(run("late", "mesh:v1").await?.err.contains("it has no attestation"));
             let said = succeeds(cluster, &["policy", "explain", "reg.example/mesh:v1", "-n", "default"]).await?;

@@ -217,6 +217,17 @@ pub(crate) async fn manifest_everywhere(
     Ok(())
 }
 
+/// Checks that a repository no longer has a manifest. Asking for the manifest would count as a pull, which keeps it.
+pub(crate) async fn is_deleted(client: &Client, repository: &str, digest: &str) -> Result<()> {
+    let images = client.get("/api/v1/images").await?.expect(&[200])?.json();
+    let mut manifests = images["manifests"].as_array().context("a list")?.iter();
+    ensure!(
+        !manifests.any(|one| one["repository"] == repository && one["digest"] == digest),
+        "{digest} is still there"
+    );
+    Ok(())
+}
+
 /// The manifest is at no node.
 pub(crate) async fn manifest_nowhere(cluster: &Cluster, repository: &str, reference: &str) -> Result<()> {
     for client in each(cluster) {

@@ -112,11 +112,12 @@ fn what_a_former_checkout_has_left_stays_and_is_named() -> Result<()> {
 }
 
 /// Declares these documents in the source `git`, from a directory of their own.
-async fn sync_from(cluster: &Cluster, folder: &str, documents: &[&str], option: &str) -> Result<(bool, String)> {
+async fn sync_from(cluster: &Cluster, folder: &str, documents: &[&str], options: &str) -> Result<(bool, String)> {
     let folder = cluster.folder().join(folder);
     fs::create_dir_all(&folder)?;
     fs::write(folder.join("all.yaml"), documents.join("\n---\n"))?;
-    command(cluster, &["apply", "-f", path(&folder)?, "--prune", "--source", "git", option]).await
+    let options = Vec::from_iter(options.split(' '));
+    command(cluster, &[&["apply", "-f", path(&folder)?, "--prune", "--source", "git"], &options[..]].concat()).await
 }
 
 #[test]
@@ -153,7 +154,7 @@ fn a_second_pipeline_with_the_same_source_deletes_nothing() -> Result<()> {
         for (folder, documents, option) in [
             ("build-3/registry", vec![b, settings], "--yes"),
             ("build-1/registry", vec![a, c, other_settings], "--yes"),
-            ("moved", vec![c, other_settings], "--force-prune"),
+            ("moved", vec![c, other_settings], "--force-prune --yes"),
             ("moved", vec![other_settings], "--yes"),
         ] {
             let (done, said) = sync_from(cluster, folder, &documents, option).await?;
@@ -264,7 +265,7 @@ fn the_directory_of_a_config_map_is_one_source_and_is_read_once() -> Result<()> 
             fs::write(version.join("a.yaml"), [policy(name), policy("kept")].join("\n---\n"))?;
             let _ = fs::remove_file(&data);
             symlink(&version, &data)?;
-            succeeds(cluster, &["apply", "-f", path(folder.path())?, "--prune"]).await?;
+            succeeds(cluster, &["apply", "-f", path(folder.path())?, "--prune", "--yes"]).await?;
             has(&cluster.client(), &format!("policy/{name} policy/kept")).await?;
         }
         Ok(())
@@ -288,7 +289,9 @@ fn a_source_undoes_nothing_that_was_done_in_an_emergency() -> Result<()> {
         ensure!(said.contains("a revoked token is not restored") && said.contains("stops more"), "{said}");
         ensure!(said.contains("robot/ci skipped"), "{said}");
         let file = cluster.folder().join("declared.yaml");
-        let said = succeeds(cluster, &["apply", "-f", path(&file)?, "--prune", "--source", "git", "--diff"]).await?;
+        let said =
+            succeeds(cluster, &["apply", "-f", path(&file)?, "--prune", "--source", "git", "--diff", "--dry-run"])
+                .await?;
         ensure!(!said.contains("@@") && !said.contains("this removes"), "{said}");
         synced(cluster, "git", &["[]"]).await?;
         has(&client, "block/b").await?;
@@ -313,7 +316,7 @@ fn former_tokens_and_passwords_do_not_return_after_a_restore() -> Result<()> {
         succeeds(cluster, &["export", "--everything", path(&backup)?]).await?;
 
         let restored = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
-        succeeds(&restored, &["import", "--everything", path(&backup)?]).await?;
+        succeeds(&restored, &["import", "--everything", "--yes", path(&backup)?]).await?;
         let said = synced(&restored, "git", &[&declared]).await?;
         for account in ["robot/ci", "user/ann"] {
             let text = restored.client().get(&format!("/api/v1/documents/{account}")).await?.text();
@@ -333,7 +336,9 @@ fn a_preview_changes_no_source_and_commands_keep_it() -> Result<()> {
         fs::write(folder.join("a.yaml"), &robot)?;
         let apply =
             async |options: &[&str]| succeeds(cluster, &[&["apply", "-f", path(&folder)?], options].concat()).await;
-        for (first, preview) in [(&[][..], &["--prune", "--diff"][..]), (&["--prune"], &["--diff"])] {
+        for (first, preview) in
+            [(&[][..], &["--prune", "--diff", "--dry-run"][..]), (&["--prune"], &["--diff", "--dry-run"])]
+        {
             apply(first).await?;
             let before = client.get("/api/v1/documents/robot/ci").await?.text();
             ensure!(apply(preview).await?.contains("robot/ci: its source becomes"));
@@ -344,9 +349,9 @@ fn a_preview_changes_no_source_and_commands_keep_it() -> Result<()> {
         succeeds(cluster, &["robot", "token", "ci"]).await?;
         fs::write(folder.join("a.yaml"), "[]")?;
         ensure!(apply(&["--prune", "--yes"]).await?.contains("robot/ci deleted"));
-        let said = succeeds(cluster, &["import", "--everything", path(&backup)?]).await?;
+        let said = succeeds(cluster, &["import", "--everything", "--yes", path(&backup)?]).await?;
         ensure!(said.contains("robot/ci: a revoked token is not restored"), "{said}");
-        let said = succeeds(cluster, &["import", "--everything", "--revive-secrets", path(&backup)?]).await?;
+        let said = succeeds(cluster, &["import", "--everything", "--revive-secrets", "--yes", path(&backup)?]).await?;
         ensure!(said.contains("robot/ci: a token that had been revoked works again"), "{said}");
         Ok(())
     })

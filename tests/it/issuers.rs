@@ -183,6 +183,26 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: pusher}
 subjects: [{kind: ServiceAccount, name: deployer, namespace: prod}]
 ";
 
+/// An operator that may do everything in `payments`, and what the chart's `podsMayPull` grants for `shared`.
+const WILDCARD: &str = "
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: operator, namespace: payments}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: cluster-admin}
+subjects: [{kind: ServiceAccount, name: operator, namespace: prod}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: pods, namespace: payments}
+rules: [{apiGroups: [flotilla], resources: [repositories], resourceNames: [shared], verbs: [pull]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: pods, namespace: payments}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: pods}
+subjects: [{kind: Group, name: 'system:serviceaccounts'}]
+";
+
 #[test]
 #[ignore = "needs test tools"]
 fn service_accounts_log_in_and_get_permissions_from_roles() -> Result<()> {
@@ -218,7 +238,18 @@ fn service_accounts_log_in_and_get_permissions_from_roles() -> Result<()> {
         let refused = cluster.client().logged_in("y", &for_the_api_server).get("/v2/").await?.expect(&[401])?;
         ensure!(refused.text().contains("audience"), "{}", refused.text());
 
-        // A rollout causes one question, and does not use up those of its account.
+        kubectl(&["create", "serviceaccount", "operator", "-n", "prod"], "").await?;
+        kubectl(&["apply", "-f", "-"], WILDCARD).await?;
+        let password = kubectl(&["create", "token", "operator", "-n", "prod", "--audience", "flotilla"], "").await?;
+        let operator = cluster.client().logged_in("x", &password);
+        root.push("payments/shared", "v1", &image, Way::Put).await?;
+        operator.manifest("payments/shared", "v1").await?.expect(&[200])?;
+        operator.manifest("team/app", "v1").await?.expect(&[200])?;
+        operator.manifest("payments/app", "v1").await?.expect(&[403])?;
+        operator.post("/v2/payments/shared/blobs/uploads/").await?.expect(&[403])?;
+        operator.delete("/v2/payments/shared/manifests/v1").await?.expect(&[403])?;
+
+        // A rollout causes one question and its check for wildcards, and does not use up those of its account.
         let questions = || Ok::<_, anyhow::Error>(kubernetes.audit_log()?.matches("/subjectaccessreviews").count());
         root.push("payments/new", "v1", &image, Way::Put).await?;
         let before = questions()?;
@@ -226,7 +257,7 @@ fn service_accounts_log_in_and_get_permissions_from_roles() -> Result<()> {
         for pulled in futures::future::join_all((0..60).map(|_| machine.manifest("payments/new", "v1"))).await {
             pulled?.expect(&[200])?;
         }
-        ensure!(questions()? - before <= 1, "{} questions", questions()? - before);
+        ensure!(questions()? - before <= 2, "{} questions", questions()? - before);
 
         // Logins and access rules need no answer from the API server, and nobody else waits for it.
         kubernetes.hang()?;

@@ -86,6 +86,18 @@ fn harbor_is_listed_by_its_own_api() -> Result<()> {
 }
 
 #[test]
+fn an_import_fails_if_it_cannot_tell_whether_its_source_is_harbor() -> Result<()> {
+    on_registries(async |origin, proxy, cluster| {
+        origin.client().push("web/app", "v1", &Image::random(&mut rand::rng(), &[100]), Way::Put).await?;
+        proxy.now(|request| if request.path() == "/api/v2.0/ping" { status(503) } else { None });
+        let (done, said) = flotilla(&["import", &proxy.url, "--url", &cluster.node(0).url]).await?;
+        ensure!(!done && said.contains("Harbor"), "{said}");
+        ensure!(tags_of(&cluster.client(), "web/app").await? == ["v1"]);
+        Ok(())
+    })
+}
+
+#[test]
 #[ignore = "needs test tools"]
 fn from_distribution_running_digests_are_copied_and_dates_order_the_tags() -> Result<()> {
     let [program] = tools::find(["docker-registry"])?;

@@ -358,7 +358,7 @@ fn expired_robots_logins_without_https_and_an_audit_log_that_fails() -> Result<(
         ensure!(!may && said.contains("expired"), "{said}");
         let (_, said) = views.run(&["audit", "--who", "robot:ci"]).await?;
         ensure!(said.contains("401"), "{said}");
-        add(cluster, &["robot", "token", "ci"]).await?;
+        add(cluster, &["robot", "token", "ci", "--expires", "90d"]).await?;
         views.lose(cluster, "logins_refused").await?;
         views.lose(cluster, "robot_expiring").await?;
 

@@ -7,7 +7,7 @@ use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::wait::until_ok;
 use serde_json::json;
 
-use crate::fixture::{SOON, block_on, push_small, succeeds, tags_of};
+use crate::fixture::{SOON, block_on, is_deleted, push_small, succeeds, tags_of};
 use crate::problems::Views;
 use crate::stand_in::{Proxy, status};
 
@@ -67,7 +67,7 @@ fn the_manifest_that_a_pod_runs_is_kept_although_its_status_names_another_reposi
         client.apply(&format!("{{kind: settings, garbage_grace: 1s, history: 1s, {rule}}}")).await?;
         until_ok(SOON, "the unused manifest is collected", async || {
             client.post("/api/v1/gc/run").await?.expect(&[200])?;
-            Ok(client.manifest("prod/app", &unused.digest).await?.expect(&[404])?)
+            is_deleted(&client, "prod/app", &unused.digest).await
         })
         .await?;
         client.manifest("prod/app", &running.digest).await?.expect(&[200])?;
@@ -76,7 +76,7 @@ fn the_manifest_that_a_pod_runs_is_kept_although_its_status_names_another_reposi
 }
 
 #[test]
-fn a_starting_api_server_stops_retention_and_an_outdated_role_only_says_what_to_grant() -> Result<()> {
+fn a_starting_api_server_and_an_outdated_role_stop_retention() -> Result<()> {
     with_api_server(retain)
 }
 
@@ -92,10 +92,15 @@ async fn retain(cluster: &Cluster, api_server: &Proxy, kubeconfig: &str) -> Resu
     ensure!(tags_of(&client, "app").await? == ["deployed", "new", "unused"]);
 
     api_server.now(|request| started(request, false));
-    until_ok(SOON, "retention runs", async || Ok(client.post("/api/v1/retention/run").await?.expect(&[200])?)).await?;
-    ensure!(tags_of(&client, "app").await? == ["deployed", "new"]);
     let views = Views::of(cluster);
-    views.show(cluster, "running_images_unprotected", "may not list controllerrevisions").await?;
+    until_ok(SOON, "the node knows what it lacks", async || {
+        let said = client.post("/api/v1/retention/run").await?.expect(&[503])?.text();
+        ensure!(said.contains("may not list controllerrevisions"), "{said}");
+        Ok(())
+    })
+    .await?;
+    views.show(cluster, "running_images_unknown", "may not list controllerrevisions").await?;
+    ensure!(tags_of(&client, "app").await? == ["deployed", "new", "unused"]);
     client.apply("{kind: cluster, name: edge}").await?;
     let said =
         succeeds(cluster, &["reporter", "run", "--once", "--cluster", "edge", "--kubeconfig", kubeconfig]).await?;
@@ -108,5 +113,5 @@ async fn retain(cluster: &Cluster, api_server: &Proxy, kubeconfig: &str) -> Resu
     }
     succeeds(cluster, &["retention", "run"]).await?;
     ensure!(tags_of(&client, "app").await? == ["deployed", "earlier", "newest"]);
-    views.lose(cluster, "running_images_unprotected").await
+    views.lose(cluster, "running_images_unknown").await
 }

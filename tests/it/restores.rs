@@ -132,8 +132,8 @@ fn a_cluster_that_awaits_its_restore_only_opens_for_a_backup_or_an_empty_archive
             it.succeeds("status --wait 30s", said).await?;
         }
         it.reinstall().await?;
-        it.succeeds("cluster abandon-restore", "abandoned").await?;
-        it.fails("cluster abandon-restore", "not being restored").await
+        it.succeeds("cluster abandon-restore --yes", "abandoned").await?;
+        it.fails("cluster abandon-restore --yes", "not being restored").await
     })
 }
 
@@ -191,6 +191,51 @@ fn a_restore_keeps_a_later_rollback_to_an_image_of_an_earlier_backup() -> Result
 }
 
 #[test]
+fn an_import_reports_a_rolled_back_tag_as_a_conflict() -> Result<()> {
+    with_backup(async |it| {
+        let (newer, _) = push_small(it.cluster, "app", "v1").await?;
+        it.succeeds("export --everything @archive", "").await?;
+        it.succeeds("tag rollback app:v1", "").await?;
+        it.fails("import --yes @archive", "app:v1 was rolled back").await?;
+        it.cluster.client().pull_manifest("app", "v1", &it.image.digest).await?;
+        it.succeeds("import --overwrite --yes @archive", "").await?;
+        it.cluster.client().pull_manifest("app", "v1", &newer.digest).await?;
+        Ok(())
+    })
+}
+
+#[test]
+fn a_standby_follows_a_tag_that_goes_back_and_forth_at_its_source() -> Result<()> {
+    with_backup(async |it| {
+        let standby = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
+        let archive = it.folder.join("archive").display().to_string();
+        let import = async || crate::fixture::succeeds(&standby, &["import", &archive]).await;
+        let newer = Image::random(&mut rand::rng(), &[100]);
+        // The standby is always one push behind.
+        for image in [&newer, &it.image, &newer] {
+            it.cluster.client().push("app", "v1", image, Way::Put).await?;
+            import().await?;
+            it.succeeds("export --everything @archive", "").await?;
+        }
+        import().await?;
+        standby.client().pull_manifest("app", "v1", &newer.digest).await?;
+        Ok(())
+    })
+}
+
+#[test]
+fn the_cron_job_of_the_chart_only_restores_a_cluster_that_is_not_in_use() -> Result<()> {
+    with_backup(async |it| {
+        let job = "import --restore --unless-in-use --yes @archive";
+        it.fails(job, "neither new nor being restored").await?;
+        it.reinstall().await?;
+        it.succeeds(job, "The restore is complete").await?;
+        it.fails(job, "neither new nor being restored").await?;
+        it.succeeds("import --if-awaited --yes @archive", "").await
+    })
+}
+
+#[test]
 fn neither_a_backup_nor_an_old_file_brings_back_a_revoked_key_of_the_scanner() -> Result<()> {
     with_backup(async |it| {
         it.succeeds("scanner init --key-file @stolen", "").await?;
@@ -206,7 +251,7 @@ fn neither_a_backup_nor_an_old_file_brings_back_a_revoked_key_of_the_scanner() -
         want(&client, Method::PUT, "/api/v1/documents", &edit, "{kind: scanner}", &[200]).await?;
 
         it.succeeds("import --everything @archive", "revoked for good").await?;
-        it.fails("apply -f @old.yaml", "has been retired").await?;
+        it.fails("apply -f @old.yaml --yes", "has been retired").await?;
         it.fails("scanner init --key-file @stolen", "has been retired").await?;
         ensure!(!it.cluster.client().get(path).await?.expect(&[200])?.text().contains("PUBLIC KEY"));
         it.succeeds("scanner init --key-file @new", "").await
@@ -266,7 +311,7 @@ fn a_restore_that_has_tried_everything_ends_and_can_be_completed_later() -> Resu
         it.fails("import @archive", "has forked").await?;
 
         fs::write(&layer, &it.image.blobs[1])?;
-        it.succeeds("import --restore @archive", "The restore is complete").await?;
+        it.succeeds("import --restore --unless-in-use @archive", "The restore is complete").await?;
         ensure!(it.tags().await? == "v1 v2");
         it.cluster.client().manifest("leak", "v1").await?.expect(&[404])?;
         it.succeeds("export --everything @archive", "").await?;
@@ -314,7 +359,7 @@ fn nothing_is_deleted_after_a_restore_without_its_documents_until_it_is_abandone
         it.fails("import --everything @archive", "the configuration").await?;
         it.succeeds("status --wait 30s", "are paused").await?;
         it.fails("retention run", "being restored").await?;
-        it.succeeds("cluster abandon-restore", "retention may delete").await?;
+        it.succeeds("cluster abandon-restore --yes", "retention may delete").await?;
         it.succeeds("gc run", "").await
     })
 }
@@ -399,7 +444,7 @@ fn a_rehearsal_needs_a_new_cluster_and_makes_no_backups() -> Result<()> {
         it.fails("export --everything @archive", "rehearsal").await?;
         it.succeeds("status --wait 30s", "rehearsal").await?;
         it.succeeds("unblock app:v1", "").await?;
-        it.succeeds("import --restore @archive", "").await?;
+        it.succeeds("import --restore --yes @archive", "").await?;
         it.cluster.client().manifest("app", "v1").await?.expect(&[403])?;
         it.succeeds("export --everything @archive", "").await
     })
@@ -421,7 +466,7 @@ fn a_repair_brings_back_only_bytes_and_an_import_names_or_skips_what_was_deleted
         ensure!(it.tags().await? == "v1");
 
         push_small(it.cluster, "app", "hotfix").await?;
-        it.succeeds("import @archive", "--skip-deleted: app:v2").await?;
+        it.succeeds("import --yes @archive", "--skip-deleted: app:v2").await?;
         client.apply("{kind: retention, rules: [{repositories: app, keep_newest: 1}]}").await?;
         it.succeeds("retention run", "").await?;
         ensure!(it.tags().await? == "hotfix");

@@ -8,7 +8,9 @@ use chaos_tests::signing::{BUNDLE, attach};
 use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
-use crate::fixture::{SOON, ZEROS, each, flotilla, on_cluster, on_cluster_with, on_own_cluster, push_small, tags_of};
+use crate::fixture::{
+    SOON, ZEROS, each, flotilla, is_deleted, on_cluster, on_cluster_with, on_own_cluster, push_small, succeeds, tags_of,
+};
 
 const RULES: &str = "kind: retention
 rules:
@@ -90,8 +92,7 @@ fn images_that_were_pulled_are_kept_and_those_without_a_tag_are_deleted() -> Res
         client.apply(&rule("keep_tags: [pulled]")).await?;
         until_ok(SOON, "an image without a tag is deleted", async || {
             client.post("/api/v1/gc/run").await?.expect(&[200])?;
-            client.manifest("ci/app", &old.digest).await?.expect(&[404])?;
-            Ok(())
+            is_deleted(&client, "ci/app", &old.digest).await
         })
         .await?;
         client.manifest("ci/app", "pulled").await?.expect(&[200])?;
@@ -142,19 +143,42 @@ fn signatures_take_no_place_among_the_newest_and_are_deleted_after_their_image()
         let (nightly, _) = push_small(cluster, "app", "nightly").await?;
         let of_nightly = push_companions(cluster, "app", &nightly.digest).await?;
         push_small(cluster, "app", "nightly").await?;
-        let early = push_companions(cluster, "app", ZEROS).await?;
+        kept.extend(push_companions(cluster, "app", ZEROS).await?);
 
         client.apply("kind: retention\nrules: [{repositories: '**', keep_newest: 3}]").await?;
         let plan = client.get("/api/v1/retention/plan").await?.json();
-        ensure!(plan["total"] == 0, "the image of {early:?} may still arrive: {plan}");
+        ensure!(plan["total"] == 0, "{plan}");
 
         client.apply("kind: settings\ngarbage_grace: 1s\n").await?;
         client.delete(&format!("/v2/app/manifests/{}", nightly.digest)).await?.expect(&[202])?;
         keeps_only(&client, &RUNS, "app", [kept.clone(), of_nightly].concat()).await?;
         client.apply("kind: settings\ngarbage_grace: 1s\nhistory: 1s\n").await?;
         keeps_only(&client, &RUNS, "app", kept).await?;
-        ensure!(tags_of(&client, "signatures").await? == foreign[1..], "the rule keeps three of them");
+        ensure!(tags_of(&client, "signatures").await? == foreign, "signatures only go with their image");
         Ok(())
+    })
+}
+
+#[test]
+fn a_pull_keeps_an_image_without_a_tag_and_what_a_rule_deletes_can_be_restored() -> Result<()> {
+    on_own_cluster(async |cluster| {
+        let client = cluster.client();
+        let [pulled, idle] = [(); 2].map(|()| Image::random(&mut rand::rng(), &[100]));
+        let pushed = client.push("app", &pulled.digest, &pulled, Way::Put).await?;
+        let lost = client.push("app", &idle.digest, &idle, Way::Put).await?;
+        for client in each(cluster).iter().skip(2) {
+            client.verify(&pushed).await?;
+        }
+        client.apply("{kind: settings, garbage_grace: 1s, collect_untagged: [{repositories: app, after: 1s}]}").await?;
+        until_ok(SOON, "the idle image is deleted", async || {
+            client.post("/api/v1/gc/run").await?.expect(&[200])?;
+            is_deleted(&client, "app", &idle.digest).await
+        })
+        .await?;
+        client.verify(&pushed).await?;
+        client.apply("kind: settings").await?;
+        succeeds(cluster, &["undo", "--by", "retention", "--since", "1h", "--yes"]).await?;
+        Ok(client.verify(&lost).await?)
     })
 }
 
@@ -166,11 +190,13 @@ fn images_that_are_named_like_signatures_follow_the_rule_without_displacing_rele
         for tag in &tags {
             push_small(cluster, "app", tag).await?;
         }
-        push_small(cluster, "app", &hashed("4", ".sig")).await?;
+        // The image of this signature may be in another registry.
+        let signature = [hashed("4", ".sig")];
+        push_small(cluster, "app", &signature[0]).await?;
         let client = cluster.client();
         let rule = "kind: retention\nrules: [{repositories: app, keep_newest: 2}]";
         client.apply(&format!("kind: settings\ngarbage_grace: 1s\n---\n{rule}")).await?;
-        keeps_only(&client, &["/api/v1/retention/run"], "app", [&tags[..2], &tags[3..]].concat()).await
+        keeps_only(&client, &["/api/v1/retention/run"], "app", [&tags[..2], &tags[3..], &signature].concat()).await
     })
 }
 

@@ -73,7 +73,7 @@ fn what_is_promised_to_start_without_other_registries_starts_and_nothing_else_is
 
         let policy = cluster.folder().join("policy.yaml");
         std::fs::write(&policy, NO_LATEST)?;
-        let said = succeeds(cluster, &["apply", "-f", &policy.display().to_string()]).await?;
+        let said = succeeds(cluster, &["apply", "--yes", "-f", &policy.display().to_string()]).await?;
         let stopped: Vec<_> = said.lines().filter(|line| line.contains("could not start again")).collect();
         let wanted = "flotilla: reg.example/app:latest could not start again (policy strict: denied); used by CronJob shop/nightly";
         ensure!(stopped == [wanted], "{said}");
@@ -112,12 +112,12 @@ fn without_the_chart_running_images_are_kept_if_the_node_may_list_them() -> Resu
         client.apply(&settings(&proxy.url, "registry_names: [reg.example]\n")).await?;
         let retention = "{kind: retention, rules: [{repositories: app, keep_newest: 1}], quotas: [{repositories: 'hub/**', limit: 1MB}]}";
         client.apply(retention).await?;
-        views.show(cluster, "running_images_unprotected", "may not list deployments").await?;
+        views.show(cluster, "running_images_unknown", "may not list deployments").await?;
         for tag in ["old", "runs"] {
             push_small(cluster, "app", tag).await?;
         }
-        succeeds(cluster, &["retention", "run"]).await?;
-        ensure!(tags_of(&client, "app").await? == ["runs"]);
+        ensure!(!command(cluster, &["retention", "run"]).await?.0);
+        ensure!(tags_of(&client, "app").await? == ["old", "runs"]);
 
         kubectl("create clusterrolebinding registry --clusterrole=cluster-admin --user=registry").await?;
         kubectl("run pushed --image=reg.example/app:runs").await?;
@@ -128,7 +128,7 @@ fn without_the_chart_running_images_are_kept_if_the_node_may_list_them() -> Resu
         push_small(cluster, "app", "new").await?;
         succeeds(cluster, &["retention", "run"]).await?;
         ensure!(tags_of(&client, "app").await? == ["new", "runs"]);
-        views.lose(cluster, "running_images_unprotected").await?;
+        views.lose(cluster, "running_images_unknown").await?;
 
         let (done, said) = command(cluster, &["running", "--fetch", "--mirrored", "hub.example"]).await?;
         ensure!(
@@ -142,7 +142,7 @@ fn without_the_chart_running_images_are_kept_if_the_node_may_list_them() -> Resu
             .await?;
         let policy = cluster.folder().join("policy.yaml");
         std::fs::write(&policy, NO_LATEST)?;
-        is_escaped(&succeeds(cluster, &["apply", "-f", &policy.display().to_string()]).await?, ESCAPED)?;
+        is_escaped(&succeeds(cluster, &["apply", "--yes", "-f", &policy.display().to_string()]).await?, ESCAPED)?;
         Ok(())
     })
 }
@@ -201,7 +201,7 @@ fn a_block_follows_what_pods_run_and_previews_agree_with_admission() -> Result<(
             &policy,
             format!("{}---\n{{kind: policy, name: p, mode: enforce, default: approve, {rules}}}", key.signer("a")),
         )?;
-        let said = succeeds(cluster, &["apply", "-f", &policy.display().to_string()]).await?;
+        let said = succeeds(cluster, &["apply", "--yes", "-f", &policy.display().to_string()]).await?;
         ensure!(!said.contains("could not start again"), "nobody has pulled it, but it is signed: {said}");
         command(cluster, &["running", "--fetch"]).await?;
         proxy.now(|_| status(503));
@@ -213,7 +213,7 @@ fn a_block_follows_what_pods_run_and_previews_agree_with_admission() -> Result<(
         let own =
             index["manifests"][usize::from(cfg!(target_arch = "aarch64"))]["digest"].as_str().context("a digest")?;
         pull(&client, &format!("hub.example/nested@{own}")).await?;
-        let said = succeeds(cluster, &["delete", "signer/a"]).await?;
+        let said = succeeds(cluster, &["delete", "signer/a", "--yes"]).await?;
         ensure!(said.contains("reg.example/hub/nested:v1 could not start again"), "{said}");
         Ok(())
     })

@@ -2,6 +2,7 @@
 //! messages, wherever they are read.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
@@ -152,6 +153,17 @@ fn two_secrets_with_the_same_defect_get_the_same_message() -> Result<()> {
             ensure!(!said[0].is_empty() && said[0] == said[1], "{way}, {defect}: {said:?}");
         }
     }
+    Ok(())
+}
+
+#[test]
+fn the_file_of_a_new_secret_is_private() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let path = folder.path().join("cluster.secret");
+    let file = fs::File::create(&path)?;
+    file.set_permissions(fs::Permissions::from_mode(0o644))?;
+    ensure!(Command::new(binary()?).args(["secret", "new"]).stdout(file).status()?.success());
+    ensure!(fs::metadata(&path)?.permissions().mode() & 0o777 == 0o600);
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use chaos_tests::wait::until_ok;
 use chaos_tests::webhooks::{Hook, pod};
 use serde_json::{Value, json};
 
-use crate::fixture::{SOON, on_cluster_with, push_index, push_index_of, push_small, succeeds};
+use crate::fixture::{SOON, is_deleted, on_cluster_with, push_index, push_index_of, push_small, succeeds};
 use crate::stand_in::{on_registries_with, status};
 use crate::upstreams::settings;
 
@@ -326,7 +326,7 @@ fn a_key_is_rotated_by_a_second_signer() -> Result<()> {
         it.key.sign(&it.client, "app", &it.digest).await?;
         it.client.apply(&next.signer("next")).await?;
         it.admits("signed", APP).await?;
-        let said = succeeds(it.cluster, &["delete", "signer/release"]).await?;
+        let said = succeeds(it.cluster, &["delete", "signer/release", "--yes"]).await?;
         ensure!(said.contains("policy/signed names this signer"), "{said}");
         it.denies("signed", APP, "unknown key").await?;
         next.sign(&it.client, "app", &it.digest).await?;
@@ -357,7 +357,7 @@ fn retention_keeps_the_signatures_in_the_repository_of_a_signer() -> Result<()> 
             for path in ["/api/v1/retention/run", "/api/v1/gc/run"] {
                 it.client.post(path).await?.expect(&[200])?;
             }
-            Ok(it.client.manifest("sigs", &other.digest).await?.expect(&[404])?)
+            is_deleted(&it.client, "sigs", &other.digest).await
         })
         .await?;
         it.admits("signed", APP).await?;
@@ -373,19 +373,19 @@ fn an_image_that_retention_deleted_is_restored_with_its_signature() -> Result<()
         let rules = "kind: retention\nrules: [{repositories: app, keep_tags: [none]}]";
         it.client.apply(&format!("kind: settings\n{NAMES}garbage_grace: 1s\n---\n{rules}")).await?;
         let (marker, _) = push_small(it.cluster, "app", "marker").await?;
-        let is_deleted = async |digest: &str| {
+        let is_collected = async |digest: &str| {
             for path in ["/api/v1/retention/run", "/api/v1/gc/run"] {
                 it.client.post(path).await?.expect(&[200])?;
             }
-            anyhow::Ok(it.client.manifest("app", digest).await?.expect(&[404])?)
+            is_deleted(&it.client, "app", digest).await
         };
         until_ok(SOON, "the image is deleted", async || {
-            is_deleted(&it.digest).await.and(is_deleted(&marker.digest).await)
+            is_collected(&it.digest).await.and(is_collected(&marker.digest).await)
         })
         .await?;
         // The signature has had no image for longer than this one has had no tag.
         let (later, _) = push_small(it.cluster, "app", "later").await?;
-        until_ok(SOON, "a later image is deleted", async || is_deleted(&later.digest).await).await?;
+        until_ok(SOON, "a later image is deleted", async || is_collected(&later.digest).await).await?;
         succeeds(it.cluster, &["tag", "rollback", "app:v1", "--to", &revision]).await?;
         it.admits("signed", APP).await
     })

@@ -9,7 +9,7 @@ use chaos_tests::signing::Key;
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 
-use crate::fixture::{SOON, block_on, push_index, push_index_of, succeeds};
+use crate::fixture::{SOON, block_on, is_deleted, push_index, push_index_of, succeeds};
 use crate::stand_in::{Proxy, on_registries_with, status};
 use crate::upstreams::{pull, settings};
 
@@ -72,7 +72,7 @@ async fn retention_keeps_it(kubernetes: &Kubernetes, cluster: &Cluster, key: &Ke
     }
     until_ok(SOON, "the index that lost its tag last is deleted", async || {
         client.post("/api/v1/gc/run").await?.expect(&[200])?;
-        Ok(client.manifest("app", &unused).await?.expect(&[404])?)
+        is_deleted(&client, "app", &unused).await
     })
     .await?;
     is_admitted(cluster, &image).await

@@ -30,7 +30,7 @@ fn an_older_backup_takes_no_robot_from_its_team_and_names_the_owners_that_return
 
         let of_team = format!("{{kind: robot, name: ci, team: pay, tokens: [{{sha256: '{}'}}]}}", "2".repeat(64));
         client.apply(&format!("{}\n---\n{of_team}", TEAM.replace("ann", "bob"))).await?;
-        let said = succeeds(cluster, &["import", "--everything", &archive]).await?;
+        let said = succeeds(cluster, &["import", "--everything", "--yes", &archive]).await?;
         for warning in [
             "it is in the team pay now, and was global in the backup",
             "robot:ci belongs to the team pay",
@@ -55,7 +55,7 @@ fn more_documents_than_fit_into_one_change_are_restored_without_warnings() -> Re
         let archive = exported(cluster).await?;
 
         let restored = &Cluster::start(single()).await?;
-        let said = succeeds(restored, &["import", "--everything", &archive]).await?;
+        let said = succeeds(restored, &["import", "--everything", "--yes", &archive]).await?;
         ensure!(!said.contains("warning"), "{said}");
         ensure!(succeeds(restored, &["get"]).await? == succeeds(cluster, &["get"]).await?);
         restored.judged(Ok(()))
@@ -70,7 +70,7 @@ fn a_release_without_teams_refuses_them_with_the_way_out() -> Result<()> {
         cluster.client().apply(TEAM).await?;
         let archive = exported(cluster).await?;
         let older = &Cluster::start(former).await?;
-        let (is_done, said) = command(older, &["import", "--everything", &archive]).await?;
+        let (is_done, said) = command(older, &["import", "--everything", "--yes", &archive]).await?;
         ensure!(!is_done && said.contains("upgrade all nodes to 0.16"), "{said}");
         Ok(())
     })

@@ -66,7 +66,7 @@ fn retention_is_previewed_and_only_undone_once_the_rule_spares_the_tags() -> Res
                 &file,
                 format!("{{kind: retention, rules: [{{repositories: ci/app, keep_newest: {count}}}]}}"),
             )?;
-            succeeds(cluster, &["apply", "-f", &file]).await
+            succeeds(cluster, &["apply", "-f", &file, "--yes"]).await
         };
         let said = keep(1).await?;
         ensure!(said.contains("2 tags would be deleted") && said.contains("an hour after"), "{said}");

@@ -175,7 +175,7 @@ fn apply_says_what_it_removes_and_asks_a_terminal() -> Result<()> {
         let other = "kind: settings\nhistory: 1h\n";
         let settings = async || run(cluster, "get settings/", "").await;
         run(cluster, "apply -f -", PROTECTED).await?;
-        says(&run(cluster, "apply -f - --diff", other).await?, &["\n-immutable_tags:", "\n+history: 1h", "--yes"])?;
+        says(&refusal(cluster, "apply -f - --diff", other).await?, &["\n-immutable_tags:", "\n+history: 1h", "--yes"])?;
         ensure!(settings().await? == PROTECTED);
 
         says(&in_terminal(cluster, other, None, "\n").await?, &["releases", "Nothing was changed"])?;
@@ -187,7 +187,7 @@ fn apply_says_what_it_removes_and_asks_a_terminal() -> Result<()> {
         ensure!(settings().await? == other);
 
         run(cluster, "apply -f - --diff --yes", PROTECTED).await?;
-        let said = run(cluster, "apply -f -", &format!("{other}---\nkind: retention")).await?;
+        let said = run(cluster, "apply -f - --yes", &format!("{other}---\nkind: retention")).await?;
         says(&said, &["removes or replaces immutable_tags", "settings/default changed", "retention/default created"])
     })
 }
@@ -237,9 +237,13 @@ fn references_logins_and_names_are_read_as_they_were_meant() -> Result<()> {
             &["did you mean robot:ci?", "nobody is in the group nobody", "no issuer corp", "leave out", "created"],
         )?;
         let said =
-            run(cluster, "apply -f -", &rule("robot:ci, group:builders, user:alice, anonymous", "docker.io/a")).await?;
+            run(cluster, "apply -f - --yes", &rule("robot:ci, group:builders, user:alice, anonymous", "docker.io/a"))
+                .await?;
         ensure!(!said.contains("warning"), "{said}");
-        says(&refusal(cluster, "apply -f -", &rule("anonymous", "reg.example/a/**")).await?, &["write \"a/**\""])?;
+        says(
+            &refusal(cluster, "apply -f - --yes", &rule("anonymous", "reg.example/a/**")).await?,
+            &["write \"a/**\""],
+        )?;
 
         let large = want(&alice, Method::PUT, "/api/v1/documents", &[], vec![b'#'; (1 << 20) + 1], &[413]).await?;
         says(&large.text(), &["apply them in several parts"])?;
@@ -293,13 +297,13 @@ fn a_requirement_without_a_value_is_refused_unless_it_was_in_force() -> Result<(
                       - {images: ['**'], verb: {require: {digest: true, signed: }}}\n";
         let flaw = "rules[0].verb.require.signed: has no value";
         let client = cluster.client();
-        says(&refusal(cluster, "apply -f -", policy).await?, &[flaw])?;
+        says(&refusal(cluster, "apply -f - --yes", policy).await?, &[flaw])?;
         client.send(Method::PUT, "/api/v1/documents", &[], policy.into()).await?.expect(&[400])?;
 
         let restored = client.send(Method::PUT, "/api/v1/documents?restore=true", &[], policy.into()).await?;
         let revision = restored.expect(&[200])?.json()["changes"][0]["revision"].clone();
         says(&run(cluster, "apply -f -", &run(cluster, "get policy", "").await?).await?, &[flaw, "unchanged"])?;
-        run(cluster, "delete policy/p", "").await?;
+        run(cluster, "delete policy/p --yes", "").await?;
         run(cluster, &format!("rollback policy/p --to {revision}"), "").await?;
         ensure!(may_run(&client, &format!("a@{}", image().digest), "prod").await?);
         ensure!(!may_run(&client, "a:v1", "prod").await?);

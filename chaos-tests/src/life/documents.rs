@@ -11,7 +11,7 @@ pub(super) type Hours = u32;
 pub(super) const GRACE: Hours = 12;
 pub(super) const KEEP: Hours = 60;
 const UNTAGGED: Hours = 36;
-const HISTORY: Hours = 84;
+pub(super) const HISTORY: Hours = 84;
 const SHORT_HISTORY: Hours = 36;
 
 words! {

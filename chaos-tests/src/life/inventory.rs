@@ -147,6 +147,11 @@ impl Inventory {
         self.manifests.union(&self.former).any(|(of, index)| *of == repository && index.children().contains(&manifest))
     }
 
+    /// Whether an index that is not deleted names a manifest.
+    pub(super) fn is_part(&self, (repository, manifest): Place) -> bool {
+        self.manifests.iter().any(|(of, index)| *of == repository && index.children().contains(&manifest))
+    }
+
     /// A manifest and those that the indexes here show to be inside it.
     pub(super) fn tree(&self, (repository, manifest): Place) -> BTreeSet<Manifest> {
         manifest.tree_through(&|index| self.manifests.contains(&(repository, index)))

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::documents::{Clause, Documents, Hours, KEEP};
+use super::documents::{Clause, Documents, HISTORY, Hours, KEEP};
 use super::inventory::{Inventory, Place};
 use super::journal::{Journal, JournalStep};
 use super::names::{Blob, Layout, Manifest, Reference, Repository, Tag};
@@ -43,6 +43,10 @@ pub(super) struct Past {
     pub(super) versions: BTreeMap<(Repository, Tag), Vec<Version>>,
     pub(super) arrived: BTreeMap<Place, Hours>,
     pub(super) tagged: BTreeMap<Place, Hours>,
+    /// When a rule deleted a manifest that has not come back.
+    pub(super) collected: BTreeMap<Place, Hours>,
+    /// The attachments that were here when the history of their deleted image ended.
+    pub(super) orphans: BTreeSet<Place>,
     /// When anything last kept a manifest from the next stage of its deletion.
     pub(super) needed: BTreeMap<Place, Hours>,
     pub(super) blob_needed: BTreeMap<(Repository, Blob), Hours>,
@@ -89,6 +93,23 @@ pub(super) struct Pod {
 }
 
 impl Past {
+    fn record_deletions(&mut self, before: &Inventory, after: &Inventory, now: Hours) {
+        let operation = self.journal.steps.last().map(|step| &step.operation);
+        if matches!(operation, Some(Operation::Collect | Operation::Retain)) {
+            self.collected.extend(before.manifests.difference(&after.manifests).map(|place| (*place, now)));
+        }
+        self.collected.retain(|place, _| !after.manifests.contains(place));
+
+        for &(repository, image) in before.former.iter().filter(|place| !after.keeps(**place)) {
+            let is_found = |one: &Manifest| one.own_tag().is_none_or(|tag| before.tag(repository, tag).is_some());
+            self.orphans.extend(image.attachments().filter(is_found).map(|attachment| (repository, attachment)));
+        }
+        self.orphans.retain(|place| after.manifests.contains(place));
+        if let Some(&Operation::Push(repository, _, manifest)) = operation {
+            self.orphans.retain(|&(of, orphan)| of != repository || !manifest.tree().contains(&orphan));
+        }
+    }
+
     /// Gives this hour to everything that has a later one.
     fn redate(&mut self, now: Hours) {
         let mut times = vec![&mut self.rules_changed];
@@ -96,6 +117,7 @@ impl Past {
         times.extend(self.moved.values_mut());
         times.extend(self.push_hours.values_mut());
         times.extend(self.blob_needed.values_mut());
+        times.extend(self.collected.values_mut());
         for record in [&mut self.arrived, &mut self.tagged, &mut self.needed, &mut self.pulled, &mut self.requested] {
             times.extend(record.values_mut());
         }
@@ -183,6 +205,7 @@ impl Model {
         let past = &mut self.past;
         let blocked = held.blocked();
         past.journal.record(&self.held, &held);
+        past.record_deletions(&self.held, &held, now);
         past.withheld.retain(|place| !held.manifests.contains(place));
         past.withheld_blobs.retain(|(repository, blob)| {
             !held.manifests.iter().any(|(of, manifest)| of == repository && manifest.blobs().contains(blob))
@@ -236,10 +259,15 @@ impl Model {
 
     /// Whether something happened within the time of `keep_pulled`, which does not count outages.
     pub(super) fn is_within_keep_pulled(&self, time: Option<&Hours>) -> bool {
+        self.has_run_less_than(time, KEEP)
+    }
+
+    /// Whether the registry has had power for less than `limit` since something happened.
+    pub(super) fn has_run_less_than(&self, time: Option<&Hours>, limit: Hours) -> bool {
         let Some(&since) = time else { return false };
         let later = self.past.outages.iter().filter(|outage| outage.start >= since);
         let without_power: Hours = later.map(|outage| outage.end - outage.start).sum();
-        self.is_within(time, KEEP + without_power)
+        self.is_within(time, limit + without_power)
     }
 
     /// The manifests that pods run or name.
@@ -255,6 +283,12 @@ impl Model {
     pub(super) fn was_pulled(&self, record: &BTreeMap<Place, Hours>, place: Place) -> bool {
         self.documents.has(Clause::Pulled)
             && self.held.tree(place).into_iter().any(|part| self.is_within_keep_pulled(record.get(&(place.0, part))))
+    }
+
+    /// Whether a manifest, or a part of it, was pulled within the setting `history`, by one of the records of pulls.
+    pub(super) fn was_pulled_lately(&self, record: &BTreeMap<Place, Hours>, place: Place) -> bool {
+        let is_recent = |part| self.has_run_less_than(record.get(&(place.0, part)), HISTORY);
+        self.held.tree(place).into_iter().any(is_recent)
     }
 
     /// Whether a tag is immutable, or the retention rule keeps it for its name, its age or its rank.

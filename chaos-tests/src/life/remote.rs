@@ -35,7 +35,7 @@ impl Life {
                 self.model.documents.expects_remote = false;
                 self.model.is_remote_on = false;
                 self.world.stop_reporter();
-                self.world.registry.run(&["delete", &format!("cluster/{REMOTE}")], "").await?;
+                self.world.registry.run(&["delete", &format!("cluster/{REMOTE}"), "--yes"], "").await?;
                 self.forget_remote_pods().await
             }
             _ => Ok(()),

@@ -328,7 +328,7 @@ impl Life {
     async fn import(&mut self) -> Result<()> {
         let Some((archive, backup)) = self.backup.clone() else { return Ok(()) };
         let before = self.model.held.clone();
-        let ended = self.world.registry.command(&["import", "--everything", &archive], "").await?;
+        let ended = self.world.registry.command(&["import", "--everything", "--yes", &archive], "").await?;
         self.model.documents = self.model.documents.after_import(&backup.documents);
         self.model.past.rules_changed = self.model.now;
         self.world.outdate_answers();

@@ -254,9 +254,11 @@ impl Registry {
             Options::with_args(["--kubeconfig", &kubeconfig.display().to_string(), "--audit-max-age", "3650d"]);
         let cluster = Cluster::start(Options { nodes, webhooks: true, clocks, auth: true, ..options }).await?;
         admit(&cluster).await?;
+        let client = cluster.client().logged_in("life", &TOKEN);
+        let key = client.get("/api/v1/admission/key").await?.expect(&[200])?.json();
         Ok(Self {
-            client: cluster.client().logged_in("life", &TOKEN),
-            webhooks: cluster.api_server()?,
+            client,
+            webhooks: cluster.api_server()?.with_key(key["key"].as_str().context("a key")?),
             cluster,
             commands: AtomicUsize::new(0),
         })

@@ -104,7 +104,7 @@ async fn is_too_old(cluster: &Cluster, former: &Path) -> anyhow::Result<()> {
 /// Completes the upgrade. After that, the nodes store data that the former release cannot read.
 pub(super) async fn complete(cluster: &Cluster) -> anyhow::Result<()> {
     until_ok(READY_WITHIN, "the upgrade completes", async || {
-        let (is_done, said) = flotilla(&["cluster", "upgrade", "--url", &cluster.node(0).url]).await?;
+        let (is_done, said) = flotilla(&["cluster", "upgrade", "--yes", "--url", &cluster.node(0).url]).await?;
         ensure!(is_done, "{said}");
         Ok(())
     })

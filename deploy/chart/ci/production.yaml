@@ -4,8 +4,7 @@
 #   kubectl label namespace flotilla pod-security.kubernetes.io/enforce=restricted
 image: {repository: images.example.com/flotilla}
 
-# Pass the file for your platform after this one, such as platforms/gke.yaml. Where there are zones, it spreads over them, too.
-strictSpreading: hosts
+# Pass the file for your platform after this one, such as platforms/gke.yaml. Where there are zones, it spreads the nodes over them.
 
 # To keep other pods from displacing the nodes, create a class of your own. GKE refuses system-cluster-critical here.
 #   kubectl create priorityclass flotilla --value=1000000
@@ -13,7 +12,18 @@ strictSpreading: hosts
 
 # Point this name at the load balancer. Clients must trust the CA in the ConfigMap flotilla-cluster.
 hosts: [registry.example.com]
-service: {type: LoadBalancer, port: 443, externalTrafficPolicy: Local}
+service:
+  type: LoadBalancer
+  port: 443
+  externalTrafficPolicy: Local
+  # Anonymous clients may pull through the caches below, so only private networks may connect.
+  loadBalancerSourceRanges: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10]
+  # Clouds would otherwise give the load balancer a public address. Each ignores the annotations of the others.
+  annotations:
+    networking.gke.io/load-balancer-type: Internal
+    service.beta.kubernetes.io/azure-load-balancer-internal: "true"
+    service.beta.kubernetes.io/aws-load-balancer-internal: "true"
+    service.beta.kubernetes.io/aws-load-balancer-scheme: internal
 
 # With this, a cluster that is rebuilt from Git keeps its CA:
 #   flotilla secret new --name registry.example.com > cluster.secret
@@ -27,8 +37,7 @@ nodeSetup:
   namespace: flotilla-machines
   registries: [registry.example.com, docker.io, ghcr.io, quay.io, registry.k8s.io]
 
-# `callers` are the addresses from which the API server reaches pods.
-admission: {enabled: true, callers: [10.0.0.0/28]}
+admission: {enabled: true}
 
 # This needs the Prometheus Operator.
 monitoring: {enabled: true}

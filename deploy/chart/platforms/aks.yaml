@@ -4,3 +4,6 @@ storage: {className: managed-csi-premium}
 # The kubelet of each new worker node would need a restart, so pods use a pull secret.
 nodeSetup: {credentialProvider: false}
 admission: {excludeAksNamespaces: true}
+# A Service of the type LoadBalancer would otherwise get a public address.
+service:
+  annotations: {service.beta.kubernetes.io/azure-load-balancer-internal: "true"}

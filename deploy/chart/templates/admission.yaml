@@ -1,5 +1,8 @@
 {{- if include "flotilla.hasWebhooks" . -}}
 {{- $name := include "flotilla.name" . -}}
+{{- if and .Values.admission.caBundle (not .Values.admission.callers) (ne (toString (.Values.settings).FLOTILLA_AUTH) "off") -}}
+{{- fail "admission.caBundle needs admission.callers, because the nodes can then not add their key to the webhooks" -}}
+{{- end -}}
 {{- /* Not a default, because elsewhere anybody who may label a namespace could exempt it. */ -}}
 {{- $aks_label := "kubernetes.azure.com/managedby" -}}
 {{- $of_aks := list -}}
@@ -54,6 +57,7 @@ webhooks:
     admissionReviewVersions: [v1]
     sideEffects: None
     {{- if eq . "mutate" }}
+    # The nodes add a copy of this webhook, whose path has their key.
     # Images whose tag is not replaced are still checked by the other webhook.
     failurePolicy: Ignore
     reinvocationPolicy: IfNeeded

@@ -6,7 +6,7 @@
 {{- if and (include "flotilla.certificate" .) (not $backup.url) }}{{ fail "backup: set url to one that the certificate is valid for" }}{{ end -}}
 {{- $import := concat (list "import") ($backup.restoreOptions | default list) -}}
 {{- if $backup.rehearsal }}{{ $import = append $import "--rehearsal" }}{{ end -}}
-# Never runs by itself. docs/restore.md says how to start a restore from it.
+# Never runs by itself, and refuses a registry that is in use. docs/restore.md says how to start a restore from it.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -21,9 +21,9 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 0
-      {{- include "flotilla.archivePod" (list . "restore" (append $import "--restore")) | nindent 6 }}
+      {{- include "flotilla.archivePod" (list . "restore" (concat $import (list "--restore" "--unless-in-use" "--yes"))) | nindent 6 }}
 {{- if $restores }}
-{{- $pod := include "flotilla.archivePod" (list . "restore" (append $import "--if-awaited")) }}
+{{- $pod := include "flotilla.archivePod" (list . "restore" (concat $import (list "--if-awaited" "--yes"))) }}
 ---
 # Restores a cluster that has just been founded, and does nothing to any other. A Job cannot be changed, so its name depends on its pod.
 apiVersion: batch/v1

@@ -2,7 +2,7 @@
 {{- define "flotilla.checkTexts" -}}
 {{- $place := index . 0 -}}
 {{- $value := index . 1 -}}
-{{- $others := list "accounts" "awaits_key" "cache" "copies" "digest" "exists" "fixable" "immutable_tag" "keep_newest" "limit" "page_actions" "public" "rate" "replace_lost_nodes" "replicas" "signatures" "unresolved" -}}
+{{- $others := list "accounts" "awaits_key" "cache" "copies" "digest" "exists" "fixable" "immutable_tag" "keep_newest" "limit" "page_actions" "public" "rate" "replace_lost_nodes" "replicas" "share_private" "signatures" "unresolved" -}}
 {{- if kindIs "map" $value -}}
 {{- range $key, $inner := $value -}}
 {{- if or (kindIs "map" $inner) (kindIs "slice" $inner) (hasSuffix ".claims" $place) (not (has $key $others)) -}}

@@ -151,7 +151,7 @@ rules:
     verbs: [list]
   {{- end }}
   {{- if include "flotilla.hasWebhooks" . }}
-  # The API server must trust the webhooks, whose certificate comes from the cluster secret.
+  # The API server must trust the webhooks, whose certificate and key come from the cluster secret.
   - apiGroups: [admissionregistration.k8s.io]
     resources: [mutatingwebhookconfigurations, validatingwebhookconfigurations]
     resourceNames: [{{ $name }}]

@@ -73,9 +73,23 @@ impl Consensus {
         let after = self.options().upgrade_after;
         match self.next_level(after.unwrap_or_default())? {
             Err(reason) => Some(reason),
-            Ok(_) if after.is_some() => Some("it completes in a moment".into()),
+            Ok(_) if after.is_some() => Some(self.upgrade_hold().unwrap_or("it completes in a moment").into()),
             Ok(_) => Some("run `flotilla cluster upgrade` to complete it".into()),
         }
+    }
+
+    /// Keeps this node from completing an upgrade by itself, or ends that for one reason. An operator still can.
+    pub fn hold_upgrade(&self, reason: &'static str, is_held: bool) {
+        let mut holds = self.inner.upgrade_holds.lock();
+        if is_held {
+            holds.insert(reason);
+        } else {
+            holds.remove(reason);
+        }
+    }
+
+    fn upgrade_hold(&self) -> Option<&'static str> {
+        self.inner.upgrade_holds.lock().first().copied()
     }
 
     /// Completes the upgrade to a new release now: older releases can no longer be used afterwards. Does nothing if
@@ -104,7 +118,7 @@ impl Consensus {
     pub(crate) async fn upgrade_if_stable(&self) {
         let Some(stable_for) = self.options().upgrade_after else { return };
         let is_due = matches!(self.next_level(stable_for), Some(Ok(_)));
-        if !is_due {
+        if !is_due || self.upgrade_hold().is_some() {
             return;
         }
         if let Err(reason) = self.upgrade().await {

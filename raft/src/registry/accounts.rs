@@ -8,8 +8,14 @@ use super::Registry;
 use crate::names::DocumentName;
 use crate::secrets::{AccountSecret, EndedRecord, EndedRecords, Fingerprint, SecretIndex};
 use crate::state_machine::keys;
+use crate::state_machine::logouts::Logouts;
 
 impl Registry {
+    /// The sessions that an account such as `user:alice` has ended.
+    pub fn logouts(&self, account: &str) -> Result<Logouts, StorageError> {
+        Ok(self.row(&keys::logouts(account))?.unwrap_or_default())
+    }
+
     /// Whether the rows about secrets are complete. Until they are, only the documents and their history are complete.
     pub fn has_adopted_accounts(&self) -> Result<bool, StorageError> {
         Ok(self.stored(&keys::accounts_adopted())?.is_some())

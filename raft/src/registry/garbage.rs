@@ -135,6 +135,11 @@ impl Registry {
         self.row(&keys::last_tag(repository, digest))
     }
 
+    /// Whether a manifest is attached to an image that this repository has deleted, and can no longer restore.
+    pub fn is_orphaned(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
+        Ok(self.stored(&keys::orphaned(repository, digest))?.is_some())
+    }
+
     /// When a manifest last lost a tag, or else the time in its record, in milliseconds since the Unix epoch.
     fn untagged_since_ms(
         &self,

@@ -8,6 +8,12 @@ use crate::records::Parents;
 use crate::state_machine::{ALL_LISTED, keys};
 
 impl Registry {
+    /// Whether a manifest is deleted, and so is an index that lists it. Both are still kept for history.
+    pub fn was_deleted_with_index(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
+        let parents: Parents = self.row(&keys::child(repository, digest))?.unwrap_or_default();
+        Ok(parents.former > 0 && self.readable_former(repository, digest)?.is_some())
+    }
+
     /// Whether an index of the repository lists a manifest.
     pub fn is_in_index(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
         Ok(self.row::<Parents>(&keys::child(repository, digest))?.is_some_and(|parents| parents.present > 0))

@@ -134,6 +134,11 @@ impl Registry {
         Ok(self.stored(&keys::fetched(repository, digest))?.is_some())
     }
 
+    /// Whether any manifest of the repository came from an upstream.
+    pub fn has_fetched(&self, repository: &RepositoryName) -> Result<bool, StorageError> {
+        Ok(self.walk_rows(&keys::all_fetched(repository)).next().transpose()?.is_some())
+    }
+
     /// Whether a manifest of the repository names a blob that the repository does not have.
     pub fn lacks_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
         Ok(self.stored(&keys::uses(repository, digest))?.is_some())

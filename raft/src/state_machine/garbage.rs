@@ -6,7 +6,7 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::uses::{drop_former, enqueue, queued_ms, touch};
-use super::{Applied, State, blobs, blocks, clock, history, keys, listings, read_only, sizes};
+use super::{Applied, State, attachments, blobs, blocks, clock, history, keys, listings, read_only, sizes};
 use crate::answer::{Collected, Outcome};
 use crate::level;
 use crate::names::RepositoryName;
@@ -83,7 +83,7 @@ fn collect_former(
         }
         return Ok(());
     }
-    if !history::forget_pairs(state, repository, digest)? {
+    if !attachments::mark_orphans(state, repository, digest)? || !history::forget_pairs(state, repository, digest)? {
         collected.more = true;
         return Ok(());
     }

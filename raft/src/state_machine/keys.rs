@@ -274,6 +274,21 @@ pub(crate) fn dormant(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
     key(Keyspace::Meta, &[b"dormant/", repository.as_str().as_bytes(), NAME_END, &digest.to_key()])
 }
 
+/// The row that marks an attachment whose image was deleted, and can no longer be restored.
+pub(crate) fn orphaned(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"orphaned/", repository.as_str().as_bytes(), NAME_END, &digest.to_key()])
+}
+
+/// The row that says whether the upstream of a repository serves it without credentials.
+pub(crate) fn visibility(repository: &RepositoryName) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"visibility/", repository.as_str().as_bytes()])
+}
+
+/// The row with the sessions that an account has ended.
+pub(crate) fn logouts(account: &str) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"logouts/", account.as_bytes()])
+}
+
 /// The prefix of all [`last_tag`] rows.
 pub(crate) fn last_tags() -> Vec<u8> {
     key(Keyspace::Meta, &[b"last-tag/"])

@@ -3,9 +3,9 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::keys;
 use super::state::State;
-use crate::records::{ManifestRecord, TagRecord};
+use super::{attachments, keys};
+use crate::records::ManifestRecord;
 use crate::{RepositoryName, Tag, level};
 
 /// The most referrers, and the most tags such as `sha256-….sig`, that follow their image.
@@ -41,14 +41,7 @@ pub(super) fn pass_on(
     }
 
     let mut heirs = Vec::from_iter(record.children());
-    let referrers = keys::referrers(repository, digest);
-    for (key, _) in state.scan_some(&referrers, None, ATTACHMENTS_MAX)? {
-        heirs.extend(Digest::from_key(&key[referrers.len()..]));
-    }
-    let companions = [keys::tags(repository), digest.to_string().replace(':', "-").into_bytes()].concat();
-    for (key, _) in state.scan_some(&companions, None, ATTACHMENTS_MAX)? {
-        heirs.extend(state.get::<TagRecord>(&key)?.map(|record| record.digest));
-    }
+    heirs.extend(attachments::list(state, repository, digest, ATTACHMENTS_MAX)?);
     for heir in heirs {
         let key = keys::last_tag(repository, &heir);
         if state.exists(&keys::manifest(repository, &heir))? && !state.exists(&key)? {

@@ -132,6 +132,12 @@ fn renew(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool) -> Result<(
         state.delete(fetched);
     }
 
+    // The client may be about to push the image of this signature again.
+    let orphaned = keys::orphaned(&put.repository, &put.digest);
+    if state.exists(&orphaned)? {
+        state.delete(orphaned);
+    }
+
     let postponed = keys::postponed(&put.repository, &put.digest);
     if state.level()? >= level::SITES && state.exists(&postponed)? {
         state.delete(postponed);
@@ -312,7 +318,7 @@ pub(super) fn remove(
     state.delete(keys::untagged(repository, digest));
     last_tags::pass_on(state, repository, digest, &record)?;
     let optional_rows =
-        [keys::pulled(repository, digest), keys::fetched(repository, digest), keys::postponed(repository, digest)];
+        [keys::pulled, keys::fetched, keys::postponed, keys::orphaned].map(|key| key(repository, digest));
     for row in optional_rows {
         if state.exists(&row)? {
             state.delete(row);
@@ -365,8 +371,8 @@ fn remains(
 /// as its subject.
 pub(super) fn collect_untagged(state: &mut State<'_>, repository: &RepositoryName, digests: &[Digest]) -> Applied {
     let now_ms = clock::deletion_time_ms(state)?;
-    // Only administrators may erase (invariant I38).
-    let keep = if state.rules().is_retained_by_team(repository) { Keep::Always } else { Keep::ForTags };
+    let is_careful = state.level()? >= level::UNTAGGED_HISTORY;
+    let keep = if is_careful || state.rules().is_retained_by_team(repository) { Keep::Always } else { Keep::ForTags };
     let mut collected = Collected::default();
     for digest in digests {
         if state.is_full() {
@@ -382,7 +388,11 @@ pub(super) fn collect_untagged(state: &mut State<'_>, repository: &RepositoryNam
         let since_ms = state.restore()?.restored_ms().max(since_ms);
         let last_tag = state.get(&keys::last_tag(repository, digest))?;
         let due_ms = state.rules().untagged_due_ms(repository, since_ms, last_tag.as_ref());
-        let is_due = due_ms.is_some_and(|due_ms| due_ms <= now_ms);
+        let pulled_ms: Option<u64> = state.get(&keys::pulled(repository, digest))?;
+        let pull_keeps_ms = state.rules().pull_keeps_ms(repository);
+        let was_pulled =
+            is_careful && pulled_ms.is_some_and(|pulled_ms| now_ms.saturating_sub(pulled_ms) < pull_keeps_ms);
+        let is_due = !was_pulled && due_ms.is_some_and(|due_ms| due_ms <= now_ms);
         let has_subject = match &record.subject {
             Some(subject) => state.exists(&keys::manifest(repository, subject))?,
             None => false,

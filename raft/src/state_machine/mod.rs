@@ -6,6 +6,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod accounts;
+mod attachments;
 mod blobs;
 mod blocks;
 mod clock;
@@ -23,6 +24,7 @@ pub(crate) mod keys;
 mod last_tags;
 mod layout;
 mod listings;
+pub(crate) mod logouts;
 pub(crate) mod long_rows;
 mod manifests;
 mod other_clusters;
@@ -47,6 +49,7 @@ mod state;
 mod tags;
 mod undo;
 mod uses;
+pub(crate) mod visibility;
 
 #[cfg(test)]
 mod tests;
@@ -162,6 +165,8 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
             Ok(Ok(Outcome::Done))
         }
         Command::RecordSighting { repository, digest } => sightings::record(state, repository, digest),
+        Command::RecordVisibility { repository, visibility } => visibility::record(state, repository, visibility),
+        Command::EndSession { account, issued_ms } => logouts::record(state, account, *issued_ms),
         Command::ChangeClock(action) => redating::change(state, action),
         Command::RaiseLevel { level } => raise_level(state, *level),
         Command::Collect { orphans, limit } => garbage::collect(state, orphans, *limit),

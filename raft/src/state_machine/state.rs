@@ -416,6 +416,10 @@ impl<'a> State<'a> {
             return self.put(key, record);
         }
         self.delete(key);
+        let visibility = keys::visibility(repository);
+        if self.exists(&visibility)? {
+            self.delete(visibility);
+        }
         Ok(())
     }
 

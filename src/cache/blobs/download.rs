@@ -142,9 +142,8 @@ impl BlobDownload {
                 return Err(wrong("is empty").into());
             }
             let is_kept = match is_kept {
-                _ if !fetcher.0.blobs.is_within_limit(size) => false,
-                Some(is_kept) => is_kept,
-                None => self.can_keep(size).await?,
+                Some(is_kept) => is_kept && fetcher.0.blobs.is_within_limit(size),
+                None => self.can_keep(size).await? && fetcher.leaves_reserve(*digest, size).await?,
             };
             progress.send_modify(|progress| {
                 progress.size = Some(size);

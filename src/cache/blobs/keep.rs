@@ -43,7 +43,7 @@ impl BlobDownload {
         let registry = fetcher.0.consensus.registry();
         let is_linked = registry.link(&cached.repository, digest)?.is_some();
         let is_needed = is_linked || registry.lacks_blob(&cached.repository, digest)?;
-        Ok(is_needed && (is_linked || fetcher.make_room(cached, digest, size).await?))
+        Ok(is_needed && (is_linked || fetcher.make_room(&cached.repository, digest, size).await?))
     }
 
     /// Verifies a blob, and stores it for good. Only the node that asked the upstream names it in the log: `peer`, or this one

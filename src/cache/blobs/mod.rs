@@ -95,8 +95,10 @@ impl From<StorageError> for Interrupted {
 impl Fetcher {
     /// Whether the repository has a blob that some node can still read.
     async fn has(&self, cached: &Cached, digest: &Digest) -> Result<bool, StorageError> {
-        let is_linked = self.0.consensus.registry().link(&cached.repository, digest)?.is_some();
-        Ok(is_linked && self.0.blobs.is_available(digest).await?)
+        let registry = self.0.consensus.registry();
+        let Some(link) = registry.link(&cached.repository, digest)? else { return Ok(false) };
+        // The blob of a deleted image is not served from here, but the upstream may still have that image.
+        Ok(!registry.is_only_deleted(&cached.repository, digest, &link)? && self.0.blobs.is_available(digest).await?)
     }
 
     /// Fetches a blob unless it is here, and waits until it is stored, if there is room.

@@ -19,7 +19,7 @@ use reqwest::{Method, Response, StatusCode};
 
 use super::response::{causes, header, read};
 use super::sending::RemoteRequest;
-use super::{RemoteClient, RemoteError};
+use super::{Fault, RemoteClient, RemoteError};
 use crate::documents::upstreams::{DOCKER_HUB_URL, Upstream};
 use crate::http::DOCKER_CONTENT_DIGEST;
 use crate::registry::image::Manifest;
@@ -71,6 +71,21 @@ impl RemoteRepository<'_> {
         }
         let RemoteManifest { digest, media_type, body } = self.manifest(reference).await?;
         Ok(RemoteManifest { digest, media_type, body: Some(body) })
+    }
+
+    /// Whether the registry hands out a manifest.
+    ///
+    /// # Errors
+    /// It may answer later, or something is wrong with the whole registry.
+    pub(crate) async fn serves(&self, reference: &Reference) -> Result<bool, RemoteError> {
+        match self.resolve(reference).await {
+            // A redirect may have led to a login page.
+            Ok(found) => Ok(found.media_type.is_none_or(|media_type| !media_type.starts_with("text/html"))),
+            Err(error) if error.fault() == Fault::Item => Ok(false),
+            // Some registries refuse all requests without credentials.
+            Err(error) if self.upstream.credentials.is_none() && !error.is_temporary() => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Reads a manifest, and verifies it.

@@ -95,7 +95,10 @@ impl RemoteClient {
     /// Sends a request for a path after `/v2/`.
     pub(super) async fn send(&self, request: &RemoteRequest<'_>, path: &str) -> Result<Response, RemoteError> {
         let result = Box::pin(self.send_with_login(request, path)).await;
-        self.observed.outages.note(request.upstream, &request.image, path, &result);
+        // What a registry answers without the credentials of the settings says nothing about pulls.
+        if self.upstreams.contains(request.upstream) {
+            self.observed.outages.note(request.upstream, &request.image, path, &result);
+        }
         result
     }
 

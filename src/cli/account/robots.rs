@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use flotilla_raft::{Actor, DocumentKind};
 use reqwest::{Method, StatusCode};
 use serde_json::json;
@@ -14,12 +14,13 @@ use crate::access::token::new_robot_token;
 use crate::api::documents::DocumentVersions;
 use crate::cli::api::{self, Node, Query, if_not_admin};
 use crate::cli::confirm::NoQuestion;
+use crate::cli::documents::text_at;
 use crate::cli::output::{complain, progress, say_empty, table, time};
 use crate::cli::preview::{tell_effects, tell_notes, tell_warnings};
 use crate::cli::teams::{self, TeamOwner};
 use crate::documents::access::AccessRules;
 use crate::documents::account::{Robot, RobotToken};
-use crate::values::timestamp::{now, rfc3339};
+use crate::values::timestamp::{self, now, rfc3339};
 
 /// Manage robots, their groups and tokens
 ///
@@ -56,8 +57,9 @@ pub(in crate::cli) struct AddRobot {
     #[arg(long)]
     print: bool,
 
-    #[command(flatten)]
-    lifetime: Lifetime,
+    /// How long the token is valid, such as 90d; default: forever
+    #[arg(long, value_name = "DURATION", value_parser = Lifetime::parse)]
+    expires: Option<Lifetime>,
 
     #[command(flatten)]
     query: Query,
@@ -92,8 +94,9 @@ pub(in crate::cli) struct Token {
     #[arg(long)]
     revoke: bool,
 
-    #[command(flatten)]
-    lifetime: Lifetime,
+    /// How long the token is valid, such as 90d, or never; default: as long as the current token was
+    #[arg(long, value_name = "DURATION", value_parser = Lifetime::parse)]
+    expires: Option<Lifetime>,
 
     #[command(flatten)]
     _yes: NoQuestion,
@@ -102,17 +105,11 @@ pub(in crate::cli) struct Token {
     query: Query,
 }
 
-#[derive(Debug, clap::Args)]
-struct Lifetime {
-    /// How long the token is valid, such as 90d; default: forever
-    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
-    expires: Option<Duration>,
-}
-
-fn lifetime(text: &str) -> Result<Duration, &'static str> {
-    let years = Duration::from_secs(10 * 365 * 24 * 60 * 60);
-    let duration = crate::cli::input::duration(text).ok().filter(|duration| !duration.is_zero() && *duration <= years);
-    duration.ok_or("expected a duration such as 90d, at most ten years; without this option, the token never expires")
+/// For how long a token is valid.
+#[derive(Debug, Clone, Copy)]
+enum Lifetime {
+    Forever,
+    For(Duration),
 }
 
 impl RobotCommand {
@@ -135,8 +132,8 @@ impl AddRobot {
             None if !self.print => self.own_team().await?,
             team => team.clone(),
         };
-        let Self { name, groups, print, lifetime, query, .. } = self;
-        let (token, stored) = lifetime.new_token();
+        let Self { name, groups, print, expires, query, .. } = self;
+        let (token, stored) = expires.unwrap_or(Lifetime::Forever).new_token();
         let mut created = json!({ "name": name, "team": team, "token": token, "expires": stored.expires });
         let robot = match &team {
             Some(team) => Robot::of_team(name.clone(), team.clone(), vec![stored]),
@@ -222,9 +219,13 @@ async fn suggest_rule(node: &Node, robot: &str, team: &str) {
 
 impl Token {
     async fn run(self) -> anyhow::Result<()> {
-        let Self { name, revoke, lifetime, query, .. } = self;
+        let Self { name, revoke, expires, query, .. } = self;
         let (text, revision) = current(&query.node, "robot", &name).await?;
         let mut robot = Robot::parse(&text)?;
+        let lifetime = match expires {
+            Some(lifetime) => lifetime,
+            None => Lifetime::of_newest_token(&query.node, &robot).await?,
+        };
         let (token, stored) = lifetime.new_token();
         let created = json!({ "name": name, "token": token, "expires": stored.expires });
         if revoke {
@@ -245,9 +246,39 @@ impl Token {
 }
 
 impl Lifetime {
-    fn new_token(&self) -> (String, RobotToken) {
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        let years = Duration::from_secs(10 * 365 * 24 * 60 * 60);
+        match crate::cli::input::duration(text) {
+            Ok(duration) if !duration.is_zero() && duration <= years => Ok(Self::For(duration)),
+            _ if text == "never" => Ok(Self::Forever),
+            _ => Err("expected a duration such as 90d, at most ten years, or never"),
+        }
+    }
+
+    /// The document only says when a token expires. Its history says when the token was added.
+    async fn of_newest_token(node: &Node, robot: &Robot) -> anyhow::Result<Self> {
+        let Some(token) = robot.tokens.last().filter(|token| token.expires.is_some()) else { return Ok(Self::Forever) };
+        let (history, _): (DocumentVersions, _) =
+            node.get(&format!("/api/v1/documents/robot/{}/history", robot.name)).await?;
+        let mut stored_at = None;
+        for version in history.versions {
+            if version.deleted || !token.is_in(&text_at(node, &version.document, version.revision).await?) {
+                break;
+            }
+            stored_at = timestamp::parse(&version.time);
+        }
+        let lifetime = stored_at.and_then(|stored_at| token.lifetime(stored_at));
+        lifetime
+            .map(Self::For)
+            .context("the current token has expired, and its lifetime is not known: choose one with --expires")
+    }
+
+    fn new_token(self) -> (String, RobotToken) {
         let (token, sha256) = new_robot_token();
-        let expires = self.expires.map(|lifetime| rfc3339((now() + lifetime).as_millis() as u64));
+        let expires = match self {
+            Self::For(lifetime) => Some(rfc3339((now() + lifetime).as_millis() as u64)),
+            Self::Forever => None,
+        };
         (token, RobotToken { sha256, expires })
     }
 }

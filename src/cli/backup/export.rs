@@ -31,15 +31,13 @@ use crate::api::status::ClusterStatus;
 use crate::cli::api::{self, Failure, Node};
 use crate::cli::documents;
 use crate::cli::input;
+use crate::cli::input::success_if_complete;
 use crate::cli::output::{Format, complain, counted, say};
 use crate::documents::block::Block;
 use crate::documents::revocations::NO_REVOCATIONS;
 use crate::second_site::saved::SiteRoles;
 use crate::values::timestamp::{now, rfc3339};
 use images::{ALL, Contents, Listing, ManifestTarget};
-
-/// The exit status if the registry has lost a part of its images, or its quorum. The Helm chart does not repeat such an export.
-const EXIT_INCOMPLETE: u8 = 3;
 
 /// How often an export starts again because images were deleted in the meantime.
 const ATTEMPTS: usize = 5;
@@ -375,7 +373,7 @@ impl Export {
         if lost > 0 {
             complain(format_args!("{} could not be read, so some images are incomplete", counted(lost, "blob")));
         }
-        Ok(if is_stale || lost > 0 { ExitCode::from(EXIT_INCOMPLETE) } else { ExitCode::SUCCESS })
+        Ok(success_if_complete(!is_stale && lost == 0))
     }
 }
 

@@ -6,7 +6,7 @@ mod text;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{anyhow, bail};
 use reqwest::Method;
 
 use super::api::{self, Failure, Query};
@@ -206,7 +206,7 @@ impl TakeOver {
         }
         if !self.consent.yes && before.state != FollowState::Leading {
             say_answer(&before, false, what_is_here)?;
-            confirmed("Stop following, and take pushes here?").await?;
+            confirm::require("Stop following, and take pushes here?", "Nothing was changed").await?;
         }
         let text = |status: &FollowStatus| match before.state {
             FollowState::Leading => {
@@ -254,7 +254,7 @@ impl Resume {
                 .json()
                 .await?;
             say_answer(&found, false, plan)?;
-            confirmed("Follow the other site?").await?;
+            confirm::require("Follow the other site?", "Nothing was changed").await?;
             shown = losses(&found);
         }
         // Somebody may have pushed while the question was open.
@@ -264,12 +264,4 @@ impl Resume {
         };
         query.print(Method::POST, &path(false), text).await.map(drop)
     }
-}
-
-async fn confirmed(question: &'static str) -> anyhow::Result<()> {
-    ensure!(
-        confirm::ask(question, false).await?.context("Nothing was changed: add --yes to do this")?,
-        "Nothing was changed"
-    );
-    Ok(())
 }

@@ -6,8 +6,10 @@ use anyhow::ensure;
 use reqwest::Url;
 
 use crate::admission::configuration::{Target, configurations};
+use crate::api::admission::WebhookKey;
 use crate::cli::api::Node;
 use crate::cli::documents::texts;
+use crate::cli::image_names::if_earlier_release;
 use crate::cli::output::{Format, say_lines};
 use crate::documents::settings::Settings;
 use crate::documents::yaml;
@@ -17,7 +19,7 @@ use crate::values::pem;
 ///
 /// Pods in excluded namespaces are not checked, so they can start while the registry is down. Exclude every namespace
 /// that the registry needs to start, such as those of network and storage drivers. Otherwise the cluster may deadlock
-/// after all worker nodes were down.
+/// after all worker nodes were down. With logins, the output contains a key that reveals the digests of private images.
 ///
 /// Example: `flotilla policy webhooks --webhook-ca ca.crt --exclude-namespace calico-system > webhooks.yaml`
 #[derive(Debug, clap::Args)]
@@ -76,9 +78,10 @@ impl Webhooks {
         }
         let settings = texts(&self.node, Some("settings"), None).await?.pop();
         let settings: Settings = settings.map_or_else(|| Ok(Settings::default()), |text| yaml(&text))?;
+        let (WebhookKey { key }, _) = self.node.get("/api/v1/admission/key").await.map_err(if_earlier_release)?;
         let url = self.webhook_url.map(String::from);
         let Self { namespace, excluded, excludes_aks, service, port, format, .. } = self;
-        let target = Target { namespace, excluded, excludes_aks, service, port, url, authority };
+        let target = Target { namespace, excluded, excludes_aks, service, port, url, authority, key };
         let (mutating, validating) = configurations(&target, settings.workloads.keys().map(String::as_str));
         if format.is_json() {
             let items = (mutating, validating);

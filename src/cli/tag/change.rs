@@ -125,7 +125,7 @@ pub(super) async fn change_all(
         });
     }
     if warn_of_deletions(node, deletions).await && !dry_run && !consent.yes {
-        ensure!(confirm::ask("Delete it anyway?", false).await? != Some(false), "No tag was changed");
+        confirm::require("Delete it anyway?", "No tag was changed").await?;
     }
     format.show(&send(node, &body).await?, |TagsChanged { revision, .. }| {
         let line = |TagChange { repository, tag, digest, .. }: &TagChange| match digest {

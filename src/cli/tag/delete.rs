@@ -21,14 +21,15 @@ use crate::cli::preview::warn_of_deletions;
 use crate::registry::image::ImageName;
 use crate::registry::maintenance::PlannedDeletion;
 use crate::registry::oci::manifests::PLATFORMS_KEPT;
+use crate::trust::inspection::Inspection;
 
 /// How many tags of an image are named. The JSON output has all.
 const NAMED_MAX: usize = 20;
 
 /// Delete tags, or images with all their tags. `flotilla tag rollback` restores a tag with its image
 ///
-/// Tags are deleted together or not at all, and their images stay available by digest. Images are deleted one after the other.
-/// If one of them has tags, the command names these and asks. It warns of what is in use, and then asks in a terminal.
+/// Tags are deleted together or not at all, and their images stay available by digest. Images are deleted one after the other,
+/// with those of their platforms that nothing else names or runs. The command asks if an image has tags, or if something is in use.
 ///
 /// Example: `flotilla tag delete ci/web:build-17`
 #[derive(Debug, clap::Args)]
@@ -36,10 +37,6 @@ pub(in crate::cli) struct DeleteTags {
     /// Tags as REPOSITORY:TAG, or images as REPOSITORY@DIGEST with at least 12 digits
     #[arg(value_name = "IMAGE", required = true, value_parser = tag_or_image)]
     names: Vec<ImageName>,
-
-    /// With an index, also delete those of its platforms that have no tag and are in no other index
-    #[arg(long)]
-    platforms: bool,
 
     /// Only show what would be deleted
     #[arg(long)]
@@ -61,6 +58,8 @@ struct ImageDeletion {
     repository: RepositoryName,
     digest: Digest,
     tags: Vec<String>,
+    /// Those of an index are deleted with it, unless something else needs them.
+    platforms: Vec<String>,
 }
 
 fn tag_or_image(text: &str) -> Result<ImageName, String> {
@@ -104,23 +103,18 @@ impl DeleteTags {
             return self.format.report(&json!({ "images": images, "dry_run": true }));
         }
         if is_asked {
-            let answer = confirm::ask("Delete the tags, too?", false).await?;
-            ensure!(answer.context("Nothing was deleted: add --yes to delete the tags, too")?, "Nothing was deleted");
+            confirm::require("Delete the tags, too?", "Nothing was deleted").await?;
         } else if has_warnings && !self.consent.yes {
-            ensure!(confirm::ask("Delete it anyway?", false).await? != Some(false), "Nothing was deleted");
+            confirm::require("Delete it anyway?", "Nothing was deleted").await?;
         }
 
+        let mut has_kept_platforms = false;
         for image in &images {
-            let ImageDeletion { repository, digest, tags } = image;
-            let query = if self.platforms { "?platforms=true" } else { "" };
-            let path = format!("/v2/{repository}/manifests/{digest}{query}");
+            let ImageDeletion { repository, digest, tags, .. } = image;
+            let path = format!("/v2/{repository}/manifests/{digest}");
             let response = self.node.send(Method::DELETE, &path, |request| request.timeout(LONG_TIMEOUT)).await;
             let response = response.with_context(|| format!("cannot delete {repository}@{digest}"))?;
-            if response.headers().contains_key(PLATFORMS_KEPT.as_str()) {
-                complain(
-                    "note: its platforms stay without a tag, and count for quotas. --platforms deletes them with their index",
-                );
-            }
+            has_kept_platforms |= response.headers().contains_key(PLATFORMS_KEPT.as_str());
             say(format_args!("Deleted {}.", image.described()));
             match tags.first() {
                 Some(tag) => say(format_args!(
@@ -129,7 +123,13 @@ impl DeleteTags {
                 None => say("Within `history`, an administrator can restore it with `flotilla undo`."),
             }
         }
-        self.format.report(&json!({ "images": images }))
+        self.format.report(&json!({ "images": images }))?;
+        ensure!(
+            !has_kept_platforms,
+            "the platforms stay without a tag, because the node cannot tell which images run. Delete them by their digests \
+             later, or let a retention rule do that"
+        );
+        Ok(())
     }
 
     async fn find_images(&self) -> anyhow::Result<Vec<ImageDeletion>> {
@@ -141,7 +141,10 @@ impl DeleteTags {
                 continue;
             }
             let tags = tags_in(&self.node, &repository, Some(found.digest)).await?;
-            images.push(ImageDeletion { repository, digest: found.digest, tags });
+            let inspection = self.node.get(&format!("/api/v1/inspection?image={repository}@{}", found.digest)).await;
+            // The deletion must also work for an image that cannot be read.
+            let platforms = inspection.map(|(found, _): (Inspection, _)| found.platforms).unwrap_or_default();
+            images.push(ImageDeletion { repository, digest: found.digest, tags, platforms });
         }
         Ok(images)
     }
@@ -149,13 +152,17 @@ impl DeleteTags {
 
 impl ImageDeletion {
     fn described(&self) -> String {
-        let Self { repository, digest, tags } = self;
+        let Self { repository, digest, tags, platforms } = self;
+        let parts = match platforms.len() {
+            0 | 1 => String::new(),
+            count => format!(", and those of its {count} platforms that nothing else names or runs"),
+        };
         if tags.is_empty() {
-            return format!("{repository}@{digest}, which has no tag");
+            return format!("{repository}@{digest}, which has no tag{parts}");
         }
         let named = tags[..tags.len().min(NAMED_MAX)].join(", ");
         let more = if tags.len() > NAMED_MAX { ", …" } else { "" };
-        format!("{repository}@{digest} with {} ({named}{more})", counted(tags.len(), "tag"))
+        format!("{repository}@{digest} with {} ({named}{more}){parts}", counted(tags.len(), "tag"))
     }
 }
 

@@ -88,9 +88,8 @@ impl Undo {
             return report.refusal.map_or(Ok(()), |refusal| bail!("Nothing can be undone yet, because {refusal}"));
         }
         if !self.consent.yes && (self.block || !report.is_empty()) {
-            let answer =
-                confirm::ask(if self.block { "Undo this, and block the images?" } else { "Undo this?" }, false).await?;
-            ensure!(answer.context("Nothing was changed: add --yes to undo this")?, "Nothing was changed");
+            let question = if self.block { "Undo this, and block the images?" } else { "Undo this?" };
+            confirm::require(question, "Nothing was changed").await?;
         }
         report.applied = true;
         if !report.is_empty() {
@@ -159,9 +158,7 @@ impl Undo {
             say("The images that the account has pushed stay. An administrator can block them.");
             return Ok(());
         }
-        if !self.block
-            && (self.consent.yes
-                || confirm::ask("Block the images that the account has pushed?", false).await? != Some(true))
+        if !self.block && (self.consent.yes || !confirm::offer("Block the images that the account has pushed?").await?)
         {
             say("The images that the account has pushed stay. To block them, run this again with --block.");
             return Ok(());

@@ -105,6 +105,12 @@ impl Guard {
         }
 
         let Some(needed) = needed else { return Ok(PermittedClient { client, reason: None }) };
+        if needed == Permission::Pull
+            && let Some(answer) = self.mirror.cache.ask_whether_public(route)
+            && client.is_stranger()
+        {
+            answer.await;
+        }
         if let Some(reason) = client.reason(needed, repository) {
             return Ok(PermittedClient { client, reason: Some(reason) });
         }

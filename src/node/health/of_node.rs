@@ -52,12 +52,12 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     found.extend(upstreams(node));
     found.extend(of_files(node));
     found.extend(of_emptiness(node));
-    found.extend(running_images(node));
     // If the state cannot be read, `of_state` reports that.
     found.extend(node.maintenance.reporters().refusal_problems().unwrap_or_default());
     found.extend(failover(node));
     found.extend(outdated_names(node));
     found.extend(unknown_authorities(node));
+    found.extend(node.fetcher.withheld_problem());
     found.extend(tasks::failing(node));
     let of_this_node = found.into_iter().map(|problem| Problem { nodes: vec![node.config.name.clone()], ..problem });
     // These concern the nodes that they name, whichever node has noticed them.
@@ -171,10 +171,8 @@ fn audit(node: &Node) -> Option<Problem> {
 
 fn admission(node: &Node) -> Option<Problem> {
     node.config.admission.listen?;
-    if let Some(address) = node.admission.refused_caller() {
-        let message = format!("the only reviews come from {address}, and are refused, so `failurePolicy` decides");
-        let remedy = "If that is the API server, add the address to `admission.callers`";
-        return Some(Problem::new(ProblemKind::PodsUnchecked, &node.config.name, message, remedy));
+    if let Some(problem) = node.admission.caller_problem() {
+        return Some(problem);
     }
     let message = format!("pods are not checked, so `failurePolicy` decides: {}", node.admission.unavailable()?);
     Some(Problem::new(
@@ -183,14 +181,6 @@ fn admission(node: &Node) -> Option<Problem> {
         message,
         "Let the node catch up, or restore the quorum",
     ))
-}
-
-fn running_images(node: &Node) -> Option<Problem> {
-    let reason = node.maintenance.why_running_images_are_unprotected()?;
-    let message = format!("retention and eviction may delete images that run in Kubernetes, because {reason}");
-    let remedy = "Upgrade the Helm chart, or give the node an account with the role in docs/running-images.md, which grants \
-                  `list` in all namespaces";
-    Some(Problem::new(ProblemKind::RunningImagesUnprotected, &node.config.name, message, remedy))
 }
 
 fn failover(node: &Node) -> impl Iterator<Item = Problem> {

@@ -52,11 +52,15 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
         found.push(Problem::new(ProblemKind::DocumentIneffective, &name, format!("{name}: {flaw}"), remedy));
     }
     found.extend(document_limits(&node.documents.names(node.consensus.registry())?, node.consensus.level()));
-    found.extend(node.consensus.upgrade_waits_for().map(|reason| {
-        let remedy =
-            "Once all nodes run the new release, `flotilla cluster upgrade` completes it. After that, no node can be downgraded";
-        Problem::new(ProblemKind::UpgradeWaiting, "", format!("an upgrade is under way: {reason}"), remedy)
-    }));
+    if let Some(reason) = node.consensus.upgrade_waits_for() {
+        let remedy = "Once all nodes run the new release, `flotilla cluster upgrade` completes it. After that, no node can be downgraded";
+        found.push(Problem::new(ProblemKind::UpgradeWaiting, "", format!("an upgrade is under way: {reason}"), remedy));
+        if node.config.needs_webhook_key_by_hand() {
+            let message = "once the upgrade is complete, tags are only pinned if the admission webhooks were registered with this release";
+            let remedy = "Unless you have done so, register them again with `flotilla policy webhooks`";
+            found.push(Problem::new(ProblemKind::UpgradeWaiting, "webhooks", message, remedy));
+        }
+    }
     Ok(found)
 }
 

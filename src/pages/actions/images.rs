@@ -32,8 +32,6 @@ struct SelectedImage {
     digest: Digest,
     tags: Vec<Tag>,
     pushed_ms: u64,
-    /// Its own manifest, and then those below it.
-    manifests: Vec<Digest>,
 }
 
 /// What deleting the images would do.
@@ -103,14 +101,18 @@ pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError
         AuditOperation::new(AuditVerb::DeleteManifest, format!("{repository}@{}", image.digest))
     };
     OperationNotes::of(step.request).set(images.iter().map(operation));
-    let manifests = images.iter().flat_map(|image| image.manifests.clone()).collect();
-    let (deleted, revision) = step.node.oci.delete_unneeded(&repository, manifests).await?;
+    let digests = images.iter().map(|image| image.digest).collect();
+    let (deleted, revision) = step.node.oci.delete_unneeded(&repository, digests).await?;
+    let kept = step.node.oci.delete_platforms(&repository, deleted.iter().copied().collect()).await?;
 
     let count = images.iter().filter(|image| deleted.contains(&image.digest)).count();
     let sentence = format!("You deleted {} of {repository}.", ui::counted(count as u64, "image", "images"));
     let mut result = ActionResult::new("Images deleted", sentence, revision, addresses::of_repository(&repository));
     if count < images.len() {
         result.warnings.push("things have changed in the meantime, so the others have only lost their tags".to_owned());
+    }
+    if kept > 0 {
+        result.warnings.push("their platforms stay without a tag, because it is not known which images run".to_owned());
     }
     let tags = Vec::from_iter(images.iter().flat_map(|image| image.tags.clone()));
     if tags.len() <= TAGS_MAX && images.iter().all(|image| !image.tags.is_empty()) {
@@ -169,14 +171,13 @@ async fn read(
             if changed_at > seen {
                 return Err(outdated());
             }
-            let manifests = graph.digests(digest)?;
-            parts += tags.len().max(manifests.len());
+            parts += tags.len().max(graph.digests(digest)?.len());
             if parts > PARTS_MAX {
                 return Err(invalid(format!(
                     "these images have more than {PARTS_MAX} tags or platforms: select fewer"
                 )));
             }
-            images.push(SelectedImage { digest, tags, pushed_ms: record.time_ms, manifests });
+            images.push(SelectedImage { digest, tags, pushed_ms: record.time_ms });
         }
         images.sort_by_key(|image| image.pushed_ms);
         Ok(images)

@@ -6,7 +6,7 @@ use flotilla_raft::pull_counts::DAY_MS;
 use flotilla_raft::{Actor, DocumentKind, DocumentName};
 use maud::{Markup, html};
 
-use super::dialogs::{ActionPlan, choice, text_field};
+use super::dialogs::{ActionPlan, choice, choice_from, text_field};
 use super::kinds::PageAction;
 use super::members::{PERMISSIONS, RulesChange, patterns_field, rights_table};
 use super::results::{ActionResult, NewToken};
@@ -79,13 +79,34 @@ pub(super) async fn inputs_to_add(step: &ActionStep<'_>) -> Result<Markup, HttpE
 
 /// The fields for a new token.
 pub(super) async fn inputs_to_renew(step: &ActionStep<'_>) -> Result<Markup, HttpError> {
-    let (name, _) = existing(step, &TeamDocuments::of(step).await?).await?;
+    let (name, robot) = existing(step, &TeamDocuments::of(step).await?).await?;
+    let days = current_lifetime(step, &name, robot).await?;
+    let words = format!("In {days} days");
+    let mut lifetimes = LIFETIMES.to_vec();
+    if !days.is_empty() && lifetimes.iter().all(|(known, _)| *known != days) {
+        lifetimes.insert(0, (&days, if days == "1" { "In a day" } else { &words }));
+    }
+    let chosen = if step.field("days").is_empty() { &days } else { step.field("days") };
     Ok(html! {
         p { "The robot " strong { (name.name()) } " gets a new token. If an earlier one has leaked, revoke all of them." }
         input type="hidden" name="robot" value=(name.name());
-        (choice(step, "The new token expires", "days", &LIFETIMES))
+        (choice_from(chosen, "The new token expires", "days", &lifetimes))
         (choice(step, "Earlier tokens", "earlier", &EARLIER_TOKENS))
     })
+}
+
+/// The value of the field `days` that gives a new token the lifetime of the newest one; empty if that is not known.
+async fn current_lifetime(step: &ActionStep<'_>, name: &DocumentName, mut robot: Robot) -> Result<String, HttpError> {
+    let Some(token) = robot.tokens.pop() else { return Ok(String::new()) };
+    if token.expires.is_none() {
+        return Ok("never".to_owned());
+    }
+    let view = View::of(step.request)?;
+    let name = name.clone();
+    let lifetime = blocking_http(move || view.token_lifetime(&name, &token)).await?;
+    Ok(lifetime
+        .map(|lifetime| (lifetime.as_millis() as u64).div_ceil(DAY_MS).min(DAYS_MAX).to_string())
+        .unwrap_or_default())
 }
 
 /// What the change of the robot would do.

@@ -59,10 +59,12 @@ pub(crate) enum KeyPurpose {
     LoginReports,
     /// The results of actions in the pages, and the proofs of their forms if logins are off.
     Forms,
+    /// The key in the path of the mutating admission webhook.
+    Webhooks,
 }
 
 impl KeyPurpose {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Tokens,
         Self::Operator,
         Self::Sessions,
@@ -70,6 +72,7 @@ impl KeyPurpose {
         Self::SignOn,
         Self::LoginReports,
         Self::Forms,
+        Self::Webhooks,
     ];
 
     fn label(self) -> &'static [u8] {
@@ -81,6 +84,7 @@ impl KeyPurpose {
             Self::SignOn => b"sign-on",
             Self::LoginReports => b"login reports",
             Self::Forms => b"forms",
+            Self::Webhooks => b"webhooks",
         }
     }
 }
@@ -96,6 +100,8 @@ pub(crate) struct Secret {
     /// The authority's certificate (PEM), for clients to trust.
     pub(crate) authority: String,
     authority_key: KeyPair,
+    /// The key for [`KeyPurpose::Webhooks`] that is derived from the authority's private key.
+    authority_signing: hmac::Key,
     /// The SHA-256 of the whole text.
     text_hash: [u8; 32],
 }
@@ -138,7 +144,9 @@ impl Secret {
             .context("the certificate and the private key of the certificate authority do not match")?;
         let authority = pem::write(&[certificate]).trim_end().to_owned();
         let text_hash = Sha256::digest(text.as_ref()).into();
-        Ok(Self { signing, peers, authority, authority_key, text_hash })
+        let authority_signing = derived(authority_key.serialized_der(), KeyPurpose::Webhooks.label())?;
+        let authority_signing = hmac::Key::new(hmac::HMAC_SHA256, &authority_signing);
+        Ok(Self { signing, peers, authority, authority_key, authority_signing, text_hash })
     }
 
     /// Whether this secret was parsed from exactly this text.
@@ -186,6 +194,20 @@ impl Secret {
     /// Whether any of the lines signed this message for this purpose.
     pub(crate) fn verify(&self, purpose: KeyPurpose, message: &[u8], tag: &[u8]) -> bool {
         self.signing.iter().any(|keys| hmac::verify(&keys[purpose as usize], message, tag).is_ok())
+    }
+
+    /// The key with which an API server calls the mutating webhook. One half comes from the first line, and the other from
+    /// the authority. Either is enough, so a registered webhook outlasts the rotation of one of them.
+    pub(crate) fn webhook_key(&self) -> String {
+        let of_line = self.sign(KeyPurpose::Webhooks, b"");
+        format!("{}.{}", hex::encode(of_line), hex::encode(hmac::sign(&self.authority_signing, b"")))
+    }
+
+    /// Whether one half of a [`Self::webhook_key`] is right.
+    pub(crate) fn accepts_webhook_key(&self, key: &str) -> bool {
+        let Some((of_line, of_authority)) = key.split_once('.') else { return false };
+        hex::decode(of_line).is_ok_and(|tag| self.verify(KeyPurpose::Webhooks, b"", &tag))
+            || hex::decode(of_authority).is_ok_and(|tag| hmac::verify(&self.authority_signing, b"", &tag).is_ok())
     }
 
     /// Differs between lists of secret lines, even if only their order differs. Reveals nothing, because it is computed

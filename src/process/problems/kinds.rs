@@ -134,11 +134,11 @@ kinds! {
     DocumentDiffers = "document_differs",
     /// A value in a node's configuration does not do what it seems to.
     SettingIneffective = "setting_ineffective",
-    /// A node cannot decide on pods, so `failurePolicy` does.
+    /// A node cannot decide on pods, so `failurePolicy` does, or it cannot pin their tags.
     PodsUnchecked = "pods_unchecked",
-    /// A node may not list pods, workloads or their revisions, or a cluster reports under the wrong name, so retention and eviction may delete images that run.
+    /// A Kubernetes cluster reports under the wrong name, so retention and eviction may delete images that run.
     RunningImagesUnprotected = "running_images_unprotected",
-    /// A node of the Helm chart may not list pods and workloads, so retention and eviction delete nothing.
+    /// A node cannot list pods and workloads, so retention and eviction delete nothing.
     RunningImagesUnknown = "running_images_unknown",
     /// Another Kubernetes cluster does not report what it runs, so retention is paused.
     ClusterSilent = "cluster_silent",

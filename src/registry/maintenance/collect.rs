@@ -31,6 +31,9 @@ const ORPHANS_MAX: usize = 10_000;
 /// How many files are removed before checking for other work.
 const REMOVED_AT_ONCE: usize = 64;
 
+/// How long an eviction waits until this node has removed its files.
+const REMOVED_WITHIN: Duration = Duration::from_secs(2);
+
 /// The result of a collection that a client has asked for.
 pub(crate) struct CollectionRun {
     /// What was removed from the state. The nodes remove their files at the same time.
@@ -75,6 +78,20 @@ impl Maintenance {
         collected.untagged += untagged;
         collected.orphans += here? + elsewhere.into_iter().sum::<u64>();
         Ok(CollectionRun { collected, revision, untagged_error })
+    }
+
+    /// Deletes the files of evicted images now, and waits until this node has done so.
+    pub(crate) async fn collect_evicted(&self) -> Result<(), CollectError> {
+        if !self.may_continue(RunBy::Leader)? {
+            return Ok(());
+        }
+        let (_, revision) = self.collect_due(RunBy::Leader).await?;
+        let began = Instant::now();
+        self.consensus.wait_applied(revision, REMOVED_WITHIN).await;
+        while began.elapsed() < REMOVED_WITHIN && !self.consensus.promises().to_delete(1).is_empty() {
+            tokio::time::sleep(REMOVED_WITHIN / 100).await;
+        }
+        Ok(())
     }
 
     async fn collect_due(&self, by: RunBy) -> Result<(Collected, u64), CollectError> {

@@ -14,9 +14,9 @@ use crate::registry::image::ImageGraph;
 pub(super) enum TagRole {
     /// An ordinary tag.
     Release,
-    /// The tag belongs to an image that exists, can be restored, or is in another registry.
+    /// The tag belongs to an image that exists, can be restored, is in another registry, or has not arrived yet.
     Companion,
-    /// The tag belongs to an image that was deleted, or has not arrived yet.
+    /// The tag belongs to an image that was deleted here, and can no longer be restored.
     Orphan,
     /// The tag is named like an orphan, but may be an image: build tools also name images by a hash of their sources.
     Lookalike,
@@ -42,11 +42,13 @@ impl Maintenance {
         {
             return Ok(TagRole::Companion);
         }
-        let is_attachment = images.is_attachment_tag(tag, digest)?;
-        if is_attachment && Bug::CountOrphansAsReleases.is_planted() {
+        if !images.is_attachment_tag(tag, digest)? {
+            return Ok(TagRole::Lookalike);
+        }
+        if Bug::CountOrphansAsReleases.is_planted() {
             return Ok(TagRole::Release);
         }
-        Ok(if is_attachment { TagRole::Orphan } else { TagRole::Lookalike })
+        Ok(if registry.is_orphaned(repository, digest)? { TagRole::Orphan } else { TagRole::Companion })
     }
 
     /// Whether an orphan has waited long enough for its image, because a signature may be pushed first. `moved_ms` is

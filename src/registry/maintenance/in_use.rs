@@ -34,9 +34,9 @@ pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 /// How long to wait for the reports of followers. A late follower does not pause retention.
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// What to do if a node of the chart may not list all pods.
-const WITHOUT_LISTS: &str = "Grant `list` on them in all namespaces, or name a reporter of this cluster in the chart's value \
-                             retention.reporter, or accept the risk with retention.deleteUnlisted";
+/// What to do if a node may not list all pods and workloads.
+const WITHOUT_LISTS: &str = "Grant `list` on them in all namespaces (docs/running-images.md), or name a reporter of this \
+                             cluster in the setting kubernetes.reporter (in the Helm chart, retention.reporter)";
 
 /// What this node may not list in Kubernetes, and when it last asked.
 #[derive(Default)]
@@ -313,25 +313,44 @@ impl Maintenance {
     }
 
     async fn own_workloads(&self, age: Age) -> Result<Option<Arc<Workloads>>, CollectError> {
-        let Some(kubernetes) = &self.own.kubernetes else { return Ok(None) };
-        let found = kubernetes.workloads(age).await.map_err(CollectError::Kubernetes)?;
-        self.own.permissions.lock().forbidden = found.forbidden.clone();
+        let mut found = None;
+        let mut forbidden = ForbiddenLists::default();
+        if let Some(kubernetes) = &self.own.kubernetes {
+            let workloads = kubernetes.workloads(age).await.map_err(CollectError::Kubernetes)?;
+            forbidden = workloads.forbidden.clone();
+            self.own.permissions.lock().forbidden = forbidden.clone();
+            found = Some(workloads);
+        }
         let this = self.clone();
-        let forbidden = found.forbidden.clone();
         match blocking(move || this.why_deleting_is_paused(&forbidden)).await?? {
-            Some(reason) => Err(CollectError::Kubernetes(anyhow::anyhow!("{reason}. {WITHOUT_LISTS}"))),
-            None => Ok(Some(found)),
+            Some(reason) => Err(CollectError::Kubernetes(anyhow::anyhow!("{reason}. {}", self.pause_remedy()))),
+            None => Ok(found),
+        }
+    }
+
+    /// Why this node cannot tell what runs in its own Kubernetes cluster; `None` if it can, or has no such cluster.
+    fn why_unlisted(&self, forbidden: &ForbiddenLists) -> Option<String> {
+        if self.own.kubernetes.is_none() {
+            return self.config.kubeconfig.as_ref().map(|_| "this node could not use its `kubeconfig`".to_owned());
+        }
+        (!forbidden.is_empty()).then(|| format!("this node may not list {forbidden}"))
+    }
+
+    fn pause_remedy(&self) -> &'static str {
+        if self.own.kubernetes.is_some() {
+            WITHOUT_LISTS
+        } else {
+            "Correct that file, and restart the node. Its log has the reason"
         }
     }
 
     /// Why this node deletes no images until an operator acts; `None` if deleting is not paused. Does blocking I/O.
     fn why_deleting_is_paused(&self, forbidden: &ForbiddenLists) -> Result<Option<String>, StorageError> {
         let settings = &self.config.kubernetes;
-        // Without the chart, an account may only be meant for logins, and disks would fill up if nothing were deleted.
-        if self.own.installation.is_none() || settings.delete_unlisted || forbidden.check_workloads().is_ok() {
+        if settings.delete_unlisted {
             return Ok(None);
         }
-        let reason = format!("this node may not list {forbidden}");
+        let Some(reason) = self.why_unlisted(forbidden) else { return Ok(None) };
         let Some(name) = &settings.reporter else { return Ok(Some(reason)) };
         let reporters = self.reporters().known()?;
         Ok(match reporters.iter().find(|reporter| reporter.name.name() == name) {
@@ -348,10 +367,7 @@ impl Maintenance {
         if clusters.iter().any(|cluster| Some(cluster.name.name()) == own_reporter) {
             return None;
         }
-        if self.own.kubernetes.is_none() {
-            return self.config.kubeconfig.as_ref().map(|_| "this node could not use its `kubeconfig`".to_owned());
-        }
-        self.own.permissions.lock().forbidden.check_workloads().err().map(|error| error.to_string())
+        self.why_unlisted(&self.own.permissions.lock().forbidden)
     }
 
     /// Returns a problem if this node has rules that delete images, but does not know which images run. Does blocking
@@ -363,25 +379,8 @@ impl Maintenance {
         let forbidden = self.own.permissions.lock().forbidden.clone();
         Ok(self.why_deleting_is_paused(&forbidden)?.map(|reason| {
             let message = format!("retention and eviction delete nothing, because {reason}");
-            Problem::new(ProblemKind::RunningImagesUnknown, "", message, WITHOUT_LISTS)
+            Problem::new(ProblemKind::RunningImagesUnknown, "", message, self.pause_remedy())
         }))
-    }
-
-    /// Why this node may delete images that run in Kubernetes; `None` if there is no such risk, or if an operator has
-    /// accepted it.
-    pub(crate) fn why_running_images_are_unprotected(&self) -> Option<String> {
-        if !self.deletes_images() || self.config.kubernetes.delete_unlisted {
-            return None;
-        }
-        if self.own.kubernetes.is_none() {
-            return self.config.kubeconfig.as_ref().map(|_| "it could not use its `kubeconfig`".to_owned());
-        }
-        let forbidden = self.own.permissions.lock().forbidden.clone();
-        let is_paused_or_reported = self.own.installation.is_some() && forbidden.check_workloads().is_err();
-        if forbidden.is_empty() || is_paused_or_reported {
-            return None;
-        }
-        Some(format!("it may not list {forbidden}"))
     }
 
     /// Finds missing permissions before the first image is deleted. Every node checks, because any node may become the

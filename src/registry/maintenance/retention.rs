@@ -361,7 +361,6 @@ impl Maintenance {
             Ok(())
         })?;
 
-        let has_images = newest.contains_key(&TagRole::Release) || newest.contains_key(&TagRole::Lookalike);
         let is_among_newest = |role: TagRole, tag: &ExpiredTag| {
             // A tag that has changed its role since the first pass waits for the next run.
             let Some(of_role) = newest.get(&role) else { return true };
@@ -373,9 +372,7 @@ impl Maintenance {
                 _ if is_left_alone(&tag) => None,
                 TagRole::Companion => None,
                 TagRole::Orphan if !self.has_waited(repository, &tag.tag, &tag.digest, self.arrived_ms(&tag)?)? => None,
-                TagRole::Orphan if has_images => Some(ORPHANED.into()),
-                // A repository with nothing but signatures may hold the signatures of another registry, so only a rule
-                // deletes them.
+                TagRole::Orphan => Some(ORPHANED.into()),
                 other if is_among_newest(other, &tag) => None,
                 _ => kept.as_ref().map(|kept| kept.reason().into()),
             };
@@ -417,29 +414,40 @@ impl Maintenance {
         used_ms: u64,
     ) -> Result<bool, StorageError> {
         let Some(within) = kept.pulled() else { return Ok(false) };
-        let registry = self.consensus.registry();
-        // No client could pull while the registry was off.
         let timeline = self.consensus.timeline()?;
-        let is_recent = |time_ms, within| Duration::from_millis(timeline.running_since_ms(time_ms)) < within;
+        let is_recent = |time_ms| Duration::from_millis(timeline.running_since_ms(time_ms)) < within;
         // Until pulls have been recorded for that long, the last pull may be unknown.
-        if is_recent(used_ms.max(registry.restore()?.restored_ms()), within)
-            || registry.pulls_recorded_since_ms()?.is_none_or(|since| is_recent(since, within))
-        {
+        if is_recent(used_ms) || self.consensus.registry().pulls_recorded_since_ms()?.is_none_or(is_recent) {
             return Ok(true);
         }
-        // The last pull may also be unknown if this site has recently taken over from another site.
+        Ok(self.time_without_pull(repository, digest)?.is_some_and(|idle| idle < within))
+    }
+
+    /// How long the registry has certainly run without a pull of a manifest, or of one below it; `None` if there was
+    /// never any. No client could pull while the registry was off.
+    fn time_without_pull(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Option<Duration>, StorageError> {
+        let registry = self.consensus.registry();
+        let timeline = self.consensus.timeline()?;
+        let since = |time_ms| Duration::from_millis(timeline.running_since_ms(time_ms));
+        let mut times = Vec::new();
+        // The pulls from before a restore are unknown, and so are those at the site that has led before this one.
+        let restored_ms = registry.restore()?.restored_ms();
+        if restored_ms > 0 {
+            times.push(since(restored_ms));
+        }
         for record in registry.follows()?.iter().filter(|record| record.scope.covers(repository.as_str())) {
-            let since_ms = self.taken_over_ms(record)?.unwrap_or(record.since_ms);
-            if is_recent(since_ms, within) {
-                return Ok(true);
-            }
+            times.push(since(self.taken_over_ms(record)?.unwrap_or(record.since_ms)));
         }
         for digest in ImageGraph::new(registry, repository).digests(*digest)? {
-            if registry.pulled_ms(repository, &digest)?.is_some_and(|pulled| is_recent(pulled, within + PULLS_LATE)) {
-                return Ok(true);
+            if let Some(pulled_ms) = registry.pulled_ms(repository, &digest)? {
+                times.push(since(pulled_ms).saturating_sub(PULLS_LATE));
             }
         }
-        Ok(false)
+        Ok(times.into_iter().min())
     }
 
     /// The images of a repository without a tag that a rule deletes, now or later.
@@ -450,27 +458,33 @@ impl Maintenance {
         kept: Option<&Kept<'_>>,
         in_use: &InUse,
     ) -> Result<Vec<Untagged>, StorageError> {
-        let consensus = &self.consensus;
+        let registry = self.consensus.registry();
+        let images = ImageGraph::new(registry, repository);
+        let pull_keeps = Duration::from_millis(rules.pull_keeps_ms(repository));
         let mut found = Vec::new();
-        for untagged in consensus.registry().untagged(repository, rules)? {
+        for mut untagged in registry.untagged(repository, rules)? {
+            let digest = untagged.digest;
             let is_kept = match kept {
-                Some(kept) => self.was_pulled(repository, kept, &untagged.digest, untagged.since_ms)?,
+                Some(kept) => self.was_pulled(repository, kept, &digest, untagged.since_ms)?,
                 None => false,
             };
-            let is_signature = match ImageGraph::new(consensus.registry(), repository).subject_of(&untagged.digest)? {
-                // A rollback may still bring its image back.
+            let is_signature = match images.subject_of(&digest)? {
                 Some(subject) => {
                     in_use.holds_signatures(repository)
-                        || consensus.registry().former_manifest(repository, &subject)?.is_some()
+                        || !registry.is_orphaned(repository, &digest)?
+                        || registry.former_manifest(repository, &subject)?.is_some()
                 }
                 None => false,
             };
-            let runs = in_use.has_digest(repository, &untagged.digest)
-                || in_use.needs_signatures_of(repository, &untagged.digest);
-            let is_evidence = ImageGraph::new(consensus.registry(), repository).has_blocked(untagged.digest)?;
-            if !is_kept && !is_signature && !runs && !is_evidence {
-                found.push(untagged);
+            let runs = in_use.has_digest(repository, &digest) || in_use.needs_signatures_of(repository, &digest);
+            if is_kept || is_signature || runs || images.has_blocked(digest)? {
+                continue;
             }
+            if let Some(idle) = self.time_without_pull(repository, &digest)?.filter(|idle| *idle < pull_keeps) {
+                let left_ms = (pull_keeps - idle).as_millis() as u64;
+                untagged.due_ms = untagged.due_ms.max(self.consensus.agreed_now_ms().saturating_add(left_ms.max(1)));
+            }
+            found.push(untagged);
         }
         Ok(found)
     }

@@ -30,6 +30,7 @@ pub(crate) async fn get(
     digest: &str,
 ) -> Result<HttpResponse, HttpError> {
     let digest: Digest = digest.parse()?;
+    repository.prepare_blob(digest).await?;
     let found = oci.find(|| Ok(repository.content(Item::Blob(digest), Purpose::Pull)?)).await?;
     let unknown = || HttpError::blob_unknown(&digest).revision(oci.consensus.applied_index());
     let grant = found.and_then(Handout::granted).ok_or_else(unknown)?;
@@ -106,6 +107,9 @@ pub(crate) async fn mount(
         return Ok(None);
     }
 
+    if let Some(source) = &source {
+        source.prepare_blob(digest).await?;
+    }
     // The source is checked before proposing, because most attempts fail and each would add an entry to the log.
     let mut size = size_at_source(&view, source.as_ref(), &digest)?;
     if size.is_none() {
@@ -158,7 +162,8 @@ fn touch(
 /// there.
 fn size_at_source(view: &View, source: Option<&Repository>, digest: &Digest) -> Result<Option<u64>, HttpError> {
     if let Some(source) = source {
-        return Ok(source.link(digest)?.map(|link| link.size));
+        let handout = source.content(Item::Blob(*digest), Purpose::Describe)?;
+        return Ok(handout.and_then(Handout::granted).map(|grant| grant.size()));
     }
     let registry = view.everything()?;
     if !registry.blob_exists(digest)? {

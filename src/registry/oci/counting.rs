@@ -33,7 +33,7 @@ pub(super) fn count(
         }
     }
     let requests = ManifestRequests { gets: u32::from(!is_head), heads: u32::from(is_head) };
-    oci.pulls.tally().add(repository.name(), digest, requester(request)?, requests);
+    oci.maintenance.pulls().tally().add(repository.name(), digest, requester(request)?, requests);
     Ok(())
 }
 

@@ -21,14 +21,14 @@ use super::restore::Restore;
 use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci, blocked, condition, counting, nesting, past, scans};
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::http::request::{query, query_all};
+use crate::http::request::query_all;
 use crate::http::{FLOTILLA_REVISION, checked, decimal};
 use crate::registry::view::{Handout, Item, Purpose, Repository};
 
 const OCI_SUBJECT: HeaderName = HeaderName::from_static("oci-subject");
 const OCI_TAG: HeaderName = HeaderName::from_static("oci-tag");
 
-/// How many manifests of a deleted index were left alone.
+/// How many platforms of a deleted index were left alone, because it is not known which images run.
 pub(crate) const PLATFORMS_KEPT: HeaderName = HeaderName::from_static("flotilla-platforms-kept");
 
 /// The most `tag` parameters of one PUT; the specification asks for ten.
@@ -80,7 +80,7 @@ pub(crate) async fn get(
     };
     response.insert_header((FLOTILLA_REVISION, decimal(tag_revision.unwrap_or(grant.revision()))));
     if !scans::is_from_scanner(request) {
-        oci.pulls.note(repository.name(), &digest);
+        oci.maintenance.pulls().note(repository.name(), &digest);
         counting::count(oci, request, repository, digest)?;
     }
     content::send(oci, request, response, &grant).await
@@ -172,10 +172,10 @@ pub(crate) async fn put(
     let stored = propose(oci, put, &bytes, |put| store_command(oci, put, restore)).await?;
     stored.result.map_err(|refusal| HttpError::from(refusal).revision(stored.revision))?;
     oci.body_cache.put(digest, bytes);
-    oci.pulls.tally().take_back(&repository, &read_before, &requester);
+    oci.maintenance.pulls().tally().take_back(&repository, &read_before, &requester);
     // For retention, pushing a known manifest again counts as a pull. A new manifest already has the time of its push.
     if is_known {
-        oci.pulls.note(&repository, &digest);
+        oci.maintenance.pulls().note(&repository, &digest);
     }
 
     let mut response = HttpResponse::Created();
@@ -389,8 +389,8 @@ async fn propose(
     oci.blobs.store(&put.repository, bytes.clone(), &put.digest).await?.commit(with_body).await
 }
 
-/// `DELETE /v2/<name>/manifests/<reference>`: by tag, deletes only the tag; by digest, deletes the manifest and all its
-/// tags.
+/// `DELETE /v2/<name>/manifests/<reference>`: by tag, deletes only the tag; by digest, deletes the manifest, all its
+/// tags, and the platforms that nothing else needs.
 pub(crate) async fn delete(
     oci: &Oci,
     request: &HttpRequest,
@@ -404,31 +404,26 @@ pub(crate) async fn delete(
         Ok(Reference::Digest(_)) if condition.is_some() => {
             return Err(HttpError::bad_request(Code::Unsupported, "conditions apply to tags, not to manifests"));
         }
-        Ok(Reference::Digest(digest)) => {
-            return delete_image(oci, repository, digest, query(request, "platforms").as_deref() == Some("true")).await;
-        }
+        Ok(Reference::Digest(digest)) => return delete_image(oci, repository, digest).await,
         Err(error) if reference.contains(':') => return Err(error),
         Err(_) => return Err(unknown(oci, reference)),
     };
     oci.remove(repository, command).await
 }
 
-async fn delete_image(
-    oci: &Oci,
-    repository: &Repository,
-    digest: Digest,
-    with_platforms: bool,
-) -> Result<HttpResponse, HttpError> {
+async fn delete_image(oci: &Oci, repository: &Repository, digest: Digest) -> Result<HttpResponse, HttpError> {
     oci.check_deletable(repository, Some(digest)).await?;
-    let reader = repository.clone();
-    let mut platforms = blocking_http(move || reader.images().digests(digest)).await?;
-    platforms.retain(|platform| *platform != digest);
+    // Many clients delete an index, and then each of its platforms.
+    if repository.was_deleted_with_index(&digest)? {
+        return Ok(HttpResponse::Accepted()
+            .insert_header((FLOTILLA_REVISION, decimal(oci.consensus.applied_index())))
+            .finish());
+    }
     let command = Command::DeleteManifest { repository: repository.name().clone(), digest };
     let mut response = oci.remove(repository, command).await?;
-    if with_platforms {
-        oci.delete_unneeded(repository, platforms).await?;
-    } else if !platforms.is_empty() {
-        response.headers_mut().insert(PLATFORMS_KEPT, decimal(platforms.len() as u64));
+    let kept = oci.delete_platforms(repository, vec![digest]).await?;
+    if kept > 0 {
+        response.headers_mut().insert(PLATFORMS_KEPT, decimal(kept as u64));
     }
     Ok(response)
 }

@@ -10,6 +10,7 @@ pub(crate) mod manifest_document;
 pub(crate) mod manifests;
 mod nesting;
 pub(crate) mod past;
+mod platforms;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod properties;
 mod referrers;
@@ -38,7 +39,7 @@ use crate::http::memory::{Budget, Share};
 use crate::http::route::Route;
 use crate::http::{DOCKER_CONTENT_DIGEST, FLOTILLA_REVISION, decimal};
 use crate::process::config::Config;
-use crate::registry::maintenance::Pulls;
+use crate::registry::maintenance::Maintenance;
 use crate::registry::uploads::Uploads;
 use crate::registry::view::Repository;
 
@@ -65,7 +66,7 @@ pub(crate) struct Oci {
     config: Arc<Config>,
     in_force: InForce,
     body_cache: content::BodyCache,
-    pulls: Pulls,
+    maintenance: Maintenance,
     /// Memory for request bodies that are read whole.
     pub(crate) bodies: Budget,
     /// Memory for parsing documents.
@@ -76,7 +77,7 @@ pub(crate) struct Oci {
 
 impl Oci {
     /// Creates the shared state, with an empty cache of bodies.
-    pub(crate) fn new(uploads: Uploads, pulls: Pulls, in_force: InForce) -> Self {
+    pub(crate) fn new(uploads: Uploads, maintenance: Maintenance, in_force: InForce) -> Self {
         let blobs = uploads.blobs().clone();
         Self {
             consensus: blobs.consensus().clone(),
@@ -85,7 +86,7 @@ impl Oci {
             uploads,
             in_force,
             body_cache: content::BodyCache::new(),
-            pulls,
+            maintenance,
             bodies: Budget::new(BODIES_MAX),
             documents: Budget::new(DOCUMENTS_MAX),
             lists: Budget::new(LISTS_MAX),

@@ -5,6 +5,7 @@ use flotilla_raft::command::INLINE_BODY_MAX;
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
 use super::session::{SessionGuard, UploadError};
+use crate::blobs::RoomFor;
 use crate::process::blocking::blocking;
 
 /// The smallest announced size for which it is worth asking the disk for its free space.
@@ -57,18 +58,26 @@ impl SessionGuard {
 
     async fn check_disk(&self, length: u64) -> Result<(), UploadError> {
         let blobs = self.session.uploads().blobs();
+        if blobs.disk().room_within_limit() >= length && self.fits_on_disk(length).await? {
+            return Ok(());
+        }
+        Box::pin(blobs.wait_for_room(length, RoomFor::Push)).await;
         if !blobs.is_within_limit(length) {
             return Err(UploadError::NoRoom { length, limit: "`storage_limit`, or the size of its volume" });
         }
-        if length < DISK_CHECK_MIN_BYTES {
-            return Ok(());
-        }
-        let disk = blobs.disk().clone();
-        let free: Result<u64, StorageError> = blocking(move || disk.free_bytes()).await?;
-        let usable = free?.saturating_sub(blobs.config().min_free.as_u64());
-        if usable < length {
+        if !self.fits_on_disk(length).await? {
             return Err(UploadError::NoRoom { length, limit: "the free space of its disk, less `min_free`" });
         }
         Ok(())
+    }
+
+    async fn fits_on_disk(&self, length: u64) -> Result<bool, StorageError> {
+        if length < DISK_CHECK_MIN_BYTES {
+            return Ok(true);
+        }
+        let blobs = self.session.uploads().blobs();
+        let disk = blobs.disk().clone();
+        let free = blocking(move || disk.free_bytes()).await??;
+        Ok(free.saturating_sub(blobs.config().min_free.as_u64()) >= length)
     }
 }

@@ -20,9 +20,13 @@ use uuid::Uuid;
 use super::Uploads;
 use crate::access::fairness::Holder;
 use crate::access::fairness::crowding::Holding;
+use crate::blobs::RoomFor;
 use crate::blobs::{Blobs, BodyError, Fanout, Pieces, StagingWriter};
 use crate::http::memory::{Budget, Share};
 use crate::process::blocking::blocking;
+
+/// More than the bytes of an upload that have arrived, but do not count as stored yet.
+const UNWRITTEN_MAX: u64 = 4 << 20;
 
 /// How long a request waits for the previous request of its session, which may not have noticed yet that its connection
 /// broke.
@@ -342,6 +346,11 @@ impl SessionGuard {
             }
             if start + received > limit {
                 return Err(UploadError::TooLarge { limit });
+            }
+            // Many clients do not say how long their upload is.
+            let blobs = self.session.blobs();
+            if start + received > INLINE_BODY_MAX && blobs.disk().room_within_limit() < UNWRITTEN_MAX {
+                Box::pin(blobs.wait_for_room(UNWRITTEN_MAX, RoomFor::Push)).await;
             }
             self.store_piece(piece).await?;
             self.session.touch();

@@ -1,19 +1,21 @@
 //! The only way in which handlers and pages get manifests and blobs (invariant I42). It applies blocks and deletions,
 //! and tells the audit log which content the client gets.
 
-use flotilla_raft::ManifestRecord;
+use flotilla_raft::{LinkRecord, ManifestRecord};
 use flotilla_storage::{Digest, StorageError};
 
 use super::repository::Repository;
+use crate::process::blocking::blocking;
 
 /// The content that a handler asks for.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Item {
     /// A manifest that the repository holds.
     Manifest(Digest),
-    /// A manifest that the repository holds, or has deleted and keeps for history.
+    /// A manifest that the repository holds, or has deleted and keeps for history. The right to pull does not
+    /// reach a deleted one.
     KeptManifest(Digest),
-    /// A blob. Blobs are never blocked, because other images share them.
+    /// A blob. The right to pull does not reach one that only deleted or blocked images have.
     Blob(Digest),
 }
 
@@ -53,8 +55,8 @@ pub(crate) struct Grant {
 }
 
 impl Repository {
-    /// Hands out a manifest or a blob. Returns `None` if the repository does not have the content, or only had it
-    /// before the whole repository was deleted.
+    /// Hands out a manifest or a blob. Returns `None` if the repository does not have the content, or keeps it
+    /// for deleted or blocked images that the client may not read.
     pub(crate) fn content(&self, item: Item, purpose: Purpose) -> Result<Option<Handout>, StorageError> {
         let Some(grant) = self.find(item)? else { return Ok(None) };
         let is_blocked = grant.is_manifest() && self.registry.blocked_by(&grant.digest)?.is_some();
@@ -84,18 +86,36 @@ impl Repository {
             Item::KeptManifest(digest) => {
                 let record = match self.manifest(&digest)? {
                     Some(record) => Some(record),
-                    None => self.former_manifest(&digest)?.map(|former| former.record),
+                    None if self.may_read_deleted() => self.former_manifest(&digest)?.map(|former| former.record),
+                    None => None,
                 };
                 Ok(record.map(|record| Grant::of_manifest(digest, record)))
             }
-            Item::Blob(digest) => Ok(self.link(&digest)?.map(|link| Grant {
-                digest,
-                size: link.size,
-                is_inline: link.inline,
-                revision: link.revision,
-                manifest_type: None,
-            })),
+            Item::Blob(digest) => {
+                let Some(link) = self.link(&digest)? else { return Ok(None) };
+                let is_deleted = self.registry.is_only_deleted(self.name(), &digest, &link)?;
+                if (is_deleted && !self.may_read_all_blobs()) || self.withholds_blocked_blob(&digest)? {
+                    return Ok(None);
+                }
+                let LinkRecord { size, inline, revision, .. } = link;
+                Ok(Some(Grant { digest, size, is_inline: inline, revision, manifest_type: None }))
+            }
         }
+    }
+
+    /// Whether the client may not have a blob, because only blocked images have it. The blob need not be here.
+    pub(crate) fn withholds_blocked_blob(&self, digest: &Digest) -> Result<bool, StorageError> {
+        Ok(self.blocked_blobs.is_only_blocked(&self.registry, self.name(), digest)? && !self.may_read_all_blobs())
+    }
+
+    /// Does the work that a request for a blob causes after the blocks or the repository have changed, on another
+    /// thread. Call this before an async worker asks for the blob.
+    pub(crate) async fn prepare_blob(&self, digest: Digest) -> Result<(), StorageError> {
+        if self.blocked_blobs.is_outdated(&self.registry, self.name())? {
+            let repository = self.clone();
+            Box::pin(blocking(move || repository.withholds_blocked_blob(&digest))).await??;
+        }
+        Ok(())
     }
 }
 

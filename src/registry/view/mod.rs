@@ -1,6 +1,7 @@
 //! The state as one client may see it. Handlers and pages have no other way to read repositories, so they cannot forget
 //! to check a permission (invariant I35), a block or a deletion (invariant I42).
 
+mod blocked_blobs;
 mod content;
 mod history;
 mod repository;
@@ -27,6 +28,7 @@ use crate::http::error::{Code, HttpError};
 use crate::http::guard::Guard;
 use crate::http::record::ContentNotes;
 use crate::http::request::client;
+pub(crate) use blocked_blobs::BlockedBlobs;
 pub(crate) use content::{Grant, Handout, Item, Purpose};
 pub(crate) use repository::Repository;
 pub(crate) use team::{TeamPulls, TeamRobot};
@@ -42,6 +44,7 @@ pub(crate) struct View {
     registry: Registry,
     documents: InForce,
     notes: ContentNotes,
+    blocked_blobs: BlockedBlobs,
 }
 
 /// A batch of changes, without those that the client may not see.
@@ -62,12 +65,19 @@ impl View {
         let guard = guard(request)?;
         let registry = guard.consensus().registry().clone();
         let documents = guard.access().documents().clone();
-        Ok(Self { client: client(request)?, registry, documents, notes: ContentNotes::of(request) })
+        let notes = ContentNotes::of(request);
+        Ok(Self { client: client(request)?, registry, documents, notes, blocked_blobs: BlockedBlobs::of(request)? })
     }
 
     /// Opens a repository. The caller must have checked the client's permission.
     fn open(&self, name: RepositoryName) -> Repository {
-        Repository::new(self.registry.clone(), name, self.client.clone(), self.notes.clone())
+        Repository::new(
+            self.registry.clone(),
+            name,
+            self.client.clone(),
+            self.notes.clone(),
+            self.blocked_blobs.clone(),
+        )
     }
 
     /// Whether a manifest is blocked, and this client lacks the permission `audit` to examine it.

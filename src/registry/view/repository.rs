@@ -13,6 +13,7 @@ use flotilla_raft::{
 };
 use flotilla_storage::{Digest, StorageError};
 
+use super::BlockedBlobs;
 use crate::access::Client;
 use crate::documents::access::Permission;
 use crate::http::error::{Code, HttpError};
@@ -33,13 +34,20 @@ pub(crate) struct Repository {
     name: RepositoryName,
     client: Arc<Client>,
     pub(super) notes: ContentNotes,
+    pub(super) blocked_blobs: BlockedBlobs,
     /// Whether the client reads it as a follower.
     pub(super) is_followed: bool,
 }
 
 impl Repository {
-    pub(super) fn new(registry: Registry, name: RepositoryName, client: Arc<Client>, notes: ContentNotes) -> Self {
-        Self { registry, name, client, notes, is_followed: false }
+    pub(super) fn new(
+        registry: Registry,
+        name: RepositoryName,
+        client: Arc<Client>,
+        notes: ContentNotes,
+        blocked_blobs: BlockedBlobs,
+    ) -> Self {
+        Self { registry, name, client, notes, blocked_blobs, is_followed: false }
     }
 
     /// The repository in the path of a request, exactly as the guard has checked it.
@@ -49,12 +57,31 @@ impl Repository {
     pub(crate) fn of(request: &HttpRequest) -> Result<Self, HttpError> {
         let name = checked_repository(request).ok_or_else(HttpError::internal)?;
         let registry = super::guard(request)?.consensus().registry().clone();
-        Ok(Self::new(registry, name, client(request)?, ContentNotes::of(request)))
+        Ok(Self::new(registry, name, client(request)?, ContentNotes::of(request), BlockedBlobs::of(request)?))
     }
 
     /// Whether the client may read blocked manifests.
     pub(super) fn may_examine(&self) -> bool {
         self.is_followed || self.client.may(Permission::Audit, None)
+    }
+
+    /// Whether the client may read deleted manifests. Its access token may be for pulls only.
+    pub(super) fn may_read_deleted(&self) -> bool {
+        self.is_followed
+            || self.client.is_permitted(Permission::Manage, Some(&self.name))
+            || self.client.is_permitted(Permission::Follow, Some(&self.name))
+            || self.client.is_permitted(Permission::Audit, None)
+    }
+
+    /// Whether the client may read the blobs of deleted and blocked images. A push must find the blobs that it has
+    /// uploaded, and its manifest can name any blob of the repository anyway.
+    pub(crate) fn may_read_all_blobs(&self) -> bool {
+        self.client.is_permitted(Permission::Push, Some(&self.name)) || self.may_read_deleted()
+    }
+
+    /// Whether a manifest was deleted together with an index.
+    pub(crate) fn was_deleted_with_index(&self, digest: &Digest) -> Read<bool> {
+        self.registry.was_deleted_with_index(&self.name, digest)
     }
 
     /// Whether the client may know what was deleted with the whole repository.

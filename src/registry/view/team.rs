@@ -1,13 +1,14 @@
 //! A team as its owners and auditors see it. Everything here does blocking I/O.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use flotilla_raft::{DocumentKind, DocumentName, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 
 use super::View;
 use crate::documents::access::Permission;
-use crate::documents::account::{Robot, account_secret};
+use crate::documents::account::{Robot, RobotToken, account_secret};
 use crate::documents::in_force::{DocumentError, InForce};
 use crate::documents::retention::RetentionRules;
 use crate::documents::teams::{Team, Teams};
@@ -70,6 +71,23 @@ impl View {
             }
         }
         Ok(count)
+    }
+
+    /// For how long a token of a robot was made; `None` if it never expires, or if that is not known. Does blocking I/O.
+    pub(crate) fn token_lifetime(
+        &self,
+        robot: &DocumentName,
+        token: &RobotToken,
+    ) -> Result<Option<Duration>, StorageError> {
+        let mut stored_at = None;
+        let mut before = None;
+        while let Some((revision, version)) = self.registry.document_version(robot, before)?
+            && version.text.is_some_and(|text| token.is_in(&text))
+        {
+            stored_at = Some(Duration::from_millis(version.time_ms));
+            before = Some(revision);
+        }
+        Ok(stored_at.and_then(|stored_at| token.lifetime(stored_at)))
     }
 }
 

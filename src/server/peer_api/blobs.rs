@@ -175,7 +175,8 @@ fn refused(error: &CopyError) -> HttpResponse {
         CopyError::Body(BodyError::Stalled) => StatusCode::REQUEST_TIMEOUT,
         CopyError::Body(BodyError::Broken) => StatusCode::BAD_REQUEST,
         CopyError::Seal(SealError::DigestMismatch { .. }) => StatusCode::UNPROCESSABLE_ENTITY,
-        CopyError::Storage(StorageError::Full { .. }) => StatusCode::INSUFFICIENT_STORAGE,
+        CopyError::Storage(StorageError::Full { .. })
+        | CopyError::Seal(SealError::Storage(StorageError::Full { .. })) => StatusCode::INSUFFICIENT_STORAGE,
         CopyError::Seal(SealError::Storage(_)) | CopyError::Storage(_) => return disk_failed(error),
     };
     tracing::debug!(%error, %status, "refused a copy");

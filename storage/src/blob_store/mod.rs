@@ -134,6 +134,11 @@ impl BlobStore {
         self.inner.room.left()
     }
 
+    /// How many more bytes of blobs the limit allows, whatever the disk has free. Does not block.
+    pub fn room_within_limit(&self) -> u64 {
+        self.inner.room.left_within_limit()
+    }
+
     /// Starts a file for `size` bytes of a blob that this node only passes on. `sums` are the checksums of these bytes.
     ///
     /// # Errors

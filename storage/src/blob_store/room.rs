@@ -84,6 +84,11 @@ impl Room {
         Ok(self.usage.lock().within_limit(on_disk))
     }
 
+    /// How many more bytes the limit allows.
+    pub(super) fn left_within_limit(&self) -> u64 {
+        self.usage.lock().within_limit(u64::MAX)
+    }
+
     /// The size of the file system, in bytes.
     pub(super) fn capacity(&self) -> Result<u64, StorageError> {
         let disk = rustix::fs::statvfs(&self.folder).map_err(|error| StorageError::io(&self.folder, error.into()))?;

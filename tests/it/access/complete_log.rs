@@ -7,19 +7,22 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use chaos_tests::audit_export::{remarks, tags};
 use chaos_tests::client::{Method, Way};
-use chaos_tests::cluster::Options;
+use chaos_tests::cluster::{Options, binary};
 use chaos_tests::image::Image;
 use chaos_tests::wait::until_ok;
 
 use super::{administrator, on_protected_with, run_as};
-use crate::fixture::{SOON, on_cluster_with, succeeds};
+use crate::fixture::{SOON, on_cluster_with};
 
 #[test]
 fn an_empty_search_without_logins_names_the_node_that_did_not_answer() -> Result<()> {
     let extra_args = vec!["--audit-without-auth=true".to_owned()];
     on_cluster_with(Options { extra_args, ..Options::default() }, async |cluster| {
         cluster.node(2).kill();
-        let said = succeeds(cluster, &["audit", "--by", "alice"]).await?;
+        let arguments = ["audit", "--by", "alice", "--url", &cluster.node(0).url];
+        let output = tokio::process::Command::new(binary()?).args(arguments).output().await?;
+        let said = String::from_utf8(output.stderr)?;
+        ensure!(output.status.code() == Some(3), "{}: {said}", output.status);
         ensure!(said.contains("no records match") && said.contains("the node n3 did not answer"), "{said}");
         Ok(())
     })
@@ -69,7 +72,11 @@ fn the_tags_can_be_rebuilt_after_a_flood_of_pulls_and_a_replaced_disk() -> Resul
             Ok(root.only(2).get("/readyz").await?.expect(&[200])?)
         })
         .await?;
-        let (csv, _) = run_as(cluster, &admin, "audit --changes --csv --since 90d").await?;
+        let mut export = tokio::process::Command::new(binary()?);
+        export.args(["audit", "--changes", "--csv", "--since", "90d", "--url", &cluster.node(0).url]);
+        let output = export.env("FLOTILLA_USER", &admin).output().await?;
+        ensure!(output.status.code() == Some(3), "{output:?}");
+        let csv = String::from_utf8(output.stdout)?;
         ensure!(tags(&csv, "hub/")? == expected, "{csv}");
         ensure!(remarks(&csv).iter().any(|remark| remark.contains("the node n3 crashed or was lost")), "{csv}");
 

@@ -74,7 +74,7 @@ fn every_command_leaves_an_ended_secret_out_and_applies_the_rest() -> Result<()>
             succeeds(cluster, &["rollback", "robot/ci", "--to", &first]).await?,
             succeeds(cluster, &["rollback", "user/ann", "--to", &first]).await?,
             succeeds(cluster, &["user", "import", &file(cluster, &format!("bob:{}", hash("a")))?]).await?,
-            succeeds(cluster, &["import", "--everything", &backup]).await?,
+            succeeds(cluster, &["import", "--everything", "--yes", &backup]).await?,
             apply(cluster, &[&robot("renamed", "a"), &user("renamed", "a")], &[]).await?,
             apply(cluster, &stale, &[]).await?,
             apply(cluster, &stale, PRUNE).await?,
@@ -130,7 +130,7 @@ fn a_backup_and_a_second_site_know_what_has_ended() -> Result<()> {
         succeeds(source, &["export", "--everything", &backup]).await?;
 
         let restored = &Cluster::start(single()).await?;
-        let said = succeeds(restored, &["import", "--everything", &backup]).await?;
+        let said = succeeds(restored, &["import", "--everything", "--yes", &backup]).await?;
         ensure!(!said.contains("warning"), "{said}");
         let records = async |site: &Cluster| anyhow::Ok(site.client().get("/api/v1/revocations").await?.json());
         ensure!(records(restored).await? == records(source).await?);
@@ -177,7 +177,7 @@ fn a_restore_deletes_the_ended_accounts_that_a_new_cluster_got_from_git() -> Res
         let git = [robot("ci", "a"), robot("renamed", "b"), robot("new", "c"), user("bob", "a"), user("eve", "a")];
         let git = git.each_ref().map(String::as_str);
         apply(restored, &git, PRUNE).await?;
-        let said = succeeds(restored, &["import", "--everything", &backup]).await?;
+        let said = succeeds(restored, &["import", "--everything", "--yes", &backup]).await?;
         ensure!(said.matches("warning: deleted").count() == 3, "{said}");
         apply(restored, &git, PRUNE).await?;
         for (account, exists) in [

@@ -99,7 +99,9 @@ async fn undo_fully(cluster: &Cluster, admin: &str, line: &str) -> Result<String
         if command.starts_with("undo ") {
             Box::pin(undo_fully(cluster, admin, command)).await?;
         } else {
-            let (said, _) = run_as(cluster, admin, command).await?;
+            let asks = ["delete ", "rollback ", "tag delete "].iter().any(|words| command.starts_with(words));
+            let consent = if asks && !command.contains("--yes") { " --yes" } else { "" };
+            let (said, _) = run_as(cluster, admin, &format!("{command}{consent}")).await?;
             ensure!(!said.contains("unchanged") && !said.contains("skipped"), "{command}: {said}");
         }
     }

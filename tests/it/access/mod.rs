@@ -11,6 +11,7 @@ mod records;
 mod self_service;
 mod sign_on;
 mod visitor;
+mod withdrawn;
 mod withheld;
 mod without_administrators;
 
@@ -58,6 +59,7 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("POST", "/api/v1/revocations", "admin"),
     ("GET", "/api/v1/access/explain", "login"),
     ("GET", "/api/v1/admission/explain", "audit"),
+    ("GET", "/api/v1/admission/key", "audit"),
     ("GET", "/api/v1/audit", "audit"),
     ("GET", "/api/v1/blocks/plan", "admin"),
     ("GET", "/api/v1/blocks/tags", "audit"),

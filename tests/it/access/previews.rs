@@ -31,15 +31,22 @@ fn a_change_of_documents_says_who_gets_access_and_what_stays() -> Result<()> {
         fs::write(cluster.folder().join("team.yaml"), rules)?;
         let said = says(cluster, &admin, "apply -f team.yaml", &["user:bob gains push on team/app"]).await?;
         ensure!(!said.contains("gives back"), "{said}");
-        for line in ["apply -f team.yaml", "rollback access/team", "apply -f team.yaml --prune"] {
+        for line in ["apply -f team.yaml -y", "rollback access/team -y", "apply -f team.yaml --prune -y"] {
             cluster.client().logged_in("ann", &password).apply("{kind: access, name: team}").await?;
             says(cluster, &admin, line, &["replaces the change that user:ann made", "gives back access"]).await?;
         }
         says(cluster, &admin, "user add bob", &["access/team already names user:bob (push on team/app)"]).await?;
 
         says(cluster, &ann, "robot add team.ci --expires 30d", &["this token expires 20"]).await?;
-        says(cluster, &ann, "robot token team.ci", &["this token never expires", "unlike the one before"]).await?;
-        says(cluster, &admin, "delete user/ann", &["its robots: team.ci", "no other owner", "(owner of team)"]).await?;
+        says(
+            cluster,
+            &ann,
+            "robot token team.ci --expires never",
+            &["this token never expires", "unlike the one before"],
+        )
+        .await?;
+        says(cluster, &admin, "delete user/ann --yes", &["its robots: team.ci", "no other owner", "(owner of team)"])
+            .await?;
         says(
             cluster,
             &admin,
@@ -78,8 +85,8 @@ fn a_deletion_says_what_is_in_use_without_naming_workloads() -> Result<()> {
         let pulled = "pulled lately: team/app:pulled";
         let said = says(cluster, &ann, "repository delete team/app --dry-run", &[runs, pulled]).await?;
         ensure!(!said.contains("hidden") && !said.contains("signatures"), "{said}");
-        says(cluster, &ann, "tag move team/app:pulled=-", &[pulled]).await?;
-        says(cluster, &ann, &format!("tag delete team/app:{signature}"), &["of an image that runs"]).await?;
+        says(cluster, &ann, "tag move team/app:pulled=- --yes", &[pulled]).await?;
+        says(cluster, &ann, &format!("tag delete team/app:{signature} --yes"), &["of an image that runs"]).await?;
         says(cluster, &ann, &format!("tag delete team/app@{} --yes", running.digest), &[runs]).await?;
         Ok(())
     })

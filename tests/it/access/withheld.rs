@@ -1,12 +1,12 @@
-//! Invariant I42: no route gives away a blocked manifest or anything of a deleted repository, and the audit log finds whoever got a
-//! layer or a blocked manifest. Routes and parameters are found as in `hidden.rs`, so new ones are covered at once.
+//! Invariant I42: no route gives away a blocked or deleted image or anything of a deleted repository, and the audit log finds whoever
+//! got a layer or a blocked manifest. Routes and parameters are found as in `hidden.rs`, so new ones are covered at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use chaos_tests::client::{Client, Reply, Way};
+use chaos_tests::client::{Client, Method, Reply, Way};
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::{Image, sha256};
 use chaos_tests::wait::until_ok;
@@ -23,6 +23,14 @@ const ERASED: &str = "team/erased";
 const BLOCKED_TAG: &str = "bad";
 const DELETED_TAG: &str = "bygone";
 
+/// The tag of an image that was deleted from [`REUSED`], which still exists.
+const LEAKED_TAG: &str = "leak";
+const LEAKED_NOTE: &str = "note of the leaked manifest";
+const LEAKED_LAYER: &str = "layer of the leaked image";
+
+/// The blocked image, the deleted one and one that is served have this.
+const SHARED_LAYER: &str = "layer of all images";
+
 /// Only the blocked manifest contains this.
 const BLOCKED_NOTE: &str = "note of the blocked manifest";
 
@@ -34,6 +42,7 @@ const FOLLOWER_ID: &str = "00000000-0000-4000-8000-000000000001";
 const RULES: &str = "kind: access
 rules:
   - {who: ['robot:reader', 'robot:auditor'], may: pull, repositories: ['team/**']}
+  - {who: ['robot:reader'], may: push, repositories: ['own/**']}
   - {who: ['robot:auditor'], may: audit}
   - {who: ['robot:follower'], may: follow, repositories: ['team/**']}
 ";
@@ -42,13 +51,16 @@ rules:
 struct Scene {
     blocked: Image,
     deleted: Image,
+    leaked: Image,
+    /// A revision at which the leaked image had its tag.
+    leaked_at: String,
     /// A revision at which the deleted repositories existed.
     revision: String,
 }
 
 impl Scene {
     async fn set_up(root: &Client) -> Result<Self> {
-        let image = |layer: &'static str| Image::of(Bytes::from_static(b"{}"), vec![layer.into()]);
+        let image = |layer: &'static str| Image::of(Bytes::from_static(b"{}"), vec![SHARED_LAYER.into(), layer.into()]);
         let blocked = image(BLOCKED_LAYER).variant(BLOCKED_NOTE);
         let deleted = image(DELETED_LAYER);
         for repository in [REUSED, DELETED, ERASED] {
@@ -61,10 +73,15 @@ impl Scene {
         root.push(REUSED, BLOCKED_TAG, &blocked, Way::Put).await?;
         root.delete(&format!("/api/v1/repositories/{REUSED}")).await?.expect(&[200, 202, 204])?;
         root.post(&format!("/api/v1/deleted-repositories/{REUSED}/restore")).await?.expect(&[200])?;
+        let leaked = image(LEAKED_LAYER).variant(LEAKED_NOTE);
+        root.push(REUSED, LEAKED_TAG, &leaked, Way::Put).await?;
+        root.push(REUSED, "good", &image("layer of the good image"), Way::Put).await?;
+        let leaked_at = root.apply(&format!("{RULES}# a new revision")).await?.to_string();
+        root.delete(&format!("/v2/{REUSED}/manifests/{}", leaked.digest)).await?.expect(&[202])?;
         let digest = &blocked.digest;
         root.apply(&format!("{{kind: block, name: b, image: '{digest}', reason: CVE-1, digests: ['{digest}']}}"))
             .await?;
-        Ok(Self { blocked, deleted, revision })
+        Ok(Self { blocked, deleted, leaked, leaked_at, revision })
     }
 
     /// What a request may name in a repository.
@@ -74,7 +91,8 @@ impl Scene {
         }
         let deleted = [DELETED_TAG.to_owned(), self.deleted.digest.clone(), sha256(DELETED_LAYER.as_bytes())];
         let blocked = [BLOCKED_TAG.to_owned(), self.blocked.digest.clone(), sha256(BLOCKED_LAYER.as_bytes())];
-        [deleted, blocked].concat()
+        let leaked = [LEAKED_TAG.to_owned(), self.leaked.digest.clone(), sha256(LEAKED_LAYER.as_bytes())];
+        [deleted, blocked, leaked].concat()
     }
 
     /// The paths of a route with every name in its placeholders, and with every name in each of its parameters.
@@ -94,6 +112,10 @@ impl Scene {
                 let path = route.path_with(repository, &name);
                 requests.insert(route.request(&path, &[]).path);
                 requests.insert(route.request(&path, &usual).path);
+                if route.queries.contains("revision") {
+                    let query = [("repository", repository), ("revision", self.leaked_at.as_str())];
+                    requests.insert(route.request(&path, &query).path);
+                }
                 requests.extend(route.image_tabs(&path, &name).into_iter().map(|request| request.path));
                 if route.path.replace("{repository}", "").contains('{') {
                     continue;
@@ -120,8 +142,13 @@ impl Scene {
     fn check_for_reader(&self, path: &str, reply: &Reply) -> Result<()> {
         let text = format!("{:?} {}", reply.headers, reply.text());
         ensure!(!self.has_blocked_manifest(&text), "{path} has the blocked manifest");
-        let layer = sha256(BLOCKED_LAYER.as_bytes());
-        ensure!(path.contains(digits(&layer)) || !text.contains(digits(&layer)), "{path} names the blocked layer");
+        let has_leaked = text.contains(LEAKED_NOTE) || text.contains(&BASE64_STANDARD.encode(&self.leaked.manifest));
+        ensure!(!has_leaked, "{path} has the deleted manifest");
+        for layer in [BLOCKED_LAYER, LEAKED_LAYER] {
+            let digest = sha256(layer.as_bytes());
+            ensure!(!text.contains(layer), "{path} has the {layer}");
+            ensure!(path.contains(digits(&digest)) || !text.contains(digits(&digest)), "{path} names the {layer}");
+        }
         // Watchers have to learn which tags are gone.
         if path.starts_with("/api/v1/watch?") {
             return Ok(());
@@ -188,6 +215,17 @@ async fn robot(cluster: &Cluster, name: &str) -> Result<Client> {
     Ok(cluster.client().logged_in(name, &add(cluster, &["robot", "add", name]).await?))
 }
 
+async fn only_shared_layers_are_served_and_mounted(reader: &Client) -> Result<()> {
+    for (layer, served, mounted) in [(SHARED_LAYER, 200, 201), (BLOCKED_LAYER, 404, 202), (LEAKED_LAYER, 404, 202)] {
+        let digest = sha256(layer.as_bytes());
+        reader.head(&format!("/v2/{REUSED}/blobs/{digest}")).await?.expect(&[served])?;
+        reader.post(&format!("/v2/own/copy/blobs/uploads/?mount={digest}&from={REUSED}")).await?.expect(&[mounted])?;
+        reader.post(&format!("/v2/own/copy/blobs/uploads/?mount={digest}")).await?.expect(&[mounted, 202])?;
+        reader.get(&format!("/v2/own/copy/blobs/{digest}")).await?.expect(&[served])?;
+    }
+    Ok(())
+}
+
 #[test]
 fn no_route_goes_around_blocks_deletions_or_the_audit_log() -> Result<()> {
     on_cluster_with(Options { nodes: 1, auth: true, ..Options::default() }, async |cluster| {
@@ -203,8 +241,8 @@ fn no_route_goes_around_blocks_deletions_or_the_audit_log() -> Result<()> {
             downloads.extend(try_routes(&scene, who, client).await?);
         }
         for expected in [
-            "reader /v2/{repository}/blobs/{digest}",
-            "reader /ui/attachments/{repository}",
+            "auditor /v2/{repository}/blobs/{digest}",
+            "auditor /ui/attachments/{repository}",
             "auditor /api/v1/images",
             "auditor /ui/repositories/{repository}",
             "follower /api/v1/source/manifest",
@@ -221,6 +259,12 @@ fn no_route_goes_around_blocks_deletions_or_the_audit_log() -> Result<()> {
         }
         let history = format!("/api/v1/repositories/{DELETED}/tags/{DELETED_TAG}/history");
         root.get(&history).await?.expect(&[200]).context("those who may restore it see its history")?;
+        only_shared_layers_are_served_and_mounted(&clients["reader"]).await?;
+        // A rollback gives the image back to everybody.
+        let rollback = format!("/api/v1/repositories/{REUSED}/tags/{LEAKED_TAG}/rollback");
+        let to = format!(r#"{{"revision": {}}}"#, scene.leaked_at);
+        root.send(Method::POST, &rollback, &[("content-type", "application/json")], to.into()).await?.expect(&[200])?;
+        clients["reader"].pull_blob(REUSED, &sha256(LEAKED_LAYER.as_bytes())).await?;
         Ok(())
     })
 }

@@ -94,7 +94,8 @@ fn a_copied_account_cannot_be_changed_but_its_token_ends_at_both_sites() -> Resu
         let file = b.folder().join("git.yaml");
         std::fs::write(&file, "{kind: robot, name: ci, groups: [admins], tokens: []}")?;
         let said =
-            succeeds(b, &["apply", "-f", file.to_str().context("a path")?, "--prune", "--source", "git"]).await?;
+            succeeds(b, &["apply", "-f", file.to_str().context("a path")?, "--prune", "--source", "git", "--yes"])
+                .await?;
         ensure!(said.contains("it is left alone"), "{said}");
 
         let said = succeeds(b, &["delete", "robot/ci"]).await?;
@@ -142,7 +143,7 @@ fn a_run_from_git_only_prunes_the_copies_that_it_has_declared() -> Result<()> {
             let file = site.folder().join("git.yaml");
             std::fs::write(&file, documents)?;
             let file = file.to_str().context("a path")?;
-            succeeds(site, &["apply", "-f", file, "--prune", "--source", "git"]).await
+            succeeds(site, &["apply", "-f", file, "--prune", "--source", "git", "--yes"]).await
         };
         let robot = "{kind: robot, name: ci, tokens: []}";
         let other = "{kind: policy, name: kept, mode: warn, default: approve}";

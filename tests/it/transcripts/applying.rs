@@ -59,7 +59,7 @@ fn files_and_changes_that_a_run_leaves_out_are_named() -> Result<()> {
             "flotilla apply -f git/*.yaml",
             "flotilla apply -f git",
             "mv git/old.yaml git/old.txt; flotilla apply -f git",
-            "rm git/old.txt; flotilla apply -f git --prune --source git --diff",
+            "rm git/old.txt; flotilla apply -f git --prune --source git --diff --dry-run",
             "flotilla apply -f git --prune --source git --yes",
             "flotilla apply -f fix.yaml",
             "flotilla apply -f git --prune --source git --yes",

@@ -42,7 +42,7 @@ fn a_site_follows_its_source() -> Result<()> {
         r#"echo "{kind: follow, name: site-a, urls: ['$SOURCE_URL']}" | flotilla apply -f -"#,
         "flotilla follow wait",
         "flotilla tag list app",
-        "flotilla tag delete app:v1",
+        "flotilla tag delete app:v1 --yes",
     ])
 }
 

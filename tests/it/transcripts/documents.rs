@@ -53,6 +53,7 @@ fn a_document_is_deleted() -> Result<()> {
     Transcript::with_node().file("cluster.yaml", "kind: cluster\nname: prod-eu\n").record(&[
         "flotilla apply -f cluster.yaml",
         "flotilla delete cluster/prod-eu",
+        "flotilla delete cluster/prod-eu --yes",
         "flotilla delete cluster/prod-eu",
     ])
 }

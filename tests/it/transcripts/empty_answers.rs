@@ -32,7 +32,7 @@ fn retention_says_why_all_tags_stay() -> Result<()> {
 #[test]
 fn a_dry_run_of_retention_deletes_nothing() -> Result<()> {
     Transcript::with_node().push("app:v1", "first").push("app:v2", "second").record(&[
-        "echo '{kind: retention, rules: [{repositories: app, keep_newest: 1}]}' | flotilla apply -f - >/dev/null 2>&1",
+        "echo '{kind: retention, rules: [{repositories: app, keep_newest: 1}]}' | flotilla apply -yf - >/dev/null 2>&1",
         "flotilla retention run --dry-run",
         "flotilla retention run",
     ])

@@ -98,7 +98,7 @@ fn an_edit_does_not_overwrite_a_change_that_was_made_meanwhile() -> Result<()> {
 fn an_edit_of_a_document_from_git_warns() -> Result<()> {
     Transcript::with_node().file("settings.yaml", "kind: settings\nhistory: 3d\n").record(&[
         "flotilla apply -f settings.yaml --prune --source acme/platform",
-        "TMPDIR=$HOME EDITOR='sed -i /^history/s/3d/7d/' flotilla edit settings",
+        "TMPDIR=$HOME EDITOR='sed -i /^history/s/3d/7d/' flotilla edit settings --yes",
         "flotilla get settings",
     ])
 }

@@ -13,7 +13,7 @@ fn retention_is_planned_before_it_runs() -> Result<()> {
         .record(&[
             "flotilla retention plan",
             "flotilla retention plan -f rules.yaml",
-            "flotilla apply -f rules.yaml",
+            "flotilla apply -f rules.yaml --yes",
             "flotilla retention run",
             "flotilla tag list app",
         ])

@@ -96,9 +96,9 @@ fn an_administrator_sees_what_a_change_of_access_would_cost() -> Result<()> {
             "flotilla apply -f git --dry-run",
             "flotilla retention plan -f git --user $ADMIN",
             "flotilla apply -f git/retention.yaml --user $ADMIN",
-            "flotilla apply -f git/delegation.yaml --user $ADMIN",
-            "sed s/-leads/-heads/ git/delegation.yaml | flotilla apply -f - --user $ADMIN",
-            "flotilla delete access --user $ADMIN",
+            "flotilla apply -f git/delegation.yaml --yes --user $ADMIN",
+            "sed s/-leads/-heads/ git/delegation.yaml | flotilla apply -f - --yes --user $ADMIN",
+            "flotilla delete access --yes --user $ADMIN",
             "flotilla rollback access --dry-run --user $ADMIN",
             "flotilla delete user/root --dry-run --user $ADMIN",
         ])

@@ -6,7 +6,9 @@ mod logins;
 mod mirror;
 mod models;
 mod networks;
+mod private;
 mod proxy;
+mod reserve;
 mod served;
 mod sightings;
 mod tolerance;
@@ -24,7 +26,10 @@ use chaos_tests::webhooks::{Hook, pod};
 use futures::future::try_join_all;
 use serde_json::json;
 
-use crate::fixture::{SOON, block_on, each, has, is_error, on_own_cluster, push_index_of, push_small};
+use crate::fixture::{
+    SOON, block_on, each, has, is_error, on_own_cluster, push_index_of, push_small, succeeds, tags_of,
+};
+use crate::stand_in::on_registries;
 use proxy::{Behaviour, Proxy};
 
 /// The settings with an upstream at this URL.
@@ -143,6 +148,31 @@ fn an_image_is_fetched_once_and_served_without_its_upstream() -> Result<()> {
             refused.is_err_and(|error| error.to_string().contains("push to another repository")),
             "it was accepted"
         );
+        Ok(())
+    })
+}
+
+#[test]
+fn a_pushed_tag_does_not_follow_a_new_upstream_until_it_is_deleted() -> Result<()> {
+    on_registries(async |origin, proxy, cluster| {
+        let client = cluster.client();
+        let (ours, _) = push_small(cluster, "hub/app", "v1").await?;
+        push_small(cluster, "hub/app", "mine").await?;
+        let (theirs, _) = push_small(origin, "app", "v1").await?;
+        client.apply(&settings(&proxy.url, "")).await?;
+        client.pull_manifest("hub/app", "v1", &ours.digest).await?;
+        ensure!(tags_of(&client, "hub/app").await? == ["mine", "v1"]);
+
+        push_small(origin, "app", "v2").await?;
+        client.manifest("hub/app", "v2").await?.expect(&[200])?;
+        let archive = cluster.folder().join("archive").display().to_string();
+        succeeds(cluster, &["export", "--everything", &archive]).await?;
+        let restored = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
+        succeeds(&restored, &["import", "--everything", &archive]).await?;
+        restored.client().pull_manifest("hub/app", "v1", &ours.digest).await?;
+
+        client.delete("/v2/hub/app/manifests/v1").await?.expect(&[202])?;
+        client.pull_manifest("hub/app", "v1", &theirs.digest).await?;
         Ok(())
     })
 }

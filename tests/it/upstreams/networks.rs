@@ -94,7 +94,8 @@ fn nested_upstreams_and_their_storage_are_reached_through_a_proxy_with_a_login()
         company.client().apply(&upstreams(json!([of_hub]))).await?;
         let served = image.clone();
         nexus.now(move |request| {
-            request.path().starts_with("/repository/Quay/v2/app/").then(|| serve(&served, request))
+            let is_known = request.path().starts_with("/repository/Quay/v2/app/");
+            Some(if is_known { serve(&served, request) } else { HttpResponse::NotFound().finish() })
         });
         let entries = [
             entry("docker.io/**", "docker/**", format!("{}/v2/proxy/hub/", company.node(0).url)),

@@ -13,7 +13,9 @@ use crate::wait::until_ok;
 pub(in crate::life) async fn check(life: &mut Life) -> Result<()> {
     // The leader may be applying retention rules just now.
     until_ok(SOON, "the export has all tags", async || {
-        let export = life.world.registry.run(&["audit", "--changes", "--csv", "--since", "2020-01-01"], "").await?;
+        let export = life.world.registry.command(&["audit", "--changes", "--csv", "--since", "2020-01-01"], "").await?;
+        let has_gaps = export.out.contains("may be missing");
+        ensure!(export.status == Some(if has_gaps { 3 } else { 0 }), "{export:?}");
         life.look().await?;
         let mut held = BTreeMap::new();
         for ((repository, tag), tagged) in life.model.held.tags.iter().filter(|((of, _), _)| !of.is_cached()) {

@@ -115,8 +115,8 @@ pub(in crate::life) async fn change(
     }
     let before = admitted(life).await?;
     let ended = match text {
-        Some(text) => life.world.registry.run(&["apply", "--file", "-"], &text).await?,
-        None => life.world.registry.run(&["delete", document], "").await?,
+        Some(text) => life.world.registry.run(&["apply", "--file", "-", "--yes"], &text).await?,
+        None => life.world.registry.run(&["delete", document, "--yes"], "").await?,
     };
     life.model.documents = documents;
     let stopped = &before - &admitted(life).await?;
@@ -160,7 +160,11 @@ pub(in crate::life) async fn collection(life: &mut Life) -> Result<()> {
         .map(|one| Ok((one.repository.parse::<Repository>()?, Manifest::with_digest(&one.digest)?)));
     let planned = planned.collect::<Result<BTreeSet<_>>>()?;
     let before = life.model.held.manifests.clone();
-    life.world.registry.run(&["gc", "run"], "").await?;
+    let ended = life.world.registry.command(&["gc", "run"], "").await?;
+    ensure!(
+        ended.status == Some(if life.model.is_paused() && ended.out.contains("left out") { 3 } else { 0 }),
+        "{ended:?}"
+    );
     life.look().await?;
     let deleted = &before - &life.model.held.manifests;
     agree!(

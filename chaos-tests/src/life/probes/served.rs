@@ -37,7 +37,7 @@ pub(in crate::life) async fn fetch(life: &mut Life) -> Result<()> {
     life.world.expire_answers().await;
     let model = life.model.clone();
     let ended = life.world.registry.command(&["running", "--fetch", "--mirrored", UPSTREAM], "").await?;
-    ensure!(matches!(ended.status, Some(0 | 1)), "{ended:?}");
+    ensure!(matches!(ended.status, Some(0 | 1 | 3)), "{ended:?}");
     life.look().await?;
     for name in model.pods.iter().map(|pod| pod.spec) {
         // It leaves a tag alone if all of it is here, although the upstream may have moved it.

@@ -16,6 +16,9 @@ pub(super) fn check(before: &Model, operation: &Operation, after: &Model) -> Res
         Operation::Retain if !before.is_paused() => check_tags(before, after),
         Operation::Collect => check_manifests(before, after).and_then(|()| check_blobs(before, after)),
         Operation::Evict => check_eviction(before, after),
+        Operation::Delete(repository, index) if !before.is_paused() => {
+            check_platforms(before, (repository, index), after)
+        }
         Operation::Untag(repository, tag) if !repository.is_cached() && !before.documents.is_immutable(tag) => {
             ensure!(after.held.tag(repository, tag).is_none(), "the tag is still there");
             Ok(())
@@ -55,6 +58,7 @@ fn check_manifests(before: &Model, after: &Model) -> Result<()> {
         let is_selected = had_only_versions || !before.documents.collects_by_last_tag();
         let is_due = is_selected && before.documents.untagged_for().is_some_and(|limit| is_over(before, needed, limit));
         let is_pulled = may_be_pulled(before, place)
+            || before.was_pulled_lately(&before.past.requested, place)
             || (before.documents.has(Clause::Pulled) && before.is_within_keep_pulled(needed));
         let is_kept = before.is_paused() || is_pulled || may_be_used(before, place) || may_have_image(before, place);
         ensure!(is_kept || !is_due, "{repository}@{manifest:?} has no tag and nothing keeps it, but it is still there");
@@ -62,6 +66,21 @@ fn check_manifests(before: &Model, after: &Model) -> Result<()> {
     for place @ (repository, manifest) in before.held.former.intersection(&after.held.former) {
         let is_due = is_over(before, before.past.needed.get(place), before.documents.history());
         ensure!(!is_due, "{repository}@{manifest:?} is kept for longer than history");
+    }
+    Ok(())
+}
+
+fn check_platforms(before: &Model, index @ (repository, _): Place, after: &Model) -> Result<()> {
+    if !before.held.manifests.contains(&index) || after.held.manifests.contains(&index) {
+        return Ok(());
+    }
+    for part in before.held.tree(index) {
+        let place = (repository, part);
+        let is_kept = after.held.is_tagged(place)
+            || after.held.is_part(place)
+            || may_be_used(before, place)
+            || part.subject().is_some();
+        ensure!(is_kept || !after.held.manifests.contains(&place), "{repository}@{part:?} has outlasted its index");
     }
     Ok(())
 }
@@ -119,6 +138,7 @@ fn may_be_pulled(model: &Model, place: Place) -> bool {
 fn may_have_image(model: &Model, (repository, manifest): Place) -> bool {
     manifest.subject().is_some_and(|image| {
         (repository == Repository::Signatures && model.documents.has_signer)
+            || !model.past.orphans.contains(&(repository, manifest))
             || Repository::ALL.iter().any(|any| model.held.keeps((*any, image)) || model.held.is_listed((*any, image)))
     })
 }

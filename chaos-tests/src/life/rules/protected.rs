@@ -84,12 +84,19 @@ fn may_delete(
         (Operation::Retain | Operation::Collect, Tag::Of(attachment)) => {
             let image = attachment.subject().unwrap_or(attachment);
             let has_image = Repository::ALL.iter().any(|any| after.held.keeps((*any, image)));
+            let has_image = has_image || !may_be_orphan(before, after, place);
             let is_new = before.is_within(before.past.moved.get(&(repository, tag)), GRACE);
             let is_used = before.running().contains(&(repository, image)) || is_of_signer(before, place);
             before.documents.untagged_for().is_some() && !(is_kept || has_image || is_new || is_used)
         }
         _ => false,
     }
+}
+
+/// Whether the image of an attachment was deleted from its repository. Otherwise, it may be in another registry.
+fn may_be_orphan(before: &Model, after: &Model, place @ (repository, attachment): Place) -> bool {
+    let has_just_expired = |image| before.held.keeps((repository, image)) && !after.held.keeps((repository, image));
+    before.past.orphans.contains(&place) || attachment.subject().is_some_and(has_just_expired)
 }
 
 fn is_of_signer(model: &Model, (repository, _): Place) -> bool {
@@ -114,6 +121,8 @@ fn protected(before: &Model, operation: &Operation, after: &Model) -> BTreeSet<P
                 || (before.documents.collects_by_last_tag() && had_no_version)
                 || after.held.is_tagged(*place)
                 || before.was_pulled(&before.past.pulled, *place)
+                || before.was_pulled_lately(&before.past.pulled, *place)
+                || (place.1.is_referrer() && !may_be_orphan(before, after, *place))
                 || (place.1.is_referrer() && is_of_signer(before, *place))
         }
         Operation::Evict => {
@@ -125,7 +134,13 @@ fn protected(before: &Model, operation: &Operation, after: &Model) -> BTreeSet<P
     let mut roots: BTreeSet<Place> =
         held.manifests.iter().copied().filter(|place| is_root(place) || is_blocked(place)).collect();
     if let Operation::Delete(repository, manifest) = *operation {
-        roots.retain(|place| *place != (repository, manifest) || repository.is_cached() || is_blocked(place));
+        let running = before.running();
+        let is_deleted = |place: &Place| {
+            let is_needed = after.held.is_tagged(*place) || after.held.is_part(*place) || running.contains(place);
+            let is_platform = place.0 == repository && manifest.tree().contains(&place.1);
+            *place == (repository, manifest) || (is_platform && !is_needed)
+        };
+        roots.retain(|place| !is_deleted(place) || repository.is_cached() || is_blocked(place));
         return roots;
     }
     if let Some(repository) = operation.deleted_repository() {
@@ -164,7 +179,7 @@ fn protected(before: &Model, operation: &Operation, after: &Model) -> BTreeSet<P
     parts.chain(attachments.copied().filter(|place| is_found(*place))).collect()
 }
 
-/// A manifest that had a tag within `history`, or that a client deleted, can be restored, unless it was evicted or erased.
+/// A manifest that had a tag within `history`, or that a client or a rule deleted, can be restored, unless it was evicted or erased.
 fn check_history(before: &Model, operation: &Operation, after: &Model) -> Result<()> {
     let history = before.documents.history().min(after.documents.history());
     let is_erased = |repository| *operation == Operation::EraseRepository(repository);
@@ -174,6 +189,13 @@ fn check_history(before: &Model, operation: &Operation, after: &Model) -> Result
         ensure!(
             !is_promised || after.held.keeps(place),
             "{repository}@{manifest:?} is gone, although a client deleted it within history"
+        );
+        let is_evicted = *operation == Operation::Evict && repository.is_cached();
+        let is_promised =
+            after.is_within(after.past.collected.get(&place), history) && !is_erased(repository) && !is_evicted;
+        ensure!(
+            !is_promised || after.held.keeps(place),
+            "{repository}@{manifest:?} is gone, although a rule deleted it within history"
         );
     }
     for (&(repository, manifest), time) in &before.past.tagged {

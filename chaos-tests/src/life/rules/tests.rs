@@ -40,12 +40,23 @@ fn model(names: &[&str]) -> Model {
     model
 }
 
-/// The rule that is broken if an operation leaves these images.
+/// The rule that is broken if an operation leaves these images. What a collection deletes can be restored.
 fn broken(before: &Model, operation: &str, left: &[&str]) -> Option<Rule> {
+    let mut held = holding(left);
+    if operation == "gc" {
+        held.former = &before.held.manifests - &held.manifests;
+        for &(repository, manifest) in &held.former {
+            held.blobs.extend(manifest.blobs().into_iter().map(|blob| (repository, blob)));
+        }
+    }
+    broken_by(before, operation, held)
+}
+
+fn broken_by(before: &Model, operation: &str, held: Inventory) -> Option<Rule> {
     let operation = operation.parse().expect("an operation");
     let mut after = before.clone();
     after.begin(&operation, 0);
-    after.observe(holding(left));
+    after.observe(held);
     let error = check(before, &operation, &after).err()?;
     Some(*error.downcast_ref().expect("a rule"))
 }
@@ -121,8 +132,23 @@ fn an_image_from_the_future_must_be_kept_for_its_time_after_a_reset_and_no_longe
 }
 
 #[test]
+fn a_pull_must_keep_an_untagged_image_for_history_and_no_longer() {
+    let image = ["team/app@amd1"];
+    let mut before = model(&image);
+    let place = *before.held.manifests.first().expect("a manifest");
+    before.past.pulled.insert(place, before.now);
+    before.past.requested.insert(place, before.now);
+    before.pass(3);
+    assert_eq!(broken(&before, "gc", &[]), Some(Rule::Protected));
+    before.pass(1);
+    assert_eq!(broken(&before, "gc", &image), Some(Rule::Deleted));
+}
+
+#[test]
 fn only_erasing_may_lose_a_manifest_that_never_had_a_tag() {
     let before = model(&["team/app@amd1"]);
+    assert_eq!(broken(&before, "gc", &[]), None);
+    assert_eq!(broken_by(&before, "gc", holding(&[])), Some(Rule::Protected));
     assert_eq!(broken(&before, "delete team/app@amd1", &[]), Some(Rule::Protected));
     assert_eq!(broken(&before, "delete-repository team/app", &[]), Some(Rule::Protected));
     assert_eq!(broken(&before, "erase-repository team/app", &[]), None);

@@ -142,12 +142,12 @@ impl Pair {
             result = source.run("retention run") => result?,
             result = keep_reporting => result?,
         };
-        source.run("delete retention/default").await?;
+        source.run("delete retention/default --yes").await?;
         if has_quota {
             source.client.apply(QUOTA).await?;
         }
         // After a take-over, retention would wait for this cluster.
-        follower.run("delete cluster/edge").await?;
+        follower.run("delete cluster/edge --yes").await?;
         let (after, _) = source.tags_at(None).await?;
         let tag = tag.to_string();
         let is_spared = before.get(&tag) == after.get(&tag);
@@ -256,7 +256,7 @@ impl Pair {
         let Some(saved) = self[name].backup.clone() else { return Ok(()) };
         self[name].is_full = false;
         self[name].restart(|cluster| cluster.node(0).wipe()).await?;
-        self[name].run(&format!("import --everything {}", saved.path.display())).await?;
+        self[name].run(&format!("import --everything --yes {}", saved.path.display())).await?;
         self.restored(name, saved);
         Ok(())
     }
@@ -290,7 +290,7 @@ impl Pair {
     async fn change_robot(&mut self, action: SiteAction, name: SiteName) -> Result<()> {
         let before = self.accepted_at(name).await?;
         if action == SiteAction::DeleteRobot {
-            let (status, said) = self[name].attempt("delete robot/ci").await?;
+            let (status, said) = self[name].attempt("delete robot/ci --yes").await?;
             // The other site may have ended them meanwhile.
             let left = self.accepted_at(name).await?;
             SiteRule::Ended.demand(before.iter().all(|token| !left.contains(token)), || said)?;
@@ -331,7 +331,7 @@ async fn exists(site: &PairedSite, document: &str) -> Result<bool> {
 /// Applies a document, or deletes it if it exists. Returns whether it exists now.
 async fn toggle(site: &PairedSite, name: &str, text: &str) -> Result<bool> {
     if exists(site, name).await? {
-        site.run(&format!("delete {name}")).await?;
+        site.run(&format!("delete {name} --yes")).await?;
         return Ok(false);
     }
     site.client.apply(text).await?;

@@ -97,7 +97,7 @@ impl Pair {
     async fn apply(&self, name: SiteName, document: &str) -> Result<()> {
         let file = self.folder.path().join("document.yaml");
         fs::write(&file, document)?;
-        self[name].run(&format!("apply -f {}", file.display())).await.map(drop)
+        self[name].run(&format!("apply --yes -f {}", file.display())).await.map(drop)
     }
 
     /// Whether each site can ask the other.

@@ -81,6 +81,7 @@ pub(super) async fn argo(on: &Installation) -> anyhow::Result<()> {
     let login = on.first_administrator().await?;
     is_healthy(&login.client, 5).await?;
     robot.is_accepted(&login).await?;
+    super::webhooks::enforce(on, &login).await?;
     application.is_in_sync().await?;
 
     let load = Load::start(on, &login).await?;

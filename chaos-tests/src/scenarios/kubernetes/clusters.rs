@@ -89,7 +89,7 @@ pub(super) async fn clusters(on: &Installation) -> anyhow::Result<()> {
 
     drop((reporter, remote));
     say("nothing is deleted while the second cluster is switched off", retention_pauses(on, &login)).await?;
-    on.flotilla(&["delete", &format!("cluster/{REMOTE}")]).await?;
+    on.flotilla(&["delete", "--yes", &format!("cluster/{REMOTE}")]).await?;
     say("deletion continues when it is retired", retention_leaves(on, &login, &["local"])).await?;
     on.none_restarted().await
 }
@@ -179,7 +179,7 @@ async fn remove_pods(on: &Installation) -> anyhow::Result<()> {
         on.kubectl(&["delete", "-n", namespace, "deployment/flotilla-reporter", "--cascade=foreground"]).await?;
     }
     for name in BY_PODS {
-        on.flotilla(&["delete", &format!("cluster/{name}")]).await?;
+        on.flotilla(&["delete", "--yes", &format!("cluster/{name}")]).await?;
     }
     Ok(())
 }

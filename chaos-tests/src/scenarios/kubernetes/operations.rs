@@ -72,6 +72,7 @@ pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()>
     let lost = lost_quorums(on).await?;
     println!("Events of a lost quorum: {lost:?}");
     load.during("complete the upgrade", on.flotilla(&["cluster", "upgrade"]).map_ok(drop)).await?;
+    webhooks::are_trusted(on).await?;
     println!("the level went from {level} to {}", is_healthy(&login.client, 3).await?.level);
     login.client.apply(NEW_DOCUMENT).await?;
     load.during("roll all pods", async {

@@ -32,7 +32,7 @@ pub(super) async fn restricted(on: &Installation) -> anyhow::Result<()> {
     values["rbac"] = json!({"listWorkloads": false, "reviewAccess": false, "resize": false});
     values["retention"] = json!({"deleteUnlisted": true});
     values["nodeSetup"] = json!({"namespace": "machines"});
-    values["admission"] = json!({"enabled": true, "caBundle": login.authority});
+    values["admission"] = json!({"enabled": true, "caBundle": login.authority, "callers": ["10.0.0.0/8"]});
     let load = Load::start(on, &login).await?;
     load.during("upgrade to narrow roles", on.release("flotilla", &values, &["--wait"])).await?;
     load.end().await?.is_on_every_pod(on, &login).await?;

@@ -39,7 +39,7 @@ pub(super) async fn spreading(on: &Installation) -> anyhow::Result<()> {
 
     on.kubectl(&["cordon", "m2", "m3"]).await?;
     say("a node that cannot form a cluster names the pod that waits", wait_for_three_machines(on)).await?;
-    let login = on.install("").await?;
+    let login = on.install("strictSpreading=false").await?;
     on.kubectl(&["uncordon", "m2", "m3"]).await?;
     let pushed = login.client.push("app", "v1", &Image::random(&mut rand::rng(), &[100_000]), Way::Put).await?;
     say("three nodes on one machine are reported", login.has_problem("nodes_not_spread", "worker node m1")).await?;

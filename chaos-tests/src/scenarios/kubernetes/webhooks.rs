@@ -43,7 +43,8 @@ pub(super) async fn are_trusted(on: &Installation) -> anyhow::Result<()> {
         let mut webhooks = configuration["webhooks"].as_array().into_iter().flatten();
         ensure!(webhooks.all(|webhook| webhook["clientConfig"]["caBundle"].is_string()), "no caBundle");
         ensure!(!admits(&api, "bad").await?, "a forbidden pod is admitted");
-        ensure!(admits(&api, "good").await?, "a good pod is denied");
+        let created = create_pod(&api, "good").await?.expect(&[201])?.text();
+        ensure!(created.contains("@sha256:"), "the tag is not pinned: {created}");
         Ok(())
     })
     .await

@@ -154,9 +154,9 @@ impl<'a> RunbookReader<'a> {
     async fn apply_again(&self) -> Result<()> {
         for line in [
             "flotilla apply -f follow-site-a.yaml --url $B",
-            "flotilla delete follow/site-a --url $B && flotilla apply -f follow-site-a.yaml --url $B",
+            "flotilla delete follow/site-a --yes --url $B && flotilla apply -f follow-site-a.yaml --url $B",
             r#"sed 's/"name":"site-a"/"name":"renamed"/' follow-site-a.yaml >renamed.yaml &&
-               flotilla delete follow/site-a --url $B && flotilla apply -f renamed.yaml --url $B"#,
+               flotilla delete follow/site-a --yes --url $B && flotilla apply -f renamed.yaml --url $B"#,
         ] {
             self.shell(line).await?;
             self.b.takes_pushes("applied-again").await.context(line)?;

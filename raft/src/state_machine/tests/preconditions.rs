@@ -56,6 +56,7 @@ fn samples() -> Vec<Command> {
     samples.push(wire_tests::restore_tags());
     samples.extend(wire_tests::restore_commands());
     samples.push(wire_tests::sighting());
+    samples.extend(wire_tests::visibility_and_logout());
     let follow = FollowCommand { name: "follow/main".parse().unwrap(), since: 0, action: FollowAction::Lead };
     samples.push(Command::Follow(Box::new(follow)));
     samples

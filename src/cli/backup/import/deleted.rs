@@ -46,7 +46,7 @@ impl Import {
         warn("this brings back what was deleted here, unless you use --skip-deleted", &deleted);
         warn("this replaces access rules, whichever repositories are imported", &replaced);
         if !self.dry_run && !self.consent.yes && deleted.len() + replaced.len() > 0 {
-            ensure!(confirm::ask("Import anyway?", false).await? != Some(false), "nothing was imported");
+            confirm::require("Import anyway?", "Nothing was imported").await?;
         }
         Ok(())
     }

@@ -14,8 +14,8 @@ use crate::registry::image::ImageName;
 /// Restore a backup for disaster recovery, or push the images of an OCI image layout or another registry.
 ///
 /// Only what is missing is pushed, so an interrupted import continues. A tag that exists is only changed if it points
-/// at an image from an earlier export in the archive. All others are reported as conflicts, and the exit status is 1.
-/// Nothing is deleted. Before it brings back deleted images or replaces access rules, it names them, and asks in a terminal.
+/// at an image from an earlier export in the archive, and was not rolled back. All others are reported as conflicts, and the exit status is 1.
+/// Nothing is deleted. Before it brings back deleted images or replaces access rules, it names them, and asks.
 ///
 /// Example: `flotilla import /mnt/backup`
 #[derive(Debug, clap::Args)]
@@ -72,6 +72,10 @@ pub(in crate::cli) struct Import {
     /// Restore everything, although the cluster is not new. Until a repository is complete, it takes no pushes
     #[arg(long, group = "documents", conflicts_with_all = ["repository", "into"])]
     pub(super) restore: bool,
+
+    /// With --restore: refuse a cluster that is neither new nor being restored from this backup
+    #[arg(long, requires = "restore")]
+    pub(super) unless_in_use: bool,
 
     /// Restore a new cluster, and leave its backups, hooks and following off
     #[arg(long, group = "documents", conflicts_with_all = ["repository", "into"])]

@@ -60,7 +60,9 @@ pub(in crate::cli) async fn abandon_restore(node: &Node, consent: Consent) -> an
             "warning: retention may delete what the rules in the backup would keep: check `flotilla retention plan`",
         );
     }
-    ensure!(consent.yes || confirm::ask("Give up the restore?", false).await? != Some(false), "nothing was changed");
+    if !consent.yes {
+        confirm::require("Give up the restore?", "Nothing was changed").await?;
+    }
     node.send(Method::DELETE, PATH, |request| request.timeout(api::LONG_TIMEOUT)).await?;
     say(
         "The restore was abandoned. Until `flotilla import --restore` completes it, write backups to another directory.",
@@ -196,16 +198,22 @@ impl Import {
             None => bail!("only what `flotilla export` has written can be restored: import this without that option"),
             Some(_) => bail!("a restore needs 0.17 or later: upgrade all nodes, and run `flotilla cluster upgrade`"),
         };
+        let is_unfinished = last.is_some_and(|last| last.is_incomplete && last.backup.as_ref() == Some(&export.id));
         let key = format!("{RESTORE_KEY_PREFIX}{:032x}", rand::random::<u128>());
         let start = RestoreStart {
             backup: export.id.clone(),
             made_ms: plan.source.made_ms,
             key: Digest::of(Algorithm::Sha256, key.as_bytes()),
-            is_forced: self.restore,
+            is_forced: self.restore && (is_unfinished || !self.unless_in_use),
             is_rehearsal: self.rehearsal,
         };
         let Some(RestoreRun { run }) = self.ask_to_begin(&start).await? else {
             ensure!(!self.rehearsal, "this cluster is not new, so it cannot be used for a rehearsal: check --url");
+            ensure!(
+                !self.unless_in_use,
+                "nothing was restored, because this cluster is neither new nor being restored. To bring back single \
+                 repositories, import them with --repository (docs/backup.md)"
+            );
             ensure!(!self.must_restore(), "this cluster is not new: check --url, or add --restore");
             if last.is_some_and(|last| last.backup.is_none()) {
                 complain(

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use flotilla_raft::RepositoryName;
 use flotilla_raft::restore::BackupId;
@@ -17,6 +18,9 @@ use crate::cli::backup::missing::Missing;
 use crate::cli::backup::store::Archive;
 use crate::registry::oci::restore::Restore;
 use crate::values::timestamp::now;
+
+/// For each tag and its image in some exports, the revisions of the first and the last one that has it.
+pub(super) type EarlierTags = HashMap<(String, Digest), RangeInclusive<u64>>;
 
 /// How many images are pushed at a time.
 pub(super) const PUSHES: usize = 8;
@@ -41,7 +45,7 @@ pub(super) struct ImportSource {
     /// Whether the registry can keep the places of tags in the order of pushes.
     pub(super) keeps_times: bool,
     /// The images of the exports up to this one, by name, once they are needed.
-    pub(super) earlier: OnceCell<HashSet<(String, Digest)>>,
+    pub(super) earlier: OnceCell<EarlierTags>,
     /// Limits the pushes of all repositories together.
     pub(super) pushes: Semaphore,
 }

@@ -13,11 +13,11 @@ use reqwest::Method;
 use super::options::Import;
 use super::present::Present;
 use super::provider::Provider;
-use super::source::ImportSource;
+use super::source::{EarlierTags, ImportSource};
 use super::tag_order::{PresentTag, TagPut, in_order, shares_entry, with_times};
 use crate::api::images::ListedContent;
 use crate::api::images::TagOfImage;
-use crate::api::tags::TagHistory;
+use crate::api::tags::{TagHistory, TagVersion};
 use crate::api::transaction::Transaction;
 use crate::cache::follows_upstream;
 use crate::cli::api::{self, Failure};
@@ -188,9 +188,7 @@ impl Import {
 
     /// Whether the cache moved a tag last. If an earlier import did, nothing else will bring it up to date.
     async fn has_followed_upstream(&self, repository: &RepositoryName, tag: &Tag) -> anyhow::Result<bool> {
-        let path = format!("/api/v1/repositories/{repository}/tags/{tag}/history");
-        let (versions, _) = self.node.get::<TagHistory>(&path).await?;
-        Ok(versions.history.first().is_some_and(|version| follows_upstream(&version.actor)))
+        Ok(self.history(repository, tag).await?.first().is_some_and(|version| follows_upstream(&version.actor)))
     }
 
     pub(super) async fn present_tags(&self) -> anyhow::Result<PresentTags> {
@@ -214,15 +212,23 @@ impl Import {
         &self,
         source: &ImportSource,
         repository: &RepositoryName,
-        TagPut { tag, digest, .. }: &TagPut,
+        put: &TagPut,
         current: &Digest,
     ) -> anyhow::Result<Option<String>> {
+        let TagPut { tag, digest, .. } = put;
         let name = format!("{repository}:{tag}");
         match &source.provider {
             Provider::Archive(archive, _) => {
                 let earlier = source.earlier.get_or_try_init(|| self.earlier(source, archive)).await?;
-                let is_known = earlier.contains(&(name.clone(), *current));
-                Ok((!is_known).then(|| format!("{name} points at {current}, which no export in this archive contains")))
+                let Some(of_current) = earlier.get(&(name.clone(), *current)) else {
+                    return Ok(Some(format!("{name} points at {current}, which no export in this archive contains")));
+                };
+                // Then the tag has gone back at the source, and has only followed here.
+                if earlier.get(&(name.clone(), *digest)).is_some_and(|wanted| wanted.start() < of_current.end()) {
+                    return Ok(None);
+                }
+                let was_rolled_back = was_rolled_back(&self.history(repository, tag).await?, put);
+                Ok(was_rolled_back.then(|| format!("{name} was rolled back from {digest}, and would return to it")))
             }
             // If it has the image, the tag was moved there and not here.
             Provider::Registry(other) => Ok(match other.has(repository, current).await {
@@ -240,18 +246,23 @@ impl Import {
 
     /// Whether a tag pointed at a manifest before.
     async fn has_left(&self, repository: &RepositoryName, tag: &Tag, digest: &Digest) -> anyhow::Result<bool> {
+        let digest = digest.to_string();
+        Ok(self.history(repository, tag).await?.iter().any(|version| version.digest.as_ref() == Some(&digest)))
+    }
+
+    /// The newest versions of a tag here, the current one first.
+    async fn history(&self, repository: &RepositoryName, tag: &Tag) -> anyhow::Result<Vec<TagVersion>> {
         let path = format!("/api/v1/repositories/{repository}/tags/{tag}/history");
         let (TagHistory { history }, _) = api::with_retries(async || self.node.page(&path).await).await?;
-        let digest = digest.to_string();
-        Ok(history.iter().any(|version| version.digest.as_ref() == Some(&digest)))
+        Ok(history)
     }
 
     /// The images of the chosen export and of those that it descends from, by name.
-    async fn earlier(&self, source: &ImportSource, archive: &Archive) -> anyhow::Result<HashSet<(String, Digest)>> {
+    async fn earlier(&self, source: &ImportSource, archive: &Archive) -> anyhow::Result<EarlierTags> {
         let ancestors = source.annotation(ANCESTORS).and_then(|text| serde_json::from_str(text).ok());
         let mut limits: Vec<BackupId> = ancestors.unwrap_or_default();
         limits.extend(source.export.as_ref().map(|export| export.id.clone()));
-        let mut earlier = HashSet::new();
+        let mut earlier = EarlierTags::new();
         for export in archive.list(EXPORTS).await? {
             let index = match archive.index(export.location.as_ref()).await {
                 Err(error) if error.is::<DamagedIndex>() => continue,
@@ -265,9 +276,12 @@ impl Import {
             if !is_earlier {
                 continue;
             }
+            let revision = index.revision().unwrap_or_default();
             for image in index.manifests {
                 if let Ok(Destination { repository, tag: Some(tag) }) = self.reference(&image) {
-                    earlier.insert((format!("{repository}:{tag}"), image.digest));
+                    let seen =
+                        earlier.entry((format!("{repository}:{tag}"), image.digest)).or_insert(revision..=revision);
+                    *seen = revision.min(*seen.start())..=revision.max(*seen.end());
                 }
             }
         }
@@ -345,4 +359,15 @@ impl Import {
         }
         Ok(())
     }
+}
+
+/// Whether a tag has gone back from the image of `put` to an earlier one, after the source last pushed that image.
+fn was_rolled_back(history: &[TagVersion], put: &TagPut) -> bool {
+    let wanted = Some(put.digest.to_string());
+    let (Some(current), Some(left)) = (history.first(), history.iter().position(|version| version.digest == wanted))
+    else {
+        return false;
+    };
+    let has_gone_back = history[left..].iter().any(|version| version.digest == current.digest);
+    has_gone_back && put.pushed <= humantime::parse_rfc3339(&current.time).ok()
 }

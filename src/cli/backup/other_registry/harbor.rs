@@ -67,10 +67,10 @@ impl OtherRegistry {
         };
         let answer = tokio::time::timeout(PROBE_TIMEOUT, ask).await.ok().flatten();
         if answer.is_none() {
-            complain(format_args!(
-                "warning: {self} fails to answer /api/v2.0/ping. If it is Harbor, stop and import again later, or its \
-                 images without a tag and the times of its pushes stay behind"
-            ));
+            let reason = anyhow!(
+                "{self} fails to answer /api/v2.0/ping, so it may be a Harbor, whose API lists them: import again later"
+            );
+            self.missing.note("whatever has no tag", &reason);
         }
         answer.unwrap_or(false)
     }

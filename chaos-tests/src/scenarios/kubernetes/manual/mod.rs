@@ -145,7 +145,7 @@ async fn install_reporters(on: &Installation, reader: &mut Reader<'_>, login: &L
     clusters::reports(on, "prod-eu").await?;
     reader.only("reporter.md#Uninstall", &["helm "]).await?;
     reader.shell("kubectl delete pods --all --ignore-not-found -n flotilla-reporter").await?;
-    on.flotilla(&["delete", "cluster/prod-eu"]).await?;
+    on.flotilla(&["delete", "cluster/prod-eu", "--yes"]).await?;
 
     login.client.apply(cluster).await?;
     reader.section("reporter.md#With kubectl").await?;
@@ -153,7 +153,7 @@ async fn install_reporters(on: &Installation, reader: &mut Reader<'_>, login: &L
     clusters::reports(on, "prod-eu").await?;
     reader.section("reporter.md#Uninstall").await?;
     reader.placeholders = others;
-    on.flotilla(&["delete", "cluster/prod-eu"]).await.map(drop)
+    on.flotilla(&["delete", "cluster/prod-eu", "--yes"]).await.map(drop)
 }
 
 async fn operate(on: &Installation, reader: &mut Reader<'_>, login: Login) -> anyhow::Result<()> {

@@ -296,7 +296,7 @@ impl<'a> World<'a> {
         let mut arguments = match self.backup.take() {
             Some(terms) => {
                 self.terms = terms;
-                vec!["import"]
+                vec!["import", "--yes"]
             }
             None => {
                 self.backup = Some(self.terms);

@@ -1,0 +1,163 @@
+//! Anonymous clients only get what an upstream serves without credentials.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use chaos_tests::client::{Client, Way};
+use chaos_tests::cluster::{Cluster, Options};
+use chaos_tests::image::{Image, sha256};
+use chaos_tests::wait::until_ok;
+use serde_json::json;
+
+use super::pull;
+use crate::fixture::{SOON, add, block_on, push_small};
+use crate::stand_in::{on_registries_with, status};
+
+fn rules(public: &str) -> String {
+    json!({"kind": "access", "rules": [{"who": ["anonymous"], "may": "pull", "repositories": [public]}]}).to_string()
+}
+
+/// Starts a node with logins. Also returns the token of the administrator `root`.
+async fn start() -> Result<(Cluster, String)> {
+    let cluster = Cluster::start(Options { nodes: 1, auth: true, ..Options::default() }).await?;
+    let token = add(&cluster, &["robot", "add", "root", "--group", "admins"]).await?;
+    Ok((cluster, token))
+}
+
+async fn is_withheld(anonymous: &Client, image: &Image) -> Result<()> {
+    let paths = [
+        "manifests/v1".to_owned(),
+        "tags/list".to_owned(),
+        format!("manifests/{}", image.digest),
+        format!("referrers/{}", image.digest),
+        format!("blobs/{}", sha256(&image.blobs[1])),
+    ];
+    for path in paths {
+        anonymous.get(&format!("/v2/hub/closed/{path}")).await?.expect(&[401])?;
+        anonymous.get(&format!("/v2/closed/{path}?ns=hub.example")).await?.expect(&[401])?;
+    }
+    for list in ["/v2/_catalog", "/api/v1/repositories", "/"] {
+        let said = anonymous.get(list).await?.text();
+        ensure!(!said.contains("hub/closed"), "{list}: {said}");
+    }
+    Ok(())
+}
+
+#[test]
+fn private_images_need_a_login_and_public_ones_outlast_an_outage() -> Result<()> {
+    block_on(async {
+        let (origin, origin_token) = start().await?;
+        let (cache, token) = start().await?;
+        let result = mirror(&origin, &origin_token, &cache, &token).await;
+        origin.judged(cache.judged(result))
+    })
+}
+
+async fn mirror(origin: &Cluster, origin_token: &str, cache: &Cluster, token: &str) -> Result<()> {
+    let publisher = origin.client().logged_in("root", origin_token);
+    publisher.apply(&rules("{open,regretted}")).await?;
+    let image = Image::random(&mut rand::rng(), &[2_000]);
+    for repository in ["open", "closed", "regretted"] {
+        publisher.push(repository, "v1", &image, Way::Put).await?;
+    }
+    let url = &origin.node(0).url;
+    let credentials = cache.folder().join("config.json");
+    fs::write(&credentials, json!({"auths": {url: {"username": "root", "password": origin_token}}}).to_string())?;
+    let root = cache.client().logged_in("root", token);
+    let configure = async |share_private: bool| {
+        let upstream = json!({
+            "images": "hub.example/**", "repositories": "hub/**", "url": url, "fresh_for": "1s",
+            "credentials": credentials, "share_private": share_private,
+        });
+        root.apply(&json!({"kind": "settings", "upstreams": [upstream]}).to_string()).await
+    };
+    configure(false).await?;
+    root.apply(&rules("hub/**")).await?;
+
+    let anonymous = cache.client();
+    is_withheld(&anonymous, &image).await?;
+    for (client, repository) in [(&root, "hub/closed"), (&anonymous, "hub/open"), (&anonymous, "hub/regretted")] {
+        client.manifest(repository, "v1").await?.expect(&[200])?;
+        pull(client, repository, &image).await?;
+    }
+    is_withheld(&anonymous, &image).await?;
+
+    publisher.apply(&rules("open")).await?;
+    until_ok(SOON, "the cache follows", async || {
+        Ok(anonymous.manifest("hub/regretted", "v1").await?.expect(&[401])?)
+    })
+    .await?;
+
+    origin.node(0).kill();
+    cache.node(0).stop().await?;
+    cache.node(0).restart()?;
+    cache.wait_ready(SOON).await?;
+    anonymous.manifest("hub/open", "v1").await?.expect(&[200])?;
+    pull(&anonymous, "hub/open", &image).await?;
+    anonymous.manifest("hub/regretted", "v1").await?.expect(&[401])?;
+    is_withheld(&anonymous, &image).await?;
+
+    configure(true).await?;
+    pull(&anonymous, "hub/closed", &image).await?;
+
+    let elsewhere = json!([{"images": "hub.example/**", "repositories": "hub/**", "url": "http://127.0.0.1:1"}]);
+    for upstreams in [elsewhere, json!([])] {
+        root.apply(&json!({"kind": "settings", "upstreams": upstreams}).to_string()).await?;
+        anonymous.get(&format!("/v2/hub/closed/manifests/{}", image.digest)).await?.expect(&[401])?;
+        pull(&anonymous, "hub/open", &image).await?;
+    }
+    Ok(())
+}
+
+#[test]
+fn the_way_in_which_an_image_was_fetched_outlasts_a_change_of_the_credentials() -> Result<()> {
+    on_registries_with(Options { nodes: 1, auth: true, ..Options::default() }, async |origin, proxy, cache| {
+        let root = cache.client().logged_in("root", &add(cache, &["robot", "add", "root", "--group", "admins"]).await?);
+        let credentials = cache.folder().join("config.json");
+        fs::write(&credentials, json!({"auths": {&proxy.url: {"username": "a", "password": "b"}}}).to_string())?;
+        let configure = async |has_credentials: bool| {
+            let mut upstream = json!({"images": "hub.example/**", "repositories": "hub/**", "url": proxy.url});
+            if has_credentials {
+                upstream["credentials"] = json!(credentials);
+            }
+            root.apply(&json!({"kind": "settings", "upstreams": [upstream]}).to_string()).await
+        };
+        for (repository, has_credentials) in [("open", false), ("closed", true)] {
+            let configured_at = configure(has_credentials).await?;
+            push_small(origin, repository, "v1").await?;
+            root.manifest(&format!("hub/{repository}"), "v1").await?.expect(&[200])?;
+            until_ok(SOON, "the manifest and the answer are stored", async || {
+                let revision = root.get("/api/v1/images").await?.expect(&[200])?.json()["revision"].as_u64();
+                ensure!(revision >= Some(configured_at + 2), "{revision:?}");
+                Ok(())
+            })
+            .await?;
+        }
+        proxy.now(|_| status(503));
+        root.apply(&rules("hub/**")).await?;
+        for has_credentials in [true, false] {
+            configure(has_credentials).await?;
+            cache.client().manifest("hub/open", "v1").await?.expect(&[200])?;
+            cache.client().manifest("hub/closed", "v1").await?.expect(&[401])?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn the_layers_of_a_blocked_image_are_not_fetched_unless_another_image_has_them() -> Result<()> {
+    on_registries_with(Options { nodes: 1, auth: true, ..Options::default() }, async |origin, proxy, cache| {
+        let root = cache.client().logged_in("root", &add(cache, &["robot", "add", "root", "--group", "admins"]).await?);
+        root.apply(&format!("{}---\n{}", super::settings(&proxy.url, ""), rules("hub/**"))).await?;
+        let bad = Image::random(&mut rand::rng(), &[2_000, 2_000]);
+        let fixed = Image::of("{}".into(), vec![bad.blobs[1].clone()]);
+        for (tag, image) in [("bad", &bad), ("fixed", &fixed)] {
+            origin.client().push("app", tag, image, Way::Put).await?;
+        }
+        let block = json!({"kind": "block", "name": "b", "image": "hub.example/app:bad", "reason": "x", "digests": [bad.digest]});
+        root.apply(&block.to_string()).await?;
+        pull(&cache.client(), "hub/app", &fixed).await?;
+        cache.client().get(&format!("/v2/hub/app/blobs/{}", sha256(&bad.blobs[2]))).await?.expect(&[404])?;
+        Ok(())
+    })
+}
