@@ -147,6 +147,12 @@ impl ApiServer {
         self.call_at(turn % self.ports.len(), hook, review).await
     }
 
+    /// Calls both webhooks for a pod with one image, as the API server does.
+    pub async fn admit(&self, namespace: &str, image: &str) -> anyhow::Result<Verdict> {
+        let patch = self.call(Hook::Mutate, &pod(namespace, &[image])).await?.patch.unwrap_or_default();
+        self.call(Hook::Validate, &pod(namespace, &[patch[0]["value"].as_str().unwrap_or(image)])).await
+    }
+
     /// Asks a node by its number.
     pub async fn call_at(&self, node: usize, hook: Hook, review: &Value) -> anyhow::Result<Verdict> {
         let name = if hook == Hook::Mutate { &self.mutate_path } else { "validate" };

@@ -97,7 +97,7 @@ nodeSetup:
   # Peer-to-peer caches that worker nodes ask first, for content but never for tags, as in ["http://$(NODE_IP):30020"] for Spegel.
   # $(NODE_IP) is the address of the worker node. They check neither permissions nor blocks: see docs/reference/nodes.md
   before: []
-  # Whether worker nodes ask a mirrored registry, such as docker.io, if Flotilla refuses an image or does not answer
+  # Whether worker nodes ask a mirrored registry, such as docker.io, if Flotilla lacks an image or does not answer
   fallback: true
   # Install the kubelet's credential provider, so that pods log in with their ServiceAccounts and need no pull secret. The
   # kubelets must be restarted once: see docs/install/pod-logins.md. A worker node only gets it if its kubelet is known to

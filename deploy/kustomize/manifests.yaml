@@ -454,6 +454,9 @@ spec:
             # The names that the certificate is valid for.
             - name: FLOTILLA_TLS_NAMES
               value: $(POD_NAME).flotilla-peers.$(POD_NAMESPACE).svc,flotilla.$(POD_NAMESPACE).svc,localhost,127.0.0.1
+            # The names in images that certainly lead to this registry. Policies treat them as one.
+            - name: CHART_REGISTRY_NAMES
+              value: "flotilla.$(POD_NAMESPACE).svc:5000"
           ports:
             - name: http
               containerPort: 5000

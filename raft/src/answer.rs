@@ -178,7 +178,7 @@ pub enum Refusal {
         needed_bytes: u64,
     },
     /// A blocked manifest is kept as evidence.
-    #[error("{block} keeps a manifest in the repository as evidence: lift it with `flotilla unblock` first")]
+    #[error("{block} keeps a manifest in the repository as evidence: an administrator must lift it first")]
     Blocked {
         /// The document that blocks the manifest.
         block: DocumentName,
@@ -231,7 +231,7 @@ pub enum Refusal {
     #[error("the repository may have changed in the meantime: review it, and try again")]
     RepositoryChanged,
     /// The change has to wait for a restore. From level 10 on.
-    #[error("{0} is being restored from a backup: try again later; `flotilla status` shows the progress")]
+    #[error("{0} is being restored from a backup: try again later")]
     Restoring(String),
     /// The command does not fit the state of the restore. From level 10 on.
     #[error("{0}")]

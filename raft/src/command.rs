@@ -3,6 +3,7 @@
 //! Encoded by position (bincode): variants and fields are appended, never inserted (`testdata/` pins the bytes).
 
 mod accounts;
+mod caching;
 mod following;
 mod restoring;
 
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub use self::accounts::{AccountsChange, DocumentBatch, OwnerChange};
+pub use self::caching::{CacheNotes, UpstreamVisibility};
 pub use self::following::{FirstRole, FollowAction, FollowCommand, FollowStart};
 pub use self::restoring::{ImportedTag, RestoreAction, RestoreStart, RestoreStep};
 use crate::clock::ClockAction;
@@ -324,6 +326,8 @@ pub enum Command {
         /// When the session began, in milliseconds since the Unix epoch.
         issued_ms: u64,
     },
+    /// Adds what a cache assumes, or what a backup or another site knows. From level 11 on.
+    AddCacheNotes(CacheNotes),
 }
 
 /// The condition that no tag or manifest of a repository has changed after a revision. It also fails if that cannot be
@@ -389,15 +393,6 @@ pub enum UndoAction {
     Withdraw(Digest),
     /// Forgets the deletion of the repository that began at this revision.
     ForgetDeletion(u64),
-}
-
-/// What an upstream has answered to a request without credentials.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UpstreamVisibility {
-    /// The hash of the repository's URL at the upstream. The answer says nothing about any other URL.
-    pub source: Digest,
-    /// Whether it has served an image of the repository.
-    pub is_public: bool,
 }
 
 /// When a manifest was last pulled.
@@ -547,6 +542,7 @@ impl Command {
             Self::RecordSighting { .. } => "record-sighting",
             Self::RecordVisibility { .. } => "record-visibility",
             Self::EndSession { .. } => "end-session",
+            Self::AddCacheNotes(_) => "add-cache-notes",
         }
     }
 
@@ -587,7 +583,7 @@ impl Command {
             Self::RecordDeclared(_) => level::DECLARED_DOCUMENTS,
             Self::ChangeClock(_) => level::CLOCKS,
             Self::RecordSighting { .. } => level::SIGHTINGS,
-            Self::RecordVisibility { .. } => level::PRIVATE_CACHES,
+            Self::RecordVisibility { .. } | Self::AddCacheNotes(_) => level::PRIVATE_CACHES,
             Self::EndSession { .. } => level::LOGOUTS,
             Self::Restore(_) | Self::ImportTags(_) => level::RESTORES,
             Self::ChangeAsOwner(_) | Self::UndoAsOwner(_) => level::TEAMS,
@@ -669,6 +665,7 @@ impl Command {
                 change.added.iter().chain(&change.removed).map(|entry| entry.image.len() + 2 * DIGEST_BYTES).sum()
             }
             Self::ReleaseBlobs(blobs) => blobs.len() * PULLED_BYTES,
+            Self::AddCacheNotes(notes) => notes.count() * PULLED_BYTES,
         }
     }
 
@@ -730,6 +727,7 @@ impl Command {
             | Self::RecordSighting { .. }
             | Self::RecordVisibility { .. }
             | Self::EndSession { .. }
+            | Self::AddCacheNotes(_)
             | Self::ChangeClock(_)
             | Self::RequestReports
             | Self::EvictManifest { .. } => None,

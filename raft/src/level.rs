@@ -188,7 +188,7 @@ pub const LONG_COMMENTS: u32 = 10;
 pub const UNTAGGED_HISTORY: u32 = 11;
 
 /// The state records which cached repositories are public at their upstream, and anonymous clients only get those. An
-/// upstream can have `share_private`.
+/// upstream can have `share_private`, and `age_from: image`.
 pub const PRIVATE_CACHES: u32 = 11;
 
 /// The state records the sessions that have been ended by logging out.

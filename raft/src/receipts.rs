@@ -61,6 +61,7 @@ fn is_bookkeeping(command: &Command) -> bool {
             | Command::CountPulls(_)
             | Command::RecordSighting { .. }
             | Command::RecordVisibility { .. }
+            | Command::AddCacheNotes(_)
             | Command::EndSession { .. }
             | Command::MoveCursor { .. }
             | Command::ChangeReport(_)

@@ -3,6 +3,7 @@
 
 mod accounts;
 mod blob_uses;
+mod caches;
 mod deleted;
 mod documents;
 mod follows;
@@ -24,12 +25,10 @@ use flotilla_storage::{Digest, Keyspace, PresentRows, StorageError};
 use uuid::Uuid;
 
 use crate::clock::ClockHistory;
-use crate::command::UpstreamVisibility;
 use crate::machine::{StateRows, may_block};
 use crate::member::SurplusRecords;
 use crate::names::{RepositoryName, Tag};
 use crate::records::{BlobRecord, LinkRecord, ManifestRecord, Referrer, TagRecord};
-use crate::state_machine::sightings::{Sighting, SightingId};
 use crate::state_machine::{keys, long_rows};
 use crate::state_store::AppliedRow;
 use crate::wire::{self, Kind};
@@ -155,18 +154,6 @@ impl Registry {
     /// Whether times are still being corrected after a reset of the clock.
     pub(crate) fn is_resetting_clock(&self) -> Result<bool, StorageError> {
         Ok(self.stored(&keys::redating())?.is_some())
-    }
-
-    /// When a cache first saw a manifest, in milliseconds since the Unix epoch.
-    pub fn first_seen_ms(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, StorageError> {
-        let id = SightingId::of(repository, digest);
-        let row: Vec<Sighting> = self.row(&id.key())?.unwrap_or_default();
-        Ok(row.iter().find(|known| known.id == id).map(|known| known.time_ms))
-    }
-
-    /// Whether the upstream of a repository serves it without credentials; `None` if that has not been recorded.
-    pub fn visibility(&self, repository: &RepositoryName) -> Result<Option<UpstreamVisibility>, StorageError> {
-        self.row(&keys::visibility(repository))
     }
 
     /// The record of a tag.

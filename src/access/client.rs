@@ -214,6 +214,16 @@ impl Client {
         found.unwrap_or_default()
     }
 
+    /// Why its own request is refused if it lacks a permission, and what it can do.
+    pub(crate) fn refusal(&self, needed: Permission, repository: Option<&RepositoryName>) -> String {
+        let what = match repository {
+            Some(repository) => format!("{needed} {repository}"),
+            None => format!("do this: it needs the permission {needed}"),
+        };
+        let hint = self.refusal_hint(needed, repository);
+        format!("{} may not {what}{hint}; {}", self.name(), self.way_out(needed, repository))
+    }
+
     /// What to add to the refusal of its own request: a [`Self::near_miss`], or else what its issuer has made of its claims.
     pub(crate) fn refusal_hint(&self, needed: Permission, repository: Option<&RepositoryName>) -> String {
         if repository.is_some_and(RepositoryName::holds_scans) {

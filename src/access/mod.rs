@@ -92,7 +92,7 @@ pub(crate) enum LoginError {
     )]
     NoAccounts,
     /// Whoever has the token may know this.
-    #[error("this token of robot:{robot} {}; get a new one with `flotilla robot token {robot}`", expiry(*.at))]
+    #[error("this token of robot:{robot} {}; its owners or an administrator can create a new one with `flotilla robot token {robot}`", expiry(*.at))]
     Expired { robot: String, at: Duration },
     /// Whoever has the token may know this.
     #[error(

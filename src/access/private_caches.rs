@@ -40,7 +40,7 @@ impl PrivateCaches {
         }
         match self.upstreams.of(self.consensus.registry(), repository) {
             Ok(Some((upstream, _))) => self.is_private(&upstream, repository).unwrap_or(true),
-            Ok(None) => self.was_private(repository).unwrap_or(true),
+            Ok(None) => self.consensus.registry().was_private(repository).unwrap_or(true),
             Err(_) => true,
         }
     }
@@ -52,13 +52,8 @@ impl PrivateCaches {
         }
         match self.known(upstream, repository)? {
             Some(known) => Ok(!known.is_public),
-            None => Ok(upstream.credentials.is_some() || self.was_private(repository)?),
+            None => Ok(upstream.credentials.is_some() || self.consensus.registry().was_private(repository)?),
         }
-    }
-
-    /// What was fetched with credentials stays private, whatever happens to its upstream in the settings.
-    pub(crate) fn was_private(&self, repository: &RepositoryName) -> Result<bool, StorageError> {
-        Ok(self.consensus.registry().visibility(repository)?.is_some_and(|stored| !stored.is_public))
     }
 
     /// The best answer that this node has.

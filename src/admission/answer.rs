@@ -1,7 +1,7 @@
 //! The response to a review (`admission.k8s.io/v1`): the messages in kubectl, and the annotations in the API server's
 //! audit log.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 
 use json_patch::jsonptr::PointerBuf;
@@ -9,8 +9,9 @@ use json_patch::{Patch, PatchOperation, ReplaceOperation};
 use kube::core::admission::AdmissionResponse;
 use serde_json::Value;
 
-use super::decide::{Decision, Effect, Finding, Image};
+use super::decide::{Decision, Effect, Finding, Image, Reason};
 use crate::values::escape;
+use crate::values::text::first_of;
 
 /// Kubernetes recommends that warnings have at most this many characters, and only shows a few of them.
 const WARNING_CHARS: usize = 120;
@@ -24,6 +25,9 @@ const ANNOTATION_MAX: usize = 8 << 10;
 /// warning.
 const IMAGE_CHARS: usize = 300;
 const IMAGE_CHARS_MIN: usize = 24;
+
+/// The most containers that a denial names for one image.
+const PLACES_MAX: usize = 5;
 
 /// Allows or denies the object, according to a decision.
 pub(crate) fn decided(uid: &str, namespace: &str, decision: &Decision) -> AdmissionResponse {
@@ -103,16 +107,48 @@ pub(crate) fn mark_stale(answer: &mut AdmissionResponse) {
     answer.audit_annotations.insert("stale".into(), "true".into());
 }
 
-/// Lists every image that may not run, with the policy, the rule and what to do.
+/// Lists every image that may not run: its cause, its name, and then each objection with what to do.
 fn denial(namespace: &str, decision: &Decision) -> String {
-    let said = with_effect(decision, Effect::Deny).map(|finding| {
-        let container = match finding.image.container.as_str() {
-            "" => String::new(),
-            container => format!(" ({})", cut(container, IMAGE_CHARS)),
-        };
-        format!("{}{container}: {}", finding.image.field, objection(finding))
-    });
-    format!("not allowed to run in namespace {namespace:?}: {}", list(said, MESSAGE_MAX))
+    let mut denials = decision.by_importance();
+    denials.retain(|finding| finding.effect == Effect::Deny);
+    let mut by_image = BTreeMap::<&str, Vec<&Finding>>::new();
+    let mut images = Vec::new();
+    for &finding in &denials {
+        let findings = by_image.entry(&finding.image.text).or_default();
+        if findings.is_empty() {
+            images.push(finding);
+        }
+        findings.push(finding);
+    }
+    let said = images.iter().map(|cause| denial_of_image(namespace, cause, &by_image[cause.image.text.as_str()]));
+    let mut message = list(said, MESSAGE_MAX);
+
+    // The command works for whoever may pull the image, and says which signatures were found, or which digest is too new.
+    let is_here = |image: &Image| decision.images.iter().any(|judged| judged.image == *image && judged.is_here);
+    if denials
+        .iter()
+        .any(|finding| matches!(finding.reason, Reason::Unsigned(..) | Reason::Cooldown(_)) && is_here(&finding.image))
+    {
+        message.push_str(&format!("; for details, run `flotilla policy explain IMAGE -n {namespace}`"));
+    }
+    message
+}
+
+/// `findings` are those of all containers with the image of `cause`.
+fn denial_of_image(namespace: &str, cause: &Finding, findings: &[&Finding]) -> String {
+    let place = |image: &Image| match image.container.as_str() {
+        "" => image.field.clone(),
+        container => format!("{} ({})", image.field, cut(container, IMAGE_CHARS)),
+    };
+    let images = BTreeSet::from_iter(findings.iter().map(|finding| &finding.image));
+    let places = first_of(&Vec::from_iter(images.into_iter().map(place)), PLACES_MAX);
+    let objections = findings.iter().filter(|finding| finding.image == cause.image).map(|finding| grounds(finding));
+    format!(
+        "{}: image {:?} in {places} is not allowed to run in namespace {namespace:?}: {}",
+        cause.reason.in_short(),
+        shortened(&cause.image.text, IMAGE_CHARS),
+        list(objections, MESSAGE_MAX / 4)
+    )
 }
 
 fn with_notes(mut answer: AdmissionResponse, decision: &Decision) -> AdmissionResponse {
@@ -172,9 +208,13 @@ fn with_effect(decision: &Decision, effect: Effect) -> impl Iterator<Item = &Fin
 }
 
 fn objection(finding: &Finding) -> String {
+    format!("image {:?}: {}", shortened(&finding.image.text, IMAGE_CHARS), grounds(finding))
+}
+
+/// Who objects, and why.
+fn grounds(finding: &Finding) -> String {
     let rule = finding.rule.as_ref().map_or_else(String::new, |rule| format!(", rule {rule}"));
-    let image = shortened(&finding.image.text, IMAGE_CHARS);
-    format!("image {image:?}: {}{rule}: {}", finding.source(), finding.reason)
+    format!("{}{rule}: {}", finding.source(), finding.reason)
 }
 
 /// Joins items into a text of about this many bytes at most.

@@ -10,7 +10,7 @@ use super::Admission;
 use super::documents::{Compiled, NoDocuments};
 use super::lookups::Lookups;
 use super::state::AsOf;
-use super::webhooks::Grounds;
+use super::webhooks::{AWAITS_RESTORE, Grounds};
 use crate::process::config::WithoutQuorum;
 
 /// Read barriers that fail within this time of each other count as one period of stale data. Probes cause one every ten
@@ -32,6 +32,17 @@ pub(super) struct DecisionBasis {
     pub(super) refusal: Option<String>,
     /// Whether the cause is this node, and not an option or a document.
     is_unavailable: bool,
+    awaits_restore: bool,
+}
+
+impl DecisionBasis {
+    /// Why this node leaves pods to `failurePolicy`, if it does.
+    fn unavailable(&self) -> Option<String> {
+        match &self.refusal {
+            Some(refusal) => self.is_unavailable.then(|| refusal.clone()),
+            None => self.awaits_restore.then(|| AWAITS_RESTORE.to_owned()),
+        }
+    }
 }
 
 impl Admission {
@@ -44,11 +55,13 @@ impl Admission {
         };
         let (refusal, is_unavailable) = match (self.too_stale(is_stale), unreadable) {
             (Some(reason), _) => (Some(reason), false),
-            _ if !self.readiness.has_caught_up() => (Some(BEHIND.to_owned()), true),
+            // A node that has given up waiting for a quorum serves pulls from its own data, and so it also judges pods.
+            _ if !self.readiness.has_caught_up() && !self.readiness.is_started() => (Some(BEHIND.to_owned()), true),
             (None, Some(NoDocuments::Storage(error))) => (Some(format!("{UNREADABLE}: {error}")), true),
             (None, unreadable) => (unreadable.map(|error| error.to_string()), false),
         };
-        DecisionBasis { revision, documents, refusal, is_unavailable }
+        let awaits_restore = self.consensus.registry().restore().map_or(true, |restore| restore.is_locked());
+        DecisionBasis { revision, documents, refusal, is_unavailable, awaits_restore }
     }
 
     /// Calls `decide` with the current data, and again if the signatures that it read have changed in the meantime. Also returns
@@ -61,15 +74,16 @@ impl Admission {
     ) -> Result<(T, Option<String>), StorageError> {
         let mut attempt = 1;
         loop {
-            let DecisionBasis { revision, documents, refusal, is_unavailable } = self.standing(is_stale);
+            let basis = self.standing(is_stale);
+            let unavailable = basis.unavailable();
+            let DecisionBasis { revision, documents, refusal, awaits_restore, .. } = basis;
             let facts = AsOf::new(self.consensus.registry().clone(), documents, revision, lookups);
             let policies = &facts.documents.policies;
             let now_ms = self.consensus.now_ms();
-            let grounds = Grounds { facts: &facts, policies, now_ms, is_stale, refusal };
+            let grounds = Grounds { facts: &facts, policies, now_ms, is_stale, refusal, awaits_restore };
             let decided = decide(&grounds, &facts)?;
             // A signature that is missed never admits an image, so the last attempt is safe in any case.
             if attempt == ATTEMPTS || !facts.is_outdated()? {
-                let unavailable = if is_unavailable { grounds.refusal } else { None };
                 return Ok((decided, unavailable));
             }
             attempt += 1;
@@ -78,8 +92,7 @@ impl Admission {
 
     /// Why this node answers reviews with 503, if it does. Does blocking I/O.
     pub(crate) fn unavailable(&self) -> Option<String> {
-        let DecisionBasis { refusal, is_unavailable, .. } = self.standing(!self.consensus.is_in_touch());
-        if is_unavailable { refusal } else { None }
+        self.standing(!self.consensus.is_in_touch()).unavailable()
     }
 
     /// Why the options forbid decisions with this node's data, if they do.

@@ -59,8 +59,7 @@ impl Admission {
             *self.callers.with_key.lock() = Some(Instant::now());
             return Ok(Caller::ApiServer);
         }
-        // Until the upgrade is complete, the webhooks may be registered for a release that has no key. A node that has not
-        // caught up knows no level, but decides nothing either.
+        // Until the upgrade is complete, the webhooks may be registered for a release that has no key.
         let is_key_needed = self.config.needs_webhook_key() && self.consensus.level() >= level::WEBHOOK_KEYS;
         Ok(if is_key_needed { Caller::Unknown } else { Caller::ApiServer })
     }

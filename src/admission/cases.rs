@@ -80,6 +80,7 @@ impl Case {
 
     fn answer(&self, webhook: Webhook, body: &[u8]) -> anyhow::Result<Value> {
         let grounds = Grounds {
+            awaits_restore: false,
             facts: &self.state,
             policies: &self.policies,
             now_ms: self.state.now_ms,

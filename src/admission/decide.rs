@@ -3,6 +3,7 @@
 
 mod matching;
 mod reason;
+mod requirements;
 pub(super) mod scans;
 
 use std::collections::btree_map::Entry;
@@ -20,12 +21,9 @@ use crate::documents::image_reference::{ImageReference, InvalidReference};
 use crate::documents::images::ImageRules;
 use crate::documents::policy::{CompiledRule, CompiledVerb, Mode, Otherwise, Pin, Policy, Templates};
 use crate::trust::signatures::Proof;
-pub(super) use matching::{Approvals, applies, covers, exceptions_for};
-use matching::{deniable_tag, objectionable, required_tag};
+pub(super) use matching::{applies, covers, exceptions_for};
+use matching::{approved_name, approves, is_approved, matched_pattern};
 pub(crate) use reason::{Reason, Requirement};
-
-/// The advice for a missing signature.
-pub(super) const SEE_EXPLAIN: &str = "; see `flotilla policy explain`";
 
 /// The data that a decision may use, at one revision.
 pub(crate) trait Facts {
@@ -46,6 +44,14 @@ pub(crate) trait Facts {
     fn why_blocks_are_unchecked(&self, _: &Known) -> Option<String> {
         None
     }
+    /// The objection to an image whose upstream may not have had it for `min_age`.
+    fn cooldown(&self, _: &Known) -> Option<Reason> {
+        None
+    }
+    /// Whether a tag may exist although [`Facts::tag`] has found none, because its upstream has not answered.
+    fn may_have_tag(&self, _: &RepositoryName) -> bool {
+        false
+    }
     /// Whether an image has a signed statement.
     fn proof(&self, _: &Known, _: &Demand, _now_ms: u64) -> Result<Proof, StorageError> {
         Ok(Proof::Missing(None))
@@ -63,6 +69,8 @@ pub(crate) struct Subject {
     pub(crate) namespace: String,
     /// Whether the object is a workload with a pod template, and not a pod.
     pub(crate) is_template: bool,
+    /// Whether its tags must stay as they are written.
+    pub(crate) is_fixed: bool,
     /// The current time for calculating ages, in milliseconds since the Unix epoch.
     pub(crate) now_ms: u64,
     /// The ServiceAccount that writes the object, as `NAMESPACE/NAME`; `None` for anybody else.
@@ -79,7 +87,14 @@ impl Subject {
             container: String::new(),
             text: text.to_owned(),
         };
-        Self { namespace: namespace.to_owned(), is_template: false, now_ms, account: None, images: vec![image] }
+        Self {
+            namespace: namespace.to_owned(),
+            is_template: false,
+            is_fixed: false,
+            now_ms,
+            account: None,
+            images: vec![image],
+        }
     }
 }
 
@@ -117,12 +132,26 @@ impl Decision {
     pub(crate) fn is_allowed(&self) -> bool {
         !self.findings.iter().any(|finding| finding.effect == Effect::Deny)
     }
+
+    /// The objections in the order in which people should read them: denials first, and each cause before what it entails.
+    pub(crate) fn by_importance(&self) -> Vec<&Finding> {
+        let mut findings = Vec::from_iter(&self.findings);
+        findings.sort_by_key(|finding| (finding.effect, &finding.reason));
+        findings
+    }
+
+    /// The first reason for a denial.
+    pub(crate) fn cause(&self) -> Option<&Finding> {
+        self.by_importance().into_iter().find(|finding| finding.effect == Effect::Deny)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Judged {
     pub(crate) image: Image,
     pub(crate) digest: Option<Digest>,
+    /// Whether its name leads to a repository of this registry.
+    pub(crate) is_here: bool,
     /// Whether its tag has named a blocked image, so that a pod needs the digest whatever the policies say.
     pub(crate) needs_digest: bool,
     /// The exceptions that apply to it.
@@ -146,7 +175,7 @@ pub(crate) enum Blocked {
 pub(crate) struct Finding {
     pub(crate) effect: Effect,
     pub(crate) image: Image,
-    /// The name of the policy or the block; empty if the finding concerns all blocks.
+    /// The name of the policy or the block; empty if the finding concerns all blocks, or a cooldown.
     pub(crate) policy: String,
     /// The rule that objects; `None` if no rule approves the image.
     pub(crate) rule: Option<String>,
@@ -154,11 +183,17 @@ pub(crate) struct Finding {
 }
 
 impl Finding {
+    /// Whether a policy objects, as opposed to a block or a cooldown.
+    pub(super) fn is_of_policy(&self) -> bool {
+        !self.policy.is_empty() && !matches!(self.reason, Reason::Blocked(..))
+    }
+
     /// The document that objects, such as `policy production`.
     pub(crate) fn source(&self) -> String {
         match self.reason {
             Reason::Blocked(..) => format!("block {}", self.policy),
             Reason::BlocksUnchecked(_) => "blocks".to_owned(),
+            Reason::Cooldown(_) | Reason::AgeUnknown(_) | Reason::CooldownUnchecked(_) => "cooldown".to_owned(),
             _ => format!("policy {}", self.policy),
         }
     }
@@ -177,8 +212,8 @@ pub(crate) enum Effect {
 /// A reference, with what the registry knows about the image.
 pub(crate) struct Known {
     pub(super) reference: ImageReference,
-    /// Registry and repository, as written in the reference.
-    name: String,
+    /// Registry and repository as written in the reference, and under each name that certainly leads to the same registry.
+    same_names: Vec<String>,
     /// All other names of the same repository. Denials and requirements apply under every name.
     other_names: Vec<String>,
     /// The repository that contains it, if it is in this registry.
@@ -204,16 +239,13 @@ impl Known {
     /// The statements that policies demand of it.
     pub(super) fn demands<'a>(&self, policies: impl IntoIterator<Item = &'a Policy>) -> BTreeSet<&'a Demand> {
         let rules = policies.into_iter().flat_map(|policy| policy.rules.iter());
-        rules
-            .filter(|rule| !rule.demands().is_empty() && objectionable(rule, self, self.reference.tag.as_ref()))
-            .flat_map(CompiledRule::demands)
-            .collect()
+        rules.filter(|rule| !rule.demands().is_empty() && applies(rule, self)).flat_map(CompiledRule::demands).collect()
     }
 
     /// What a rule demands of its scans; `None` if nothing.
     pub(super) fn scan_check<'a>(&'a self, rule: &'a CompiledRule, rules: &'a ImageRules) -> Option<ScanCheck<'a>> {
         let limit = rule.scanned?;
-        if !objectionable(rule, self, required_tag(self)) {
+        if !applies(rule, self) {
             return None;
         }
         Some(ScanCheck {
@@ -225,7 +257,7 @@ impl Known {
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
-        std::iter::once(&self.name).chain(&self.other_names).map(String::as_str)
+        self.same_names.iter().chain(&self.other_names).map(String::as_str)
     }
 }
 
@@ -240,13 +272,11 @@ pub(crate) fn decide_pod(
     policies: &[Policy],
     mut subject: Subject,
 ) -> Result<(Decision, String), StorageError> {
-    let (mut pins, as_written) = pin(facts, policies, &subject)?;
+    let (mut pins, _) = pin(facts, policies, &subject)?;
     let written = || subject.images.first().map(|image| image.text.clone()).unwrap_or_default();
     let text = pins.pop().map_or_else(written, |(_, pinned)| pinned);
     subject.images.iter_mut().for_each(|image| image.text.clone_from(&text));
-    let mut decision = decide(facts, policies, &subject)?;
-    decision.findings.extend(as_written.findings);
-    Ok((decision, text))
+    Ok((decide(facts, policies, &subject)?, text))
 }
 
 /// Whether a policy pins the images in pods or in templates, as given by `wanted`.
@@ -260,8 +290,7 @@ fn is_pinned<'a>(policies: impl IntoIterator<Item = &'a Policy>, subject: &Subje
     policies.into_iter().any(|policy| pins(policy) && policy.selects(&subject.namespace))
 }
 
-/// Returns the images to pin, each with its new text, and the objections to them as they are written now. These have to
-/// be reported now, because the new text no longer shows that a tag was used.
+/// Returns the images to pin, each with its new text. The decision has no objections, because [`decide`] reports those.
 pub(crate) fn pin(
     facts: &dyn Facts,
     policies: &[Policy],
@@ -269,8 +298,7 @@ pub(crate) fn pin(
 ) -> Result<(Vec<(Image, String)>, Decision), StorageError> {
     let mut decision = judge(facts, policies, subject, true)?;
     let pins = is_pinned(policies, subject, if subject.is_template { Pin::Templates } else { Pin::Pods });
-    // A template is only pinned if its pods would be allowed. With a digest, the pods would no longer show that a
-    // denied tag was used.
+    // A template is only pinned if its pods would be allowed. Otherwise, it would keep the denied image after its tag is fixed.
     let as_pods = match subject.is_template && pins {
         true => {
             judge(facts, policies, &Subject { is_template: false, account: None, ..subject.clone() }, true)?.findings
@@ -292,7 +320,7 @@ pub(crate) fn pin(
             pinned.push((judged.image.clone(), format!("{named}@{digest}")));
         }
     }
-    decision.findings.retain(|finding| pinned.iter().any(|(image, _)| *image == finding.image));
+    decision.findings.clear();
     Ok((pinned, decision))
 }
 
@@ -364,34 +392,30 @@ fn judge_image(
 
     let digest = known.as_ref().ok().and_then(|known| known.digest);
     let mut found = findings(facts, selected, subject, image, &known);
-    let lacks_proof = |finding: &Finding| {
-        finding.effect == Effect::Deny
-            && matches!(finding.reason, Reason::Unsigned(..) | Reason::Undecided(_) | Reason::Scan(_))
+    let mut object = |effect, policy: &str, reason| {
+        found.insert(Finding { effect, image: image.clone(), policy: policy.to_owned(), rule: None, reason });
     };
-    // With its signature or scan it would have been pinned, so the missing digest is only a consequence.
-    if digest.is_some() && found.iter().any(lacks_proof) && is_pinned(selected.iter().copied(), subject, Pin::Pods) {
-        found.retain(|finding| finding.reason != Reason::Unmet(Requirement::Digest));
+    match (block, &known) {
+        (Some((block, how)), _) => object(Effect::Deny, &block.name, Reason::Blocked(how, block.reason.clone())),
+        (None, Ok(known)) => match (facts.cooldown(known), facts.why_blocks_are_unchecked(known)) {
+            // The pods of a workload can start by themselves once the time has passed.
+            (Some(reason), _) if reason.is_cooldown() && !subject.is_template => object(Effect::Deny, "", reason),
+            (Some(reason), _) => object(Effect::Warn, "", reason),
+            // Not a denial, or one block would stop all new images of an upstream that is away.
+            (None, Some(reason)) => object(Effect::Warn, "", Reason::BlocksUnchecked(reason)),
+            (None, None) => {}
+        },
+        (None, Err(_)) => {}
     }
-    if block.is_none()
-        && let Ok(known) = &known
-        && let Some(reason) = facts.why_blocks_are_unchecked(known)
-    {
-        // Not a denial, or one block would stop all new images of an upstream that is away.
-        let reason = Reason::BlocksUnchecked(reason);
-        found.insert(Finding { effect: Effect::Warn, image: image.clone(), policy: String::new(), rule: None, reason });
-    }
-    if let Some((block, how)) = block {
-        found.insert(Finding {
-            effect: Effect::Deny,
-            image: image.clone(),
-            policy: block.name.clone(),
-            rule: None,
-            reason: Reason::Blocked(how, block.reason.clone()),
-        });
+    // An image that is denied is not pinned, so the missing digest is only a consequence.
+    let is_denied = found.iter().any(|finding| finding.effect == Effect::Deny && !finding.reason.is_lack_of_digest());
+    if is_denied && digest.is_some() && is_pinned(selected.iter().copied(), subject, Pin::Pods) {
+        found.retain(|finding| !finding.reason.is_lack_of_digest());
     }
 
+    let is_here = known.as_ref().is_ok_and(|known| known.repository.is_some());
     let exceptions = known.map(|known| exceptions(selected, subject, &known)).unwrap_or_default();
-    Ok((Judged { image: image.clone(), digest, needs_digest, exceptions }, found))
+    Ok((Judged { image: image.clone(), digest, is_here, needs_digest, exceptions }, found))
 }
 
 /// The names of the exceptions that apply to an image.
@@ -448,14 +472,18 @@ pub(super) fn known(
         }
     }
 
-    let name = reference.name();
+    let exact = facts.rules().names.exact();
+    let same_names = match exact.contains(&reference.registry) {
+        true => exact.iter().map(|registry| format!("{registry}/{}", reference.repository)).collect(),
+        false => vec![reference.name()],
+    };
     let other_names = match &repository {
-        Some(repository) => facts.rules().names_of(repository).filter(|other| *other != name).collect(),
+        Some(repository) => facts.rules().names_of(repository).filter(|other| !same_names.contains(other)).collect(),
         None => Vec::new(),
     };
     Ok(Ok(Known {
         reference,
-        name,
+        same_names,
         other_names,
         repository,
         digest,
@@ -477,11 +505,11 @@ fn findings(
     image: &Image,
     known: &Result<Known, InvalidReference>,
 ) -> BTreeSet<Finding> {
-    let known = known.as_ref().map(|known| (known, Approvals::enforced(selected.iter().copied(), known)));
+    let known = known.as_ref().map(|known| (known, is_approved(selected.iter().copied(), known)));
     let mut found = BTreeSet::new();
     for policy in selected {
         let objections = match known {
-            Ok((known, enforced)) => objections(facts, policy, enforced.beside(policy, known), subject, known),
+            Ok((known, is_approved)) => objections(facts, policy, is_approved, subject, known),
             Err(invalid) => vec![Objection { rule: None, reason: Reason::Unreadable(invalid.to_string()) }],
         };
         found.extend(objections.into_iter().filter_map(|Objection { rule, reason }| {
@@ -522,59 +550,27 @@ struct Objection<'a> {
     reason: Reason,
 }
 
-/// The objections of a policy: denials, unmet requirements, and a missing approval.
+/// The objections of a policy: denials, unmet requirements, and a missing approval. `is_approved` is what the enforced
+/// policies say. One that is not enforced is evaluated as if it were, in addition to those.
 fn objections<'a>(
     facts: &dyn Facts,
     policy: &'a Policy,
-    approvals: Approvals,
+    is_approved: bool,
     subject: &Subject,
     known: &Known,
 ) -> Vec<Objection<'a>> {
+    let needs_pin = !subject.is_template && !subject.is_fixed && is_pinned([policy], subject, Pin::Pods);
     let mut found = Vec::new();
     for rule in policy.rules.iter() {
-        let mut object = |reason| found.push(Objection { rule: Some(rule.name.as_str()), reason });
-        match &rule.verb {
-            CompiledVerb::Deny if objectionable(rule, known, deniable_tag(approvals, known)) => object(Reason::Denied),
-            CompiledVerb::Require { exists, digest, immutable_tag, max_age_ms, demands }
-                if objectionable(rule, known, required_tag(known)) =>
-            {
-                let is_immutable = || {
-                    let tag = known.repository.as_ref().zip(known.reference.tag.as_ref());
-                    tag.is_some_and(|(repository, tag)| facts.rules().is_immutable(repository, tag))
-                };
-                let is_young =
-                    |age_ms: u64| known.time_ms.is_some_and(|time_ms| subject.now_ms.saturating_sub(time_ms) <= age_ms);
-                for (is_unmet, requirement) in [
-                    (*exists && known.time_ms.is_none(), Requirement::Exists),
-                    (*digest && !known.is_pinned, Requirement::Digest),
-                    (*immutable_tag && !known.is_pinned && !is_immutable(), Requirement::ImmutableTag),
-                    (max_age_ms.is_some_and(|age_ms| !is_young(age_ms)), Requirement::MaxAge),
-                ] {
-                    if is_unmet {
-                        object(Reason::Unmet(requirement));
-                    }
-                }
-                if let Some(scans) = &known.scans
-                    && let Some(check) = known.scan_check(rule, facts.rules())
-                {
-                    for objection in check.objections(scans) {
-                        object(Reason::Scan(objection));
-                    }
-                }
-                for demand in demands {
-                    match known.proofs.get(demand) {
-                        Some(Proof::Found) => {}
-                        Some(Proof::Undecided(reason)) => object(Reason::Undecided(reason.clone())),
-                        Some(Proof::Missing(cause)) => object(Reason::Unsigned(demand.clone(), cause.clone())),
-                        None => object(Reason::Unsigned(demand.clone(), None)),
-                    }
-                }
-            }
-            _ => {}
-        }
+        let reasons = match rule.verb {
+            CompiledVerb::Deny if applies(rule, known) => vec![Reason::Denied(matched_pattern(rule, known))],
+            CompiledVerb::Require { .. } if applies(rule, known) => requirements::unmet(facts, rule, known, needs_pin),
+            _ => continue,
+        };
+        found.extend(reasons.into_iter().map(|reason| Objection { rule: Some(rule.name.as_str()), reason }));
     }
-    if !approvals.is_given && policy.default == Otherwise::Deny {
-        found.push(Objection { rule: None, reason: Reason::NotApproved });
+    if policy.default == Otherwise::Deny && !is_approved && !approves(policy, known) {
+        found.push(Objection { rule: None, reason: Reason::NotApproved(approved_name(policy, known)) });
     }
     found
 }

@@ -25,7 +25,6 @@ pub(crate) struct Documents {
     compiled: Arc<Mutex<Option<Compiled>>>,
     /// Whether this node was started with initial policies. If so, no decision is possible until there is a policy.
     are_expected: bool,
-    own_names: Arc<[String]>,
     verified: Arc<VerifiedStatements>,
     summaries: Arc<VerifiedSummaries>,
 }
@@ -57,16 +56,8 @@ pub(crate) enum NoDocuments {
 }
 
 impl Documents {
-    /// `own_names` are names of this registry, besides those in the settings.
-    pub(crate) fn new(in_force: InForce, are_expected: bool, own_names: Vec<String>) -> Self {
-        Self {
-            in_force,
-            compiled: Arc::default(),
-            are_expected,
-            own_names: own_names.into(),
-            verified: Arc::default(),
-            summaries: Arc::default(),
-        }
+    pub(crate) fn new(in_force: InForce, are_expected: bool) -> Self {
+        Self { in_force, compiled: Arc::default(), are_expected, verified: Arc::default(), summaries: Arc::default() }
     }
 
     /// The revision of the last change to any document that decisions depend on.
@@ -97,17 +88,16 @@ impl Documents {
             return Ok(compiled);
         }
         let policies = self.in_force.policies_at(registry, revision)?;
-        let mut rules = match self.in_force.settings_at(registry, revision) {
+        let settings = match self.in_force.settings_at(registry, revision) {
             Err(DocumentError::Unreadable(_)) if policies.iter().all(|policy| policy.mode != Mode::Enforce) => {
-                ImageRules::default()
+                Arc::default()
             }
-            settings => ImageRules::of(&*settings?),
+            settings => settings?,
         };
-        rules.add_names(&self.own_names);
         let compiled = Compiled {
             changed,
             policies: Arc::new(policies),
-            rules: Arc::new(rules),
+            rules: self.rules_of(&settings),
             blocks: self.in_force.blocks_at(registry, revision)?,
             former_tags: Arc::default(),
             signers: Arc::new(self.in_force.signers_at(registry, revision)?),
@@ -168,9 +158,7 @@ impl Documents {
     }
 
     fn rules_of(&self, settings: &Settings) -> Arc<ImageRules> {
-        let mut rules = ImageRules::of(settings);
-        rules.add_names(&self.own_names);
-        Arc::new(rules)
+        Arc::new(self.in_force.image_rules(settings))
     }
 }
 

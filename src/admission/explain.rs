@@ -1,27 +1,35 @@
 //! Explains why an image may run or not, with every policy and rule.
 
+mod verdict;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actix_web::http::StatusCode;
+use flotilla_raft::RepositoryName;
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
 use super::Admission;
 pub(crate) use super::decide::Effect;
-use super::decide::{Approvals, Known, Reason, SEE_EXPLAIN, Subject, applies, decide_pod, exceptions_for, known};
+use super::decide::{Finding, Known, Reason, Subject, applies, decide_pod, exceptions_for, known};
 use super::lookups::Lookups;
+pub(crate) use super::lookups::PlannedImage;
 use super::state::AsOf;
-use super::webhooks::Grounds;
+use super::webhooks::{AWAITS_RESTORE, Grounds};
+use crate::documents::access::Permission;
 use crate::documents::demand::{APPROVAL, Demand};
 use crate::documents::identity::signer_for;
-use crate::documents::image_reference::without_scheme;
+use crate::documents::image_reference::{ImageReference, without_scheme};
 use crate::documents::policy::{CompiledVerb, Mode, Policy};
 use crate::http::error::{Code, HttpError, blocking_http};
+use crate::registry::view::View;
 use crate::trust::signatures::search::Attached;
 use crate::trust::signatures::{Statement, Unusable};
 use crate::values::name;
 use crate::values::timestamp::rfc3339;
+pub(crate) use verdict::coverage;
 
 /// How long a request waits for a quorum. The webhooks wait as long if the API server has a timeout of five seconds.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,6 +64,9 @@ pub(crate) struct Explanation {
     /// Why a block may concern the image although none was found; missing if all of the image was checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) blocks_unchecked: Option<String>,
+    /// Why the cooldown of its upstream stops the image; missing if it does not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cooldown: Option<String>,
     /// The signed statements that policies demand of the image. If they demand none, a signature by any signer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) demands: Vec<DemandExplanation>,
@@ -98,6 +109,7 @@ pub(crate) struct PolicyExplanation {
     pub(crate) name: String,
     pub(crate) revision: u64,
     pub(crate) mode: Mode,
+    /// Without the permission `audit`, only those that apply to the image.
     pub(crate) rules: Vec<RuleExplanation>,
     pub(crate) findings: Vec<FindingExplanation>,
 }
@@ -123,118 +135,225 @@ pub(crate) struct FindingExplanation {
     pub(crate) summary: String,
     /// The full description, with a suggestion what to do.
     pub(crate) reason: String,
+    /// Whether this is the most important objection of all policies.
+    #[serde(default)]
+    pub(crate) is_first: bool,
 }
 
-/// Explains whether an image may run in a pod of a namespace. `account` is the ServiceAccount that creates the pod, as
-/// `NAMESPACE/NAME`.
-///
-/// # Errors
-/// No namespace or ServiceAccount can have this name, or the state cannot be read.
-pub(crate) async fn explained(
-    admission: &Arc<Admission>,
-    namespace: String,
-    image: String,
-    account: Option<String>,
-) -> Result<Explanation, HttpError> {
-    if account.as_ref().is_some_and(|account| account.split('/').count() != 2) {
-        return Err(HttpError::bad_request(Code::Unsupported, "expected a ServiceAccount as NAMESPACE/NAME"));
+/// The pod that a client asks about.
+#[derive(Clone)]
+pub(crate) struct AskedPod {
+    pub(crate) namespace: String,
+    /// The ServiceAccount that creates it, as `NAMESPACE/NAME`.
+    pub(crate) account: Option<String>,
+    /// An image that counts as promoted.
+    pub(crate) planned: Option<PlannedImage>,
+}
+
+impl AskedPod {
+    pub(crate) fn in_namespace(namespace: &str) -> Self {
+        Self { namespace: namespace.to_owned(), account: None, planned: None }
     }
-    name::check_namespace(&namespace).map_err(|reason| HttpError::bad_request(Code::Unsupported, reason))?;
-    let image = without_scheme(&image).to_owned();
-    let asked = image.clone();
-    let (lookups, is_stale) = Lookups::for_images(admission, |_| vec![asked], QUORUM_TIMEOUT).await;
-    let admission = admission.clone();
-    let explain = move || {
-        admission.on_grounds(is_stale, &lookups, |grounds, state| {
-            let pod = Subject { account: account.clone(), ..Subject::pod(&namespace, &image, grounds.now_ms) };
-            explain(grounds, state, &pod, &image)
-        })
-    };
-    Ok(blocking_http(explain).await?.0)
+}
+
+impl Admission {
+    /// Explains whether a pod may run an image, which is written as in a pod. Commands, pages and promotions all ask this.
+    ///
+    /// # Errors
+    /// The client may neither audit nor pull the image, no namespace or ServiceAccount can have this name, or the state cannot be
+    /// read.
+    pub(crate) async fn explain(
+        self: &Arc<Self>,
+        view: &View,
+        image: &str,
+        pod: AskedPod,
+    ) -> Result<Explanation, HttpError> {
+        let AskedPod { namespace, account, planned } = pod;
+        if account.as_ref().is_some_and(|account| account.split('/').count() != 2) {
+            return Err(HttpError::bad_request(Code::Unsupported, "expected a ServiceAccount as NAMESPACE/NAME"));
+        }
+        name::check_namespace(&namespace).map_err(|reason| HttpError::bad_request(Code::Unsupported, reason))?;
+        let image = without_scheme(image).to_owned();
+        // A promotion has checked the permissions for both of its repositories.
+        if planned.is_none() {
+            self.check_may_ask(view, &image).await?;
+        }
+        let asked = if planned.is_some() { Vec::new() } else { vec![image.clone()] };
+        let (mut lookups, is_stale) = Lookups::for_images(self, |_| asked, QUORUM_TIMEOUT).await;
+        lookups.planned = planned;
+        let admission = self.clone();
+        let view = view.clone();
+        let explain = move || {
+            admission.on_grounds(is_stale, &lookups, |grounds, state| {
+                let pod = Subject { account: account.clone(), ..Subject::pod(&namespace, &image, grounds.now_ms) };
+                explain(grounds, state, &view, &pod, &image)
+            })
+        };
+        Ok(blocking_http(explain).await?.0)
+    }
+
+    /// Explains whether a pod may run an image of a repository, under the name that fares best: that of this registry, or of the
+    /// registry that the image is a copy from. `ending` is the tag or digest with its separator. `host` counts as the name of
+    /// this registry while it has none.
+    pub(crate) async fn explain_stored(
+        self: &Arc<Self>,
+        view: &View,
+        (repository, ending): (&RepositoryName, &str),
+        host: &str,
+        pod: AskedPod,
+    ) -> Result<Explanation, HttpError> {
+        let rules = self.image_rules().await?;
+        let mut names = rules.distinct_names_of(repository).into_iter();
+        let first = names.next().unwrap_or_else(|| format!("{host}/{repository}"));
+        let mut best = self.explain(view, &format!("{first}{ending}"), pod.clone()).await?;
+        for name in names {
+            if best.is_approved() {
+                break;
+            }
+            let other = self.explain(view, &format!("{name}{ending}"), pod.clone()).await?;
+            if other.is_approved() {
+                best = other;
+            }
+        }
+        Ok(best)
+    }
+
+    /// Refuses a question about an image that the client may not pull, before anything is looked up for it.
+    async fn check_may_ask(self: &Arc<Self>, view: &View, image: &str) -> Result<(), HttpError> {
+        let client = view.client();
+        if client.may(Permission::Audit, None) {
+            return Ok(());
+        }
+        let denied = |message: String| Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+        if client.is_stranger() {
+            return denied("asking about policies needs an account of this registry".to_owned());
+        }
+        let image = ImageReference::parse(image).map_err(|invalid| {
+            HttpError::bad_request(Code::Unsupported, format!("this is not the name of an image: {invalid}"))
+        })?;
+        let rules = self.image_rules().await?;
+        match rules.repository_of(&image.registry, &image.repository) {
+            Some(repository) if view.sees(&repository) => Ok(()),
+            Some(repository) => {
+                denied(format!("{} may not pull {repository}, and so may not ask about it", client.name()))
+            }
+            None => {
+                let own = rules.names.all().next().map(|name| format!(" The names of its images begin with {name}/"));
+                denied(format!(
+                    "{} is not an image of this registry, so asking about it needs the permission audit.{}",
+                    image.name(),
+                    own.unwrap_or_default()
+                ))
+            }
+        }
+    }
 }
 
 /// Explains the decision on an image in a pod. Its tag is replaced with a digest first, as the webhooks would do it.
-fn explain(grounds: &Grounds<'_>, state: &AsOf<'_>, pod: &Subject, text: &str) -> Result<Explanation, StorageError> {
+fn explain(
+    grounds: &Grounds<'_>,
+    state: &AsOf<'_>,
+    view: &View,
+    pod: &Subject,
+    text: &str,
+) -> Result<Explanation, StorageError> {
     let Grounds { facts, policies, now_ms, .. } = *grounds;
+    let may_audit = view.client().may(Permission::Audit, None);
     let (decision, runs_as) = decide_pod(facts, policies, pod.clone())?;
-    let (blocks, findings): (Vec<_>, Vec<_>) =
-        decision.findings.iter().partition(|finding| matches!(finding.reason, Reason::Blocked(..)));
-    let known = known(facts, pod, text, runs_as != text)?;
+    let (of_policies, others): (Vec<_>, Vec<_>) =
+        decision.by_importance().into_iter().partition(|finding| finding.is_of_policy());
+    let parsed = known(facts, pod, text, runs_as != text)?;
+    let known = parsed.as_ref().ok();
     let selected = || policies.iter().filter(|policy| policy.selects(&pod.namespace));
     let mut ended_exceptions = Vec::new();
-    for (policy, known) in selected().filter_map(|policy| Some((policy, known.as_ref().ok()?))) {
+    for (policy, known) in selected().filter_map(|policy| Some((policy, known?))) {
         for rule in policy.rules.iter() {
             let ended = exceptions_for(rule, known).filter(|exception| exception.has_ended(now_ms));
             ended_exceptions.extend(ended.map(|exception| policy.name_of(rule, exception)));
         }
     }
-    let enforced = known.as_ref().ok().map(|known| (known, Approvals::enforced(selected(), known)));
-    let explain_rules = |policy: &Policy| {
-        let beside = enforced.map(|(known, enforced)| (known, enforced.beside(policy, known)));
-        Vec::from_iter(policy.rules.iter().map(|rule| {
-            let verb = match rule.verb {
-                CompiledVerb::Deny => "deny",
-                CompiledVerb::Approve => "approve",
-                CompiledVerb::Require { .. } => "require",
-            };
-            let matches = beside.is_some_and(|(known, approvals)| applies(approvals, rule, known));
-            RuleExplanation { name: rule.name.to_string(), verb: verb.to_owned(), matches }
-        }))
-    };
-    let explain_policy = |policy: &Policy| PolicyExplanation {
-        name: policy.name.to_string(),
-        revision: policy.revision,
-        mode: policy.mode,
-        rules: explain_rules(policy),
-        findings: Vec::from_iter(findings.iter().filter(|finding| finding.policy == policy.name.as_str()).map(
-            |finding| {
-                let rule = finding.rule.as_ref().map(ToString::to_string);
-                let summary = finding.reason.in_short().to_owned();
-                FindingExplanation {
-                    rule,
-                    effect: finding.effect,
-                    summary,
-                    reason: finding.reason.to_string().trim_end_matches(SEE_EXPLAIN).to_owned(),
-                }
-            },
-        )),
-    };
+    let mut explained = Vec::from_iter(selected().map(|policy| explain_policy(policy, known, &of_policies)));
+    if !may_audit {
+        explained.iter_mut().for_each(|policy| policy.rules.retain(|rule| rule.matches));
+    }
+    // Any digest can be written after a name, and its block may be about another team.
+    let is_foreign_digest = !may_audit && known.map_or(Ok(false), |known| state.lacks_manifest(known))?;
+    let awaits_restore = grounds.awaits_restore && decision.is_allowed();
+    let refusal = grounds.refusal.clone().or_else(|| awaits_restore.then(|| AWAITS_RESTORE.to_owned()));
     Ok(Explanation {
-        allowed: decision.is_allowed() && grounds.refusal.is_none(),
-        refusal: grounds.refusal.clone(),
+        allowed: decision.is_allowed() && refusal.is_none(),
+        refusal,
         stale: grounds.is_stale,
         revision: decision.revision,
-        reference: known.as_ref().ok().map(|known| known.reference.to_string()),
-        invalid: known.as_ref().err().map(ToString::to_string),
-        repository: known.as_ref().ok().and_then(|known| Some(known.repository.as_ref()?.to_string())),
-        digest: known.as_ref().ok().and_then(|known| Some(known.digest?.to_string())),
+        reference: known.map(|known| known.reference.to_string()),
+        invalid: parsed.as_ref().err().map(ToString::to_string),
+        repository: known.and_then(|known| Some(known.repository.as_ref()?.to_string())),
+        digest: known.and_then(|known| Some(known.digest?.to_string())),
         runs_as: Some(runs_as),
         exceptions: decision.images.iter().flat_map(|image| image.exceptions.clone()).collect(),
         ended_exceptions,
-        policies: selected().map(explain_policy).collect(),
-        blocked: blocks.first().map(|finding| format!("{}: {}", finding.source(), finding.reason)),
-        blocks_unchecked: findings.iter().find_map(|finding| match &finding.reason {
+        policies: explained,
+        blocked: others.iter().find_map(|finding| match &finding.reason {
+            Reason::Blocked(..) if is_foreign_digest => Some("it is blocked; use another image".to_owned()),
+            reason @ Reason::Blocked(..) => Some(format!("{}: {reason}", finding.source())),
+            _ => None,
+        }),
+        blocks_unchecked: others.iter().find_map(|finding| match &finding.reason {
             Reason::BlocksUnchecked(reason) => Some(reason.clone()),
             _ => None,
         }),
+        cooldown: others.iter().find(|finding| finding.reason.is_cooldown()).map(|finding| finding.reason.to_string()),
         demands: known
-            .as_ref()
-            .map_or(Ok(Vec::new()), |known| demands(state, known, known.demands(selected()), now_ms))?,
+            .map_or(Ok(Vec::new()), |known| demands(state, view, known, known.demands(selected()), now_ms))?,
     })
+}
+
+/// `findings` are those of all policies, the most important one first.
+fn explain_policy(policy: &Policy, known: Option<&Known>, findings: &[&Finding]) -> PolicyExplanation {
+    let rules = policy.rules.iter().map(|rule| {
+        let verb = match rule.verb {
+            CompiledVerb::Deny => "deny",
+            CompiledVerb::Approve => "approve",
+            CompiledVerb::Require { .. } => "require",
+        };
+        let matches = known.is_some_and(|known| applies(rule, known));
+        RuleExplanation { name: rule.name.clone(), verb: verb.to_owned(), matches }
+    });
+    let own = findings.iter().enumerate().filter(|(_, finding)| finding.policy == policy.name);
+    let findings = own.map(|(number, finding)| FindingExplanation {
+        rule: finding.rule.clone(),
+        effect: finding.effect,
+        summary: finding.reason.in_short().to_owned(),
+        reason: finding.reason.to_string(),
+        is_first: number == 0,
+    });
+    PolicyExplanation {
+        name: policy.name.clone(),
+        revision: policy.revision,
+        mode: policy.mode,
+        rules: rules.collect(),
+        findings: findings.collect(),
+    }
 }
 
 fn demands(
     state: &AsOf<'_>,
+    view: &View,
     image: &Known,
     demands: BTreeSet<&Demand>,
     now_ms: u64,
 ) -> Result<Vec<DemandExplanation>, StorageError> {
     let signers = state.documents.signers.iter().map(|signer| signer.name.clone()).collect();
     let any = Demand { signers, kind: APPROVAL.to_owned(), max_age: None };
-    let unasked = demands.is_empty().then_some(&any);
+    // Its name lists all signers, also those of other teams.
+    let may_audit = view.client().may(Permission::Audit, None);
+    let unasked = (demands.is_empty() && may_audit).then_some(&any);
     let explain = |demand: &Demand| {
         let mut signatures = Vec::new();
         state.any_signature(image, demand, &state.documents.signers, |repository, subject, attached| {
+            if !may_audit && !view.sees(repository) {
+                return false;
+            }
             let Attached { manifest, statement } = attached;
             let manifest = format!("{repository}@{manifest}");
             signatures.push(match statement {
@@ -242,7 +361,11 @@ fn demands(
                     manifest,
                     summary: summary(&statement, image.digest == Some(*subject)),
                     objection: statement.check(subject, demand, now_ms).err().map(|cause| cause.reason),
-                    signer: if statement.subjects.contains(subject) { missing_signer(&statement) } else { None },
+                    signer: if may_audit && statement.subjects.contains(subject) {
+                        missing_signer(&statement)
+                    } else {
+                        None
+                    },
                 },
                 Err(Unusable::Invalid(reason) | Unusable::Unread(reason)) => SignatureExplanation {
                     manifest,

@@ -16,9 +16,11 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
 use super::Admission;
+use super::decide::Reason;
 use super::documents::Documents;
 use super::scan_requests::ScanRequests;
-use crate::cache::{Fetcher, LookedUp};
+use crate::cache::client::RemoteError;
+use crate::cache::{Fetcher, LocalAge, LookedUp};
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 use crate::http::memory::Share;
@@ -32,6 +34,18 @@ use crate::trust::signatures::search::Files;
 const LOOKED_UP_AT_ONCE: usize = 64;
 
 const LATE: &str = "the upstream or the node that stores them did not answer in time";
+
+/// An image that is about to be promoted.
+#[derive(Debug, Clone)]
+pub(crate) struct PlannedImage {
+    /// The repository that has it, and its signatures.
+    pub(crate) source: RepositoryName,
+    pub(crate) target: RepositoryName,
+    pub(crate) tag: Tag,
+    pub(crate) digest: Digest,
+    /// When it arrives in the target, in milliseconds since the Unix epoch.
+    pub(crate) time_ms: u64,
+}
 
 /// The lookups for one decision, or for one list of them.
 pub(crate) struct Lookups {
@@ -49,6 +63,10 @@ pub(crate) struct Lookups {
     failures: HashMap<RepositoryName, String>,
     /// Why an image may have parts that are not known, by its repository and its tag or digest.
     unread: HashMap<(RepositoryName, String), String>,
+    /// The objections of cooldowns, by repository and tag or digest.
+    cooldowns: HashMap<(RepositoryName, String), Reason>,
+    /// An image that counts as promoted.
+    pub(super) planned: Option<PlannedImage>,
     /// The manifests whose signatures were asked for, with the result.
     asked: Mutex<HashMap<(RepositoryName, Digest), Result<(), String>>>,
     has_fetched: AtomicBool,
@@ -69,6 +87,8 @@ impl Lookups {
             blocked: HashMap::new(),
             failures: HashMap::new(),
             unread: HashMap::new(),
+            cooldowns: HashMap::new(),
+            planned: None,
             asked: Mutex::default(),
             has_fetched: AtomicBool::new(false),
             scan_requests: None,
@@ -145,11 +165,15 @@ impl Lookups {
         let known = admission.clone();
         let found = web::block(move || {
             let documents = known.documents.at(known.consensus.registry(), known.consensus.applied_index());
-            let Some(documents) = documents.ok().filter(|all| !all.policies.is_empty() || !all.blocks.all.is_empty())
-            else {
+            let Ok(documents) = documents else { return Vec::new() };
+            let rules = &documents.rules;
+            let needs_all = !documents.policies.is_empty() || !documents.blocks.all.is_empty();
+            if !needs_all && !rules.has_cooldown(None) {
                 return Vec::new();
-            };
-            images(&documents.rules).iter().filter_map(|text| in_repository(&documents.rules, text)).collect()
+            }
+            let mut found = Vec::from_iter(images(rules).iter().filter_map(|text| in_repository(rules, text)));
+            found.retain(|(repository, _)| needs_all || rules.has_cooldown(Some(repository)));
+            found
         });
         self.look_up(found.await.unwrap_or_default(), limit).await;
     }
@@ -175,6 +199,11 @@ impl Lookups {
         });
         let fetched: Vec<_> = fetched.buffer_unordered(LOOKED_UP_AT_ONCE).collect().await;
         for (result, repository, reference) in fetched {
+            let key = (repository.clone(), reference.clone());
+            match self.cooldown_after(&repository, &reference, result.as_ref()).await {
+                Some(reason) => self.cooldowns.insert(key, reason),
+                None => self.cooldowns.remove(&key),
+            };
             let unread = match result {
                 Some(Ok(LookedUp { blocked, unread })) => {
                     self.blocked.extend(reference.parse().ok().map(|tag| (repository.clone(), tag)).zip(blocked));
@@ -196,6 +225,58 @@ impl Lookups {
                 None => self.unread.remove(&(repository, reference)),
             };
         }
+    }
+
+    /// Notes what a cooldown says about the images that are not cached, as if their upstreams were away.
+    pub(super) async fn assume_no_upstreams(&mut self, rules: &ImageRules, images: impl Iterator<Item = &str>) {
+        for key in images.filter_map(|text| in_repository(rules, text)) {
+            if rules.has_cooldown(Some(&key.0))
+                && let Some(reason) = self.cooldown_by_state(&key.0, &key.1, "it is not cached").await
+            {
+                self.cooldowns.insert(key, reason);
+            }
+        }
+    }
+
+    /// What a lookup says about the cooldown of an image, if its upstream has one. `result` is `None` if it was late.
+    async fn cooldown_after(
+        &self,
+        repository: &RepositoryName,
+        reference: &str,
+        result: Option<&Result<LookedUp, RemoteError>>,
+    ) -> Option<Reason> {
+        match result {
+            Some(Ok(_)) => None,
+            Some(Err(error)) if error.is_missing() => None,
+            Some(Err(error)) if error.is_withheld() => Some(Reason::Cooldown(error.to_string())),
+            Some(Err(error)) if error.is_temporary() => {
+                self.cooldown_by_state(repository, reference, &error.to_string()).await
+            }
+            // The pod may have a login that this registry lacks.
+            Some(Err(error)) => Some(Reason::CooldownUnchecked(error.to_string())),
+            // Finding the age of a new image can take longer than a review. It continues in the background.
+            None if reference.parse::<Digest>().is_ok() => {
+                self.cooldown_by_state(repository, reference, "its upstream has not answered yet").await
+            }
+            // The mirror holds a tag back by itself.
+            None => None,
+        }
+    }
+
+    /// The objection of a cooldown to an image whose upstream cannot be asked, for the reason `cause`.
+    async fn cooldown_by_state(&self, repository: &RepositoryName, reference: &str, cause: &str) -> Option<Reason> {
+        let age = timeout_at(self.deadline, self.fetcher.age_without_upstream(repository, reference)).await;
+        match age.unwrap_or(LocalAge::Unknown) {
+            LocalAge::OldEnough => None,
+            LocalAge::TooNew(reason) => Some(Reason::Cooldown(reason)),
+            LocalAge::Unknown => Some(Reason::AgeUnknown(cause.to_owned())),
+            LocalAge::Unrecorded => Some(Reason::CooldownUnchecked(cause.to_owned())),
+        }
+    }
+
+    /// The objection of a cooldown to an image.
+    pub(super) fn cooldown(&self, repository: &RepositoryName, image: &ImageReference) -> Option<Reason> {
+        self.cooldowns.get(&(repository.clone(), Reference::of(image)?.to_string())).cloned()
     }
 
     /// The manifest of a tag that is not here because it is blocked. A machine would get it from the upstream instead.

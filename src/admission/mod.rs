@@ -28,7 +28,6 @@ mod state;
 mod webhooks;
 pub(crate) mod workloads;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -72,19 +71,6 @@ pub(crate) struct Admission {
     pub(crate) metrics: metrics::Metrics,
 }
 
-/// The names that images can use for this registry in the Kubernetes cluster in which it runs. Elsewhere, `registry_names`
-/// lists them, because nodes may have certificates for different names.
-fn own_names(config: &Config) -> Vec<String> {
-    if config.kubernetes_release.is_none() {
-        return Vec::new();
-    }
-    let own_pod = format!("{}.", config.name);
-    let is_shared =
-        |name: &&String| name.contains('.') && name.parse::<IpAddr>().is_err() && !name.starts_with(&own_pod);
-    let names = config.tls.names.iter().filter(is_shared).map(|name| name.to_lowercase());
-    names.flat_map(|name| [format!("{name}:{}", config.listen.port()), name]).collect()
-}
-
 impl Admission {
     pub(crate) fn new(
         config: Arc<Config>,
@@ -95,7 +81,7 @@ impl Admission {
         fetcher: Fetcher,
         secret: ClusterSecret,
     ) -> Self {
-        let documents = documents::Documents::new(in_force, config.admission.policies.is_some(), own_names(&config));
+        let documents = documents::Documents::new(in_force, config.admission.policies.is_some());
         Self {
             consensus,
             config,

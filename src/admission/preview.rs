@@ -10,10 +10,9 @@ use flotilla_storage::StorageError;
 use super::Admission;
 use super::basis::DecisionBasis;
 use super::decide::scans::{ScanConsequence, ScanObjection};
-use super::decide::{Decision, Effect, Finding, Reason, Subject, decide_pod};
+use super::decide::{Decision, Finding, Reason, Subject, decide_pod};
 use super::lookups::Lookups;
 use super::state::AsOf;
-pub(crate) use super::state::PlannedImage;
 use crate::documents::Document;
 use crate::documents::images::ImageRules;
 use crate::documents::policy::{Mode, Policy};
@@ -61,9 +60,8 @@ impl PodVerdict {
             expiring = expiry(policies, &later?.0)
                 .or_else(|| decision.findings.iter().find_map(|finding| end_of_grace(policies, finding)));
         }
-        let denial = decision.findings.iter().find(|finding| finding.effect == Effect::Deny);
         Ok(Self {
-            refusal: denial.map(|finding| format!("{}: {}", finding.source(), finding.reason.in_short())),
+            refusal: decision.cause().map(|finding| format!("{}: {}", finding.source(), finding.reason.in_short())),
             is_pinned: runs_as.contains('@'),
             is_resolved: decision.images.iter().all(|image| image.digest.is_some()),
             exceptions: decision.images.into_iter().flat_map(|image| image.exceptions).collect(),
@@ -74,7 +72,7 @@ impl PodVerdict {
 
 /// What expires, according to a decision that looks ahead on an image that is admitted now.
 fn expiry(policies: &[Policy], later: &Decision) -> Option<String> {
-    let denial = later.findings.iter().find(|finding| finding.effect == Effect::Deny)?;
+    let denial = later.cause()?;
     let policy = policies.iter().find(|policy| policy.name == denial.policy)?;
     let demand = match &denial.reason {
         Reason::Unsigned(demand, _) => demand,
@@ -133,7 +131,12 @@ impl Admission {
         images: Arc<[Placed]>,
         assumption: Assumption,
     ) -> Result<Vec<PodVerdict>, HttpError> {
-        let offline = Lookups::within(self, LOOKUP_TIMEOUT).offline();
+        let mut offline = Lookups::within(self, LOOKUP_TIMEOUT).offline();
+        if matches!(assumption, Assumption::Offline) {
+            offline
+                .assume_no_upstreams(&*self.image_rules().await?, images.iter().map(|(_, image)| image.as_str()))
+                .await;
+        }
         let stored = self.decide_all(images.clone(), assumption.clone(), offline).await?;
         if matches!(assumption, Assumption::Offline) || !self.fetcher.has_upstreams() {
             return Ok(stored);
@@ -145,44 +148,6 @@ impl Admission {
         wanted.dedup();
         let lookups = Lookups::for_preview(self, &*self.image_rules().await?, &wanted, LOOKUP_TIMEOUT).await;
         self.decide_all(images, assumption, lookups).await
-    }
-
-    /// Why a pod with a promoted image would be refused in a namespace under every name of its repository; `None` if it would be
-    /// admitted. `host` is the name of this registry if the settings have none.
-    pub(crate) async fn refusal_of_planned(
-        self: &Arc<Self>,
-        planned: PlannedImage,
-        namespace: &str,
-        host: &str,
-    ) -> Result<Option<String>, HttpError> {
-        let admission = self.clone();
-        let lookups = Lookups::within(self, LOOKUP_TIMEOUT).offline();
-        let namespace = namespace.to_owned();
-        let guessed = format!("{host}/{}", planned.target);
-        blocking_http(move || {
-            let DecisionBasis { revision, documents, .. } = admission.decidable()?;
-            let mut names = Vec::from_iter(documents.rules.names_of(&planned.target));
-            let mut refusal = None;
-            let advice = if names.is_empty() { "; the settings have no registry_names" } else { "" };
-            if names.is_empty() {
-                names.push(guessed);
-            }
-            let mut facts = AsOf::new(admission.consensus.registry().clone(), documents, revision, &lookups);
-            facts.planned = Some(planned.clone());
-            for name in names {
-                let pod = Subject::pod(&namespace, &format!("{name}:{}", planned.tag), planned.time_ms);
-                let by_digest = format!("{name}:{}@{}", planned.tag, planned.digest);
-                let Some(reason) = PodVerdict::of(&facts, pod, false)?.refusal else { return Ok(None) };
-                // A policy may only want pods to name the digest.
-                let pinned_pod = Subject::pod(&namespace, &by_digest, planned.time_ms);
-                if PodVerdict::of(&facts, pinned_pod, false)?.refusal.is_none() {
-                    return Ok(None);
-                }
-                refusal.get_or_insert(format!("{reason}{advice}"));
-            }
-            Ok::<_, HttpError>(refusal)
-        })
-        .await
     }
 
     async fn decide_all(

@@ -4,17 +4,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{Registry, RepositoryName, Tag, WholeState as _};
+use flotilla_raft::{RepositoryName, Tag, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 
 use super::Admission;
 use super::basis::DecisionBasis;
-use super::decide::scans::{ImageScans, ScanCheck, ScanConsequence};
+use super::decide::scans::{ScanCheck, ScanConsequence};
 use super::decide::{Facts as _, Subject, covers, known};
 use super::lookups::Lookups;
 use super::state::AsOf;
-use crate::documents::images::ImageRules;
 use crate::documents::scan_limit::ScanLimit;
 use crate::http::error::{Code, HttpError, blocking_http};
 
@@ -61,7 +60,7 @@ impl Admission {
             }
             let mut verdicts = Vec::new();
             for name in names {
-                verdicts.extend(image.verdict(&facts, registry, &name, admission.consensus.now_ms())?);
+                verdicts.extend(image.verdict(&facts, &name, admission.consensus.now_ms())?);
             }
             verdicts
                 .into_iter()
@@ -74,13 +73,7 @@ impl Admission {
 
 impl AwaitedImage {
     /// `None` if the name is too long for a pod.
-    fn verdict(
-        &self,
-        facts: &AsOf<'_>,
-        registry: &Registry,
-        name: &str,
-        now_ms: u64,
-    ) -> Result<Option<ScanVerdict>, StorageError> {
+    fn verdict(&self, facts: &AsOf<'_>, name: &str, now_ms: u64) -> Result<Option<ScanVerdict>, StorageError> {
         let tag = self.tag.as_ref().map_or_else(String::new, |tag| format!(":{tag}"));
         let text = format!("{name}{tag}@{}", self.digest);
         let pod = Subject::pod(self.namespace.as_deref().unwrap_or_default(), &text, now_ms);
@@ -108,7 +101,7 @@ impl AwaitedImage {
             });
         }
 
-        let scans = self.visible(facts.scans(&image)?, facts.rules(), registry)?;
+        let scans = facts.scans(&image)?;
         let mut is_denied = facts.block(&image)?.is_some();
         if is_denied {
             verdict.objections.insert("it is blocked".to_owned());
@@ -121,22 +114,5 @@ impl AwaitedImage {
         verdict.passed = verdict.objections.is_empty();
         verdict.pending = !verdict.passed && !is_denied;
         Ok(Some(verdict))
-    }
-
-    /// An index can name a manifest of another team, whose findings the client must not learn.
-    fn visible(&self, scans: ImageScans, rules: &ImageRules, registry: &Registry) -> Result<ImageScans, StorageError> {
-        if let ImageScans::Platforms(platforms) = &scans
-            && !rules.is_cached(&self.repository)
-        {
-            for (target, _) in platforms {
-                if registry.manifest(&self.repository, &target.digest)?.is_none() {
-                    return Ok(ImageScans::Unreachable(format!(
-                        "{} has no manifest {}",
-                        self.repository, target.digest
-                    )));
-                }
-            }
-        }
-        Ok(scans)
     }
 }

@@ -15,7 +15,7 @@ use super::caller::Caller;
 use super::lookups::Lookups;
 use super::metrics::{DENIED, Denial, FAILED};
 use super::review::{Head, Review};
-use super::webhooks::{Reply, Webhook, WebhookAnswer, answer, undecided};
+use super::webhooks::{AWAITS_RESTORE, Reply, Webhook, WebhookAnswer, answer, undecided};
 use crate::documents::images::ImageRules;
 use crate::http::body::read_body;
 use crate::http::memory::Share;
@@ -193,7 +193,7 @@ fn respond(admission: &Admission, answer: &WebhookAnswer, unavailable: Option<St
         _ => return response.json(answer.review()),
     };
     // Then the API server asks again, perhaps another node. If none can decide, that would only hide the reason.
-    if admission.consensus.quorum_reachable() {
+    if admission.consensus.quorum_reachable() && reason != AWAITS_RESTORE {
         response.insert_header((RETRY_AFTER, "1"));
     }
     // `failurePolicy` only applies to a call that fails, not to a denial.

@@ -8,9 +8,9 @@ use flotilla_raft::{Changed, Place, Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 
 use super::decide::scans::ImageScans;
-use super::decide::{Blocked, Facts, Known};
+use super::decide::{Blocked, Facts, Known, Reason};
 use super::documents::Compiled;
-use super::lookups::Lookups;
+use super::lookups::{Lookups, PlannedImage};
 use crate::documents::block::Block;
 use crate::documents::demand::{Demand, is_of_type};
 use crate::documents::images::ImageRules;
@@ -23,18 +23,6 @@ use crate::trust::signatures::{Cause, Proof, Shortfall, Unusable};
 /// How many changes during a decision are examined. With more, it is made again.
 const CHANGES_MAX: usize = 1000;
 
-/// An image that is about to be promoted.
-#[derive(Debug, Clone)]
-pub(crate) struct PlannedImage {
-    /// The repository that has it, and its signatures.
-    pub(crate) source: RepositoryName,
-    pub(crate) target: RepositoryName,
-    pub(crate) tag: Tag,
-    pub(crate) digest: Digest,
-    /// When it arrives in the target, in milliseconds since the Unix epoch.
-    pub(crate) time_ms: u64,
-}
-
 /// The state of this node at an applied revision. Its methods block.
 pub(crate) struct AsOf<'a> {
     registry: Registry,
@@ -45,19 +33,26 @@ pub(crate) struct AsOf<'a> {
     has_missed: Cell<bool>,
     /// Whether attestations that [expire soon](Demand::notice) count as expired.
     pub(super) looks_ahead: Cell<bool>,
-    /// An image that counts as promoted.
-    pub(super) planned: Option<PlannedImage>,
 }
 
 impl<'a> AsOf<'a> {
     pub(super) fn new(registry: Registry, documents: Compiled, revision: u64, lookups: &'a Lookups) -> Self {
         let has_missed = Cell::new(false);
         let looks_ahead = Cell::new(false);
-        Self { registry, documents, revision, lookups, has_missed, looks_ahead, planned: None }
+        Self { registry, documents, revision, lookups, has_missed, looks_ahead }
+    }
+
+    /// Whether an image names a digest that its repository neither has, nor has had, nor could fetch.
+    pub(super) fn lacks_manifest(&self, image: &Known) -> Result<bool, StorageError> {
+        let (Some(repository), Some(digest)) = (&image.repository, &image.reference.digest) else { return Ok(false) };
+        let images = ImageGraph::new(&self.registry, repository).with_deleted();
+        Ok(!self.documents.rules.is_cached(repository)
+            && self.planned_in(repository).is_none()
+            && images.record(digest)?.is_none())
     }
 
     fn planned_in(&self, repository: &RepositoryName) -> Option<&PlannedImage> {
-        self.planned.as_ref().filter(|planned| planned.target == *repository)
+        self.lookups.planned.as_ref().filter(|planned| planned.target == *repository)
     }
 
     /// Whether a statement that was not found may have existed at this revision, or has been fetched since. The state only
@@ -108,7 +103,7 @@ impl<'a> AsOf<'a> {
             };
         };
         if scanner.signers.is_empty() {
-            return unreachable("this registry has no scanner; see `flotilla scanner init --help`".to_owned());
+            return unreachable("this registry has no scanner; ask an administrator to set one up".to_owned());
         }
         let planned = self.planned_in(repository).filter(|planned| planned.digest == digest);
         let repository = planned.map_or(repository, |planned| &planned.source);
@@ -116,10 +111,11 @@ impl<'a> AsOf<'a> {
         let images = ImageGraph::new(&self.registry, repository).with_deleted();
         let mut platforms = Vec::new();
         for target in reader.targets(rules, repository, digest)? {
-            let result = reader.history(&target.digest)?.result();
-            if result.is_none() && !rules.is_cached(repository) && images.record(&target.digest)?.is_none() {
+            // A pod or an index can name a manifest of another team, whose findings nobody must learn by that.
+            if !rules.is_cached(repository) && images.record(&target.digest)?.is_none() {
                 return unreachable(format!("{repository} has no manifest {}", target.digest));
             }
+            let result = reader.history(&target.digest)?.result();
             self.lookups.request_scan(repository, target.digest, result.as_ref());
             if result.is_none()
                 && let Some(failure) = self.lookups.failure_in(repository)
@@ -247,13 +243,26 @@ impl Facts for AsOf<'_> {
     }
 
     fn why_blocks_are_unchecked(&self, image: &Known) -> Option<String> {
-        if self.registry.restore().map_or(true, |restore| restore.is_locked()) {
-            return Some("the registry has not restored its blocks yet".to_owned());
-        }
         if self.documents.blocks.all.is_empty() {
             return None;
         }
         self.lookups.unread(image.repository.as_ref()?, &image.reference)
+    }
+
+    fn cooldown(&self, image: &Known) -> Option<Reason> {
+        let repository = image.repository.as_ref()?;
+        if !self.documents.rules.has_cooldown(Some(repository)) {
+            return None;
+        }
+        // What is cached counts as old, even if its lookup was late.
+        if image.digest.is_some_and(|digest| self.registry.manifest(repository, &digest).is_ok_and(|it| it.is_some())) {
+            return None;
+        }
+        self.lookups.cooldown(repository, &image.reference)
+    }
+
+    fn may_have_tag(&self, repository: &RepositoryName) -> bool {
+        self.lookups.failure_in(repository).is_some()
     }
 
     fn scans(&self, image: &Known) -> Result<ImageScans, StorageError> {

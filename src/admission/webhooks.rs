@@ -12,6 +12,9 @@ use super::metrics::{self, ALLOWED, Answered, DENIED, FAILED, UNREGULATED};
 use super::review::{Head, HeadOfRequest, Pinning, Review, Unreadable};
 use crate::documents::policy::Policy;
 
+/// Why a registry that [awaits its restore](Grounds::awaits_restore) gives no verdict.
+pub(super) const AWAITS_RESTORE: &str = "the registry has not restored its policies and blocks yet";
+
 /// The two webhooks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Webhook {
@@ -40,6 +43,8 @@ pub(crate) struct Grounds<'a> {
     pub(crate) is_stale: bool,
     /// Why no decision is possible, if that is the case.
     pub(crate) refusal: Option<String>,
+    /// Whether policies and blocks are still to come from a backup. Denials hold, but nothing can be admitted.
+    pub(crate) awaits_restore: bool,
 }
 
 /// The response to the API server.
@@ -84,6 +89,7 @@ pub(crate) fn answer(
     let subject = Subject {
         namespace: request.namespace.unwrap_or_default(),
         is_template: review.is_template,
+        is_fixed: review.pinning.is_fixed,
         now_ms: grounds.now_ms,
         account: request.user_info.service_account(),
         images: review.images,
@@ -159,6 +165,9 @@ fn judged(
         }
         Webhook::Validate => {
             let decision = decide(facts, policies, subject)?;
+            if grounds.awaits_restore && decision.is_allowed() {
+                return Ok((refused(webhook, uid, AWAITS_RESTORE), FAILED, "none"));
+            }
             let counted = match () {
                 () if !decision.is_allowed() => DENIED,
                 () if decision.is_unregulated() => UNREGULATED,

@@ -56,7 +56,7 @@ pub(super) async fn explain_access(node: web::Data<Node>, request: HttpRequest) 
 /// A parameter is missing or invalid, or Kubernetes does not answer.
 pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<ExplainedAccess, HttpError> {
     let asking = client(request)?;
-    let who = subject(request, &asking);
+    let mut who = subject(request, &asking);
     let is_self = *who == **asking.name();
     let may_audit = asking.may(Permission::Audit, None);
     if !is_self && !may_audit {
@@ -65,40 +65,55 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
     }
     let needed = permission(request)?;
     let repository = repository(request)?;
-    let Explained { reason, exists, rule, near_miss, issuer_groups, .. } =
-        guard.access().explain(&asking, &who, needed, repository.as_ref()).await?;
+    let mut explained = guard.access().explain(&asking, &who, needed, repository.as_ref()).await?;
+    let mut meant = String::new();
+    if !explained.exists {
+        for other in other_readings(&who, &asking) {
+            let of_other = guard.access().explain(&asking, &other, needed, repository.as_ref()).await?;
+            if of_other.exists {
+                meant = format!("taken as {other}: ");
+                explained = of_other;
+                who = other;
+                break;
+            }
+        }
+    }
+    let Explained { reason, exists, rule, near_miss, issuer_groups, .. } = explained;
     if let Some(expired) = if_expired(guard, &who) {
         return Ok(expired);
     }
     let is_private_cache = repository.as_ref().is_some_and(|repository| guard.access().is_private_cache(repository));
     let allowed_for = Vec::from_iter(issuer_groups.iter().flatten().map(|group| Actor::Group(group).to_string()));
-    Ok(ExplainedAccess {
-        allowed: reason.is_some(),
-        reason: match reason {
-            Some(Reason::Open) => "clients of this cluster need not log in (auth = off)".to_owned(),
-            Some(Reason::Operator) => "clients with the cluster secret may do everything".to_owned(),
-            Some(Reason::Admins) => format!("members of the group {ADMINS} may do everything"),
-            // It may name other accounts.
-            Some(Reason::Rule(_)) if !may_audit => "an access rule allows it".to_owned(),
-            Some(Reason::Rule(_)) => rule.unwrap_or_default(),
-            Some(Reason::Kubernetes) => "a role in Kubernetes allows it".to_owned(),
-            Some(Reason::Scanner) => "it is the scanner".to_owned(),
-            Some(Reason::Owner) => "it owns the team".to_owned(),
-            None if !exists => "there is no such account".to_owned(),
-            None if !allowed_for.is_empty() => {
-                format!("no rule allows it by name{near_miss}, and only the issuer knows its groups")
-            }
-            None if issuer_groups.is_some() => {
-                format!("no rule allows it by name{near_miss}, or to any group of the issuer")
-            }
-            None if may_audit && who.is_empty() && is_private_cache => {
-                "its upstream is not known to serve it without credentials, and does not have `share_private`"
-                    .to_owned()
-            }
-            None => format!("no rule of the document access allows it{near_miss}"),
-        },
-        allowed_for,
-    })
+    let why = match reason {
+        Some(Reason::Open) => "clients of this cluster need not log in (auth = off)".to_owned(),
+        Some(Reason::Operator) => "clients with the cluster secret may do everything".to_owned(),
+        Some(Reason::Admins) => format!("members of the group {ADMINS} may do everything"),
+        // It may name other accounts.
+        Some(Reason::Rule(_)) if !may_audit => "an access rule allows it".to_owned(),
+        Some(Reason::Rule(_)) => rule.unwrap_or_default(),
+        Some(Reason::Kubernetes) => "a role in Kubernetes allows it".to_owned(),
+        Some(Reason::Scanner) => "it is the scanner".to_owned(),
+        Some(Reason::Owner) => "it owns the team".to_owned(),
+        None if !exists => "there is no such account".to_owned(),
+        None if !allowed_for.is_empty() => {
+            format!("no rule allows it by name{near_miss}, and only the issuer knows its groups")
+        }
+        None if issuer_groups.is_some() => {
+            format!("no rule allows it by name{near_miss}, or to any group of the issuer")
+        }
+        None if may_audit && who.is_empty() && is_private_cache => {
+            "its upstream is not known to serve it without credentials, and does not have `share_private`".to_owned()
+        }
+        None => format!("no rule of the document access allows it{near_miss}"),
+    };
+    Ok(ExplainedAccess { allowed: reason.is_some(), reason: format!("{meant}{why}"), allowed_for })
+}
+
+/// Whom people may mean by a name that no user of this registry has: a robot, or a user of an issuer.
+fn other_readings(who: &str, asking: &Client) -> Vec<String> {
+    let Some(name) = Actor::parse(who).local_user() else { return Vec::new() };
+    let of_issuers = asking.login_issuers().into_iter().map(|issuer| issuer.full_name(name));
+    std::iter::once(Actor::Robot(name).to_string()).chain(of_issuers).collect()
 }
 
 /// Explains to an owner what another client may do in their paths. The reason only quotes the owner's documents, and does
@@ -148,7 +163,7 @@ fn if_expired(guard: &Guard, who: &str) -> Option<ExplainedAccess> {
 
 /// The full name of the client that a request asks about.
 fn subject(request: &HttpRequest, asking: &Client) -> String {
-    query(request, "who").map_or_else(|| asking.name().to_string(), |who| full_name(&who))
+    query(request, "who").map_or_else(|| asking.name().to_string(), |who| full_name(who.trim()))
 }
 
 fn permission(request: &HttpRequest) -> Result<Permission, HttpError> {

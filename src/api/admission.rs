@@ -3,16 +3,19 @@
 use actix_web::{HttpRequest, HttpResponse, get, web};
 use serde::{Deserialize, Serialize};
 
+use crate::admission::explain::AskedPod;
 #[cfg(test)]
 use crate::admission::explain::Explanation;
-use crate::admission::explain::explained;
 use crate::http::error::{Code, HttpError};
 use crate::http::freshness::Freshness;
 use crate::http::request::query;
 use crate::http::revision::at_revision;
 use crate::node::Node;
+use crate::registry::view::View;
 
 /// Explains whether an image may run in a pod, with the result of each policy and rule.
+///
+/// It needs the permission to pull the image, or `audit`.
 #[cfg_attr(test, utoipa::path(
     params(
         ("image" = String, Query, description = "The image, written as in a pod"),
@@ -29,7 +32,8 @@ pub(crate) async fn explain_image(node: web::Data<Node>, request: HttpRequest) -
     };
     let image = wanted("image")?;
     let namespace = wanted("namespace")?;
-    let explanation = explained(&node.admission, namespace, image, wanted("service_account").ok()).await?;
+    let pod = AskedPod { namespace, account: wanted("service_account").ok(), planned: None };
+    let explanation = node.admission.explain(&View::of(&request)?, &image, pod).await?;
     Ok(at_revision(explanation.revision, Freshness::Current, &explanation))
 }
 

@@ -7,6 +7,8 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
 use super::documents::refused;
+use crate::access::Client;
+use crate::documents::access::Permission;
 use crate::documents::image_reference::{ImageReference, without_scheme};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::{header, query};
@@ -38,6 +40,16 @@ impl NamedImage {
     /// # Errors
     /// 400 if it is invalid, 403 if the client may not pull from the repository.
     pub(super) async fn of(node: &Node, request: &HttpRequest, text: &str) -> Result<Self, HttpError> {
+        Self::needing(Permission::Pull, node, request, text).await
+    }
+
+    /// As [`Self::of`], for a request that needs more than to pull.
+    pub(super) async fn needing(
+        needed: Permission,
+        node: &Node,
+        request: &HttpRequest,
+        text: &str,
+    ) -> Result<Self, HttpError> {
         let text = without_scheme(bare(text));
         let invalid = |reason: String| refused(format_args!("{text:.300}: {reason}"));
         if text.len() > NAME_MAX {
@@ -58,7 +70,7 @@ impl NamedImage {
             Some(_) => {
                 let rules = node.admission.image_rules().await?;
                 let image = ImageReference::parse(&name.path).ok();
-                has_own_host = image.as_ref().is_some_and(|image| rules.is_own(&image.registry));
+                has_own_host = image.as_ref().is_some_and(|image| rules.names.contains(&image.registry));
                 image.and_then(|image| rules.repository_of(&image.registry, &image.repository))
             }
             None => None,
@@ -66,7 +78,10 @@ impl NamedImage {
         let has_unknown_host = host.is_some() && found.is_none();
         let repository = found.map_or(literal, Ok).map_err(|reason| invalid(unknown_host(&name).unwrap_or(reason)))?;
         name.path = repository.to_string();
-        let repository = view.repository(repository).ok_or_else(|| denied(&view, "pull", &name.path))?;
+        let repository = match view.repository(repository.clone()) {
+            Some(opened) if view.client().may(needed, Some(&repository)) => opened,
+            _ => return Err(denied(view.client(), needed, &repository)),
+        };
         let is_cached = node.fetcher.is_cached(repository.name())?;
         Ok(Self { repository, name, has_unknown_host, has_own_host, is_cached })
     }
@@ -132,14 +147,11 @@ pub(crate) fn unknown_host_before(host: &str, rest: &str) -> String {
 }
 
 /// The refusal for a client that lacks a permission.
-pub(super) fn denied(view: &View, permission: &str, repository: &str) -> HttpError {
-    match view.client().is_anonymous() {
-        true => HttpError::unauthorized(format!("log in to {permission} {repository}")),
-        false => {
-            let message = format!("{} may not {permission} {repository}", view.client().name());
-            HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message)
-        }
+pub(super) fn denied(client: &Client, needed: Permission, repository: &RepositoryName) -> HttpError {
+    if client.is_anonymous() {
+        return HttpError::unauthorized(format!("log in to {needed} {repository}"));
     }
+    HttpError::new(StatusCode::FORBIDDEN, Code::Denied, client.refusal(needed, Some(repository)))
 }
 
 /// The manifest that a name stands for.

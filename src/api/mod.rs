@@ -8,6 +8,7 @@ pub(crate) mod account;
 pub(crate) mod admission;
 pub(crate) mod audit;
 pub(crate) mod blocks;
+pub(crate) mod cache_notes;
 pub(crate) mod cluster;
 pub(crate) mod deleted_images;
 pub(crate) mod deletions;
@@ -61,6 +62,7 @@ pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(access::explain_access);
     account::configure(routes);
     routes.service(ended::list_revocations).service(ended::add_revocations);
+    routes.service(cache_notes::list_cache_notes).service(cache_notes::add_cache_notes);
     nodes::configure(routes);
     gc::configure(routes);
     scrub::configure(routes);

@@ -14,11 +14,12 @@ use crate::admission::workloads::StoppedImage;
 #[cfg(test)]
 use crate::admission::workloads::{Exposure, RunningImages};
 use crate::documents::Document;
+use crate::documents::access::Permission;
 use crate::documents::image_reference::{ImageReference, without_scheme};
 use crate::documents::policy::Policy;
 use crate::http::body::read_body;
 use crate::http::error::{HttpError, blocking_http};
-use crate::http::request::{query, query_all};
+use crate::http::request::{client, query, query_all};
 use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::registry::view::View;
@@ -58,6 +59,8 @@ pub(crate) struct StoppedImages {
 }
 
 /// Lists the images of all pods and workloads, and whether they would start if every other registry were down.
+///
+/// The owners of teams get the images of their paths.
 #[cfg_attr(test, utoipa::path(
     params(("cluster" = Option<String>, Query, description = "Only the cluster that reports under this name"),
         ("mirrored" = Option<String>, Query,
@@ -69,7 +72,8 @@ async fn list_running(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
     let mirrored = query_all(&request, "mirrored").iter().map(|host| registry_of(host)).collect::<Result<Vec<_>, _>>();
     let mirrored = mirrored.map_err(|invalid| refused(format_args!("mirrored: {invalid}")))?;
     let freshness = node.catch_up().await?;
-    let images = node.workloads.images(&mirrored, query(&request, "cluster").as_deref()).await?;
+    let paths = client(&request)?.confined_to(Permission::Audit).map(|teams| teams.paths());
+    let images = node.workloads.images(&mirrored, query(&request, "cluster").as_deref(), paths.as_ref()).await?;
     Ok(at_revision(images.revision, freshness, &images))
 }
 

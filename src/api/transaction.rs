@@ -214,7 +214,7 @@ fn check_all(node: &Node, view: &View, changes: &[TagChange]) -> Result<(), Http
 fn check_one(node: &Node, view: &View, change: &TagChange) -> Result<(), HttpError> {
     let name = change.repository.clone();
     let tag = change.tag.clone();
-    let repository = view.repository(name.clone()).ok_or_else(|| denied(view, "pull", name.as_str()))?;
+    let repository = view.repository(name.clone()).ok_or_else(|| denied(view.client(), Permission::Pull, &name))?;
     node.second_sites.check_change(&name)?;
 
     let current = repository.tag(&tag)?.map(|record| record.digest);

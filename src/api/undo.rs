@@ -151,7 +151,7 @@ async fn undo_changes(
         if !client(&request)?.may(Permission::Audit, None) {
             let running = node.maintenance.running_manifests().await.unwrap_or_default();
             for one in report.pushed.iter_mut().filter(|one| running.contains(&(one.repository.clone(), one.digest))) {
-                if one.kind == PushedKind::Image {
+                if one.kind == PushedKind::Image && one.used_by.is_empty() {
                     one.used_by = vec!["a workload".to_owned()];
                 }
             }

@@ -3,9 +3,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use actix_web::http::StatusCode;
 use flotilla_raft::clock::AHEAD_MAX_MS;
-use flotilla_raft::{Command, RepositoryName, WholeState as _, level};
+use flotilla_raft::{Command, RepositoryName, Tag, WholeState as _, level};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 use serde::Deserialize;
 use uuid::Uuid;
@@ -13,6 +12,7 @@ use uuid::Uuid;
 use super::attestations::has_only_statements;
 use super::{Cached, Fetcher};
 use crate::cache::client::RemoteError;
+use crate::documents::upstreams::AgeFrom;
 use crate::process::blocking::blocking;
 use crate::registry::image::{Descent, Descriptor, ImageGraph, Manifest, Platform};
 use crate::registry::oci::extract::Reference;
@@ -27,6 +27,9 @@ const DATED_MAX: usize = 20;
 
 /// How long to wait until this node has applied a sighting.
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+
+const CANNOT_RECORD: &str =
+    "min_age counts from when this registry first saw an image, and it needs a quorum to record that";
 
 /// The configuration of an image.
 #[derive(Default, Deserialize)]
@@ -47,14 +50,24 @@ struct RootFs {
 pub(super) struct AgeKey {
     repository: RepositoryName,
     digest: Digest,
-    /// If not, its dates were not read.
-    trusts_dates: bool,
+    /// Decides which of its dates were read.
+    age_from: AgeFrom,
 }
 
 impl AgeKey {
     fn of(cached: &Cached, digest: Digest) -> Self {
-        Self { repository: cached.repository.clone(), digest, trusts_dates: cached.upstream.trusts_dates() }
+        Self { repository: cached.repository.clone(), digest, age_from: cached.upstream.age_from() }
     }
+}
+
+/// What a cluster knows about the age of an image without its upstream.
+pub(crate) enum LocalAge {
+    OldEnough,
+    /// With the reason for the refusal.
+    TooNew(String),
+    Unknown,
+    /// It is unknown, and there is no quorum.
+    Unrecorded,
 }
 
 impl Fetcher {
@@ -62,7 +75,7 @@ impl Fetcher {
     /// not have.
     ///
     /// # Errors
-    /// It is too new. Then clients get 403.
+    /// 403 if it is too new, and 503 if its first sighting cannot be recorded.
     pub(super) async fn check_age(
         &self,
         cached: &Cached,
@@ -79,7 +92,7 @@ impl Fetcher {
             return Ok(());
         }
         let mut uploaded = None;
-        if cached.upstream.trusts_dates() {
+        if cached.upstream.age_from() != AgeFrom::FirstSeen {
             uploaded = self.uploaded_since(cached, manifest, previous).await?;
         }
         // A statement that was asked for too early must pass as soon as its image is here.
@@ -90,18 +103,74 @@ impl Fetcher {
         if uploaded.is_none() || !manifest.manifests.is_empty() {
             self.record_sighting(cached, digest).await?;
         }
-        let unknown = || {
-            let reason = "min_age counts from when this registry first saw an image, and it needs a quorum and a completed \
-                          upgrade to record that";
-            Err(RemoteError::new(StatusCode::FORBIDDEN, reason))
-        };
-        self.age(cached, digest, uploaded).await?.map_or_else(unknown, |age| age.check(cached, digest))
+        let age = self.age(cached, digest, uploaded).await?;
+        let checked = age.map_or_else(|| Err(RemoteError::unavailable(CANNOT_RECORD)), |age| age.check(cached, digest));
+        self.unless_running(cached, digest, checked).await
     }
 
     /// As [`Fetcher::check_age`], if the manifest has been checked before.
     pub(super) async fn check_known_age(&self, cached: &Cached, digest: Digest) -> Result<(), RemoteError> {
         let Some(uploaded) = self.0.manifests.uploaded.get(&AgeKey::of(cached, digest)) else { return Ok(()) };
-        self.age(cached, digest, uploaded).await?.map_or(Ok(()), |age| age.check(cached, digest))
+        let checked = self.age(cached, digest, uploaded).await?.map_or(Ok(()), |age| age.check(cached, digest));
+        self.unless_running(cached, digest, checked).await
+    }
+
+    /// Checks the age of an image by what this cluster knows, because its upstream cannot be asked. A worker node may still reach
+    /// the upstream, so an unknown age is no pass. Without a quorum it is, because that may be a cold start.
+    pub(crate) async fn age_without_upstream(&self, repository: &RepositoryName, reference: &str) -> LocalAge {
+        let (Ok(Some(cached)), Ok(reference)) = (self.cached(repository), Reference::parse(reference)) else {
+            return LocalAge::OldEnough;
+        };
+        if cached.upstream.min_age.is_zero() {
+            return LocalAge::OldEnough;
+        }
+        let checked = match &reference {
+            Reference::Tag(tag) => self.check_known_tag(&cached, tag).await,
+            Reference::Digest(digest) => self.check_known_digest(&cached, *digest).await,
+        };
+        match checked {
+            Ok(()) => LocalAge::OldEnough,
+            Err(error) if error.is_withheld() => LocalAge::TooNew(error.to_string()),
+            Err(_) if self.0.consensus.leader().is_none() => LocalAge::Unrecorded,
+            Err(_) => LocalAge::Unknown,
+        }
+    }
+
+    async fn check_known_tag(&self, cached: &Cached, tag: &Tag) -> Result<(), RemoteError> {
+        if self.0.consensus.registry().tag(&cached.repository, tag)?.is_some() {
+            return Ok(());
+        }
+        let running = self.running_versions().await?.version_of(&cached.repository, tag);
+        running.map(drop).ok_or_else(|| cached.late())
+    }
+
+    async fn check_known_digest(&self, cached: &Cached, digest: Digest) -> Result<(), RemoteError> {
+        let uploaded = self.0.manifests.uploaded.get(&AgeKey::of(cached, digest)).flatten();
+        let age = self.age(cached, digest, uploaded).await?;
+        let checked = age.map_or_else(|| Err(cached.late()), |age| age.check(cached, digest));
+        self.unless_running(cached, digest, checked).await
+    }
+
+    /// Passes an image that pods already run, alone or in an index. Their replacements must be able to start.
+    async fn unless_running(
+        &self,
+        cached: &Cached,
+        digest: Digest,
+        checked: Result<(), RemoteError>,
+    ) -> Result<(), RemoteError> {
+        if checked.is_ok() {
+            return Ok(());
+        }
+        let registry = self.0.consensus.registry().clone();
+        let repository = cached.repository.clone();
+        let indexes =
+            blocking(move || ImageGraph::new(&registry, &repository).containers(digest, ImageGraph::SIGNING_MAX));
+        let indexes = indexes.await??;
+        let running = self.running_versions().await?;
+        if indexes.into_iter().chain([digest]).any(|image| running.contains(&cached.repository, image)) {
+            return Ok(());
+        }
+        checked
     }
 
     /// Keeps a manifest that was cached without a sighting from having to wait after its eviction.
@@ -154,20 +223,19 @@ impl Fetcher {
             if manifests.iter().any(|manifest| upstream.has_released(manifest)) {
                 return Ok(Some(ImageAge::Exempt));
             }
-            if upstream.trusts_dates()
-                && let Some(uploaded) = uploaded
-            {
+            if let Some(uploaded) = uploaded {
                 return Ok(Some(ImageAge::AtUpstream(uploaded.elapsed().unwrap_or_default())));
             }
             let mut longest = None;
             for manifest in manifests {
-                match registry.first_seen_ms(&repository, &manifest)? {
-                    Some(seen_ms) if seen_ms <= now_ms + AHEAD_MAX_MS => {
-                        longest = longest.max(Some(Duration::from_millis(now_ms.saturating_sub(seen_ms))));
-                    }
-                    // It was cached before sightings were recorded.
-                    None if registry.manifest(&repository, &manifest)?.is_some() => return Ok(Some(ImageAge::Exempt)),
-                    _ => {}
+                // What is cached counts as old, and so do its other platforms.
+                if registry.manifest(&repository, &manifest)?.is_some() {
+                    return Ok(Some(ImageAge::Exempt));
+                }
+                if let Some(seen_ms) = registry.first_seen_ms(&repository, &manifest)?
+                    && seen_ms <= now_ms + AHEAD_MAX_MS
+                {
+                    longest = longest.max(Some(Duration::from_millis(now_ms.saturating_sub(seen_ms))));
                 }
             }
             Ok::<_, StorageError>(longest.map(ImageAge::SinceFirstSeen))
@@ -215,7 +283,8 @@ impl Fetcher {
             serde_json::from_slice(&answer.read(&cached.upstream, DATED_BYTES).await?).unwrap_or_default();
         // The configuration of an image contains the digests of its layers, so its date is enough.
         if !dated.layers.is_empty() && config.rootfs.is_some_and(|rootfs| rootfs.diff_ids.len() == dated.layers.len()) {
-            return Ok(newest.or_else(|| duration::plausible_date(config.created.as_ref()?)));
+            let created = if cached.upstream.age_from() == AgeFrom::Image { config.created } else { None };
+            return Ok(newest.or_else(|| duration::plausible_date(&created?)));
         }
         if dated.layers.len() > DATED_MAX {
             return Ok(None);
@@ -251,10 +320,10 @@ impl ImageAge {
             _ => return Ok(()),
         };
         let message = format!(
-            "{reason}, but min_age is {}; an administrator can add {digest} to `released` of the upstream",
+            "{reason}, but min_age is {}; wait, use an older version, or ask an administrator to add {digest} to `released` of the upstream",
             text(min_age)
         );
-        Err(RemoteError::new(StatusCode::FORBIDDEN, message))
+        Err(RemoteError::withheld(message))
     }
 }
 

@@ -57,7 +57,6 @@ pub(super) struct Unneeded {
 }
 
 /// Which images to look for.
-#[derive(Default)]
 pub(super) struct EvictionScope {
     /// Only those below this quota.
     pub(super) quota: Option<Quota>,

@@ -1,6 +1,6 @@
 //! The tags and referrers that an upstream lists. Each node asks for them itself, and remembers them for `fresh_for`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -10,6 +10,7 @@ use futures::future::join_all;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use serde::{Deserialize, Serialize};
+use tokio::sync::OnceCell;
 
 use super::single_flight::RunningOnce;
 use super::{BEGINS_WITHIN, COMPARED_WITHIN, Cached, Fetcher, RETRY_EVERY};
@@ -40,6 +41,9 @@ pub(super) struct UpstreamList {
     pub(super) names: Vec<String>,
     /// Why there may be more.
     pub(super) error: Option<RemoteError>,
+    /// The tags that clients do not get, once one has asked.
+    #[serde(skip)]
+    pub(super) withheld: OnceCell<Arc<HashSet<String>>>,
 }
 
 impl UpstreamList {
@@ -48,6 +52,7 @@ impl UpstreamList {
     pub(super) fn page(
         &self,
         stored: &Repository,
+        withheld: &HashSet<String>,
         after: Option<&str>,
         limit: usize,
         is_pushed: impl Fn(&Tag) -> Result<bool, StorageError>,
@@ -56,7 +61,9 @@ impl UpstreamList {
             return Ok(None);
         }
         let first = self.names.partition_point(|name| Some(name.as_str()) <= after);
-        let mut page = BTreeSet::from_iter(self.names[first..].iter().take(limit).cloned());
+        let mut page = BTreeSet::from_iter(
+            self.names[first..].iter().filter(|name| !withheld.contains(*name)).take(limit).cloned(),
+        );
         for tag in paging::rows(|last: Option<&Tag>| stored.tags(last.map(Tag::as_str).or(after), STORED_PAGE)) {
             let tag = tag?;
             if page.len() >= limit && page.last().is_none_or(|last| last.as_str() < tag.as_str()) {
@@ -122,6 +129,7 @@ impl Fetcher {
             Arc::new(UpstreamList {
                 names: known.map(|list| list.names.clone()).unwrap_or_default(),
                 error: Some(error),
+                withheld: OnceCell::new(),
             })
         })
     }
@@ -181,7 +189,7 @@ impl Fetcher {
         };
         let tags = tags.items.into_iter().filter(|tag| tag.parse::<Tag>().is_ok());
         let names = tags.chain(referrers.items.iter().map(|referrer| referrer.digest.to_string())).collect();
-        UpstreamList { names, error: listed.err() }
+        UpstreamList { names, error: listed.err(), withheld: OnceCell::new() }
     }
 
     async fn fetch_referrers(&self, cached: &Cached, digests: &[String]) -> Result<(), RemoteError> {

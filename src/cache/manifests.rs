@@ -135,7 +135,10 @@ impl Fetcher {
             }
             Reference::Digest(_) => {}
             Reference::Tag(tag) => {
-                self.check_name_is_not_blocked(cached, tag)?;
+                // A tag whose digest was unknown when it was blocked must not be fetched later.
+                if let Some(refusal) = self.block_of_name(cached, tag, true)? {
+                    return Err(refusal);
+                }
                 if self.is_pushed(cached, tag)? {
                     return Ok(Fetched::default());
                 }
@@ -175,20 +178,22 @@ impl Fetcher {
         Ok(!super::follows_upstream(&record.actor) && !registry.is_fetched(&cached.repository, &record.digest)?)
     }
 
-    /// A tag whose digest was unknown when it was blocked must not be fetched later.
-    fn check_name_is_not_blocked(&self, cached: &Cached, tag: &Tag) -> Result<(), RemoteError> {
+    /// The refusal of a tag that a block names. Once the tag `is_resolved`, only blocks that stop it at any digest count.
+    pub(super) fn block_of_name(
+        &self,
+        cached: &Cached,
+        tag: &Tag,
+        is_resolved: bool,
+    ) -> Result<Option<RemoteError>, RemoteError> {
         let blocks = self.0.maintenance.documents().blocks(self.0.consensus.registry());
         let blocks = blocks
             .map_err(|error| RemoteError::unavailable(format!("cannot check whether this tag is blocked: {error}")))?;
         // This registry may have names that it does not know.
         let names = [format!("{}/{}", cached.upstream.registry(), cached.remote), format!("*/{}", cached.repository)];
-        match names.iter().find_map(|name| blocks.of_name(name, tag, true)) {
-            Some(block) => {
-                let message = format!("this image is blocked (block/{}): {}", block.name, block.reason);
-                Err(RemoteError::new(StatusCode::FORBIDDEN, message))
-            }
-            None => Ok(()),
-        }
+        let block = names.iter().find_map(|name| blocks.of_name(name, tag, is_resolved));
+        Ok(block.map(|block| {
+            RemoteError::withheld(format!("this image is blocked (block/{}): {}", block.name, block.reason))
+        }))
     }
 
     /// As [`Fetcher::manifest`], for a manifest that is of no use unless it is stored.
@@ -311,7 +316,25 @@ impl Fetcher {
                 tracing::warn!(%problem, repository = %cached.repository, "cannot compare a tag with {registry}");
                 Ok(Fetched::stale(&problem))
             }
+            Err(problem) if problem.is_withheld() => self.fetch_running_version(cached, reference, problem).await,
             found => found,
+        }
+    }
+
+    /// Takes the version of a tag that pods run for the previous one, if the upstream's is too new and none is cached.
+    async fn fetch_running_version(
+        &self,
+        cached: &Cached,
+        reference: &Reference,
+        refusal: RemoteError,
+    ) -> Result<Fetched, RemoteError> {
+        let Reference::Tag(tag) = reference else { return Err(refusal) };
+        let Some(digest) = self.running_versions().await?.version_of(&cached.repository, tag) else {
+            return Err(refusal);
+        };
+        match self.remote(cached)?.manifest(&Reference::Digest(digest)).await {
+            Ok(manifest) => self.keep(cached, reference, None, manifest).await,
+            Err(_) => Err(refusal),
         }
     }
 
@@ -344,9 +367,20 @@ impl Fetcher {
         reference: &Reference,
         current: Option<Digest>,
     ) -> Result<Fetched, RemoteError> {
-        let Some(RemoteManifest { digest, media_type, body }) = self.read_new(cached, reference, current).await? else {
-            return Ok(Fetched::default());
-        };
+        match self.read_new(cached, reference, current).await? {
+            Some(manifest) => self.keep(cached, reference, current, manifest).await,
+            None => Ok(Fetched::default()),
+        }
+    }
+
+    /// Stores a manifest of the upstream under a reference, unless it is blocked or too new.
+    async fn keep(
+        &self,
+        cached: &Cached,
+        reference: &Reference,
+        current: Option<Digest>,
+        RemoteManifest { digest, media_type, body }: RemoteManifest,
+    ) -> Result<Fetched, RemoteError> {
         // This node may have missed a block. Without a quorum, it cannot store the manifest anyway.
         let _ = self.0.consensus.read_barrier().await;
         if self.0.consensus.registry().blocked_by(&digest)?.is_some() {

@@ -15,15 +15,18 @@ mod attestations;
 mod blobs;
 mod blocked;
 pub(crate) mod client;
+mod decoys;
 mod eviction;
 mod lists;
 mod manifests;
 mod pull;
 mod reserve;
+mod running;
 pub(crate) mod serve;
 mod signatures;
 mod single_flight;
 mod stored;
+mod versions;
 mod visibility;
 mod whole;
 
@@ -36,6 +39,7 @@ use flotilla_raft::{Actor, Consensus, Member, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
 
+pub(crate) use self::age::LocalAge;
 use crate::access::PrivateCaches;
 use crate::blobs::{Blobs, placement};
 use crate::cache::client::{Metrics, Observed, RemoteClient, RemoteError, RemoteRepository};
@@ -102,6 +106,8 @@ struct FetcherInner {
     manifests: Manifests,
     visibilities: Visibilities,
     blocked_layers: blocked::BlockedLayers,
+    decoys: decoys::Decoys,
+    running: running::LastRunning,
     /// The blobs that are on their way. By their repository, too: a client may only see what it could pull there.
     arrivals: Mutex<HashMap<(RepositoryName, Digest), Arrival>>,
 }
@@ -154,6 +160,8 @@ impl Fetcher {
             manifests: Manifests::default(),
             visibilities: Visibilities::new(private_caches),
             blocked_layers: blocked::BlockedLayers::default(),
+            decoys: decoys::Decoys::default(),
+            running: running::LastRunning::default(),
             arrivals: Mutex::default(),
         }))
     }

@@ -11,7 +11,7 @@ use actix_web::{FromRequest as _, HttpRequest, HttpResponse, ResponseError as _}
 use flotilla_storage::Digest;
 use futures::{TryFutureExt as _, stream};
 
-use super::{BEGINS_WITHIN, Cached, Fetcher};
+use super::{BEGINS_WITHIN, Cached, Fetcher, decoys};
 use crate::http::error::HttpError;
 use crate::http::request::{header, query};
 use crate::http::route::Route;
@@ -33,6 +33,21 @@ const EVICTED_MAX: usize = 3;
 /// # Errors
 /// [`oci::serve`] fails, or the upstream does.
 pub(crate) async fn serve(
+    fetcher: &Fetcher,
+    request: &HttpRequest,
+    route: Route,
+    payload: Payload,
+) -> Result<HttpResponse, HttpError> {
+    fetcher.check_no_decoy(&route)?;
+    let resolved = decoys::resolved_tag(request, &route);
+    let answer = answer(fetcher, request, route, payload).await;
+    match resolved {
+        Some(tag) => Box::pin(fetcher.hold_refusal(request, tag, answer)).await,
+        None => answer,
+    }
+}
+
+async fn answer(
     fetcher: &Fetcher,
     request: &HttpRequest,
     route: Route,
@@ -185,11 +200,12 @@ impl CachedPull {
         let Self { fetcher, request, cached } = self;
         let listing = fetcher.list(cached, None).await;
         let stored = Repository::of(request)?;
+        let withheld = fetcher.withheld_versions(cached, &listing).await;
         let error = listing.error.clone();
         let lister = fetcher.clone();
         let of = cached.clone();
         let response = tags::list_tags_by(&fetcher.0.oci, request, &cached.repository, move |after, limit| {
-            listing.page(&stored, after, limit, |tag| lister.is_pushed(&of, tag))
+            listing.page(&stored, &withheld, after, limit, |tag| lister.is_pushed(&of, tag))
         });
         match (response.await, error) {
             (Err(unknown), Some(error)) if unknown.status_code() == StatusCode::NOT_FOUND && !error.is_missing() => {

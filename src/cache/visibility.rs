@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use flotilla_raft::DocumentKind;
 use flotilla_raft::actor::ANONYMOUS;
-use flotilla_raft::{Command, RepositoryName, UpstreamVisibility, WholeState as _, actor, level};
-use flotilla_storage::{Algorithm, Digest, StorageError};
+use flotilla_raft::{CacheNotes, Command, RepositoryName, UpstreamVisibility, WholeState as _, actor, level};
+use flotilla_storage::StorageError;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -35,6 +36,9 @@ const FIRST_ANSWER_WITHIN: Duration = Duration::from_secs(10);
 pub(super) const COMPLETED_EVERY: Duration = Duration::from_secs(3);
 const ASKED_IN_ROUND_MAX: usize = 50;
 
+/// How often it looks while all have an answer, and the settings stay the same.
+const SETTLED_FOR: Duration = Duration::from_secs(60);
+
 /// How often it asks again about a repository that the upstream lacks.
 const REPEATED_EVERY: Duration = Duration::from_secs(60 * 60);
 
@@ -49,6 +53,8 @@ pub(super) struct Visibilities {
     /// When a question to each upstream last failed.
     failing: Cache<String, Instant>,
     withheld: Mutex<Withheld>,
+    /// When the leader last found nothing to ask, with the revision of the settings.
+    settled: Mutex<Option<(Instant, u64)>>,
 }
 
 /// The repositories without an answer in the state that count as private. Only the leader lists them.
@@ -83,6 +89,7 @@ impl Visibilities {
             asked: Cache::new(REMEMBERED_MAX),
             failing: Cache::new(RUNNING_MAX),
             withheld: Mutex::default(),
+            settled: Mutex::default(),
         }
     }
 }
@@ -105,17 +112,16 @@ impl AskUpstream for Fetcher {
             // This request may name an image that the upstream has.
             _ => !is_known || last.at.elapsed() >= cached.upstream.fresh_for,
         });
-        if !is_due && self.answer_to_store(&cached).ok()?.is_none() {
+        if !is_due {
+            if is_known && self.answer_to_store(&cached).ok()?.is_some() {
+                self.store_answer_soon(&cached);
+            }
             return None;
         }
 
         let has_copy = self.0.consensus.registry().repository_exists(repository).ok()?;
         let max_wait = if has_copy { COMPARED_WITHIN } else { FIRST_ANSWER_WITHIN };
         let reference = reference.and_then(|reference| Reference::parse(reference).ok());
-        if !is_due {
-            self.store_answer_soon(&cached);
-            return None;
-        }
         let fetcher = self.clone();
         let of = cached.clone();
         let asked = self.0.visibilities.running.start(&cached, "ask", async move {
@@ -204,8 +210,8 @@ impl Fetcher {
         Ok(self.remote(cached)?.serves(image).await?.then_some(false))
     }
 
-    /// This node's answer about a repository, if the state should have it but does not.
-    fn answer_to_store(&self, cached: &Cached) -> Result<Option<UpstreamVisibility>, StorageError> {
+    /// The command that stores this node's answer about a repository, if the state should have it but does not.
+    fn answer_to_store(&self, cached: &Cached) -> Result<Option<Command>, StorageError> {
         let Cached { upstream, repository, .. } = cached;
         let caches = &self.0.visibilities.caches;
         let consensus = &self.0.consensus;
@@ -222,32 +228,32 @@ impl Fetcher {
             let last = self.0.visibilities.asked.get(repository);
             last.is_some_and(|last| last.outcome == QuestionOutcome::Answered && last.at.elapsed() < COMPARED_WITHIN)
         };
-        Ok((stored.is_none() || !known.is_public || has_just_asked()).then_some(known))
+        let command = Command::RecordVisibility { repository: repository.clone(), visibility: known };
+        Ok((stored.is_none() || !known.is_public || has_just_asked()).then_some(command))
     }
 
     /// What follows from the way in which the images of a repository are fetched. It outlasts a change of the credentials.
-    fn assumed_answer(
-        &self,
-        Cached { upstream, repository, .. }: &Cached,
-    ) -> Result<Option<UpstreamVisibility>, StorageError> {
+    fn assumed_answer(&self, Cached { upstream, repository, .. }: &Cached) -> Result<Option<Command>, StorageError> {
+        let registry = self.0.consensus.registry();
         if self.0.config.auth == Auth::Off
             || upstream.shares_private()
-            || self.0.visibilities.caches.was_private(repository)?
-            || !self.0.consensus.registry().has_fetched(repository)?
+            || registry.was_private(repository)?
+            || !registry.has_fetched(repository)?
         {
             return Ok(None);
         }
-        Ok(Some(match upstream.credentials {
-            // It has no source, so the upstream is still asked.
-            Some(_) => UpstreamVisibility { source: Digest::of(Algorithm::Sha256, b""), is_public: false },
+        let assumed = match upstream.credentials {
+            Some(_) => UpstreamVisibility::assumed_private(),
             None => UpstreamVisibility { source: upstream.source(repository), is_public: true },
-        }))
+        };
+        Ok(Some(Command::AddCacheNotes(CacheNotes::for_repository(repository.clone(), assumed))))
     }
 
     async fn store_answer(&self, cached: &Cached) -> Result<(), RemoteError> {
-        let Some(visibility) = self.answer_to_store(cached)? else { return Ok(()) };
+        let fetcher = self.clone();
+        let of = cached.clone();
+        let Some(command) = blocking(move || fetcher.answer_to_store(&of)).await?? else { return Ok(()) };
         let consensus = &self.0.consensus;
-        let command = Command::RecordVisibility { repository: cached.repository.clone(), visibility };
         // Without a quorum, a later request or round stores it.
         if let Ok(answer) = actor::on_behalf_of(cached.actor(), consensus.propose(Uuid::new_v4(), command)).await {
             consensus.wait_applied(answer.revision, COMPARED_WITHIN).await;
@@ -260,6 +266,11 @@ impl Fetcher {
     pub(super) async fn complete_visibilities(&self) -> Result<(), RemoteError> {
         let visibilities = &self.0.visibilities;
         let consensus = &self.0.consensus;
+        let settings = consensus.registry().kind_revision(DocumentKind::Settings)?;
+        if visibilities.settled.lock().is_some_and(|(at, revision)| revision == settings && at.elapsed() < SETTLED_FOR)
+        {
+            return Ok(());
+        }
         let fetcher = self.clone();
         let leads = consensus.leader() == Some(consensus.node_id());
         let unstored = if leads { blocking(move || fetcher.caches_without_answer()).await?? } else { Vec::new() };
@@ -295,6 +306,9 @@ impl Fetcher {
             "upstreams have not said yet which cached repositories are public",
             !withheld.unanswered.is_empty(),
         );
+        if leads && withheld.all.is_empty() && consensus.level() >= level::PRIVATE_CACHES {
+            *visibilities.settled.lock() = Some((Instant::now(), settings));
+        }
         *visibilities.withheld.lock() = withheld;
         Ok(())
     }
@@ -309,6 +323,7 @@ impl Fetcher {
         for repository in registry.walk_repositories() {
             // Unreadable settings are reported as a problem of their own.
             if let Ok(Some(cached)) = self.cached(&repository?)
+                && !cached.upstream.shares_private()
                 && self.0.visibilities.caches.stored(&cached.upstream, &cached.repository)?.is_none()
             {
                 found.push(cached);

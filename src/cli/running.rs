@@ -18,7 +18,7 @@ use crate::values::registry_host::registry_of;
 /// List the images of all pods and workloads, and whether they would start if every other registry were down.
 ///
 /// An image would start if all its layers for the platforms of the worker nodes are stored here, worker nodes pull it from here, and
-/// policies admit it.
+/// policies admit it. The owners of teams see the images of their paths.
 ///
 /// With --cve, --package or --severity, searches the scans and SBOMs of these images instead, and says which images have none.
 ///

@@ -60,7 +60,7 @@ pub(super) struct WrittenHook {
     cache: bool,
     /// Also send events about the changes that this site copies from another one, with the ids that they have there; default: true.
     copies: Option<bool>,
-    /// The host and port of this registry in the names of images; default: the first of `registry_names` in the settings.
+    /// The host and port of this registry in the names of images; default: the first of its names.
     registry: Option<String>,
 }
 

@@ -29,10 +29,12 @@ use super::block::{Block, Blocks};
 use super::cluster::ExpectedCluster;
 use super::follow::Follow;
 use super::hook::Hook;
+use super::images::ImageRules;
 use super::issuer::Issuer;
 use super::named_files::NamedFile;
 use super::policy::Policy;
 use super::references::{Defined, References, WARNINGS_MAX};
+use super::registry_names::RegistryNames;
 use super::retention::RetentionRules;
 use super::revocations::Revocations;
 use super::scanner::ScannerKeys;
@@ -65,6 +67,8 @@ struct Kinds {
     follows: OfKind<Follow>,
     clusters: OfKind<ExpectedCluster>,
     default_settings: Arc<Settings>,
+    /// The names of this registry that the settings need not list.
+    configured_names: RegistryNames,
     /// The blocks that were read last, with their index.
     indexed_blocks: Mutex<(Versions<Block>, Arc<Blocks>)>,
     /// The documents with access rules that were read last, and their rules in force.
@@ -100,6 +104,21 @@ pub(crate) enum DocumentError {
 }
 
 impl InForce {
+    pub(crate) fn new(configured_names: RegistryNames) -> Self {
+        Self(Arc::new(Kinds { configured_names, ..Kinds::default() }))
+    }
+
+    /// The names of this registry. Unreadable settings add none.
+    pub(crate) fn registry_names(&self, registry: &Registry) -> Result<RegistryNames, StorageError> {
+        let settings = self.upstreams().settings(registry)?.unwrap_or_default();
+        Ok(self.0.configured_names.after(&settings.registry_names))
+    }
+
+    /// What these settings say about images, with all names of this registry.
+    pub(crate) fn image_rules(&self, settings: &Settings) -> ImageRules {
+        ImageRules::of(settings, &self.0.configured_names)
+    }
+
     pub(crate) fn settings(&self, registry: &Registry) -> Result<Arc<Settings>, DocumentError> {
         self.settings_at(registry, NOW)
     }
@@ -303,6 +322,7 @@ impl InForce {
             follows,
             clusters,
             default_settings: _,
+            configured_names: _,
             indexed_blocks: _,
             merged_access: _,
         } = &*self.0;
@@ -373,7 +393,7 @@ impl Upstreams {
         repository: &RepositoryName,
     ) -> Result<Named, StorageError> {
         Ok(match self.settings(registry)? {
-            Ok(settings) => settings.named(namespace, repository),
+            Ok(settings) => settings.named(namespace, repository, &self.0.0.configured_names),
             Err(_) => Named::Unknown { registry: namespace.to_lowercase(), has_names: true },
         })
     }

@@ -46,6 +46,7 @@ mod postponing;
 mod protection;
 pub(crate) mod readable;
 pub(crate) mod references;
+pub(crate) mod registry_names;
 pub(crate) mod removals;
 pub(crate) mod restoring;
 pub(crate) mod retention;

@@ -12,6 +12,7 @@ use serde::de::IgnoredAny;
 
 use super::alias::{Alias, check_alias};
 use super::protection::{Protection, by_field};
+use super::registry_names::RegistryNames;
 use super::scanner::ScanSettings;
 #[cfg(test)]
 use super::stand_ins;
@@ -74,7 +75,7 @@ pub(crate) struct Settings {
     /// use this where no two machines can have the same name. Nodes with `kubernetes_release`, which the Helm chart
     /// sets, always do this.
     replace_lost_nodes: bool,
-    /// The names of this registry in image references: `host` or `host:port`.
+    /// The names of this registry in image references, besides `domain` and those of the Helm chart: `host` or `host:port`.
     #[serde(deserialize_with = "or_empty")]
     pub(crate) registry_names: Vec<String>,
     /// Images of other registries that this one holds copies of, for worker nodes that use it as a mirror.
@@ -275,7 +276,7 @@ impl Settings {
     }
 
     /// Where an image is. Container runtimes name its registry in `ns`.
-    pub(super) fn named(&self, namespace: &str, repository: &RepositoryName) -> Named {
+    pub(super) fn named(&self, namespace: &str, repository: &RepositoryName, configured: &RegistryNames) -> Named {
         let Ok(registry) = registry_of(namespace) else { return Named::Elsewhere };
         let covering = self.upstreams.iter().filter_map(|upstream| {
             let local = upstream.local(&registry, repository)?;
@@ -285,19 +286,20 @@ impl Settings {
         if let Some((_, local)) = covering.max_by_key(|(length, _)| *length) {
             return Named::Here(local);
         }
+        let names = configured.after(&self.registry_names);
         let aliases = self.aliases.iter().filter(|alias| registry_in(&alias.images) == registry);
         let is_copy = |alias: &Alias| repository.as_str().starts_with(alias.repositories.trim_end_matches("**"));
         // Machines can be configured to ask for the copies by their own names, for example with `override_path`.
-        if self.registry_names.contains(&registry) || aliases.clone().any(is_copy) {
+        if names.contains(&registry) || aliases.clone().any(is_copy) {
             return Named::Here(repository.clone());
         }
         if aliases.count() > 0 || self.upstreams.iter().any(|upstream| upstream.registry() == registry) {
             return Named::Elsewhere;
         }
         // Clients may use another port than images have.
-        match self.registry_names.iter().any(|name| host_of(name) == host_of(&registry)) {
+        match names.has_host(host_of(&registry)) {
             true => Named::Here(repository.clone()),
-            false => Named::Unknown { registry, has_names: !self.registry_names.is_empty() },
+            false => Named::Unknown { registry, has_names: !names.is_empty() },
         }
     }
 
@@ -413,7 +415,11 @@ mod tests {
         };
         let here = |name: &str| Named::Here(name.parse().expect("a name"));
         let named = |namespace: &str, repository: &str| {
-            in_force(names(&["reg.example"])).named(namespace, &repository.parse().expect("a name"))
+            in_force(names(&["reg.example"])).named(
+                namespace,
+                &repository.parse().expect("a name"),
+                &RegistryNames::default(),
+            )
         };
         assert_eq!(named("quay.io", "team/app"), here("quay/app"));
         assert_eq!(named("Quay.io:443", "team/app"), here("quay/app"));
@@ -425,7 +431,10 @@ mod tests {
         assert_eq!(named("not a name", "x/y"), Named::Elsewhere);
         for (known, has_names) in [(&["reg.example"][..], true), (&[], false)] {
             let unknown = Named::Unknown { registry: "ghcr.io".to_owned(), has_names };
-            assert_eq!(in_force(names(known)).named("ghcr.io", &"x/y".parse().expect("a name")), unknown);
+            assert_eq!(
+                in_force(names(known)).named("ghcr.io", &"x/y".parse().expect("a name"), &RegistryNames::default()),
+                unknown
+            );
         }
     }
 

@@ -42,11 +42,12 @@ pub(crate) struct Upstream {
 }
 
 /// From when `min_age` counts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
-enum AgeFrom {
+pub(crate) enum AgeFrom {
     Upstream,
+    Image,
     FirstSeen,
 }
 
@@ -114,8 +115,8 @@ pub(super) struct WrittenUpstream {
     #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
     #[cfg_attr(test, schema(default = json!(crate::values::timestamp::duration(Duration::default()))))]
     min_age: Duration,
-    /// From when `min_age` counts: the date that the `upstream` or the image states, or `first-seen` by this registry.
-    /// Without a plausible date, it is always the latter.
+    /// From when `min_age` counts: the upload date that the `upstream` reports, or `first-seen` by this registry. With `image`, the
+    /// date that its builder has written counts if the upstream reports none. Without a date, the first sighting always counts.
     #[serde(default, deserialize_with = "present")]
     #[cfg_attr(test, schema(default = "upstream"))]
     age_from: Option<AgeFrom>,
@@ -214,7 +215,7 @@ impl Upstream {
 
     /// The lowest level of the state at which all nodes understand this entry.
     pub(super) fn level(&self) -> u32 {
-        if self.share_private.is_some() {
+        if self.share_private.is_some() || self.age_from == Some(AgeFrom::Image) {
             return level::PRIVATE_CACHES;
         }
         if self.age_from.is_some() || self.released.is_some() {
@@ -246,9 +247,9 @@ impl Upstream {
         Digest::of(Algorithm::Sha256, format!("{}/v2/{}{remote}", self.url(), self.folder()).as_bytes())
     }
 
-    /// Whether `min_age` may count from the dates that the upstream and its images state.
-    pub(crate) fn trusts_dates(&self) -> bool {
-        self.age_from != Some(AgeFrom::FirstSeen)
+    /// Which dates `min_age` may count from.
+    pub(crate) fn age_from(&self) -> AgeFrom {
+        self.age_from.unwrap_or(AgeFrom::Upstream)
     }
 
     /// Whether an administrator has exempted a manifest from `min_age`.
@@ -330,7 +331,7 @@ pub(crate) enum Named {
     Unknown {
         /// Its canonical name.
         registry: String,
-        /// Whether the settings list names of this registry.
+        /// Whether any name of this registry is known.
         has_names: bool,
     },
 }

@@ -63,14 +63,22 @@ pub(crate) enum Code {
 }
 
 /// An error response in the specification's form.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct HttpError {
     status: StatusCode,
     entries: Vec<Entry>,
     headers: Vec<(HeaderName, HeaderValue)>,
+    /// Whether a block or a cooldown is the reason, so that the client must not get the image elsewhere either.
+    is_withheld: bool,
 }
 
-#[derive(Debug, Serialize)]
+/// What a client was told about its failed request. It is kept in the extensions of the response, for the audit log.
+pub(crate) struct ToldReason {
+    pub(crate) status: StatusCode,
+    pub(crate) message: String,
+}
+
+#[derive(Debug, Clone, Serialize)]
 struct Entry {
     code: Code,
     #[serde(serialize_with = "as_one_line")]
@@ -88,7 +96,12 @@ fn as_one_line<S: serde::Serializer>(message: &str, serializer: S) -> Result<S::
 impl HttpError {
     /// A response with one error.
     pub(crate) fn new(status: StatusCode, code: Code, message: impl Into<String>) -> Self {
-        Self { status, entries: vec![Entry { code, message: message.into(), detail: None }], headers: Vec::new() }
+        Self {
+            status,
+            entries: vec![Entry { code, message: message.into(), detail: None }],
+            headers: Vec::new(),
+            is_withheld: false,
+        }
     }
 
     /// 400 with one error.
@@ -99,6 +112,21 @@ impl HttpError {
     /// 401 with one error.
     pub(crate) fn unauthorized(message: impl Into<String>) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, Code::Unauthorized, message)
+    }
+
+    /// 403 for an image that is blocked or in its cooldown.
+    pub(crate) fn withheld(message: impl Into<String>) -> Self {
+        Self { is_withheld: true, ..Self::new(StatusCode::FORBIDDEN, Code::Denied, message) }
+    }
+
+    /// Whether this error is [`Self::withheld`].
+    pub(crate) fn is_withheld(&self) -> bool {
+        self.is_withheld
+    }
+
+    /// Notes in a response that it stands for this error.
+    pub(crate) fn note_in(&self, response: &mut HttpResponse) {
+        response.extensions_mut().insert(ToldReason { status: self.status, message: self.message() });
     }
 
     /// 404 with one error.
@@ -261,10 +289,12 @@ impl ResponseError for HttpError {
             response.append_header((name, value));
         }
         // The request id is not put into `detail`, whose form depends on the error code.
-        match request_id::current() {
+        let mut response = match request_id::current() {
             Some(id) => response.json(json!({ "errors": self.entries, "request_id": id })),
             None => response.json(json!({ "errors": self.entries })),
-        }
+        };
+        self.note_in(&mut response);
+        response
     }
 }
 
@@ -363,8 +393,8 @@ impl From<Refusal> for HttpError {
                 let name = Quota::in_words(&repositories);
                 let message = format!(
                     "this needs {needed}, but only {left} of the quota for {name} ({limit}) are left. Delete images, not \
-                     only their tags, or ask an administrator. What was deleted counts as far as it exceeds another \
-                     {limit}, and unfinished pushes count for an hour"
+                     only their tags, or ask an administrator. Up to {limit} of deleted images are not counted, and \
+                     unfinished pushes count for an hour"
                 );
                 let detail = json!({ "quota": repositories, "limit_bytes": limit_bytes, "used_bytes": used_bytes });
                 Self::new(StatusCode::FORBIDDEN, Code::Denied, message).detail(detail)
@@ -515,7 +545,12 @@ fn content_missing(digests: &[Digest]) -> HttpError {
         message: format!("the manifest refers to {digest}, which is not in the repository: push it first"),
         detail: Some(json!({ "digest": digest })),
     };
-    HttpError { status: StatusCode::BAD_REQUEST, entries: digests.iter().map(entry).collect(), headers: Vec::new() }
+    HttpError {
+        status: StatusCode::BAD_REQUEST,
+        entries: digests.iter().map(entry).collect(),
+        headers: Vec::new(),
+        is_withheld: false,
+    }
 }
 
 #[cfg(test)]

@@ -250,6 +250,7 @@ impl Guard {
         route: Option<&Route>,
     ) -> AuditDetails {
         let credentials = authorization.and_then(decode_basic);
+        let has_password = credentials.is_some();
         let login = credentials.and_then(|(name, password)| self.access.claimed_account(&name, &password));
         let lost_s = self.consensus.quorum_lost_for().as_secs();
         AuditDetails {
@@ -257,6 +258,8 @@ impl Guard {
             address: connection.address,
             user_agent: request.headers().get(USER_AGENT).cloned(),
             login,
+            has_password,
+            refusal: None,
             client: None,
             reason: None,
             repository: route.and_then(Route::repository).cloned(),
@@ -337,6 +340,12 @@ impl Guard {
         }
         if self.readiness.is_stopping() && !finishes_upload(route) {
             return Err(not_ready("this node is stopping"));
+        }
+        // Its tags, blocks and accounts may be old, while a majority has newer ones. containerd does not look at readiness.
+        if let Some(ailment) = self.consensus.why_unfit()
+            && !finishes_upload(route)
+        {
+            return Err(not_ready(&format!("this node is unfit, because {ailment}: ask another node")));
         }
         self.check_caught_up()
     }
@@ -450,7 +459,7 @@ pub(crate) async fn guard(
     if let Some(request) = &request {
         record.take_notes(request);
     }
-    record.set_response(response.status().as_u16(), response.headers());
+    record.set_response(&mut response);
     if let Some(in_flight) = &in_flight {
         in_flight.mark_waiting();
     }

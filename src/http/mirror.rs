@@ -7,7 +7,6 @@
 //! path may belong to anybody.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use flotilla_raft::{Consensus, RepositoryName, WholeState as _};
@@ -21,7 +20,7 @@ use super::route::Route;
 use crate::documents::in_force::Upstreams;
 use crate::documents::upstreams::Named;
 use crate::process::config::Config;
-use crate::values::registry_host::host_of;
+use crate::values::registry_host::{host_of, is_loopback};
 
 /// The most registries that the log mentions. Any client can send another name.
 const REPORTED_MAX: usize = 50;
@@ -69,8 +68,8 @@ impl Mirror {
             Named::Here(local) => Some(local),
             Named::Elsewhere => None,
             Named::Unknown { registry, has_names } => {
-                let is_known = self.is_own(&registry, has_names, url);
-                // Without `registry_names`, a name with a port is taken to be ours: public registries have no port.
+                let is_known = self.leads_to_node(&registry, has_names, url);
+                // While this registry has no name, one with a port is taken to be ours: public registries have no port.
                 let is_assumed = !has_names && host_of(&registry) != registry;
                 if !is_known {
                     self.report(registry, is_assumed);
@@ -81,11 +80,10 @@ impl Mirror {
         Ok(found)
     }
 
-    /// Whether `registry` is a name of this registry, although the settings do not list it.
-    fn is_own(&self, registry: &str, has_names: bool, url: Option<String>) -> bool {
+    /// Whether `registry` is the address of a node, as opposed to a name of the whole registry.
+    fn leads_to_node(&self, registry: &str, has_names: bool, url: Option<String>) -> bool {
         let host = host_of(registry);
-        let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-        if host == "localhost" || address.is_ok_and(|address| address.is_loopback()) {
+        if is_loopback(registry) {
             return true;
         }
         let members = self.consensus.members();

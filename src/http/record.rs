@@ -15,8 +15,8 @@ use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{Payload, ServiceRequest};
 use actix_web::error::PayloadError;
 use actix_web::http::Method;
-use actix_web::http::header::{HeaderMap, HeaderValue};
-use actix_web::{HttpMessage as _, HttpRequest};
+use actix_web::http::header::HeaderValue;
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use bytes::Bytes;
 use flotilla_raft::RepositoryName;
 use flotilla_raft::actor::ANONYMOUS;
@@ -32,6 +32,7 @@ use prometheus_client::registry::{Registry, Unit};
 use super::DOCKER_CONTENT_DIGEST;
 use super::FLOTILLA_REVISION;
 use super::checked;
+use super::error::ToldReason;
 use super::last_hour::LastHour;
 use super::operations::{OperationNotes, StatedOperations};
 use super::readiness::InFlight;
@@ -309,10 +310,22 @@ impl Record {
         self.operations = request.extensions_mut().remove::<OperationNotes>();
     }
 
-    /// Records the status of the response, and the digest and revision in its headers.
-    pub(super) fn set_response(&mut self, status: u16, headers: &HeaderMap) {
+    /// Records the status of the response, the digest and revision in its headers, and the reason of a refusal.
+    pub(super) fn set_response(&mut self, response: &mut HttpResponse) {
+        let told = response.extensions_mut().remove::<ToldReason>();
+        let status = told.as_ref().map_or(response.status(), |told| told.status).as_u16();
+        let headers = response.headers();
+        let is_login = matches!(self.kind.route, "/login" | "/token");
         self.status = status;
         self.note(|details| {
+            // Without a password, 401 only asks for one. The message of a 400 may quote a document.
+            let is_refusal = match status {
+                401 => details.has_password || is_login,
+                _ => matches!(status, 403 | 405 | 409 | 412 | 429),
+            };
+            if is_refusal {
+                details.refusal = told.map(|told| shortened(&told.message).to_owned());
+            }
             if (400..500).contains(&status) {
                 details.also.truncate(REFUSED_NAMES_MAX);
             }
@@ -330,6 +343,10 @@ pub(super) struct AuditDetails {
     pub(super) user_agent: Option<HeaderValue>,
     /// The account that the client tries to log in as.
     pub(super) login: Option<String>,
+    /// Whether the request has a name and a password in its headers.
+    pub(super) has_password: bool,
+    /// Why the request was refused.
+    pub(super) refusal: Option<String>,
     pub(super) client: Option<Arc<Client>>,
     /// Why the client may send the request.
     pub(super) reason: Option<Reason>,
@@ -493,6 +510,7 @@ impl Record {
             manifests: details.manifests.as_slice().into(),
             allowed_by: reason.and_then(Reason::name),
             rule: None,
+            reason: details.refusal.clone(),
             operations,
             omitted_operations,
             dry_run: is_dry_run,

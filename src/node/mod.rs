@@ -21,6 +21,7 @@ use crate::admission::workloads::RunningWorkloads;
 use crate::blobs::Blobs;
 use crate::cache::Fetcher;
 use crate::documents::in_force::InForce;
+use crate::documents::registry_names::RegistryNames;
 use crate::events::hooks::Hooks;
 use crate::events::watch::Watches;
 use crate::http::certificate::PortCertificate;
@@ -124,7 +125,7 @@ impl Node {
         let readiness = Readiness::default();
         let tasks = Tasks::default();
         let requests = RequestMetrics::default();
-        let documents = InForce::default();
+        let documents = InForce::new(RegistryNames::configured(&config));
         let uploads = Uploads::new(blobs.clone());
         let maintenance = Maintenance::new(
             blobs.clone(),

@@ -11,6 +11,7 @@ use crate::http::error::HttpError;
 use crate::http::request::query;
 use crate::process::blocking::blocking;
 use crate::registry::view::View;
+use crate::values::registry_host::host_of;
 
 /// The characters that are encoded in a query.
 const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b':').remove(b'.').remove(b'-').remove(b'_');
@@ -103,12 +104,13 @@ pub(super) fn is_plain(request: &HttpRequest) -> bool {
     public_url(request).starts_with("http://")
 }
 
-/// The name of this registry in images: the one that the client used, unless `registry_names` only has others.
+/// The name of this registry in images: the one that the client used, unless the registry only has others.
 pub(super) async fn host(request: &HttpRequest) -> Result<String, HttpError> {
     let view = View::of(request)?;
     let names = blocking(move || view.registry_names()).await??;
     let used = public_url(request).split_once("://").map_or_else(String::new, |(_, host)| host.to_owned());
-    match names.first() {
+    // Nobody outside Kubernetes can use the name of a Service, but they can forward its port.
+    match names.exact().iter().find(|name| !host_of(name).ends_with(".svc")) {
         Some(first) if !names.contains(&used) => Ok(first.clone()),
         _ => Ok(used),
     }

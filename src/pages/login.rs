@@ -174,8 +174,12 @@ async fn form(node: &Node, next: &str, name: &str, error: Option<HttpError>) -> 
         @if !issuers.is_empty() { p.muted { "Or with an account of this registry:" } }
         (password_form(next, name, issuers.is_empty()))
     } } };
-    let status = error.map_or(StatusCode::OK, |error| error.status_code());
-    Ok(Page::bare("Log in").show_with(status, &content))
+    let status = error.as_ref().map_or(StatusCode::OK, HttpError::status_code);
+    let mut response = Page::bare("Log in").show_with(status, &content);
+    if let Some(error) = error {
+        error.note_in(&mut response);
+    }
+    Ok(response)
 }
 
 fn password_form(next: &str, name: &str, is_only_way: bool) -> Markup {

@@ -22,6 +22,7 @@ mod repository;
 mod search;
 mod teams;
 mod ui;
+mod verdict;
 mod vulnerabilities;
 
 use actix_web::middleware::Compress;

@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::command::{FollowAction, INLINE_BODY_MAX};
 use flotilla_raft::{Answer, Body, Command, CopyOrigin, RepositoryName};
+use flotilla_raft::{CacheNotes, UpstreamVisibility};
 use flotilla_storage::{Digest, StorageError};
 use futures::future::BoxFuture;
 use futures::{TryStreamExt as _, stream};
@@ -141,12 +142,15 @@ impl Follower {
                 }
             }
             let query = [("repository", repository.to_string()), ("digest", digest.to_string())];
-            let SourceManifest { media_type, content, time_ms, blobs, children, is_partial } =
+            let SourceManifest { media_type, content, time_ms, blobs, children, is_partial, is_private } =
                 match self.link.get_json("manifest", None, &query).await {
                     Err(FollowError::Gone(_)) if registry.manifest(repository, digest)?.is_some() => return Ok(()),
                     answer => answer?,
                 };
 
+            if is_private && !registry.was_private(repository)? {
+                self.keep_private(repository).await?;
+            }
             if depth < DEPTH_MAX {
                 for child in children {
                     self.fetch_manifest(&self.child_of(wanted, child), depth + 1).await?;
@@ -171,6 +175,19 @@ impl Follower {
                 manifests::store_with(&self.site.oci, repository, *digest, media_type, bytes.into(), command).await?;
             self.site.applied(answer).await.map(drop)
         })
+    }
+
+    /// Keeps a repository from anonymous clients, as at the source.
+    async fn keep_private(&self, repository: &RepositoryName) -> Result<(), FollowError> {
+        let consensus = &self.site.consensus;
+        if consensus.level() < flotilla_raft::level::PRIVATE_CACHES {
+            let reason =
+                anyhow::anyhow!("{repository} has private images of a former cache: complete the upgrade here first");
+            return Err(reason.into());
+        }
+        let notes = CacheNotes::for_repository(repository.clone(), UpstreamVisibility::assumed_private());
+        let answer = consensus.propose(uuid::Uuid::new_v4(), Command::AddCacheNotes(notes)).await?;
+        self.site.applied(answer).await.map(drop)
     }
 
     async fn lacks_blobs(&self, wanted: &Wanted) -> Result<bool, StorageError> {

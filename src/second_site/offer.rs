@@ -475,7 +475,16 @@ impl Offer {
         }
         let media_type = record.media_type.clone();
         let time_ms = record.time_ms;
-        Ok(Some(SourceManifest { media_type, content: String::new(), time_ms, blobs, children, is_partial }))
+        let is_private = registry.was_private(repository)?;
+        Ok(Some(SourceManifest {
+            media_type,
+            content: String::new(),
+            time_ms,
+            blobs,
+            children,
+            is_partial,
+            is_private,
+        }))
     }
 }
 

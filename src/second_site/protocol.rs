@@ -477,6 +477,9 @@ pub(crate) struct SourceManifest {
     pub(crate) children: Vec<Digest>,
     /// Whether it names more than these.
     pub(crate) is_partial: bool,
+    /// Whether its repository was a cache of private images, which anonymous clients do not get.
+    #[serde(default)]
+    pub(crate) is_private: bool,
 }
 
 /// The documents that a follower copies. By the rules of release 0.14, there are only `digests` and `texts`.

@@ -421,9 +421,7 @@ fn options(config: &Config, node_id: NodeId, clusters: ClusterIds) -> Options {
         min_copies: config.min_copies,
         // Pods of a StatefulSet with the same name share a volume, whose lock only one of them gets.
         replace_lost_nodes: config.kubernetes_release.is_some(),
-        // Completing it would end the pinning for webhooks that were registered without a key.
-        upgrade_after: (config.upgrade == Upgrade::Auto && !config.needs_webhook_key_by_hand())
-            .then_some(Options::UPGRADE_AFTER),
+        upgrade_after: (config.upgrade == Upgrade::Auto).then_some(Options::UPGRADE_AFTER),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         levels: Levels::SUPPORTED,
     }
@@ -432,6 +430,9 @@ fn options(config: &Config, node_id: NodeId, clusters: ClusterIds) -> Options {
 /// Runs the steps that follow the opening of the ports: finds the cluster, catches up, and becomes ready.
 async fn start(node: web::Data<Node>, task: Task) {
     let Node { consensus, config, readiness, .. } = node.get_ref();
+    // Completing it would end the pinning for webhooks that were registered without a key.
+    consensus
+        .hold_upgrade("the admission webhooks may have to be registered again", config.needs_webhook_key_by_hand());
     founding::wait_while_held(consensus).await;
     consensus.recognised().await;
     founding::join_or_found(consensus, config, readiness, node.installation.as_ref()).await;
@@ -469,7 +470,7 @@ async fn start(node: web::Data<Node>, task: Task) {
         tracing::info!("nobody can log in yet: create the first administrator with `flotilla user add NAME --admin`");
     }
 
-    // A node that started without a quorum can only check pods once it has caught up.
+    // A node may have started without a quorum.
     while !readiness.has_caught_up() {
         match consensus.read_barrier().await {
             Ok(()) => readiness.caught_up(),

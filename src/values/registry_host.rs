@@ -67,6 +67,13 @@ pub(crate) fn host_of(registry: &str) -> &str {
     port.map_or(registry, |(host, _)| host)
 }
 
+/// Whether the [`canonical`] name of a registry leads to the machine that uses it.
+pub(crate) fn is_loopback(registry: &str) -> bool {
+    let host = host_of(registry);
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || host.ends_with(".localhost") || address.is_ok_and(|address| address.is_loopback())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

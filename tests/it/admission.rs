@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::fixture::{SOON, command, each, flotilla, on_cluster, on_cluster_with, push_small, want};
-use crate::problems::Views;
 
 const OURS: &str = "kind: policy\nname: ours\nmode: enforce\nnamespaces: [prod]\ndefault: deny\nrules:\n- name: ours\n  images: ['reg.example/**']\n  verb: approve\n- name: here\n  images: ['reg.example/**']\n  verb: {require: {exists: true}}\n";
 
@@ -284,7 +283,7 @@ fn policies_are_explained_and_tested_on_the_command_line() -> Result<()> {
 
 #[test]
 #[ignore = "slow"]
-fn a_node_that_has_not_caught_up_leaves_the_decision_to_the_failure_policy() -> Result<()> {
+fn a_node_that_restarts_without_a_quorum_judges_pods_once_it_serves_pulls() -> Result<()> {
     with_webhooks(&[], async |cluster, api_server| {
         without_two(cluster, api_server).await?;
         cluster.node(0).kill();
@@ -301,12 +300,8 @@ fn a_node_that_has_not_caught_up_leaves_the_decision_to_the_failure_policy() -> 
         ensure!(api_server.call_at(0, Hook::Validate, &pod("prod", &[])).await?.allowed);
         client.get("/healthz").await?.expect(&[200])?;
         wait::until_ok(3 * SOON, "it serves pulls", async || Ok(client.get("/readyz").await?.expect(&[200])?)).await?;
-        let views = Views::of(cluster);
-        views.show(cluster, "pods_unchecked", "has not caught up").await?;
-        cluster.node(1).restart()?;
-        views.lose(cluster, "pods_unchecked").await?;
-        let denied =
-            wait::until_ok(SOON, "it decides", async || api_server.call_at(0, Hook::Validate, &review).await).await?;
+        let denied = api_server.call_at(0, Hook::Validate, &review).await?;
+        ensure!(denied.warnings.iter().any(|warning| warning.contains("no quorum")), "{denied:?}");
         ensure!(!denied.allowed && denied.message.contains("ours"), "{}", denied.message);
         Ok(())
     })

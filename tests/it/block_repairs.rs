@@ -120,7 +120,7 @@ fn a_fix_that_shares_a_platform_is_told_to_narrow_the_block() -> Result<()> {
         ensure!(said.contains("app (linux/arm64)"), "{said}");
         let refused = client.manifest("app", &platforms[1]).await?.expect(&[403])?.text();
         for message in [denial(cluster, "reg.example/app:fix").await?, refused] {
-            ensure!(message.contains("--platform"), "{message}");
+            ensure!(message.contains("narrow the block"), "{message}");
         }
 
         block(cluster, &format!("app@{bad} --platform linux/amd64")).await?;

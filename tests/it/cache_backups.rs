@@ -10,7 +10,6 @@ use chaos_tests::fixture::{on_own_cluster, stored};
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
 use chaos_tests::signing::Key;
 use chaos_tests::wait::until_ok;
-use chaos_tests::webhooks::{Hook, pod};
 use serde_json::{Value, json};
 
 use crate::fixture::{SOON, add, command, flotilla, is_error, push_small, succeeds, want};
@@ -90,7 +89,7 @@ impl Cache<'_> {
             client.manifest("hub/app", tag).await?.expect(&[200])?;
         }
         pull(client, "hub/app", &self.pulled).await?;
-        let verdict = cluster.api_server()?.call(Hook::Validate, &pod("signed", &["hub.example/app:multi"])).await?;
+        let verdict = cluster.api_server()?.admit("signed", "hub.example/app:multi").await?;
         ensure!(verdict.allowed, "{}", verdict.message);
         Ok(())
     }

@@ -74,6 +74,7 @@ mod questions;
 mod recovery;
 mod reference;
 mod referrers;
+mod refusals;
 mod refused_lists;
 mod releases;
 mod reporters;

@@ -14,7 +14,7 @@ use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
-use crate::fixture::{SOON, block_on, command, push_index, push_index_of, push_small, succeeds, tags_of};
+use crate::fixture::{SOON, add, block_on, command, push_index, push_index_of, push_small, succeeds, tags_of};
 use crate::foreign_text::{AWKWARD, ESCAPED, is_escaped};
 use crate::problems::Views;
 use crate::stand_in::{Proxy, on_registries_with, status};
@@ -327,4 +327,45 @@ async fn pull(client: &Client, image: &str) -> Result<()> {
         get(format!("blobs/{digest}")).await?;
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "slow"]
+fn owners_see_where_their_images_run_and_what_runs_has_no_cooldown() -> Result<()> {
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
+    let kubernetes = block_on(Kubernetes::start(programs))?;
+    let kubeconfig = kubernetes.kubeconfig().display().to_string();
+    let options = Options { nodes: 1, auth: true, ..Options::with_args(["--kubeconfig", &kubeconfig]) };
+    on_registries_with(options, async |origin, proxy, cluster| {
+        let root =
+            cluster.client().logged_in("root", &add(cluster, &["robot", "add", "root", "--group", "admins"]).await?);
+        let owner = cluster.client().logged_in("lead", &add(cluster, &["robot", "add", "lead"]).await?);
+        root.apply("{kind: access, delegations: [{name: pay, path: pay, owners: ['robot:lead']}]}").await?;
+        root.apply(
+            &settings(&proxy.url, "registry_names: [reg.example]\n").replace("fresh_for", "min_age: 7d, fresh_for"),
+        )
+        .await?;
+        let image = Image::random(&mut rand::rng(), &[100]);
+        for (repository, pod) in [("pay/app", "checkout"), ("hidden/app", "hidden")] {
+            root.push(repository, "v1", &image, Way::Put).await?;
+            run_pod(&kubernetes, pod, &format!("reg.example/{repository}:v1"), &image.digest).await?;
+        }
+        let (runs, _) = push_small(origin, "tool", "v1").await?;
+        let (moved, _) = push_small(origin, "tool", "v1").await?;
+        run_pod(&kubernetes, "hidden-tool", "hub.example/tool:v1", &runs.digest).await?;
+
+        until_ok(SOON, "the pods are listed", async || {
+            let said = owner.get("/api/v1/running").await?.expect(&[200])?.text();
+            ensure!(
+                said.contains("reg.example/pay/app:v1") && !said.contains("hidden") && !said.contains("tool"),
+                "{said}"
+            );
+            let inspection = owner.get("/api/v1/inspection?image=pay/app:v1").await?.expect(&[200])?.json();
+            ensure!(inspection["used_by"] == json!(["1 pod in default"]), "{inspection}");
+            Ok(root.pull_manifest("hub/tool", "v1", &runs.digest).await?)
+        })
+        .await?;
+        root.manifest("hub/tool", &moved.digest).await?.expect(&[403])?;
+        Ok(())
+    })
 }

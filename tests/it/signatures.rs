@@ -10,7 +10,6 @@ use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
 use chaos_tests::signing::{APPROVAL, BUNDLE, EMPTY, Key, attach};
 use chaos_tests::wait::until_ok;
-use chaos_tests::webhooks::{Hook, pod};
 use serde_json::{Value, json};
 
 use crate::fixture::{SOON, is_deleted, on_cluster_with, push_index, push_index_of, push_small, succeeds};
@@ -55,14 +54,14 @@ impl<'a> Signing<'a> {
     }
 
     async fn admits(&self, namespace: &str, image: &str) -> Result<()> {
-        let verdict = self.cluster.api_server()?.call(Hook::Validate, &pod(namespace, &[image])).await?;
+        let verdict = self.cluster.api_server()?.admit(namespace, image).await?;
         ensure!(verdict.allowed, "{}", verdict.message);
         Ok(())
     }
 
     /// The webhook denies the image, and it or `flotilla policy explain` gives this reason.
     async fn denies(&self, namespace: &str, image: &str, reason: &str) -> Result<()> {
-        let verdict = self.cluster.api_server()?.call(Hook::Validate, &pod(namespace, &[image])).await?;
+        let verdict = self.cluster.api_server()?.admit(namespace, image).await?;
         let said = succeeds(self.cluster, &["policy", "explain", image, "-n", namespace]).await?;
         ensure!(
             !verdict.allowed && said.contains("may not run") && said.contains(reason),
@@ -146,7 +145,7 @@ fn no_key_is_taken_from_the_bundle() -> Result<()> {
         it.denies("signed", APP, "signature by an unknown key: does not count").await?;
         for (image, cause) in [
             (APP, "(one does not count, because it was not made with the key"),
-            ("reg.example/app:v9", "(app has no such tag)"),
+            ("reg.example/app:v9", "its repository has no such tag"),
             ("else.example/app:v1", "(else.example is neither an upstream"),
         ] {
             it.denies("signed", image, cause).await?;

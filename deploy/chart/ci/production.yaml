@@ -51,7 +51,7 @@ secretFiles: {issuers: flotilla-issuers}
 documents:
   # Mirrors: docker.io/library/nginx is cached as docker/library/nginx.
   - kind: settings
-    registry_names: ["registry.example.com", "flotilla.flotilla.svc:5000"]
+    registry_names: ["registry.example.com"]
     upstreams:
       - {images: "docker.io/**", repositories: "docker/**"}
       - {images: "ghcr.io/**", repositories: "ghcr/**"}
@@ -112,7 +112,7 @@ documents:
     mode: warn
     default: deny
     rules:
-      - images: ["registry.example.com/**", "flotilla.flotilla.svc:5000/**", "images.example.com/flotilla"]
+      - images: ["registry.example.com/**", "images.example.com/flotilla"]
         verb: approve
       - images: ["docker.io/library/**", "ghcr.io/**", "quay.io/**", "registry.k8s.io/**"]
         verb: approve

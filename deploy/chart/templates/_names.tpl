@@ -84,6 +84,29 @@ app.kubernetes.io/name: {{ include "flotilla.name" . }}
 {{- dict "names" $names | toJson -}}
 {{- end }}
 
+{{/* Each host with the ports that this chart has set for it, separated by commas. The port of a Gateway is not known. */}}
+{{- define "flotilla.registryNames" -}}
+{{- $service := .Values.service -}}
+{{- $has_ingress := (.Values.ingress | default dict).enabled -}}
+{{- $has_proxy := or $has_ingress (.Values.httpRoute | default dict).enabled -}}
+{{- $ports := list -}}
+{{- if $has_ingress }}{{ $ports = append $ports "443" }}{{ end -}}
+{{- with $service.nodePort }}{{ $ports = append $ports (int . | toString) }}{{ end -}}
+{{- if or (eq $service.type "LoadBalancer") (and (ne $service.type "NodePort") (not $has_proxy)) -}}
+{{- $ports = append $ports (include "flotilla.port" .) -}}
+{{- end -}}
+{{- $names := list -}}
+{{- range $host := .Values.hosts -}}
+{{- range $ports -}}
+{{- $names = append $names (printf (contains ":" $host | ternary "[%s]:%s" "%s:%s") $host .) -}}
+{{- end -}}
+{{- end -}}
+{{- range list "5000" (include "flotilla.port" .) | uniq -}}
+{{- $names = append $names (printf "%s.$(POD_NAMESPACE).svc:%s" (include "flotilla.name" $) .) -}}
+{{- end -}}
+{{- join "," $names -}}
+{{- end }}
+
 {{/* The Secret with the operator's own certificate for the client port; empty if the nodes issue theirs. */}}
 {{- define "flotilla.certificate" -}}
 {{- if and .Values.certificate.issuer .Values.certificate.secret }}{{ fail "certificate: set either secret or issuer" }}{{ end -}}

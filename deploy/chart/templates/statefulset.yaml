@@ -133,6 +133,9 @@ spec:
             # The names that the certificate is valid for.
             - name: FLOTILLA_TLS_NAMES
               value: {{ concat $hosts .Values.hosts | join "," }}
+            # The names in images that certainly lead to this registry. Policies treat them as one.
+            - name: CHART_REGISTRY_NAMES
+              value: {{ include "flotilla.registryNames" . | quote }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

@@ -281,7 +281,12 @@ pub(crate) fn orphaned(repository: &RepositoryName, digest: &Digest) -> Vec<u8> 
 
 /// The row that says whether the upstream of a repository serves it without credentials.
 pub(crate) fn visibility(repository: &RepositoryName) -> Vec<u8> {
-    key(Keyspace::Meta, &[b"visibility/", repository.as_str().as_bytes()])
+    [visibilities().as_slice(), repository.as_str().as_bytes()].concat()
+}
+
+/// The prefix of the rows of [`visibility`].
+pub(crate) fn visibilities() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"visibility/"])
 }
 
 /// The row with the sessions that an account has ended.

@@ -166,11 +166,22 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         }
         Command::RecordSighting { repository, digest } => sightings::record(state, repository, digest),
         Command::RecordVisibility { repository, visibility } => visibility::record(state, repository, visibility),
+        Command::AddCacheNotes(notes) => add_cache_notes(state, notes),
         Command::EndSession { account, issued_ms } => logouts::record(state, account, *issued_ms),
         Command::ChangeClock(action) => redating::change(state, action),
         Command::RaiseLevel { level } => raise_level(state, *level),
         Command::Collect { orphans, limit } => garbage::collect(state, orphans, *limit),
     }
+}
+
+fn add_cache_notes(state: &mut State<'_>, notes: &crate::CacheNotes) -> Applied {
+    for (repository, assumed) in &notes.visibilities {
+        visibility::assume(state, repository, assumed)?;
+    }
+    for sighting in &notes.sightings {
+        sightings::add(state, *sighting)?;
+    }
+    Ok(Ok(Outcome::Done))
 }
 
 /// Raises the level of the state, unless the state has reached that level already.

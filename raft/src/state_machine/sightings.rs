@@ -1,6 +1,6 @@
 //! When caches first saw manifests, for `min_age`. The times outlast an eviction, and have a fixed amount of room.
 
-use flotilla_storage::{Algorithm, Digest};
+use flotilla_storage::{Algorithm, Digest, StorageError};
 use serde::{Deserialize, Serialize};
 
 use super::{Applied, State, keys};
@@ -8,20 +8,27 @@ use crate::answer::Outcome;
 use crate::names::RepositoryName;
 
 /// The number of rows.
-const BUCKETS: u16 = 4096;
+pub(crate) const BUCKETS: u16 = 4096;
 
 /// The most sightings in a row. The oldest is forgotten first.
 const BUCKET_MAX: usize = 32;
 
 /// Stands for a manifest in one repository. Having waited in another one says nothing about this one.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SightingId(Digest);
 
 /// When a manifest was first seen.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Sighting {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sighting {
     pub(crate) id: SightingId,
     pub(crate) time_ms: u64,
+}
+
+impl Sighting {
+    /// For a manifest that was cached, and therefore counts as old.
+    pub fn of_cached(repository: &RepositoryName, digest: &Digest) -> Self {
+        Self { id: SightingId::of(repository, digest), time_ms: 0 }
+    }
 }
 
 impl SightingId {
@@ -38,18 +45,25 @@ impl SightingId {
 
 pub(super) fn record(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Applied {
     let id = SightingId::of(repository, digest);
-    let time_ms = state.time_ms();
+    let row: Vec<Sighting> = state.get(&id.key())?.unwrap_or_default();
+    // Such a manifest is served already, and is about to be evicted.
+    let is_served = row.iter().all(|known| known.id != id) && state.exists(&keys::manifest(repository, digest))?;
+    let time_ms = if is_served { 0 } else { state.time_ms() };
+    add(state, Sighting { id, time_ms })?;
+    Ok(Ok(Outcome::Done))
+}
+
+/// Adds a sighting, unless an earlier one is known.
+pub(super) fn add(state: &mut State<'_>, Sighting { id, time_ms }: Sighting) -> Result<(), StorageError> {
+    // The clock may have been reset from a date in the future.
+    let time_ms = time_ms.min(state.time_ms());
     let mut row: Vec<Sighting> = state.get(&id.key())?.unwrap_or_default();
     match row.iter_mut().find(|known| known.id == id) {
-        // The clock may have been reset from a date in the future.
         Some(known) => known.time_ms = known.time_ms.min(time_ms),
-        // It is served already, and is about to be evicted.
-        None if state.exists(&keys::manifest(repository, digest))? => row.push(Sighting { id, time_ms: 0 }),
         None => row.push(Sighting { id, time_ms }),
     }
     if row.len() > BUCKET_MAX {
         row.remove(0);
     }
-    state.replace(id.key(), &row)?;
-    Ok(Ok(Outcome::Done))
+    state.replace(id.key(), &row)
 }

@@ -416,11 +416,7 @@ impl<'a> State<'a> {
             return self.put(key, record);
         }
         self.delete(key);
-        let visibility = keys::visibility(repository);
-        if self.exists(&visibility)? {
-            self.delete(visibility);
-        }
-        Ok(())
+        super::visibility::forget_if_gone(self, repository)
     }
 
     /// How many indexes of a repository list a manifest.

@@ -171,6 +171,7 @@ pub(crate) enum AuditVerb {
     Revoke,
     RevokeOwn,
     AddRevocations,
+    AddCacheNotes,
 
     RemoveNode,
     DrainNode,

@@ -54,6 +54,9 @@ pub(crate) struct AuditRecord<'a> {
     /// For a change: where the access rule that allowed it was, and what it said.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) rule: Option<String>,
+    /// For a refusal or a failed login: the first 512 bytes of the reason that the client got.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) reason: Option<String>,
     /// What the request did or was meant to do, if the method and the path do not tell.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) operations: Vec<AuditOperation>,
@@ -186,7 +189,9 @@ impl AuditRecord<'_> {
 
     /// Whether the client has tried to log in.
     pub(super) fn is_login(&self) -> bool {
-        self.login.is_some() || self.path.starts_with("/token")
+        self.login.is_some()
+            || matches!(&*self.path, "/token" | "/login")
+            || (self.status == 401 && self.reason.is_some())
     }
 
     /// Whether the client has disconnected, or the node has failed. A change may still have taken effect.
@@ -261,8 +266,11 @@ impl Lines {
             self.text.push(b']');
             quotes += 2 + 2 * list.len();
         }
-        let has_rare_fields =
-            record.rule.is_some() || !record.operations.is_empty() || !record.effects.is_empty() || record.dry_run;
+        let has_rare_fields = record.rule.is_some()
+            || record.reason.is_some()
+            || !record.operations.is_empty()
+            || !record.effects.is_empty()
+            || record.dry_run;
         if has_rare_fields || needs_escapes(&self.text[start..], quotes) {
             self.text.truncate(start);
             let json = serde_json::to_string(record).expect("a record is always JSON");
@@ -322,6 +330,7 @@ mod tests {
         let operations = vec![AuditOperation::new(AuditVerb::DeleteTag, "team/app:v1")];
         for record in [
             AuditRecord { operations, omitted_operations: 1, ..AuditRecord::default() },
+            AuditRecord { reason: Some("a quota".to_owned()), ..AuditRecord::default() },
             AuditRecord { dry_run: true, ..AuditRecord::default() },
             AuditRecord { rule: Some("a rule".to_owned()), ..AuditRecord::default() },
         ] {

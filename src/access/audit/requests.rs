@@ -153,6 +153,7 @@ impl AuditRecord<'_> {
             ("PUT", ["account", "password"]) => unnamed(AuditVerb::ChangePassword),
             ("POST", ["account", "revoke"]) => unnamed(AuditVerb::RevokeOwn),
             ("POST", ["revocations"]) => unnamed(AuditVerb::Revoke),
+            ("PUT", ["cache-notes"]) => unnamed(AuditVerb::AddCacheNotes),
             ("PUT", ["revocations"]) => unnamed(AuditVerb::AddRevocations),
             ("GET", ["audit"]) => unnamed(AuditVerb::SearchAuditLog),
 

@@ -47,8 +47,8 @@ impl AuditScope {
             return None;
         }
 
-        // Only what is listed here gets through, so a new field is hidden. `groups`, `login` and `rule` are about accounts
-        // and rules of others.
+        // Only what is listed here gets through, so a new field is hidden. `groups`, `login`, `rule` and `reason` are
+        // about accounts and rules of others.
         let mut confined = AuditRecord {
             path: visible_path(&record, is_inside).into(),
             also: record.also.iter().filter(|name| self.has_image(name)).cloned().collect(),

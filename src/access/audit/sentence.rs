@@ -44,8 +44,12 @@ impl AuditRecord<'_> {
             401 if operations.iter().all(|it| it.verb == AuditVerb::LogIn) => format!("{who} failed to log in"),
             401 => format!("{who} was asked to log in to {to_do}"),
             403 => format!("{who} was not allowed to {to_do}"),
+            _ if self.reason.is_some() => format!("{who} failed to {to_do}"),
             status => format!("{who} failed to {to_do}: {}", failure(status)),
         };
+        if let Some(reason) = &self.reason {
+            sentence.push_str(&format!(": {}", escape::line(reason.trim_end_matches('.'))));
+        }
         sentence.push_str(&self.effects_text(&operations));
         if self.dry_run && self.status >= 400 {
             sentence.push_str(" (a dry run)");
@@ -273,6 +277,7 @@ fn wording(verb: AuditVerb) -> VerbWording {
         AuditVerb::ChangePassword => words("changed", "change", "their password"),
         AuditVerb::Revoke => words("revoked", "revoke", "the tokens and sessions of {}"),
         AuditVerb::RevokeOwn => words("revoked", "revoke", "all of their own tokens and sessions"),
+        AuditVerb::AddCacheNotes => words("added", "add", "notes about cached images"),
         AuditVerb::AddRevocations => words("added", "add", "a list of revocations"),
 
         AuditVerb::RemoveNode => words("removed", "remove", "the node {}"),

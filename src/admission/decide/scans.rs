@@ -101,8 +101,8 @@ impl ScanCheck<'_> {
 
     fn to_platform(&self, result: Option<&ScanResult>) -> Vec<ScanObjection> {
         let Some(result) = result else {
-            let text =
-                "it has not been scanned yet; try again in a moment, or see `flotilla scanner status`".to_owned();
+            let text = "it has not been scanned yet; try again in a moment, or wait with `flotilla scanner wait IMAGE`"
+                .to_owned();
             return vec![ScanObjection::new(ScanConsequence::Pending, "not scanned yet", text)];
         };
         let mut found = self.to_findings(&result.best);
@@ -160,7 +160,7 @@ impl ScanCheck<'_> {
 fn named(findings: &[&DatedFinding]) -> String {
     let mut names = Vec::from_iter(findings.iter().take(NAMED_MAX).map(ToString::to_string));
     if findings.len() > NAMED_MAX {
-        names.push(format!("{} more that `flotilla inspect --findings` lists", findings.len() - NAMED_MAX));
+        names.push(format!("{} more that `flotilla inspect IMAGE --findings` lists", findings.len() - NAMED_MAX));
     }
     names.join(", and ")
 }

@@ -60,6 +60,7 @@ fn subject(images: Vec<String>, is_template: bool) -> Subject {
     Subject {
         namespace: "prod".into(),
         is_template,
+        is_fixed: false,
         now_ms: 100_000,
         account: None,
         images: images.map(image).collect(),
@@ -159,29 +160,60 @@ fn pods_of_a_listed_account_stay_unpinned_unless_another_policy_pins_them() {
 }
 
 #[test]
-fn a_tag_without_a_proof_brings_its_requirements_but_not_its_denials() {
-    let is_allowed = |verb: &str| {
-        let rule = format!("- images: ['**:v*']\n  verb: {verb}\n");
-        let policies = policies(&[("mode: enforce\ndefault: approve\n".into(), vec![rule])]);
-        verdict(&policies, &subject(vec![format!("quay.io/app:v1@{}", digest('a'))], false)).0
-    };
-    assert_eq!(["{require: {signed: [release]}}", "deny"].map(is_allowed), [false, true]);
+fn a_tag_before_a_digest_brings_its_requirements_and_its_denials() {
+    for verb in ["{require: {signed: [release]}}", "deny"] {
+        for name in ["quay.io/app", "reg.example/app"] {
+            let pod = Subject::pod("prod", &format!("{name}:v1@{}", digest('a')), 0);
+            assert!(!with_rule("approve", &format!("{{images: ['**:v*'], verb: {verb}}}"), pod).0, "{verb}: {name}");
+        }
+    }
 }
 
 #[test]
-fn a_denied_tag_is_only_a_label_before_a_digest_that_may_run_without_it() {
-    let rule = |pattern: &str, verb: &str| format!("- images: ['{pattern}']\n  verb: {verb}\n");
-    let is_allowed = |default: &str, approved: &str| {
-        let rules = vec![rule(approved, "approve"), rule("**:v1", "deny")];
-        let policies = policies(&[(format!("mode: enforce\ndefault: {default}\n"), rules)]);
-        let image = format!(
-            "reg.example/app:v1@{}",
-            facts().tag(&"app".parse().unwrap(), &"v1".parse().unwrap()).unwrap().unwrap()
-        );
-        verdict(&policies, &subject(vec![image], false)).0
+fn exact_names_stand_for_each_other_but_localhost_only_shares_denials() {
+    let facts =
+        Two(ImageRules::parse(r#"{"registry_names":["a.example","b.example:5000","localhost:5000"]}"#).unwrap());
+    let is_allowed = |default: &str, pattern: &str, verb: &str, host: &str| {
+        let rule = format!("- {{images: ['{pattern}/**'], verb: {verb}}}\n");
+        let policies = policies(&[(format!("mode: enforce\ndefault: {default}\n"), vec![rule])]);
+        decide_pod(&facts, &policies, Subject::pod("prod", &format!("{host}/app:v1"), 0)).unwrap().0.is_allowed()
     };
-    assert!(is_allowed("approve", "**:v*") && is_allowed("deny", "reg.example/**"));
-    assert!(!is_allowed("deny", "**:v*"));
+    for (pattern, host, is_approved, is_denied) in [
+        ("a.example", "b.example:5000", true, true),
+        ("b.example:5000", "A.example:443", true, true),
+        ("a.example", "b.example", false, false),
+        ("a.example", "localhost:5000", false, true),
+        ("localhost:5000", "a.example", false, true),
+        ("localhost:5000", "localhost:5000", true, true),
+    ] {
+        assert_eq!(is_allowed("deny", pattern, "approve", host), is_approved, "{pattern} {host}");
+        assert_eq!(is_allowed("approve", pattern, "deny", host), !is_denied, "{pattern} {host}");
+    }
+}
+
+#[test]
+fn a_checked_tag_that_has_stayed_unpinned_is_denied_unless_it_is_exempt() {
+    let reasons = |head: &str, requirement: &str, subject: Subject| {
+        let rule = format!("- {{images: ['**'], verb: {{require: {requirement}}}}}\n");
+        let policies =
+            policies(&[(format!("mode: enforce\ndefault: approve\ntemplates: enforce\n{head}"), vec![rule])]);
+        Vec::from_iter(verdict(&policies, &subject).1.into_iter().map(|(.., reason)| reason))
+    };
+    let pod = Subject { account: Some("db/cnpg".into()), ..Subject::pod("prod", "reg.example/app:v1", 0) };
+    let young = "{max_age: 1d}";
+    assert_eq!(reasons("", young, pod.clone()), [Reason::Unpinned]);
+    for (head, requirement, subject) in [
+        ("", "{exists: true}", pod.clone()),
+        ("pin: off\n", young, pod.clone()),
+        ("unpinned: [db/cnpg]\n", young, pod.clone()),
+        ("", young, Subject { is_template: true, ..pod.clone() }),
+        ("", young, Subject { is_fixed: true, ..pod.clone() }),
+    ] {
+        assert_eq!(reasons(head, requirement, subject), [], "{head} {requirement}");
+    }
+    let strict = "{digest: true, signed: [release]}";
+    assert!(matches!(reasons("", strict, pod).as_slice(), [Reason::Unsigned(..)]));
+    assert_eq!(reasons("", strict, Subject::pod("prod", "reg.example/app:typo", 0)), [Reason::NoSuchTag]);
 }
 
 fn images() -> impl Strategy<Value = Vec<String>> {
@@ -293,6 +325,8 @@ proptest! {
         let subject = subject(images, false);
         let objections = |policies: &[Policy], name: &str| {
             let found = decide(&facts(), policies, &subject).unwrap().findings.into_iter();
+            // Whether a tag is pinned depends on the enforced policies.
+            let found = found.filter(|one| !one.reason.is_lack_of_digest());
             BTreeSet::from_iter(found.filter(|one| one.policy == name).map(|one| (one.image, one.rule, one.reason)))
         };
         for policy in &all {

@@ -6,6 +6,7 @@ use flotilla_raft::{ReportedImage, WholeState as _};
 use flotilla_storage::StorageError;
 
 use super::RunningWorkloads;
+use crate::documents::teams::Paths;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::kubernetes::survey::Survey;
 use crate::registry::image::Platform;
@@ -21,6 +22,12 @@ impl Surveyed {
     /// Why what is known about it may be out of date.
     pub(crate) fn silence(&self) -> Option<String> {
         if let Self::Reporting(reporter) = self { reporter.silence() } else { None }
+    }
+
+    /// As [`Surveyed::silence`], without the name of the cluster if the client is only the owner of some paths.
+    pub(super) fn silence_within(&self, paths: Option<&Paths>) -> Option<String> {
+        let silence = self.silence()?;
+        Some(if paths.is_some() { "the report of a cluster is missing or old".to_owned() } else { silence })
     }
 }
 

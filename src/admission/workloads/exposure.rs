@@ -15,6 +15,7 @@ use super::{LISTED_MAX, REPORT_WITHIN, RunningWorkloads, unknown, within};
 use crate::documents::access::Permission;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
+use crate::documents::teams::Teams;
 use crate::http::error::{HttpError, blocking_http};
 use crate::kubernetes::Age;
 use crate::kubernetes::survey::{Survey, Usage};
@@ -132,14 +133,17 @@ impl ImageUsers {
 }
 
 impl RunningWorkloads {
-    /// What uses the manifests of a repository, if the client may audit. In other clusters, only names that end like its own count,
+    /// What uses the manifests of a repository, if the client may audit or owns it. In other clusters, only names that end like its own count,
     /// because all reports together are too large to look up for each page.
     pub(crate) async fn users(&self, view: &View, repository: &RepositoryName, is_urgent: bool) -> ImageUsers {
+        if view.client().confined_to(Permission::Audit).is_some_and(|teams| !teams.paths().contains(repository)) {
+            return ImageUsers::default();
+        }
         let end = repository.as_str().rsplit('/').next().unwrap_or_default().to_owned();
         self.users_among(view, is_urgent, move |entry| entry.image.contains(&end)).await
     }
 
-    /// What uses these manifests, under any name, if the client may audit.
+    /// What uses these manifests, under any name if the client may audit, and otherwise under the names of its teams.
     pub(crate) async fn users_of(&self, view: &View, digests: BTreeSet<Digest>) -> ImageUsers {
         let digests = Arc::new(digests);
         self.users_among(view, false, move |entry| entry.digest.is_none_or(|digest| digests.contains(&digest))).await
@@ -152,7 +156,9 @@ impl RunningWorkloads {
         is_wanted: impl Fn(&ReportedImage) -> bool + Clone + Send + 'static,
     ) -> ImageUsers {
         let mut found = ImageUsers::default();
-        if !view.client().may(Permission::Audit, None) {
+        let teams = view.client().confined_to(Permission::Audit);
+        let paths = teams.as_ref().map(Teams::paths);
+        if teams.is_some_and(|teams| teams.is_empty()) {
             return found;
         }
         let (limit, age) = if is_urgent { (PAGE_WITHIN, Age::Recent) } else { (5 * PAGE_WITHIN, Age::NewIfCheap) };
@@ -160,12 +166,15 @@ impl RunningWorkloads {
             match self.images_of(&cluster, limit, age, is_wanted.clone()).await {
                 Ok(images) => {
                     let users = found.users.get_or_insert_default();
-                    for (_, image) in images {
+                    for (repository, image) in images {
+                        if paths.as_ref().is_some_and(|paths| !repository.is_some_and(|name| paths.contains(&name))) {
+                            continue;
+                        }
                         let Some(digest) = image.digest else { continue };
                         users.entry(digest).or_default().extend(image.used_by);
                         found.namespaces.entry(digest).or_default().extend(image.namespaces);
                     }
-                    found.failure = found.failure.or(cluster.silence());
+                    found.failure = found.failure.or(cluster.silence_within(paths.as_ref()));
                 }
                 Err(error) => found.failure = Some(error.message()),
             }
@@ -312,9 +321,9 @@ fn in_use(
         let image = ImageReference::parse(text).ok();
         let repository = image.as_ref().and_then(|image| rules.repository_of(&image.registry, &image.repository));
         let mut named = image.as_ref().and_then(|image| image.digest);
-        // Without `registry_names`, any host may be this registry.
+        // While this registry has no name, any host may be this registry.
         let likely = match (&repository, &image) {
-            (None, Some(image)) if usage.digests.is_empty() && !rules.has_names() => Some(image.repository.clone()),
+            (None, Some(image)) if usage.digests.is_empty() && rules.names.is_empty() => Some(image.repository.clone()),
             _ => repository.clone(),
         };
         if let (None, Some(repository), Some(tag)) = (named, &likely, image.and_then(|image| image.tag)) {

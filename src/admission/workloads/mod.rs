@@ -25,6 +25,7 @@ use crate::cache::Fetcher;
 use crate::documents::Document;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::policy::Policy;
+use crate::documents::teams::Paths;
 use crate::http::error::{Code, HttpError};
 use crate::kubernetes::survey::{Survey, Usage, WebhookReach};
 use crate::kubernetes::{Age, Kubernetes};
@@ -129,7 +130,7 @@ impl RunningWorkloads {
                     return Ok(());
                 }
             }
-            this.images(&[], None).await.map(drop)
+            this.images(&[], None, None).await.map(drop)
         });
     }
 
@@ -184,11 +185,16 @@ impl RunningWorkloads {
     }
 
     /// Lists the images of all clusters, or `only` of one that reports. Machines pull those of the `mirrored` registries from here,
-    /// besides those that the chart has set up.
+    /// besides those that the chart has set up. With `paths`, only the images of those repositories are listed.
     ///
     /// # Errors
     /// [`RunningWorkloads::survey`] fails, or no decision is possible.
-    pub(crate) async fn images(&self, mirrored: &[String], only: Option<&str>) -> Result<RunningImages, HttpError> {
+    pub(crate) async fn images(
+        &self,
+        mirrored: &[String],
+        only: Option<&str>,
+        paths: Option<&Paths>,
+    ) -> Result<RunningImages, HttpError> {
         let mut report = RunningImages { revision: self.consensus.applied_index(), ..RunningImages::default() };
         let mut left_out = Vec::new();
         let mut has_webhooks = false;
@@ -201,9 +207,19 @@ impl RunningWorkloads {
             }
             let (mut survey, platforms) =
                 futures::try_join!(self.survey_of(&cluster, REPORT_WITHIN), self.platforms_of(&cluster))?;
+            if let Some(paths) = paths {
+                let rules = self.admission.image_rules().await?;
+                let is_inside = |text: &String, _: &mut Usage| {
+                    let image = ImageReference::parse(text).ok();
+                    let repository = image.and_then(|image| rules.repository_of(&image.registry, &image.repository));
+                    repository.is_some_and(|repository| paths.contains(&repository))
+                };
+                survey.images.retain(is_inside);
+                survey.debuggers.retain(is_inside);
+            }
             survey.mirrored.extend(mirrored.iter().cloned());
             has_webhooks |= survey.webhook != WebhookReach::None;
-            report.warnings.extend(cluster.silence());
+            report.warnings.extend(cluster.silence_within(paths));
             self.add_images(&mut report, &survey, &platforms).await?;
         }
         if !left_out.is_empty() {
@@ -212,7 +228,7 @@ impl RunningWorkloads {
                 left_out.join(", ")
             ));
         }
-        if only.is_some() {
+        if only.is_some() || paths.is_some() {
             return Ok(report);
         }
 

@@ -77,7 +77,7 @@ impl RunningWorkloads {
             digest: image.digest.or(tagged.flatten().map(|record| record.digest)),
             is_blocked: matches!(lack, Some(Lack::Block)),
             lack: lack.map(|lack| lack.describe(platforms)),
-            is_pulled_here: rules.is_own(&image.registry) || (is_cached && mirrored.contains(&image.registry)),
+            is_pulled_here: rules.names.contains(&image.registry) || (is_cached && mirrored.contains(&image.registry)),
             repository: Some(repository),
             is_cached,
         })

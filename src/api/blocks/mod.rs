@@ -138,7 +138,7 @@ impl<'a> Planner<'a> {
         let mut is_own = own.is_some();
         if let BlockTarget::Image(image) = &asked.target {
             repository = repository.or_else(|| rules.repository_of(&image.registry, &image.repository));
-            is_own |= rules.is_own(&image.registry);
+            is_own |= rules.names.contains(&image.registry);
         }
         let is_cached = repository.as_ref().map_or(Ok(false), |repository| node.fetcher.is_cached(repository))?;
         Ok(Self { node, registry, rules, asked, repository, is_own, is_cached })

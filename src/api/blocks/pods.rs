@@ -193,7 +193,7 @@ impl BlockPlan {
             _ => gaps.push("new pods in clusters and namespaces without the webhooks".to_owned()),
         }
         if is_cached && !matches!(cluster, KubernetesState::Listed(survey) if survey.has_no_fallback) {
-            gaps.push("worker nodes that ask the upstream after a refusal here, unless `flotilla node-setup` runs with --no-fallback".to_owned());
+            gaps.push("pulls by digest on worker nodes, which then ask the upstream, unless `flotilla node-setup` runs with --no-fallback".to_owned());
         }
         self.gaps.splice(..0, gaps);
     }

@@ -8,9 +8,9 @@ use actix_web::http::StatusCode;
 use flotilla_raft::{ManifestRecord, Refusal, Tag};
 use flotilla_storage::Digest;
 
-use crate::admission::preview::PlannedImage;
+use crate::admission::explain::{AskedPod, PlannedImage};
 use crate::api::documents::refused;
-use crate::api::image_names::{NamedImage, denied};
+use crate::api::image_names::NamedImage;
 use crate::documents::access::Permission;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::header;
@@ -38,12 +38,9 @@ pub(super) struct PromotionRoute {
 impl PromotionRoute {
     pub(super) async fn of(node: &Node, request: &HttpRequest, source: &str, target: &str) -> Result<Self, HttpError> {
         let source = NamedImage::of(node, request, source).await?;
-        let target = NamedImage::of(node, request, target).await?;
+        let target = NamedImage::needing(Permission::Push, node, request, target).await?;
         let view = View::of(request)?;
         let path = &target.name.path;
-        if !view.client().may(Permission::Push, Some(target.repository.name())) {
-            return Err(denied(&view, "push", path));
-        }
         if target.has_unknown_host
             && let Some(advice) = name::without_registry(path)
         {
@@ -240,23 +237,38 @@ impl PromotionPlan {
         namespaces: &[String],
         warnings: &mut Vec<String>,
     ) -> Result<(), HttpError> {
-        let PromotionRoute { source, target, tag, .. } = &self.route;
+        let PromotionRoute { source, target, tag, view } = &self.route;
         for namespace in namespaces {
             if let Some(omission) = self.omissions.first() {
                 let message =
                     format!("{omission}. They would be left out, so admission cannot be checked: delete them");
                 return Err(HttpError::conflict(message));
             }
-            let source = source.repository.name().clone();
-            let target = target.name().clone();
-            let tag = tag.clone();
-            let planned = PlannedImage { source, target, tag, digest: self.digest, time_ms: node.consensus.now_ms() };
+            let planned = PlannedImage {
+                source: source.repository.name().clone(),
+                target: target.name().clone(),
+                tag: tag.clone(),
+                digest: self.digest,
+                time_ms: node.consensus.now_ms(),
+            };
+            let pod = AskedPod { planned: Some(planned), ..AskedPod::in_namespace(namespace) };
+            // With the digest, because a policy may only want pods to name that.
+            let ending = format!(":{tag}@{}", self.digest);
             let host = header(request, "host").unwrap_or("localhost");
-            if let Some(refusal) = node.admission.refusal_of_planned(planned, namespace, host).await? {
-                return Err(forbidden(format!("{} could not run in the namespace {namespace}: {refusal}", self.route)));
+            let found = node.admission.explain_stored(view, (target.name(), &ending), host, pod).await?;
+            let verdict = format!("{} {}", self.route, found.verdict(namespace));
+            if !found.allowed {
+                let reason = found.first_finding().map(|(_, finding)| format!(" In detail: {}.", finding.reason));
+                return Err(forbidden(format!(
+                    "{verdict}{} {}",
+                    reason.unwrap_or_default(),
+                    found.coverage(namespace)
+                )));
             }
-            if !node.admission.policies().await?.iter().any(|policy| policy.selects(namespace)) {
+            if found.policies.is_empty() {
                 warnings.push(format!("no policy applies to the namespace {namespace}"));
+            } else if found.first_finding().is_some() {
+                warnings.push(format!("{verdict} {}", found.coverage(namespace)));
             }
         }
         Ok(())

@@ -34,6 +34,9 @@ pub(crate) struct RemoteError {
     /// Whether it concerns the whole registry, although waiting does not help.
     #[serde(default)]
     pub(super) is_of_registry: bool,
+    /// Whether this registry keeps the image from its clients, because of a block or a cooldown.
+    #[serde(default)]
+    pub(super) is_withheld: bool,
     /// The status that the registry sent.
     #[serde(skip)]
     pub(super) answered: Option<u16>,
@@ -50,6 +53,16 @@ impl RemoteError {
 
     pub(crate) fn new(status: impl Into<u16>, message: impl Into<String>) -> Self {
         Self { status: status.into(), message: message.into(), ..Self::default() }
+    }
+
+    /// 403 for an image that is blocked or in its cooldown.
+    pub(crate) fn withheld(message: impl Into<String>) -> Self {
+        Self { is_withheld: true, ..Self::new(StatusCode::FORBIDDEN, message) }
+    }
+
+    /// Whether this error is [`Self::withheld`].
+    pub(crate) fn is_withheld(&self) -> bool {
+        self.is_withheld
     }
 
     /// 502: the registry sent something that cannot be used.
@@ -139,9 +152,10 @@ impl From<StorageError> for RemoteError {
 
 impl From<RemoteError> for HttpError {
     fn from(problem: RemoteError) -> Self {
-        let RemoteError { status, message, retry_after, .. } = problem;
+        let RemoteError { status, message, retry_after, is_withheld, .. } = problem;
         let retry_after = retry_after.and_then(|value| HeaderValue::try_from(value).ok());
         let error = match status {
+            403 if is_withheld => Self::withheld(message),
             403 => Self::new(StatusCode::FORBIDDEN, Code::Denied, message),
             404 => Self::not_found(Code::ManifestUnknown, message),
             429 => Self::new(StatusCode::TOO_MANY_REQUESTS, Code::TooManyRequests, message),

@@ -41,6 +41,17 @@ impl RemoteClient {
         Ok(false)
     }
 
+    /// Reads a path outside the Distribution API. The credentials are those for `image`.
+    pub(crate) async fn get_json<T: DeserializeOwned>(
+        &self,
+        upstream: &Upstream,
+        path: &str,
+        image: &str,
+    ) -> Result<T, RemoteError> {
+        let body = read(self.get_outside(upstream, path, Some(image)).await?, upstream, PAGE_BYTES).await?;
+        serde_json::from_slice(&body).map_err(|error| RemoteError::invalid(format!("{path} is damaged: {error}")))
+    }
+
     /// Reads a page at a path below `/api/v2.0/`. The credentials are those for `image`.
     pub(crate) async fn harbor_page<T: DeserializeOwned>(
         &self,

@@ -220,6 +220,8 @@ impl Export {
         let needed: Vec<_> = listing.blobs.iter().filter(|(digest, (_, size))| is_needed((**digest, *size))).collect();
         let needed_bytes = needed.iter().map(|(_, (_, size))| size).sum();
         let Some(lost_blobs) = blobs::copy(&self.node, archive, needed, needed_bytes).await? else { return Ok(None) };
+        let notes = super::cache_notes::export(&self.node, archive, &listing.manifests, self.everything).await?;
+        listing.manifests.extend(notes);
         if self.everything {
             let entry = self.put_all_documents(archive, listing.revision, &roles).await?;
             listing.manifests.extend(entry);
@@ -373,6 +375,7 @@ impl Export {
         if lost > 0 {
             complain(format_args!("{} could not be read, so some images are incomplete", counted(lost, "blob")));
         }
+        // The chart's job relies on this status: it does not retry such an export.
         Ok(success_if_complete(!is_stale && lost == 0))
     }
 }

@@ -144,6 +144,10 @@ impl Import {
         let (registry, indexes) = self.present(provider).await?;
         if let Provider::Registry(other) = provider {
             images.extend(self.list_other(other, &source.missing, &registry, indexes).await?);
+            if let Some((first, _)) = images.first() {
+                let notes = other.cache_notes(&first.repository).await?;
+                source.cache_notes = super::cache_notes::for_import(notes, images, false);
+            }
         }
         if self.everything && !documents.has_all() && source.annotation(EVERYTHING).is_none() {
             complain(format_args!("{provider} has no users, access rules, policies or settings"));
@@ -165,6 +169,9 @@ impl Import {
     /// Imports into a registry that goes on as usual. The documents come last, because they may end this login.
     async fn add(&self, plan: ImportPlan, registry: &Present) -> anyhow::Result<Changed> {
         let ImportPlan { source, images, documents, .. } = plan;
+        if !self.dry_run {
+            super::cache_notes::import(&self.node, &source.cache_notes).await?;
+        }
         self.apply_blocks_of(&source, &documents, &images).await?;
         let progress = ProgressBar::start("imported", Amount::Images(images.len() as u64));
         let mut images = self.copy_all(&source, registry, images, &progress).await;

@@ -80,6 +80,9 @@ pub(super) const ENDED: &str = "flotilla.ended";
 /// The annotation of an entry with documents: the roles of the `follow` documents, in JSON.
 pub(super) const ROLES: &str = "flotilla.follow-roles";
 
+/// The annotation of the entry whose blob has the notes of the cache, in JSON.
+pub(super) const CACHE_NOTES: &str = "flotilla.cache-notes";
+
 /// The annotation of a manifest that came from an upstream: `true`, or [`UNKNOWN`].
 pub(super) const FETCHED: &str = "flotilla.fetched";
 
@@ -92,7 +95,7 @@ pub(super) const DOCUMENTS: &str = "application/yaml";
 /// The media type of the blocks of an archive's images. Releases that would serve these images refuse to import it.
 pub(super) const BLOCKS: &str = "application/vnd.flotilla.blocks+yaml";
 
-/// The media type of the blobs of images that the archive only lists.
+/// The media type of the cache's notes, and of the blobs of images that the archive only lists.
 pub(super) const BLOB: &str = "application/octet-stream";
 
 /// The media type of an image index.

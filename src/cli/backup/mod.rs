@@ -3,6 +3,7 @@
 //! An archive is an OCI image layout. Its `index.json` names every tag and manifest as `repository:tag` and
 //! `repository@digest`. `exports/` has one such index for each export, and `index.json` is a copy of the last one.
 
+mod cache_notes;
 mod catalog;
 mod ended;
 mod export;

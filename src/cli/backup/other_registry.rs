@@ -12,7 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use flotilla_raft::rules::glob;
-use flotilla_raft::{RepositoryName, Tag};
+use flotilla_raft::{CacheNotes, RepositoryName, Tag};
 use flotilla_storage::Digest;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, stream};
@@ -106,6 +106,15 @@ impl OtherRegistry {
             was_reached: AtomicBool::new(false),
             referrers_limit: OnceLock::new(),
         })
+    }
+
+    /// If it is a Flotilla, which of its cached repositories are private. The credentials are those for `repository`.
+    pub(super) async fn cache_notes(&self, repository: &RepositoryName) -> anyhow::Result<CacheNotes> {
+        let page = async |path: &str| match self.client.get_json(&self.upstream, path, repository.as_str()).await {
+            Err(error) if error.is_temporary() => Err(error.into()),
+            page => Ok(page.ok()),
+        };
+        super::cache_notes::all_pages(page).await.context("cannot tell whether the source has private cached images")
     }
 
     /// What the repositories that match a glob contain. `indexes` are known already, and are not read again.

@@ -70,7 +70,7 @@ pub(super) struct NodeSetup {
     #[arg(long = "node-ca", alias = "ca", value_name = "FILE")]
     ca: Option<PathBuf>,
 
-    /// Never ask a mirrored registry itself. Blocked images then stay out, but nothing can be pulled while no node answers
+    /// Never ask a mirrored registry itself. Blocks then also stop pulls by digest, but nothing can be pulled while no node answers
     #[arg(long)]
     no_fallback: bool,
 

@@ -4,13 +4,10 @@ use std::collections::BTreeSet;
 
 use reqwest::Method;
 
-use crate::admission::explain::{
-    DemandExplanation, Effect, Explanation, FindingExplanation, PolicyExplanation, SignatureExplanation,
-};
+use crate::admission::explain::{DemandExplanation, Explanation, SignatureExplanation};
 use crate::cli::api::Query;
 use crate::cli::image_names;
 use crate::documents::image_reference::without_scheme;
-use crate::documents::policy::Mode;
 use crate::values::escape;
 use crate::values::name::looks_like_host;
 
@@ -18,7 +15,9 @@ const OTHER_HOST: &str = "no image here has this name. If it should, add its hos
 
 /// Print whether an image may run in a namespace, and what each policy says about it
 ///
-/// Example: `flotilla policy explain nginx:1.29 --namespace prod-shop`
+/// You can ask about the images that you may pull. Others need the permission audit.
+///
+/// Example: `flotilla policy explain registry.example.com/shop/cart:1.5.0 --namespace prod-shop`
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Explain {
     /// The image, written as in a pod
@@ -57,13 +56,15 @@ impl Explain {
 
     fn lines(&self, explanation: &Explanation) -> Vec<String> {
         let Explanation { reference, digest, runs_as, policies, .. } = explanation;
-        let mut lines = vec![self.verdict(explanation)];
+        let mut lines = vec![format!("{} {}", escape::line(&self.image), explanation.verdict(&self.namespace))];
         if let Some(name) = reference {
             lines.push(format!("  full name: {name}"));
             lines.push(match (digest, &explanation.repository) {
                 (Some(digest), None) if !explanation.demands.is_empty() => format!("  digest: {digest}; {OTHER_HOST}"),
                 (Some(digest), _) => format!("  digest: {digest}"),
-                (None, Some(repository)) => format!("  digest: unknown; the repository {repository} has no such tag"),
+                (None, Some(repository)) => {
+                    format!("  digest: unknown; this tag is not stored in the repository {repository}")
+                }
                 (None, None) => format!("  digest: unknown; {OTHER_HOST}"),
             });
         }
@@ -83,7 +84,7 @@ impl Explain {
             lines.push(format!("  no policy applies to namespace {}", self.namespace));
         }
         for policy in policies {
-            lines.push(format!("policy {} ({}, revision {})", policy.name, mode(policy), policy.revision));
+            lines.push(format!("policy {} ({}, revision {})", policy.name, policy.mode, policy.revision));
             for rule in policy.rules.iter().filter(|rule| rule.matches) {
                 lines.push(format!("  {}: {} applies", rule.verb, rule.name));
             }
@@ -116,63 +117,4 @@ impl Explain {
         }
         lines
     }
-
-    /// Whether the image may run, with the first objection if there is one.
-    fn verdict(&self, explanation: &Explanation) -> String {
-        let image = escape::line(&self.image);
-        let namespace = &self.namespace;
-        if let Some(refusal) = &explanation.refusal {
-            return format!("{image} may not run in namespace {namespace}: no decision is possible, because {refusal}");
-        }
-        if let Some(invalid) = &explanation.invalid {
-            return format!("{image} is not a valid image: {invalid}");
-        }
-        if let Some(blocked) = &explanation.blocked {
-            return format!("{image} may not run in any namespace: {blocked}.");
-        }
-        let objecting = |denies: bool| {
-            let found =
-                explanation.policies.iter().flat_map(|policy| policy.findings.iter().map(move |one| (policy, one)));
-            let found = found.filter(|(_, finding)| (finding.effect == Effect::Deny) == denies);
-            // A rule that objects says more than the lack of one that approves.
-            found.min_by_key(|(policy, finding)| (policy.mode == Mode::Enforce, finding.rule.is_none()))
-        };
-        match (explanation.allowed, objecting(!explanation.allowed)) {
-            (true, None) => format!("{image} may run in namespace {namespace}."),
-            (true, Some((policy, finding))) if policy.mode == Mode::Enforce => {
-                format!(
-                    "{image} may run in namespace {namespace}. Policy {} warns: {}.",
-                    policy.name,
-                    objection(finding)
-                )
-            }
-            (true, Some((policy, finding))) => format!(
-                "{image} may run, but only because policy {} is in {} mode. Enforced, it would be denied: {}.",
-                policy.name,
-                mode(policy),
-                objection(finding)
-            ),
-            (false, Some((policy, finding))) => {
-                format!(
-                    "{image} may not run in namespace {namespace}. Policy {} denies it: {}.",
-                    policy.name,
-                    objection(finding)
-                )
-            }
-            (false, None) => format!("{image} may not run in namespace {namespace}."),
-        }
-    }
-}
-
-/// A finding in a few words, with its rule.
-fn objection(FindingExplanation { rule, summary, .. }: &FindingExplanation) -> String {
-    match rule {
-        Some(rule) if summary == "denied" => format!("rule {rule} forbids it"),
-        Some(rule) => format!("{summary} (rule {rule})"),
-        None => summary.clone(),
-    }
-}
-
-fn mode(policy: &PolicyExplanation) -> String {
-    format!("{:?}", policy.mode).to_lowercase()
 }

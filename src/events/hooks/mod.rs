@@ -192,7 +192,7 @@ impl Hooks {
             notes.push("the test ignores `repositories` and `tags`".to_owned());
         }
         notes.extend(filters::mismatch(hook, state, &self.documents)?);
-        let has_no_name = self.documents.settings(state).is_ok_and(|settings| settings.registry_names.is_empty());
+        let has_no_name = self.documents.registry_names(state)?.is_empty();
         if has_no_name && hook.registry.is_none() && hook.format != HookFormat::Slack {
             notes.push(format!(
                 "events name images by the address of a node, such as {registry_name}. If the receiver knows them by \
@@ -202,19 +202,19 @@ impl Hooks {
         Ok(notes)
     }
 
-    /// Describes this registry for a hook. The registry's name comes from the hook, or else from the settings, or else
+    /// Describes this registry for a hook. The registry's name comes from the hook, or else from its own names, or else
     /// from the URL of this node.
     async fn event_source(&self, hook: &Hook) -> anyhow::Result<EventSource> {
         let hooks = self.clone();
         let name_in_hook = hook.registry.clone();
         let read = move || {
             let state = hooks.consensus.registry();
-            let name_in_settings = || hooks.documents.settings(state).ok()?.registry_names.first().cloned();
+            let own_name = hooks.documents.registry_names(state)?.all().next().map(str::to_owned);
             let name_in_url = || {
                 let without_scheme = hooks.config.advertise_url.rsplit("://").next().unwrap_or_default();
                 without_scheme.trim_end_matches('/').to_owned()
             };
-            let registry = name_in_hook.or_else(name_in_settings).unwrap_or_else(name_in_url);
+            let registry = name_in_hook.or(own_name).unwrap_or_else(name_in_url);
             let cluster = state.cluster_id()?.context("the cluster has no id")?;
             Ok(EventSource { cluster, registry })
         };

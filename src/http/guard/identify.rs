@@ -118,18 +118,12 @@ impl Guard {
             return Ok(PermittedClient { client, reason: Some(Reason::Owner) });
         }
 
-        let what = match repository {
-            Some(repository) => format!("{needed} {repository}"),
-            None => format!("do this: it needs the permission {needed}"),
-        };
         if client.is_anonymous() || !client.has_scope(needed, repository) {
             let reason = client.has_token().then_some("insufficient_scope");
-            let message = if !client.is_anonymous() {
-                "the access token is not valid for this; log in again".to_owned()
-            } else if repository.is_none() {
-                format!("log in first: this needs the permission {needed}")
-            } else {
-                format!("anonymous clients may not {what}; log in")
+            let message = match repository {
+                _ if !client.is_anonymous() => "the access token is not valid for this; log in again".to_owned(),
+                None => format!("log in first: this needs the permission {needed}"),
+                Some(repository) => format!("anonymous clients may not {needed} {repository}; log in"),
             };
             return Err(with_challenge(HttpError::unauthorized(message), reason));
         }
@@ -145,11 +139,9 @@ impl Guard {
             && *request.method() == Method::HEAD
             && matches!(route, Route::Blob(..) | Route::Manifest(..))
         {
-            return Err(HttpError::not_found(Code::Denied, format!("{} may not {what}", client.name())));
+            return Err(HttpError::not_found(Code::Denied, client.refusal(needed, repository)));
         }
-        let hint = client.refusal_hint(needed, repository);
-        let message = format!("{} may not {what}{hint}; {}", client.name(), client.way_out(needed, repository));
-        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
+        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, client.refusal(needed, repository)))
     }
 
     /// Tells the error page for an unknown address who is looking at it, so that it has the usual navigation. This checks

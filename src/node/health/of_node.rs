@@ -179,7 +179,7 @@ fn admission(node: &Node) -> Option<Problem> {
         ProblemKind::PodsUnchecked,
         &node.config.name,
         message,
-        "Let the node catch up, or restore the quorum",
+        "Let the node catch up, or the restore continue",
     ))
 }
 

@@ -99,7 +99,9 @@ pub(super) fn refusal(step: &ActionStep<'_>, error: HttpError) -> Result<HttpRes
             p { "Nothing was changed." }
             div.row { a.button href=(step.origin()) { "Go back" } }
         };
-        return page(step, step.kind.title(), status, &content);
+        let mut response = page(step, step.kind.title(), status, &content)?;
+        error.note_in(&mut response);
+        return Ok(response);
     }
     let again = if step.kind.has_inputs() { step.form().with("review", 1) } else { step.form() };
     let content = html! {

@@ -4,25 +4,31 @@ use actix_web::HttpRequest;
 use maud::{Markup, html};
 
 use super::{parameter, sentence, with_full_stop};
-use crate::admission::explain::{Explanation, explained};
+use crate::admission::explain::{AskedPod, coverage};
 use crate::api::access::{ExplainedAccess, explain};
-use crate::documents::policy::Mode;
 use crate::http::error::HttpError;
 use crate::node::Node;
-use crate::pages::addresses::host;
 use crate::pages::audit::with_rule_numbers;
-use crate::pages::ui::{self, Tone, capitalized};
+use crate::pages::ui::{self, Tone};
+use crate::pages::verdict;
+use crate::registry::view::View;
 
 const PERMISSIONS: [&str; 8] = ["pull", "push", "manage", "follow", "follow-accounts", "report", "audit", "admin"];
 
-/// The form about an image, with the answer if the request has `image`.
+/// The form about an image, with the answer if the request has `image`. With only `namespace`, it names the policies for that.
 pub(super) async fn of_image(node: &Node, request: &HttpRequest) -> Result<Markup, HttpError> {
     let image = parameter(request, "image");
     let namespace = parameter(request, "namespace").unwrap_or_else(|| "default".to_owned());
     let answer = match &image {
         Some(image) => {
-            let explanation = explained(&node.admission, namespace.clone(), image.clone(), None).await?;
-            image_answer(&explanation, &host(request).await?)
+            let explanation =
+                node.admission.explain(&View::of(request)?, image, AskedPod::in_namespace(&namespace)).await?;
+            verdict::in_full(&explanation, &namespace)
+        }
+        None if parameter(request, "namespace").is_some() => {
+            let policies = node.admission.policies().await?;
+            let selected = policies.iter().filter(|policy| policy.selects(&namespace));
+            html! { p { (coverage(&namespace, selected.map(|policy| (policy.name.as_str(), policy.mode)))) } }
         }
         None => html! {},
     };
@@ -30,7 +36,7 @@ pub(super) async fn of_image(node: &Node, request: &HttpRequest) -> Result<Marku
         form.filters.check method="get" action="/ui/rules" {
             label.long {
                 "Image"
-                input name="image" value=[&image] placeholder="registry.example.com/team/app:v1" autocapitalize="none" required;
+                input name="image" value=[&image] placeholder="registry.example.com/team/app:v1" autocapitalize="none";
             }
             label { "Namespace" input name="namespace" value=(namespace) autocapitalize="none"; }
             button { "Check" }
@@ -81,69 +87,4 @@ fn client_answer(access: &ExplainedAccess, is_partial: bool) -> Markup {
         (Tone::Good, "Yes".to_owned())
     };
     ui::note(tone, format!("{verdict}: {}", with_full_stop(&with_rule_numbers(&access.reason))))
-}
-
-/// `host` is the name of this registry.
-fn image_answer(explanation: &Explanation, host: &str) -> Markup {
-    if let Some(reason) = &explanation.invalid {
-        return ui::note(Tone::Bad, format!("This is not the name of an image: {reason}."));
-    }
-    let is_local = explanation.reference.as_ref().is_some_and(|name| name.split('/').next() == Some(host));
-    let has_findings = explanation.policies.iter().any(|policy| !policy.findings.is_empty());
-    let is_enforced =
-        explanation.policies.iter().all(|policy| policy.mode == Mode::Enforce || policy.findings.is_empty());
-    let (tone, verdict) = match (explanation.allowed, has_findings) {
-        (true, true) if is_enforced => (Tone::Warning, "may run, with a warning"),
-        (true, true) => (Tone::Warning, "may run, but only because a policy does not enforce its rules"),
-        (true, false) => (Tone::Good, "may run"),
-        (false, _) => (Tone::Bad, "may not run"),
-    };
-    let reasons = reasons(explanation);
-    let content = html! {
-        p {
-            @if explanation.allowed { "Yes, " } @else { "No, " }
-            code { (explanation.reference.as_deref().unwrap_or("it")) } " " (verdict) "."
-            @if is_local && explanation.digest.is_none() {
-                " But this registry has no such image, or " code { "registry_names" } " in the settings lacks its host."
-            }
-            @if explanation.policies.is_empty() { " No policy covers this namespace." }
-            @if let Some(reason) = &explanation.refusal { " " (sentence(reason)) }
-            @if explanation.stale { " There is no quorum, so this may be out of date." }
-        }
-        @if !reasons.is_empty() { ul { @for reason in &reasons { li { (with_full_stop(reason)) } } } }
-    };
-    ui::notice(tone, &content)
-}
-
-fn reasons(explanation: &Explanation) -> Vec<String> {
-    let mut reasons = Vec::from_iter(explanation.blocked.as_deref().map(capitalized));
-    let mut matching = Vec::new();
-    for policy in &explanation.policies {
-        for finding in &policy.findings {
-            reasons.push(format!("{} (policy {})", capitalized(&finding.reason), policy.name));
-        }
-        for rule in policy.rules.iter().filter(|rule| rule.matches) {
-            matching.push(format!("{} ({} by policy {})", rule.name, rule.verb, policy.name));
-        }
-    }
-    if !matching.is_empty() {
-        reasons.push(format!("Matching rules: {}", matching.join(", ")));
-    }
-    reasons.extend(explanation.exceptions.iter().map(|name| format!("Exception: {name}")));
-    reasons.extend(explanation.ended_exceptions.iter().map(|name| format!("An exception has ended: {name}")));
-    for demand in &explanation.demands {
-        for signature in &demand.signatures {
-            let summary = capitalized(&signature.summary);
-            reasons.push(match &signature.objection {
-                Some(reason) => format!("{summary}: no {}, because {reason}", demand.demand),
-                None => format!("{summary}: it counts"),
-            });
-        }
-    }
-    if explanation.allowed
-        && let Some(image) = &explanation.runs_as
-    {
-        reasons.push(format!("It runs as {image}"));
-    }
-    reasons
 }

@@ -36,7 +36,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let clusters = node.maintenance.reporters().all().await?;
     let only = parameter(&request, "cluster");
     let knows_cluster = node.workloads.is_connected() || !clusters.is_empty();
-    let found = match node.workloads.images(&[], only.as_deref()).await {
+    let found = match node.workloads.images(&[], only.as_deref(), None).await {
         Ok(found) => images(&found, &client),
         Err(error) if knows_cluster => ui::note(Tone::Warning, sentence(&error.message())),
         Err(error) => {

@@ -2,18 +2,20 @@
 
 use std::time::UNIX_EPOCH;
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 use maud::{Markup, html};
 use serde_json::Value;
 
 use super::reports::{self, unverified};
 use super::{ImagePage, chart, first_of, folded_commands};
-use crate::admission::explain::{Explanation, explained};
+use crate::admission::explain::{AskedPod, Explanation};
 use crate::documents::access::Permission;
-use crate::documents::policy::Mode;
 use crate::http::error::HttpError;
-use crate::pages::addresses::in_query;
-use crate::pages::ui::{self, ago, ago_at, capitalized, limited};
+use crate::http::request::query;
+use crate::pages::addresses::{host, in_query, of_image, of_repository};
+use crate::pages::ui::{self, Tone, ago, ago_at, capitalized, limited};
+use crate::pages::verdict;
+use crate::registry::view::View;
 use crate::trust::inspection::{Assurance, Fact, Topic};
 
 /// The topics of the facts about where an image comes from.
@@ -117,41 +119,52 @@ fn built_ms(config: &Value) -> Option<u64> {
     Some(time.as_millis() as u64).filter(|built_ms| *built_ms > 0)
 }
 
-/// Whether the image may run in the namespaces that use it; `None` if the client may not know.
+/// Whether the image may run in the namespaces that use it, and a form for any other; `None` if the client may not know.
 async fn admission(page: &ImagePage<'_>) -> Result<Option<Markup>, HttpError> {
-    if !page.is_container() || !page.named.client.may(Permission::Audit, None) {
+    let named = page.named;
+    if !page.is_container() || named.client.is_stranger() {
         return Ok(None);
     }
     let namespaces = &page.namespaces[..page.namespaces.len().min(NAMESPACES_MAX)];
-    let admission = &page.named.node.admission;
-    let asked =
-        namespaces.iter().map(|namespace| explained(admission, namespace.clone(), page.full_name.clone(), None));
-    let explanations = try_join_all(asked).await?;
-    let address = format!("/ui/rules?image={}", in_query(&page.full_name));
+    let explanations = join_all(namespaces.iter().map(|namespace| explain(page, namespace))).await;
+    let wanted = query(named.request, "namespace").map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
+    let answer = match &wanted {
+        Some(namespace) => Some(match explain(page, namespace).await {
+            Ok(explanation) => verdict::in_full(&explanation, namespace),
+            Err(error) => ui::note(Tone::Bad, format!("{}.", capitalized(&error.message()))),
+        }),
+        None => None,
+    };
+    let address = of_image(named.repository, named.reference);
     Ok(Some(html! {
         @for (namespace, explanation) in namespaces.iter().zip(&explanations) {
-            p {
-                (verdict(explanation, namespace)) " "
-                a href={ (address) "&namespace=" (in_query(namespace)) } { "Explain" }
+            @if let Ok(explanation) = explanation {
+                p {
+                    "It " (explanation.verdict(namespace)) " "
+                    a href={ (address) "&namespace=" (in_query(namespace)) } { "Explain" }
+                }
             }
         }
-        @if namespaces.is_empty() { a href=(address) { "Check whether it may run" } }
         (first_of(NAMESPACES_MAX, page.namespaces.len()))
+        form.filters method="get" action=(of_repository(named.repository)) {
+            input type="hidden" name="image" value=(named.reference);
+            label { "Namespace" input name="namespace" value=[&wanted] autocapitalize="none" required; }
+            button { "May it run?" }
+        }
+        @if let Some(answer) = answer { (answer) }
     }))
 }
 
-fn verdict(explanation: &Explanation, namespace: &str) -> String {
-    if explanation.blocked.is_some() {
-        format!("It is blocked, so it may not run in {namespace}.")
-    } else if !explanation.allowed {
-        format!("It may not run in {namespace}.")
-    } else if explanation.policies.is_empty() {
-        format!("No policy covers the namespace {namespace}.")
-    } else if explanation.policies.iter().any(|policy| policy.mode != Mode::Enforce && !policy.findings.is_empty()) {
-        format!("It may run in {namespace}, but only because a policy does not enforce its rules.")
-    } else {
-        format!("It may run in {namespace}.")
-    }
+async fn explain(page: &ImagePage<'_>, namespace: &str) -> Result<Explanation, HttpError> {
+    let named = page.named;
+    let ending = match &named.tag {
+        Some(tag) => format!(":{tag}"),
+        None => format!("@{}", page.image.digest),
+    };
+    let view = View::of(named.request)?;
+    let host = host(named.request).await?;
+    let image = (named.repository.name(), ending.as_str());
+    named.node.admission.explain_stored(&view, image, &host, AskedPod::in_namespace(namespace)).await
 }
 
 /// The commands for the image that this client may use.

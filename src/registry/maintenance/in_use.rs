@@ -302,7 +302,7 @@ impl Maintenance {
         let listed_ms =
             own.as_ref().map(|own| self.consensus.now_ms().saturating_sub(own.began.elapsed().as_millis() as u64));
         let in_use = blocking(move || {
-            let rules = ImageRules::of(&*documents.settings(&registry)?);
+            let rules = documents.image_rules(&*documents.settings(&registry)?);
             let own = own.map(|own| InUse::of(&own.images.references, &rules));
             let mut in_use = InUse { signatures, listed_ms, ..own.unwrap_or_default() };
             others.iter().try_for_each(|cluster| in_use.add_report(&registry, cluster, &rules))?;

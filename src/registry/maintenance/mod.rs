@@ -127,6 +127,11 @@ impl Maintenance {
         &self.own.reporters
     }
 
+    /// The Kubernetes cluster that this node is connected to.
+    pub(crate) fn kubernetes(&self) -> Option<&Kubernetes> {
+        self.own.kubernetes.as_ref()
+    }
+
     /// The sites that follow this one.
     pub(crate) fn followers(&self) -> &Followers {
         &self.own.followers

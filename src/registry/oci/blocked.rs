@@ -1,8 +1,8 @@
 //! The responses for blocked manifests. Pulls are refused, but the push of a fix must get through.
 
 use actix_web::HttpRequest;
+use actix_web::http::Method;
 use actix_web::http::header::{ACCEPT, HeaderValue};
-use actix_web::http::{Method, StatusCode};
 use flotilla_storage::Digest;
 
 use super::{DOCKER_CONTENT_DIGEST, Oci};
@@ -16,7 +16,8 @@ use crate::registry::view::Repository;
 const INDEXES_MAX: usize = 20;
 
 /// The advice for an image that shares one of its platforms with a blocked image.
-const SHARED_PLATFORM_ADVICE: &str = "build that platform again, or narrow the block with `flotilla block --platform`";
+const SHARED_PLATFORM_ADVICE: &str =
+    "build that platform again, or ask an administrator to narrow the block to the other platforms";
 
 /// The response to the pull of a blocked manifest: 403, or 404 for a client that asks whether it has to push it.
 pub(super) async fn refusal(
@@ -46,7 +47,7 @@ pub(super) async fn refusal(
 
 /// The response for a blocked manifest. The audit log takes the digest from it, because a request by tag names none.
 pub(super) fn denied(refusal: String, digest: &Digest) -> HttpError {
-    HttpError::new(StatusCode::FORBIDDEN, Code::Denied, refusal).header(DOCKER_CONTENT_DIGEST, checked(digest))
+    HttpError::withheld(refusal).header(DOCKER_CONTENT_DIGEST, checked(digest))
 }
 
 /// Whether a request is the `HEAD` with which containerd, BuildKit and docker begin a push. They give up unless the

@@ -72,7 +72,7 @@ pub(crate) async fn roll_back(
         if deleted.len() > MANIFESTS_MAX {
             return Err(HttpError::conflict(format!(
                 "this image has {} deleted manifests, and a rollback brings back up to {MANIFESTS_MAX}: \
-                 use `flotilla undo`, or push the image again",
+                 push the image again, or ask an owner or administrator to undo that",
                 deleted.len()
             )));
         }
@@ -112,7 +112,7 @@ pub(crate) async fn restoration(
         deleted.retain(|(part, _)| listed.insert(*part));
         if listed.len() > MANIFESTS_MAX {
             return Err(HttpError::conflict(format!(
-                "more than {MANIFESTS_MAX} deleted manifests would return: restore fewer tags, or use `flotilla undo`"
+                "more than {MANIFESTS_MAX} deleted manifests would return: restore fewer tags at a time"
             )));
         }
         let referrers = lost_referrers(oci, &deleted).await?;

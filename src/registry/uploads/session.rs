@@ -80,7 +80,7 @@ pub(crate) enum UploadError {
     #[error("too many upload sessions are open")]
     TooMany,
     /// Too few nodes can be reached. The session stays open, and the request can be retried.
-    #[error("too few nodes can be reached; `flotilla status` says why")]
+    #[error("too few nodes can be reached; try again later, or tell an administrator")]
     NoQuorum,
     /// The blob may have been linked or not. The request can be retried.
     #[error("it is unknown whether the upload was finished; try again")]

@@ -16,13 +16,15 @@ use flotilla_raft::pull_counts::PullCounts;
 use flotilla_raft::rules::Quota;
 use flotilla_raft::second_site::{FollowScope, HistoryMark, SourcePosition};
 use flotilla_raft::{
-    Change, DocumentName, Place, Registry, RepositoryDeletion, RepositoryName, RepositorySize, WholeState as _,
+    Change, DocumentName, Place, Registry, RepositoryDeletion, RepositoryName, RepositorySize, UpstreamVisibility,
+    WholeState as _,
 };
 use flotilla_storage::{Digest, StorageError};
 
 use crate::access::Client;
 use crate::documents::access::{AccessRules, Permission};
 use crate::documents::in_force::{DocumentError, InForce};
+use crate::documents::registry_names::RegistryNames;
 use crate::documents::retention::RetentionRules;
 use crate::http::error::{Code, HttpError};
 use crate::http::guard::Guard;
@@ -204,6 +206,18 @@ impl View {
         first_listed(limit, read, |(name, _)| self.sees(name))
     }
 
+    /// Up to `limit` repositories after `after` of which it is known whether their upstreams serve them without credentials.
+    pub(crate) fn visibilities(
+        &self,
+        after: Option<&RepositoryName>,
+        limit: usize,
+    ) -> Result<Vec<(RepositoryName, UpstreamVisibility)>, StorageError> {
+        let read = |last: Option<&(RepositoryName, UpstreamVisibility)>, count| {
+            self.registry.visibilities(last.map(|(name, _)| name).or(after), count)
+        };
+        first_listed(limit, read, |(name, _)| self.sees(name))
+    }
+
     /// Up to `limit` deleted repositories after `after` that `is_wanted` accepts, each with its deletion and the number
     /// of bytes that it keeps. A client that may not audit only sees the repositories that it may restore.
     pub(crate) fn deleted_repositories(
@@ -324,10 +338,9 @@ impl View {
         Ok(if_readable(self.documents.settings(&self.registry))?.map(|settings| settings.allows_page_actions()))
     }
 
-    /// The names of this registry in the settings; none if this release cannot read them.
-    pub(crate) fn registry_names(&self) -> Result<Vec<String>, StorageError> {
-        let settings = if_readable(self.documents.settings(&self.registry))?;
-        Ok(settings.map(|settings| settings.registry_names.clone()).unwrap_or_default())
+    /// The names of this registry.
+    pub(crate) fn registry_names(&self) -> Result<RegistryNames, StorageError> {
+        self.documents.registry_names(&self.registry)
     }
 }
 

@@ -150,8 +150,10 @@ fn changes_are_sentences_and_an_owner_only_gets_those_of_the_team() -> Result<()
             "user:root pushed team/app:v2.",
         ];
         finds(root, "changes=true&who=root&limit=2", &for_auditors).await?;
+        let refused = "user:follower was not allowed to read /api/v1/source/site: user:follower may not follow hidden/**: an \
+                       access rule must name this, or a path above it with /**.";
         let read = "user:follower read manifests of team/app.";
-        finds(root, "who=follower", &["user:follower was not allowed to read /api/v1/source/site.", read]).await?;
+        finds(root, "who=follower", &[refused, read]).await?;
 
         let promoted = "user:root promoted team/app:v1 to a repository outside your teams.";
         let for_owners = [

@@ -34,7 +34,7 @@ fn the_tags_of_several_images_move_at_one_revision_or_not_at_all() -> Result<()>
             .await?;
 
         let both = "promote staging/api:v1 prod/api staging/web:v1 reg.example/prod/web:v1";
-        let unsigned = "prod/web:v1 could not run in the namespace signed: policy signed: not signed";
+        let unsigned = "prod/web:v1 may not run in namespace signed. Policy signed denies it: not signed";
         refuses(cluster, &format!("{both} --admitted-in signed"), unsigned).await?;
         refuses(cluster, "promote staging/api:v1 prod/api staging/web:v1 tiny/web", "quota").await?;
         refuses(cluster, "promote staging/api:v1 prod/api staging/web:v2 prod/web", "staging/web has no image v2")

@@ -10,7 +10,7 @@ use chaos_tests::image::OCI_MANIFEST;
 use chaos_tests::kubernetes::Kubernetes;
 use chaos_tests::signing::{BUNDLE, attach};
 use chaos_tests::tools;
-use chaos_tests::webhooks::{Hook, Verdict, pod};
+use chaos_tests::webhooks::Verdict;
 use serde_json::{Value, json};
 
 use crate::cosign::ask;
@@ -72,7 +72,7 @@ fn with_images(test: impl AsyncFnOnce(&Cluster) -> Result<()>) -> Result<()> {
 }
 
 async fn review(cluster: &Cluster, namespace: &str, tag: &str) -> Result<Verdict> {
-    cluster.api_server()?.call(Hook::Validate, &pod(namespace, &[&format!("reg.example/app:{tag}")])).await
+    cluster.api_server()?.admit(namespace, &format!("reg.example/app:{tag}")).await
 }
 
 async fn admits(cluster: &Cluster, namespace: &str, tag: &str) -> Result<()> {
@@ -313,8 +313,7 @@ fn first_reviews_of_keyless_signatures() -> Result<()> {
             other["claims"]["owner_id"] = format!("{{1234567,{round}}}").into();
             cluster.client().apply(&other.to_string()).await?;
             for tag in ["unsigned", "cosign2", "cosign3", "cosign3-rekor1"] {
-                let verdict =
-                    api_server.call(Hook::Validate, &pod("signed", &[&format!("reg.example/app:{tag}")])).await?;
+                let verdict = api_server.admit("signed", &format!("reg.example/app:{tag}")).await?;
                 ensure!(verdict.allowed == (tag != "unsigned"), "{}", verdict.message);
                 times.extend(verdict.allowed.then_some(verdict.took));
             }

@@ -35,7 +35,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Admission and blocks", &["admission", "blocks", "running", "scanner", "clusters"]),
     ("Retention and garbage collection", &["retention", "gc"]),
     ("Cluster and nodes", &["cluster", "nodes", "scrub"]),
-    ("Backups and restores", &["restore", "lineage"]),
+    ("Backups and restores", &["restore", "lineage", "cache-notes"]),
     ("Replication", &["follows", "follow-roles", "secret-files"]),
     ("Probes and metrics", &["startupz", "healthz", "readyz", "metrics"]),
 ];

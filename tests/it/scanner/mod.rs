@@ -14,7 +14,6 @@ use chaos_tests::image::Image;
 use chaos_tests::reports::Subject;
 use chaos_tests::scanner::{OPENSSL, POLICY, Scanner, ZLIB, alpine, alpine_files, database, image_of};
 use chaos_tests::wait::until_ok;
-use chaos_tests::webhooks::{Hook, pod};
 use serde_json::json;
 
 use crate::fixture::{SOON, on_cluster_with, push_index_of, succeeds, want};
@@ -49,7 +48,7 @@ async fn verdict(cluster: &Cluster, image: &str, allowed: bool, words: &str) -> 
     let image = if image.contains('/') { image.to_owned() } else { format!("reg.example/{APP}:{image}") };
     let api_server = cluster.api_server()?;
     until_ok(3 * SOON, &format!("{image} is allowed: {allowed}, with {words:?}"), async || {
-        let verdict = api_server.call(Hook::Validate, &pod("shop", &[&image])).await?;
+        let verdict = api_server.admit("shop", &image).await?;
         ensure!(
             verdict.allowed == allowed && format!("{} {:?}", verdict.message, verdict.warnings).contains(words),
             "{verdict:?}"

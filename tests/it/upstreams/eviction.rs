@@ -7,7 +7,6 @@ use chaos_tests::cluster::Options;
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
 use chaos_tests::signing::Key;
 use chaos_tests::wait::until_ok;
-use chaos_tests::webhooks::{Hook, pod};
 use serde_json::json;
 
 use super::proxy::Behaviour;
@@ -160,7 +159,7 @@ fn a_signed_image_is_admitted_right_after_its_eviction() -> Result<()> {
         let rules = "rules: [{images: ['**'], verb: {require: {signed: [a]}}}]";
         client.apply(&format!("{{kind: policy, name: p, mode: enforce, default: approve, {rules}}}")).await?;
         let api_server = cluster.api_server()?;
-        let review = async || api_server.call(Hook::Validate, &pod("any", &["hub.example/app:signed"])).await;
+        let review = async || api_server.admit("any", "hub.example/app:signed").await;
 
         let verdict = review().await?;
         ensure!(verdict.allowed, "{}", verdict.message);
@@ -205,7 +204,7 @@ fn a_signature_in_the_cached_repository_of_a_signer_comes_with_its_image_and_sta
         })
         .await?;
         let api_server = cluster.api_server()?;
-        let review = async || api_server.call(Hook::Validate, &pod("any", &["hub.example/web:v1"])).await;
+        let review = async || api_server.admit("any", "hub.example/web:v1").await;
         ensure!(review().await?.allowed);
 
         for tag in ["first", "second"] {

@@ -12,6 +12,7 @@ mod reserve;
 mod served;
 mod sightings;
 mod tolerance;
+mod withheld;
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
@@ -496,7 +497,7 @@ fn images_are_held_back_until_their_upstream_has_had_them_for_long_enough() -> R
         origin.push("app", "v2", &images[1], Way::Put).await?;
         is_error(&client.manifest("hub/app", "v2").await?, &[403], &["DENIED"])?;
 
-        // Without a date from the registry, that of the image counts; without any, its first sighting.
+        // Without a date from the registry, its first sighting counts.
         proxy.now(Behaviour::Forwards);
         is_error(&client.manifest("hub/app", &images[1].digest).await?, &[403], &["DENIED"])?;
         origin.push("app", "v3", &images[2], Way::Put).await?;
@@ -508,6 +509,8 @@ fn images_are_held_back_until_their_upstream_has_had_them_for_long_enough() -> R
         );
         let dated = Image::of(config, vec![images[2].blobs[1].clone()]);
         origin.push("app", "v4", &dated, Way::Put).await?;
+        client.manifest("hub/app", "v4").await?.expect(&[403])?;
+        client.apply(&document.replace("min_age", "age_from: image, min_age")).await?;
         client.manifest("hub/app", "v4").await?.expect(&[200])?;
         // An index also lists how an image was built, which has no date.
         let mut index = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [

@@ -10,7 +10,7 @@ use chaos_tests::wait::until_ok;
 use serde_json::json;
 
 use super::pull;
-use crate::fixture::{SOON, add, block_on, push_small};
+use crate::fixture::{SOON, add, block_on, push_small, succeeds};
 use crate::stand_in::{on_registries_with, status};
 
 fn rules(public: &str) -> String {
@@ -88,6 +88,12 @@ async fn mirror(origin: &Cluster, origin_token: &str, cache: &Cluster, token: &s
     })
     .await?;
 
+    until_ok(SOON, "the answers are stored", async || {
+        let stored = &root.get("/api/v1/cache-notes").await?.json()["notes"]["visibilities"];
+        ensure!(stored["hub/regretted"]["is_public"] == false && stored["hub/open"]["is_public"] == true, "{stored}");
+        Ok(())
+    })
+    .await?;
     origin.node(0).kill();
     cache.node(0).stop().await?;
     cache.node(0).restart()?;
@@ -106,7 +112,61 @@ async fn mirror(origin: &Cluster, origin_token: &str, cache: &Cluster, token: &s
         anonymous.get(&format!("/v2/hub/closed/manifests/{}", image.digest)).await?.expect(&[401])?;
         pull(&anonymous, "hub/open", &image).await?;
     }
-    Ok(())
+    stays_private(cache, token, &image).await
+}
+
+/// The upstream has been removed. Its images return from a deletion, from a backup, and at another site.
+async fn stays_private(cache: &Cluster, token: &str, image: &Image) -> Result<()> {
+    let command = async |cluster: &Cluster, token: &str, arguments: &[&str]| {
+        succeeds(cluster, &[arguments, &["--user", &format!("root:{token}")]].concat()).await
+    };
+    let check = async |cluster: &Cluster, token: &str| {
+        pull(&cluster.client().logged_in("root", token), "hub/closed", image).await?;
+        cluster.client().manifest("hub/closed", &image.digest).await?.expect(&[401])?;
+        pull(&cluster.client(), "hub/open", image).await
+    };
+    command(cache, token, &["repository", "delete", "hub/closed", "--yes"]).await?;
+    command(cache, token, &["repository", "restore", "hub/closed"]).await?;
+    check(cache, token).await?;
+
+    let archive = cache.folder().join("archive").display().to_string();
+    command(cache, token, &["export", &archive]).await?;
+    let (other, other_token) = start().await?;
+    let admin = other.client().logged_in("root", &other_token);
+    admin.apply(&rules("hub/**")).await?;
+    command(&other, &other_token, &["import", &archive]).await?;
+    check(&other, &other_token).await?;
+
+    let erase_all = async || {
+        for repository in ["hub/closed", "hub/open", "hub/regretted"] {
+            command(&other, &other_token, &["repository", "delete", repository, "--erase", "--yes"]).await?;
+        }
+        anyhow::Ok(())
+    };
+    erase_all().await?;
+    let left = admin.get("/api/v1/cache-notes").await?.json();
+    ensure!(left["notes"]["visibilities"] == json!({}), "{left}");
+    let credentials = other.folder().join("config.json");
+    fs::write(
+        &credentials,
+        json!({"auths": {&cache.node(0).url: {"username": "root", "password": token}}}).to_string(),
+    )?;
+    let credentials = credentials.display().to_string();
+    command(&other, &other_token, &["import", &cache.node(0).url, "--credentials", &credentials]).await?;
+    check(&other, &other_token).await?;
+    erase_all().await?;
+
+    let single = cache.folder().join("single").display().to_string();
+    command(cache, token, &["export", &single, "--repository", "hub/closed"]).await?;
+    command(&other, &other_token, &["import", &single, "--into", "hub/moved"]).await?;
+    other.client().manifest("hub/moved", &image.digest).await?.expect(&[401])?;
+
+    let login = other.folder().join("login");
+    fs::write(&login, format!("root:{token}"))?;
+    let follow = json!({"kind": "follow", "name": "main", "urls": cache.urls(), "credentials_file": login});
+    admin.apply(&follow.to_string()).await?;
+    command(&other, &other_token, &["follow", "wait", "--timeout", "60s"]).await?;
+    other.judged(check(&other, &other_token).await)
 }
 
 #[test]

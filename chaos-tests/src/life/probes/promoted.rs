@@ -16,7 +16,7 @@ pub(in crate::life) async fn promote(life: &mut Life, source: Reference, target:
     let name = Reference::by_tag(target, tag);
     let command = ["promote", &source.in_block(), &name.in_pod(), "--admitted-in", "prod"];
     let mut ended = life.world.registry.command(&command, "").await?;
-    let is_admitted = !ended.err.contains("could not run in the namespace");
+    let is_admitted = !ended.err.contains("may not run in namespace");
     if !is_admitted {
         life.look().await?;
         check_unchanged(&before, &life.model, target).context(Rule::Promoted)?;

@@ -31,6 +31,7 @@ pub(super) async fn backups(on: &Installation) -> anyhow::Result<()> {
     let values = json!({
         "backup": {"enabled": true, "claim": "backup", "restore": true, "verifySchedule": "0 12 1 7 *"},
         "secret": {"existing": "flotilla-secret"},
+        "admission": {"enabled": true},
         "documents": [{"kind": "robot", "name": "ci", "tokens": [{"sha256": hash}]}],
     });
     let install = async || on.release("flotilla", &values, &["--wait", "--wait-for-jobs"]).await;
@@ -65,10 +66,26 @@ pub(super) async fn backups(on: &Installation) -> anyhow::Result<()> {
     }
     login.client.logged_in("ci", successor).get("/v2/").await?.expect(&[200])?;
     login.client.logged_in("ci", leaked).get("/v2/").await?.expect(&[401, 429])?;
+    super::webhooks::enforce(on, &login).await?;
     is_healthy(&login.client, 3).await?;
     for task in ["backup", "verify", "restore"] {
         say(&format!("run the job {task}"), run_job(on, task)).await?;
     }
+    say("bring back one repository", bring_back(on, &login)).await
+}
+
+/// The job that `docs/backup.md` shows.
+async fn bring_back(on: &Installation, login: &Login) -> anyhow::Result<()> {
+    on.flotilla(&["repository", "delete", "prod/app", "--erase", "--yes"]).await?;
+    let template = on
+        .kubectl(&["create", "job", "bring-back", "--from=cronjob/flotilla-restore", "--dry-run=client", "-o=json"])
+        .await?;
+    let mut job: serde_json::Value = serde_json::from_str(&template)?;
+    job["spec"]["template"]["spec"]["containers"][0]["args"] =
+        json!(["import", "--repository", "prod/app", "--yes", "/backup"]);
+    on.create(&job.to_string()).await?;
+    wait_for_job(on, "bring-back").await?;
+    login.client.manifest("prod/app", "v1").await?.expect(&[200])?;
     Ok(())
 }
 
@@ -117,6 +134,10 @@ pub(super) async fn back_up(on: &Installation) -> anyhow::Result<()> {
 /// Starts a job from one of the chart's CronJobs, and waits for its success.
 async fn run_job(on: &Installation, name: &str) -> anyhow::Result<()> {
     on.kubectl(&["create", "job", name, &format!("--from=cronjob/flotilla-{name}")]).await?;
+    wait_for_job(on, name).await
+}
+
+async fn wait_for_job(on: &Installation, name: &str) -> anyhow::Result<()> {
     let succeeded = with_retries(SOON, "the job succeeds", async || {
         let status = &on.get(&format!("/apis/batch/v1/namespaces/flotilla/jobs/{name}")).await?["status"];
         ensure!(status["succeeded"] == 1, "{status}");

@@ -44,12 +44,14 @@ pub(super) async fn flux(on: &mut Installation) -> anyhow::Result<()> {
     let values = &mut release["spec"]["values"];
     values["replicas"] = json!(5);
     values["secretFiles"] = json!({"hooks": "hooks"});
+    values["admission"] = json!({"enabled": true});
     values["documents"] = json!([old.document]);
     say("install", released(on, &release)).await?;
     on.rolled_out().await?;
     let login = on.first_administrator().await?;
     is_healthy(&login.client, 5).await?;
     old.is_accepted(&login).await?;
+    super::webhooks::enforce(on, &login).await?;
 
     let load = Load::start(on, &login).await?;
     load.during("scale down with drift correction on", async {
@@ -74,6 +76,11 @@ pub(super) async fn flux(on: &mut Installation) -> anyhow::Result<()> {
     })
     .await?;
     load.during("deploy a chart when the hook calls", deploy_chart(on, &login, &robot, &mut release)).await?;
+    let drift = on
+        .kubectl(&["get", "events", "--field-selector=reason=DriftDetected", "-o=jsonpath={.items[*].message}"])
+        .await?;
+    ensure!(!drift.contains("WebhookConfiguration"), "{drift}");
+    super::webhooks::are_trusted(on).await?;
     load.end().await?.is_on_every_pod(on, &login).await
 }
 

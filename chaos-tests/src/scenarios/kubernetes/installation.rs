@@ -325,7 +325,17 @@ impl Installation {
         machine: &Machine,
         image: &str,
     ) -> anyhow::Result<Result<(), String>> {
-        let container = json!({"name": "app", "image": format!("{REGISTRY}/{image}"), "imagePullPolicy": "Always"});
+        self.run_image(namespace, machine, &format!("{REGISTRY}/{image}")).await
+    }
+
+    /// As [`Self::run_pod`], with the full name of an image.
+    pub(super) async fn run_image(
+        &self,
+        namespace: &str,
+        machine: &Machine,
+        image: &str,
+    ) -> anyhow::Result<Result<(), String>> {
+        let container = json!({"name": "app", "image": image, "imagePullPolicy": "Always"});
         let pod = json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"generateName": "app-"},
             "spec": {"nodeName": machine.name, "containers": [container]},

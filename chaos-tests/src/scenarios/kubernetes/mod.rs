@@ -10,6 +10,7 @@ mod flux;
 mod installation;
 mod load;
 mod manual;
+mod mirror;
 mod models;
 mod operations;
 mod permissions;
@@ -101,6 +102,8 @@ enum Scenario {
     Uninstall,
     /// A pod mounts a model that the nodes fetch with the password from a credential helper.
     Models,
+    /// With containerd 1 and 2, a blocked image of an upstream and one in its cooldown do not start, although the origin has them.
+    Mirror,
     /// The commands in `docs/install` work.
     Manual,
     /// Machines, pods and Services only have IPv6 addresses.
@@ -167,6 +170,7 @@ async fn run(scenario: Scenario, on: &mut Installation, image: Option<PathBuf>, 
         Scenario::Restricted => restricted::restricted(on).await,
         Scenario::Uninstall => operations::uninstall(on).await,
         Scenario::Models => models::models(on).await,
+        Scenario::Mirror => mirror::mirror(on).await,
         Scenario::Manual => manual::manual(on).await,
         Scenario::Ipv6 => platforms::ipv6(on).await,
         Scenario::RandomUser => platforms::random_user(on).await,

@@ -20,19 +20,10 @@ const HELPERS: &str = "localhost/helpers:1";
 const ACCESS: &str = "kind: access\nrules: [{who: [anonymous], may: pull, repositories: ['models/**']}]";
 
 pub(super) async fn models(on: &Installation) -> anyhow::Result<()> {
-    let needed = ["containerd", "containerd-shim-runc-v2", "docker-registry", "docker-credential-test"];
-    let [containerd, shim, distribution, helper] = tools::find(needed)?;
+    let [distribution, helper] = tools::find(["docker-registry", "docker-credential-test"])?;
     let machine = &on.cluster.all[0];
-    say("a machine gets containerd 2 and image volumes", async {
-        for (program, name) in [(containerd, "containerd"), (shim, "containerd-shim-runc-v2")] {
-            fs::copy(program, machine.file("/usr/bin/new")?)?;
-            machine.run(&format!("mv /usr/bin/new /usr/bin/{name}")).await?;
-        }
-        fs::write(machine.file("/etc/default/kubelet")?, "KUBELET_EXTRA_ARGS=--feature-gates=ImageVolume=true\n")?;
-        machine.power_off().await?;
-        machine.power_on().await
-    })
-    .await?;
+    fs::write(machine.file("/etc/default/kubelet")?, "KUBELET_EXTRA_ARGS=--feature-gates=ImageVolume=true\n")?;
+    say("a machine gets containerd 2 and image volumes", restart_with_containerd_2(machine)).await?;
 
     let address = SocketAddr::new(on.cluster.address, 5001);
     let mut cloud = Distribution::at(&distribution, &on.cluster.path("cloud"), address)?;
@@ -63,6 +54,16 @@ pub(super) async fn models(on: &Installation) -> anyhow::Result<()> {
     login.client.apply(&json!({"kind": "settings", "upstreams": [upstream]}).to_string()).await?;
     login.client.apply(ACCESS).await?;
     say("a pod reads the model in its image volume", reads_model(on, machine)).await
+}
+
+pub(super) async fn restart_with_containerd_2(machine: &Machine) -> anyhow::Result<()> {
+    let names = ["containerd", "containerd-shim-runc-v2"];
+    for (program, name) in tools::find(names)?.into_iter().zip(names) {
+        fs::copy(program, machine.file("/usr/bin/new")?)?;
+        machine.run(&format!("mv /usr/bin/new /usr/bin/{name}")).await?;
+    }
+    machine.power_off().await?;
+    machine.power_on().await
 }
 
 async fn reads_model(on: &Installation, machine: &Machine) -> anyhow::Result<()> {

@@ -12,6 +12,7 @@ use super::documents::ArchivedDocuments;
 use super::options::Import;
 use super::provider::Provider;
 use super::source::{ImportSource, RestoredExport, WantedImage};
+use crate::cli::backup::cache_notes;
 use crate::cli::backup::catalog::{Catalog, choices};
 use crate::cli::backup::layout::{Descriptor, Destination, INDEX, PART};
 use crate::cli::backup::missing::Missing;
@@ -75,6 +76,7 @@ impl Import {
             _ => None,
         };
         let documents = ArchivedDocuments::read(&archive, &index, self.everything).await?;
+        let notes = cache_notes::read(&archive, &index).await?;
         let is_whole = export.is_some()
             && !catalog.has_images_elsewhere
             && index.annotations.get(PART).is_none_or(|part| part == "**");
@@ -87,6 +89,7 @@ impl Import {
             source.made_ms = created_ms;
         }
         let images = self.wanted_images(&source, index.manifests)?;
+        source.cache_notes = cache_notes::for_import(notes, &images, self.everything);
         Ok(ImportPlan { source, images, documents, is_whole })
     }
 

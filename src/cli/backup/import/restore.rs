@@ -22,6 +22,7 @@ use super::tags::Changed;
 use crate::access::RESTORE_KEY_PREFIX;
 use crate::api::restore::{PendingRepository, REPOSITORIES_MAX, ReportedStep, RestoreRun, RestoreStatus};
 use crate::cli::api::{self, Failure, GaveUp, Node};
+use crate::cli::backup::cache_notes;
 use crate::cli::backup::layout::EVERYTHING;
 use crate::cli::backup::store::Archive;
 use crate::cli::confirm::{self, Consent};
@@ -266,6 +267,7 @@ impl Import {
 
     async fn take_stages(&self, plan: ImportPlan, registry: &Present, run: u64) -> anyhow::Result<Changed> {
         let ImportPlan { source, images, documents, .. } = plan;
+        cache_notes::import(&self.node, &source.cache_notes).await?;
         let mut repositories = ByRepository::new();
         for image in images {
             repositories.entry(image.0.repository.clone()).or_default().push(image);

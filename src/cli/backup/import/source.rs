@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use flotilla_raft::RepositoryName;
 use flotilla_raft::restore::BackupId;
+use flotilla_raft::{CacheNotes, RepositoryName};
 use flotilla_storage::Digest;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
@@ -35,6 +35,8 @@ pub(super) struct ImportSource {
     pub(super) export: Option<RestoredExport>,
     pub(super) media_types: Mutex<HashMap<Digest, String>>,
     pub(super) missing: Missing,
+    /// What the cache of the exported registry knew about the wanted repositories.
+    pub(super) cache_notes: CacheNotes,
     /// When the export was made, or else when the import began, in milliseconds since the Unix epoch. Nothing in the
     /// source is newer.
     pub(super) made_ms: u64,
@@ -96,6 +98,7 @@ impl ImportSource {
             export: None,
             media_types: Mutex::default(),
             missing: missing.clone(),
+            cache_notes: CacheNotes::default(),
             made_ms: now().as_millis() as u64,
             is_restore: false,
             is_repair: false,

@@ -1,0 +1,46 @@
+//! What a cache has learned about its upstreams. Encoded by position.
+
+use std::collections::BTreeMap;
+
+use flotilla_storage::{Algorithm, Digest};
+use serde::{Deserialize, Serialize};
+
+use crate::names::RepositoryName;
+use crate::state_machine::sightings::Sighting;
+
+/// What an upstream has answered to a request without credentials.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpstreamVisibility {
+    /// The hash of the repository's URL at the upstream. The answer says nothing about any other URL.
+    pub source: Digest,
+    /// Whether it has served an image of the repository.
+    pub is_public: bool,
+}
+
+impl UpstreamVisibility {
+    /// For a repository that may be private. It belongs to no URL, so the upstream is still asked.
+    pub fn assumed_private() -> Self {
+        Self { source: Digest::of(Algorithm::Sha256, b""), is_public: false }
+    }
+}
+
+/// What a cache knows besides its images.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheNotes {
+    /// Which repositories are public at their upstreams.
+    pub visibilities: BTreeMap<RepositoryName, UpstreamVisibility>,
+    /// When manifests were first seen.
+    pub sightings: Vec<Sighting>,
+}
+
+impl CacheNotes {
+    /// The notes about a single repository.
+    pub fn for_repository(repository: RepositoryName, visibility: UpstreamVisibility) -> Self {
+        Self { visibilities: BTreeMap::from([(repository, visibility)]), sightings: Vec::new() }
+    }
+
+    /// The number of all notes.
+    pub fn count(&self) -> usize {
+        self.visibilities.len() + self.sightings.len()
+    }
+}
