@@ -281,13 +281,13 @@ scanner:
   podLabels: {}
   podAnnotations: {}
   trivy:
-    # An image with `trivy` in its PATH. Name it by its digest. Default: the official image of Trivy 0.70.0
+    # An image with `trivy` in its PATH. Name it by its digest. Default: the official image of Trivy 0.76.1
     image: ""
-    # A PersistentVolumeClaim for the database, and for images while they are scanned. Default: the worker node's disk
+    # A PersistentVolumeClaim for the databases, and for images while they are scanned. Default: the worker node's disk
     claim: ""
-    # Default: requests of 100m CPU and 512Mi of memory
+    # Default: requests of 100m CPU, 2Gi of memory and, without a claim, 10Gi of ephemeral storage
     resources: {}
-    # Trivy's variables, such as TRIVY_DB_REPOSITORY or TRIVY_VEX, and the files that they name. See docs/reference/signatures-and-scans.md
+    # Trivy's variables, such as TRIVY_DB_REPOSITORY, and the files that they name. See docs/reference/signatures-and-scans.md
     extraEnv: []
     extraVolumes: []
     extraVolumeMounts: []

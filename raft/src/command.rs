@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub use self::accounts::{AccountsChange, DocumentBatch, OwnerChange};
-pub use self::caching::{CacheNotes, UpstreamVisibility};
+pub(crate) use self::caching::SightingId;
+pub use self::caching::{CacheNotes, Sighting, UpstreamVisibility};
 pub use self::following::{FirstRole, FollowAction, FollowCommand, FollowStart};
 pub use self::restoring::{ImportedTag, RestoreAction, RestoreStart, RestoreStep};
 use crate::clock::ClockAction;

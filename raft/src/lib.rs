@@ -61,7 +61,7 @@ pub use command::{
     Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange, TagRollback,
     UnchangedRepository, UndoAction, UndoStep,
 };
-pub use command::{CacheNotes, UpstreamVisibility};
+pub use command::{CacheNotes, Sighting, UpstreamVisibility};
 pub use consensus::{
     Absence, AppliedBlob, BlobCounts, Consensus, Latencies, Options, ProposeError, RaftStatus, ReadError, Removal,
     RemoveError, Search, ServeError, StartError, StateSpace, Stopped, WholeState, replaced_by,
@@ -83,6 +83,5 @@ pub use records::{
 };
 pub use registry::{BlockedUsesVersion, Holding, PostponedManifest, Registry, Replicas, Untagged, Whereabouts};
 pub use state_machine::logouts::Logouts;
-pub use state_machine::sightings::Sighting;
 pub use state_machine::{BLOCKS_MAX, DELEGABLE_MAX, DOCUMENTS_MAX, DocumentRoom, OWNED_MAX, VERSIONS_MAX};
 pub use tasks::{LONG_ROUND, RoundFailure, SHORT_ROUND, Task, TaskRecord, Tasks};

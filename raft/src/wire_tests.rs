@@ -607,10 +607,7 @@ pub(crate) fn visibility_and_logout() -> Vec<Command> {
         Command::EndSession { account: "user:alice".to_owned(), issued_ms: 1_800_000_000_000 },
         Command::AddCacheNotes(crate::CacheNotes {
             sightings: vec![crate::Sighting {
-                id: crate::state_machine::sightings::SightingId::of(
-                    &"hub/app".parse().expect("a name"),
-                    &digest("seen"),
-                ),
+                id: crate::command::SightingId::of(&"hub/app".parse().expect("a name"), &digest("seen")),
                 time_ms: 5,
             }],
             ..crate::CacheNotes::for_repository("hub/app".parse().expect("a name"), visibility)

@@ -17,8 +17,9 @@ use crate::documents::demand::{APPROVAL, Demand, statement_type};
 use crate::documents::images::ImageRules;
 use crate::documents::parse_all;
 use crate::documents::policy::Policy;
+use crate::trust::scanning::findings::DatedFinding;
 use crate::trust::scanning::stored::ScanTarget;
-use crate::trust::scanning::summary::{DatedFinding, ScanHead, ScanOutcome, ScanResult, ScanSummary};
+use crate::trust::scanning::summary::{ScanHead, ScanOutcome, ScanResult, ScanSummary};
 use crate::trust::signatures::{Proof, Statement};
 use crate::values::{duration, syntax, text};
 
@@ -223,6 +224,7 @@ impl Facts for Written {
             Arc::new(ScanSummary {
                 scan,
                 reason: String::new(),
+                blames_image: false,
                 findings: findings.clone(),
                 report: None,
                 dated_by: [].into(),

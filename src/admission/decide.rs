@@ -20,9 +20,10 @@ use crate::documents::demand::Demand;
 use crate::documents::image_reference::{ImageReference, InvalidReference};
 use crate::documents::images::ImageRules;
 use crate::documents::policy::{CompiledRule, CompiledVerb, Mode, Otherwise, Pin, Policy, Templates};
+use crate::trust::scanning::stored::PodSystem;
 use crate::trust::signatures::Proof;
 pub(super) use matching::{applies, covers, exceptions_for};
-use matching::{approved_name, approves, is_approved, matched_pattern};
+use matching::{approved_name, approves, denied_tags, is_approved};
 pub(crate) use reason::{Reason, Requirement};
 
 /// The data that a decision may use, at one revision.
@@ -71,6 +72,7 @@ pub(crate) struct Subject {
     pub(crate) is_template: bool,
     /// Whether its tags must stay as they are written.
     pub(crate) is_fixed: bool,
+    pub(crate) system: PodSystem,
     /// The current time for calculating ages, in milliseconds since the Unix epoch.
     pub(crate) now_ms: u64,
     /// The ServiceAccount that writes the object, as `NAMESPACE/NAME`; `None` for anybody else.
@@ -91,6 +93,7 @@ impl Subject {
             namespace: namespace.to_owned(),
             is_template: false,
             is_fixed: false,
+            system: PodSystem::Linux,
             now_ms,
             account: None,
             images: vec![image],
@@ -230,6 +233,7 @@ pub(crate) struct Known {
     proofs: BTreeMap<Demand, Proof>,
     /// `None` unless a policy requires a scan of it.
     scans: Option<ImageScans>,
+    pub(super) system: PodSystem,
     /// Where it is to run, and the current time in milliseconds since the Unix epoch. Exceptions depend on them.
     namespace: String,
     now_ms: u64,
@@ -492,6 +496,7 @@ pub(super) fn known(
         time_ms,
         proofs: BTreeMap::new(),
         scans: None,
+        system: subject.system,
         namespace: subject.namespace.clone(),
         now_ms: subject.now_ms,
     }))
@@ -563,7 +568,7 @@ fn objections<'a>(
     let mut found = Vec::new();
     for rule in policy.rules.iter() {
         let reasons = match rule.verb {
-            CompiledVerb::Deny if applies(rule, known) => vec![Reason::Denied(matched_pattern(rule, known))],
+            CompiledVerb::Deny if applies(rule, known) => vec![Reason::Denied(denied_tags(rule, known))],
             CompiledVerb::Require { .. } if applies(rule, known) => requirements::unmet(facts, rule, known, needs_pin),
             _ => continue,
         };

@@ -27,7 +27,7 @@ use crate::http::memory::Share;
 use crate::registry::oci::Oci;
 use crate::registry::oci::extract::Reference;
 use crate::trust::scanning::protocol::ScanJob;
-use crate::trust::scanning::summary::{RESCAN_AFTER_MS, ScanOutcome, ScanResult};
+use crate::trust::scanning::summary::{RESCAN_AFTER_MS, ScanResult};
 use crate::trust::signatures::search::Files;
 
 /// How many images are looked up at a time.
@@ -103,8 +103,8 @@ impl Lookups {
     /// Asks for a scan of a manifest, unless its result is recent.
     pub(super) fn request_scan(&self, repository: &RepositoryName, digest: Digest, result: Option<&ScanResult>) {
         let is_recent = |result: &ScanResult| {
-            let scan = &result.best.scan;
-            scan.outcome != ScanOutcome::Failed && self.consensus.now_ms() < scan.scanned_ms + RESCAN_AFTER_MS
+            let scan = result.checked();
+            scan.is_settled() && self.consensus.now_ms() < scan.scanned_ms + RESCAN_AFTER_MS
         };
         if let Some(requests) = &self.scan_requests
             && !result.is_some_and(is_recent)

@@ -11,6 +11,7 @@ use serde_json::value::RawValue;
 
 use super::decide::{Image, is_pin_of};
 use crate::documents::images::ImageRules;
+use crate::trust::scanning::stored::PodSystem;
 
 const API_VERSION: &str = "admission.k8s.io/v1";
 const KIND: &str = "AdmissionReview";
@@ -53,6 +54,7 @@ pub(crate) struct Review {
     pub(crate) images: Vec<Image>,
     /// Whether the object contains a pod template, and is not a pod.
     pub(crate) is_template: bool,
+    pub(crate) system: PodSystem,
     pub(crate) pinning: Pinning,
     /// Where the object should have a pod template according to the settings, if it is missing there.
     pub(crate) missing_template: Option<String>,
@@ -145,6 +147,7 @@ impl Review {
             request,
             images: Vec::new(),
             is_template: false,
+            system: PodSystem::Linux,
             pinning: Pinning::default(),
             missing_template: None,
         };
@@ -181,8 +184,15 @@ impl Review {
         // A controller compares the template with the one that it wrote. If they differ, it writes another object, without end.
         let is_fixed = if place.is_template { has_controller(object) } else { at(object, MIRROR_ANNOTATION).is_some() };
         let pinning = Pinning { is_fixed, kept: kept(&request.resource, &before, &images) };
-        Ok(Self { images, is_template: place.is_template, pinning, missing_template: None, request })
+        let system = system_of(object, &place.spec);
+        Ok(Self { images, is_template: place.is_template, system, pinning, missing_template: None, request })
     }
+}
+
+fn system_of(object: &RawValue, spec: &str) -> PodSystem {
+    let fields = ["os/name", "nodeSelector/kubernetes.io~1os", "nodeSelector/beta.kubernetes.io~1os"];
+    let mut names = fields.iter().filter_map(|field| at(object, &format!("{spec}/{field}")).and_then(text));
+    if names.any(|name| name == "windows") { PodSystem::Windows } else { PodSystem::Linux }
 }
 
 /// Whether another object manages this one, as a Deployment does with its ReplicaSets.

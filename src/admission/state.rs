@@ -110,7 +110,7 @@ impl<'a> AsOf<'a> {
         let reader = ScanReader { registry: &self.registry, keys: scanner, verified: summaries, files: self.lookups };
         let images = ImageGraph::new(&self.registry, repository).with_deleted();
         let mut platforms = Vec::new();
-        for target in reader.targets(rules, repository, digest)? {
+        for target in reader.targets(rules, repository, digest, image.system)? {
             // A pod or an index can name a manifest of another team, whose findings nobody must learn by that.
             if !rules.is_cached(repository) && images.record(&target.digest)?.is_none() {
                 return unreachable(format!("{repository} has no manifest {}", target.digest));

@@ -90,6 +90,7 @@ pub(crate) fn answer(
         namespace: request.namespace.unwrap_or_default(),
         is_template: review.is_template,
         is_fixed: review.pinning.is_fixed,
+        system: review.system,
         now_ms: grounds.now_ms,
         account: request.user_info.service_account(),
         images: review.images,

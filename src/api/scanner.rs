@@ -86,7 +86,11 @@ async fn scan_verdict(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
     let digest = image.digest().await.map_err(|error| freshness.missing(error))?;
     let tag = image.name.tag.clone().or_else(|| image.tag());
     let awaited = AwaitedImage { repository: image.repository.name().clone(), tag, digest, namespace };
-    let verdict = node.admission.scan_verdict(awaited).await?;
+    let mut verdict = node.admission.scan_verdict(awaited).await?;
+    if verdict.pending {
+        let trouble = last_report(&node).await.and_then(|heard| heard.contact.trouble);
+        verdict.warnings.extend(trouble.map(|trouble| format!("the scanner is in trouble: {trouble}")));
+    }
     Ok(at_revision(node.consensus.applied_index(), freshness, &verdict))
 }
 

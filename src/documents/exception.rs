@@ -86,7 +86,7 @@ impl Exception {
             number,
             images: compiled("images", images, image).map_err(within)?,
             namespaces: compiled("namespaces", namespaces, |text| namespace(text, is_new)).map_err(within)?,
-            findings: compiled("findings", findings, excepted_finding).map_err(within)?,
+            findings: compiled("findings", findings, |text| excepted_finding(text, is_new)).map_err(within)?,
             reason: reason.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty()),
             until_ms: until.map(|time| time.as_millis().try_into().unwrap_or(u64::MAX)),
         })

@@ -18,14 +18,6 @@ pub(crate) struct Pattern {
     pub(crate) digest: Option<GlobMatcher>,
 }
 
-impl std::fmt::Display for Pattern {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "{}", self.name.as_str())?;
-        self.tag.iter().try_for_each(|tag| write!(out, ":{}", tag.as_str()))?;
-        self.digest.iter().try_for_each(|digest| write!(out, "@{}", digest.as_str()))
-    }
-}
-
 impl Pattern {
     /// The pattern for all images.
     pub(super) fn all() -> Self {

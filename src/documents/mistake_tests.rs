@@ -11,6 +11,31 @@ fn access(rule: &str) -> String {
     format!("kind: access\nrules:\n- {{who: [anonymous], {rule}}}")
 }
 
+fn scanned(limit: &str, finding: &str) -> String {
+    format!(
+        "kind: policy\nname: a\nmode: warn\ndefault: approve\nrules:\n- images: ['**']\n  verb: {{require: {{scanned: {limit}}}}}\n  \
+         except: [{{findings: [{finding}], images: ['**/a'], reason: a test, until: 2099-01-01}}]"
+    )
+}
+
+#[test]
+fn scans_and_tags_are_read_as_people_write_them() {
+    for id in [
+        "CVE-2026-1234",
+        "GHSA-jfhx-cxjp-xvxq",
+        "DSA-123-1",
+        "RHSA-2026:0001",
+        "openSUSE-SU-2026:0001-1",
+        "end-of-life",
+    ] {
+        parse_all(&scanned("{deny: critical}", id)).expect(id);
+    }
+    let refusal = parse_all(&scanned("true", "CVE-2026-1234")).unwrap_err().to_string();
+    assert!(refusal.contains("{deny: critical}"), "{refusal}");
+    let text = "kind: retention\nrules: [{repositories: a, tags: [1.10, on], keep_newest: 1}]";
+    parse_all(text).unwrap();
+}
+
 #[test]
 fn what_can_have_no_effect_is_a_flaw_with_a_correction() {
     let quota = |limit| format!("kind: retention\nquotas: [{{repositories: ci/**, limit: {limit}}}]");
@@ -28,6 +53,12 @@ fn what_can_have_no_effect_is_a_flaw_with_a_correction() {
         ("kind: settings\nworkloads: {argoproj.io/Rollout: /spec/template}".into(), "argoproj.io/rollouts"),
         (quota("50"), "quotas[0].limit: \"50\": this is a number of bytes: add a unit"),
         (access("may: pull, repositories: ['/**']"), "as from an empty variable, add it"),
+        (
+            format!("{named}---\nkind: retention\nquotas: [{{path: r.example/ci, limit: 1GiB}}]"),
+            "quotas[0].path: leave out the name of this registry: write \"ci\"",
+        ),
+        ("kind: settings\nscanning: {cached_platforms: [linux/aarch64]}".into(), "write linux/arm64"),
+        (scanned("{deny: high}", "log4j-core"), "expected one id such as"),
         (quota("0"), "must be greater than 0"),
         (upstream("fresh_for: 5M"), "upstreams[0].fresh_for: \"5M\": M means months"),
     ];

@@ -13,13 +13,13 @@ use super::demand::{Attested, Demand, short_type};
 use super::exception::{Exception, WrittenException};
 use super::image_pattern::{Pattern, namespace};
 use super::protection::{Protection, by_field};
-use super::scan_limit::{ScanLimit, WrittenScanLimit};
+use super::scan_limit::{ScanLimit, WrittenScanLimit, written_limit};
 #[cfg(test)]
 use super::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::duration;
 use crate::values::patterns::compile_pattern;
-use crate::values::syntax::{or_empty, present};
+use crate::values::syntax::or_empty;
 
 /// The maximum number of rules and namespaces in a policy, and of patterns in a rule.
 const LIST_MAX: usize = 1000;
@@ -220,7 +220,7 @@ pub(crate) struct Requirements {
     #[cfg_attr(test, schema(default = json!(null)))]
     attested: Option<Attested>,
     /// Flotilla's scanner must have scanned each platform of the image, without such findings.
-    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "written_limit", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(default = json!(null)))]
     scanned: Option<WrittenScanLimit>,
 }

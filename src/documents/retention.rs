@@ -126,16 +126,26 @@ struct WrittenQuota {
 
 /// Reads a text, or a list of them. An empty field must not select all tags, so it is refused.
 fn one_or_several<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<String>>, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected a pattern in quotes, such as \"pr-*\", or a list of them")]
-    enum WrittenTags {
-        One(String),
-        Several(Vec<String>),
+    struct TagsVisitor;
+
+    impl<'de> serde::de::Visitor<'de> for TagsVisitor {
+        type Value = Vec<String>;
+
+        fn expecting(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            out.write_str("a pattern in quotes, such as \"pr-*\", or a list of them")
+        }
+
+        fn visit_str<E>(self, pattern: &str) -> Result<Self::Value, E> {
+            Ok(vec![pattern.to_owned()])
+        }
+
+        // Asking for texts keeps `1.10` and `on` as they are written.
+        fn visit_seq<A: serde::de::SeqAccess<'de>>(self, patterns: A) -> Result<Self::Value, A::Error> {
+            Vec::deserialize(serde::de::value::SeqAccessDeserializer::new(patterns))
+        }
     }
-    Ok(Some(match WrittenTags::deserialize(deserializer)? {
-        WrittenTags::One(pattern) => vec![pattern],
-        WrittenTags::Several(patterns) => patterns,
-    }))
+
+    deserializer.deserialize_any(TagsVisitor).map(Some)
 }
 
 #[cfg(test)]
@@ -346,7 +356,16 @@ impl RetentionRules {
         let rules = super::numbered("rules", &rules, |pattern| pattern);
         let scans = Vec::from_iter(self.scans.iter().flatten().map(|(pattern, _)| pattern.as_str().to_owned()));
         let scans = super::numbered("scans", &scans, |pattern| pattern);
-        [rules, scans, super::numbered("quotas", &self.space.quotas, |quota| &quota.repositories)].concat()
+        let mut all = [rules, scans].concat();
+        for (number, quota) in self.space.quotas.iter().enumerate() {
+            match quota.folder().filter(|_| quota.covers_own_name()) {
+                Some(path) => {
+                    all.extend([path.to_owned(), format!("{path}/**")].map(|it| (format!("quotas[{number}].path"), it)))
+                }
+                None => all.push((format!("quotas[{number}].repositories"), quota.repositories.clone())),
+            }
+        }
+        all
     }
 
     /// The rules whose patterns are within some paths: each pattern, and what is kept there in full sentences.

@@ -1,6 +1,10 @@
 //! The requirement `scanned` of a policy, and what its exceptions can name.
 
-use serde::{Deserialize, Serialize};
+use std::fmt;
+
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 #[cfg(test)]
 use super::stand_ins;
@@ -11,7 +15,9 @@ use crate::values::{duration, name};
 /// The names under which exceptions know the scans without a complete result.
 pub(crate) const NO_PACKAGES: &str = "no-packages";
 pub(crate) const UNKNOWN_DISTRIBUTION: &str = "unknown-distribution";
+pub(crate) const END_OF_LIFE: &str = "end-of-life";
 pub(crate) const SCAN_FAILED: &str = "scan-failed";
+pub(crate) const FLAWS: [&str; 4] = [NO_PACKAGES, UNKNOWN_DISTRIBUTION, END_OF_LIFE, SCAN_FAILED];
 
 /// The severities that a policy can deny. The worst comes first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -70,16 +76,38 @@ impl WrittenScanLimit {
     }
 }
 
-/// Reads an entry of `findings` in an exception.
-pub(super) fn excepted_finding(text: &str) -> Result<String, String> {
+/// Reads the field `scanned`. People write `true`, as for `exists`.
+pub(super) fn written_limit<'de, D: Deserializer<'de>>(from: D) -> Result<Option<WrittenScanLimit>, D::Error> {
+    struct LimitVisitor;
+
+    impl<'de> Visitor<'de> for LimitVisitor {
+        type Value = WrittenScanLimit;
+
+        fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+            out.write_str("the findings that deny an image, as in `scanned: {deny: critical}`")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Self::Value, A::Error> {
+            WrittenScanLimit::deserialize(MapAccessDeserializer::new(fields))
+        }
+    }
+
+    from.deserialize_any(LimitVisitor).map(Some)
+}
+
+/// Reads an entry of `findings` in an exception. A stored one may be the name of a package, which accepts nothing.
+pub(super) fn excepted_finding(text: &str, is_new: bool) -> Result<String, String> {
     let text = bare(text);
-    if [NO_PACKAGES, UNKNOWN_DISTRIBUTION, SCAN_FAILED].contains(&text) {
+    if FLAWS.contains(&text) {
         return Ok(text.to_owned());
     }
-    match name::vulnerability(text) {
-        Ok(id) if id.starts_with("GHSA-") || id.contains(|letter: char| letter.is_ascii_digit()) => Ok(id),
-        _ => Err(format!(
-            "expected one id such as CVE-2026-1234, or {NO_PACKAGES}, {UNKNOWN_DISTRIBUTION} or {SCAN_FAILED}"
-        )),
-    }
+    let id = name::vulnerability(text).ok().filter(|id| !is_new || has_serial_number(id));
+    id.ok_or_else(|| format!("expected one id such as CVE-2026-1234, or one of {}", FLAWS.join(", ")))
+}
+
+/// Whether an id has a year or a number, as in `DSA-123-1`, or three groups of characters, as in `GHSA-jfh8-c2jp-5v3q`.
+fn has_serial_number(id: &str) -> bool {
+    let parts = Vec::from_iter(id.split('-').skip(1));
+    let is_number = |part: &&str| part.bytes().take_while(u8::is_ascii_digit).count() >= 2 && !part.contains('.');
+    parts.iter().any(is_number) || (parts.len() == 3 && parts.iter().all(|part| part.len() == 4))
 }

@@ -357,6 +357,9 @@ impl ScannerKeys {
     }
 }
 
+/// The architectures of worker nodes, as images name them.
+const ARCHITECTURES: [&str; 9] = ["386", "amd64", "arm", "arm64", "loong64", "mips64le", "ppc64le", "riscv64", "s390x"];
+
 /// The field `scanning` of the settings.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -383,14 +386,21 @@ impl Default for ScanSettings {
 }
 
 impl ScanSettings {
-    pub(super) fn check(&self) -> Result<(), InvalidDocument> {
+    pub(super) fn check(&self, is_new: bool) -> Result<(), InvalidDocument> {
         check_time("scanning.max_database_age", self.max_database_age)?;
         for (number, platform) in self.cached_platforms.iter().enumerate() {
             let parts = Vec::from_iter(platform.split('/'));
-            if !(2..=3).contains(&parts.len()) || !parts.into_iter().all(is_name) {
-                let place = format!("scanning.cached_platforms[{number}]");
-                return Err(InvalidDocument(format!("{place}: expected a platform such as linux/amd64")));
+            let has_shape = (2..=3).contains(&parts.len()) && parts.iter().copied().all(is_name);
+            if has_shape && (!is_new || (matches!(parts[0], "linux" | "windows") && ARCHITECTURES.contains(&parts[1])))
+            {
+                continue;
             }
+            let advice = match parts.last().copied() {
+                Some("aarch64") => "write linux/arm64",
+                Some("x86_64" | "x86-64" | "x64") => "write linux/amd64",
+                _ => "expected a platform such as linux/amd64",
+            };
+            return Err(InvalidDocument(format!("scanning.cached_platforms[{number}]: {advice}")));
         }
         Ok(())
     }

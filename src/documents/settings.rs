@@ -209,7 +209,7 @@ impl Settings {
                 return Err(invalid(name, format_args!("has {count} entries; at most {limit} are allowed")));
             }
         }
-        self.scanning().check()?;
+        self.scanning().check(is_new)?;
         check_time("history", self.history)?;
         check_time("garbage_grace", self.garbage_grace)?;
         for (number, rule) in self.immutable_tags.iter().enumerate() {

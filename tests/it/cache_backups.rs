@@ -89,7 +89,9 @@ impl Cache<'_> {
             client.manifest("hub/app", tag).await?.expect(&[200])?;
         }
         pull(client, "hub/app", &self.pulled).await?;
-        let verdict = cluster.api_server()?.admit("signed", "hub.example/app:multi").await?;
+        let key = client.get("/api/v1/admission/key").await?.json();
+        let api_server = cluster.api_server()?.with_key(key["key"].as_str().context("a key")?);
+        let verdict = api_server.admit("signed", "hub.example/app:multi").await?;
         ensure!(verdict.allowed, "{}", verdict.message);
         Ok(())
     }

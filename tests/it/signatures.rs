@@ -146,7 +146,7 @@ fn no_key_is_taken_from_the_bundle() -> Result<()> {
         for (image, cause) in [
             (APP, "(one does not count, because it was not made with the key"),
             ("reg.example/app:v9", "its repository has no such tag"),
-            ("else.example/app:v1", "(else.example is neither an upstream"),
+            ("else.example/app:v1", "else.example is neither an upstream"),
         ] {
             it.denies("signed", image, cause).await?;
         }

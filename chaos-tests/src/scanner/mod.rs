@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
+use bytes::Bytes;
 use tempfile::TempDir;
 
 use self::database::Advisory;
@@ -40,25 +41,30 @@ pub fn alpine_files(release: &str, packages: &[&str]) -> [(&'static str, String)
     [("etc/alpine-release", format!("{release}\n")), ("lib/apk/db/installed", installed.collect())]
 }
 
-/// An image with these files.
-pub fn image_of(files: &[(&str, String)]) -> Result<Image> {
+/// An uncompressed layer with these files.
+pub fn layer_of(files: &[(&str, impl AsRef<[u8]>)]) -> Result<Bytes> {
     let mut layer = tar::Builder::new(Vec::new());
     for (path, content) in files {
         let mut header = tar::Header::new_gnu();
-        header.set_size(content.len() as u64);
-        layer.append_data(&mut header, path, content.as_bytes())?;
+        header.set_size(content.as_ref().len() as u64);
+        layer.append_data(&mut header, path, content.as_ref())?;
     }
-    Ok(Image::of_layers(vec![layer.into_inner()?.into()]))
+    Ok(layer.into_inner()?.into())
 }
 
-/// An image of the release that the [`database`] knows.
+/// An image with these files.
+pub fn image_of(files: &[(&str, String)]) -> Result<Image> {
+    Ok(Image::of_layers(vec![layer_of(files)?]))
+}
+
+/// An image of the release that the [`database`] knows. That is made up, so it never reaches its end of life.
 pub fn alpine(packages: &[&str]) -> Result<Image> {
-    image_of(&alpine_files("3.23.1", packages))
+    image_of(&alpine_files("3.99.1", packages))
 }
 
 /// The files of a scanner, and its process for Trivy.
 pub struct Scanner {
-    _trivy: Process,
+    trivy: Process,
     folder: TempDir,
 }
 
@@ -74,7 +80,12 @@ impl Scanner {
         command.env("REAL_TRIVY", trivy).env("SCANNER_FOLDER", folder.path()).env("FLOTILLA_USER", "root:secret");
         command.env("TRIVY_SKIP_DB_UPDATE", "true").envs(variables.iter().copied());
         command.stderr(File::create(folder.path().join("trivy.log"))?);
-        Ok(Self { _trivy: Process::start(command)?, folder })
+        Ok(Self { trivy: Process::start(command)?, folder })
+    }
+
+    /// The id of the process that runs Trivy.
+    pub fn trivy_id(&self) -> u32 {
+        self.trivy.id()
     }
 
     /// The path of one of its files: `key`, `socket`, `log`, or `starts` and `held` of the script `watched-trivy`.

@@ -14,4 +14,4 @@ backup: {enabled: true, restore: true, restoreOptions: ["--first=prod/**"], veri
 nodeSelector: {kubernetes.io/os: linux}
 tolerations: [{key: storage, operator: Exists}]
 priorityClassName: system-cluster-critical
-scanner: {enabled: true, options: [--max-time=30m], trivy: {claim: trivy, extraEnv: [{name: TRIVY_VEX, value: /vex/vex.json}]}}
+scanner: {enabled: true, options: [--max-time=30m], trivy: {claim: trivy, extraEnv: [{name: TRIVY_PARALLEL, value: "2"}]}}

@@ -184,5 +184,5 @@ could no longer be pulled. An image of another release may not check its kubelet
 
 {{/* The default image of Trivy. It is not in values.yaml, so that an upgrade with --reuse-values gets the new one. */}}
 {{- define "flotilla.trivyImage" -}}
-docker.io/aquasec/trivy:0.70.0
+docker.io/aquasec/trivy:0.76.1
 {{- end }}

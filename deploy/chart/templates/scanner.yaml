@@ -82,7 +82,11 @@ spec:
             {{- . | nindent 12 }}
             {{- end }}
           resources:
-            {{- $trivy.resources | default (dict "requests" (dict "cpu" "100m" "memory" "512Mi")) | toYaml | nindent 12 }}
+            {{- $requests := dict "cpu" "100m" "memory" "2Gi" }}
+            {{- if not $trivy.claim }}
+            {{- $_ := set $requests "ephemeral-storage" "10Gi" }}
+            {{- end }}
+            {{- $trivy.resources | default (dict "requests" $requests) | toYaml | nindent 12 }}
           securityContext:
             {{- include "flotilla.securityContext" . | nindent 12 }}
           volumeMounts:

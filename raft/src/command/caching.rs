@@ -6,7 +6,6 @@ use flotilla_storage::{Algorithm, Digest};
 use serde::{Deserialize, Serialize};
 
 use crate::names::RepositoryName;
-use crate::state_machine::sightings::Sighting;
 
 /// What an upstream has answered to a request without credentials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,5 +41,29 @@ impl CacheNotes {
     /// The number of all notes.
     pub fn count(&self) -> usize {
         self.visibilities.len() + self.sightings.len()
+    }
+}
+
+/// Stands for a manifest in one repository. Having waited in another one says nothing about this one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SightingId(pub(crate) Digest);
+
+/// When a manifest was first seen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sighting {
+    pub(crate) id: SightingId,
+    pub(crate) time_ms: u64,
+}
+
+impl Sighting {
+    /// For a manifest that was cached, and therefore counts as old.
+    pub fn of_cached(repository: &RepositoryName, digest: &Digest) -> Self {
+        Self { id: SightingId::of(repository, digest), time_ms: 0 }
+    }
+}
+
+impl SightingId {
+    pub(crate) fn of(repository: &RepositoryName, digest: &Digest) -> Self {
+        Self(Digest::of(Algorithm::Sha256, format!("{repository}@{digest}").as_bytes()))
     }
 }

@@ -3,10 +3,10 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::Registry;
-use crate::command::UpstreamVisibility;
+use crate::command::{Sighting, SightingId, UpstreamVisibility};
 use crate::names::RepositoryName;
 use crate::state_machine::keys;
-use crate::state_machine::sightings::{BUCKETS, Sighting, SightingId};
+use crate::state_machine::sightings::BUCKETS;
 
 impl Registry {
     /// When a cache first saw a manifest, in milliseconds since the Unix epoch.

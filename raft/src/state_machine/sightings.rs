@@ -1,10 +1,10 @@
 //! When caches first saw manifests, for `min_age`. The times outlast an eviction, and have a fixed amount of room.
 
-use flotilla_storage::{Algorithm, Digest, StorageError};
-use serde::{Deserialize, Serialize};
+use flotilla_storage::{Digest, StorageError};
 
 use super::{Applied, State, keys};
 use crate::answer::Outcome;
+use crate::command::{Sighting, SightingId};
 use crate::names::RepositoryName;
 
 /// The number of rows.
@@ -13,29 +13,7 @@ pub(crate) const BUCKETS: u16 = 4096;
 /// The most sightings in a row. The oldest is forgotten first.
 const BUCKET_MAX: usize = 32;
 
-/// Stands for a manifest in one repository. Having waited in another one says nothing about this one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SightingId(Digest);
-
-/// When a manifest was first seen.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sighting {
-    pub(crate) id: SightingId,
-    pub(crate) time_ms: u64,
-}
-
-impl Sighting {
-    /// For a manifest that was cached, and therefore counts as old.
-    pub fn of_cached(repository: &RepositoryName, digest: &Digest) -> Self {
-        Self { id: SightingId::of(repository, digest), time_ms: 0 }
-    }
-}
-
 impl SightingId {
-    pub(crate) fn of(repository: &RepositoryName, digest: &Digest) -> Self {
-        Self(Digest::of(Algorithm::Sha256, format!("{repository}@{digest}").as_bytes()))
-    }
-
     /// The key of its row.
     pub(crate) fn key(&self) -> Vec<u8> {
         let hash = self.0.as_bytes();

@@ -416,7 +416,19 @@ impl<'a> State<'a> {
             return self.put(key, record);
         }
         self.delete(key);
-        super::visibility::forget_if_gone(self, repository)
+        self.forget_visibility_if_gone(repository)
+    }
+
+    /// Deletes the visibility of a repository that has neither content nor deleted manifests.
+    pub(super) fn forget_visibility_if_gone(&mut self, repository: &RepositoryName) -> Result<(), StorageError> {
+        let key = keys::visibility(repository);
+        if self.exists(&key)?
+            && !self.exists(&keys::repository(repository))?
+            && !self.has_rows(&keys::formers(repository))?
+        {
+            self.delete(key);
+        }
+        Ok(())
     }
 
     /// How many indexes of a repository list a manifest.

@@ -261,7 +261,7 @@ pub(super) fn drop_former(
     state.delete(keys::candidate(former.in_queue_ms(), &Candidate::Former(repository.clone(), *digest)));
     state.delete_long(key)?;
     release(state, repository, digest, &former.record)?;
-    super::visibility::forget_if_gone(state, repository)?;
+    state.forget_visibility_if_gone(repository)?;
     Ok(Some(former))
 }
 

@@ -30,15 +30,3 @@ pub(super) fn assume(
         _ => state.put(key, assumed),
     }
 }
-
-/// Deletes the row of a repository that has neither content nor deleted manifests.
-pub(super) fn forget_if_gone(state: &mut State<'_>, repository: &RepositoryName) -> Result<(), StorageError> {
-    let key = keys::visibility(repository);
-    if state.exists(&key)?
-        && !state.exists(&keys::repository(repository))?
-        && !state.has_rows(&keys::formers(repository))?
-    {
-        state.delete(key);
-    }
-    Ok(())
-}

@@ -29,10 +29,10 @@ pub(super) fn approved_name(policy: &Policy, known: &Known) -> Option<String> {
     known.other_names.iter().find(|name| patterns.iter().any(|pattern| pattern.matches_name(name))).cloned()
 }
 
-/// The pattern by which a denial applies to an image.
-pub(super) fn matched_pattern(rule: &CompiledRule, known: &Known) -> String {
-    let matched = rule.images.iter().find(|pattern| may_be(std::slice::from_ref(pattern), known));
-    matched.map(ToString::to_string).unwrap_or_default()
+/// The pattern for tags by which a denial applies to an image; `None` if its tag does not matter.
+pub(super) fn denied_tags(rule: &CompiledRule, known: &Known) -> Option<String> {
+    let matched = rule.images.iter().find(|pattern| may_be(std::slice::from_ref(pattern), known))?;
+    Some(matched.tag.as_ref()?.as_str().to_owned())
 }
 
 /// Whether a rule applies to an image.

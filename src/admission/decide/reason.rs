@@ -14,8 +14,8 @@ pub(crate) enum Reason {
     Unreadable(String),
     /// The image is blocked, for this reason.
     Blocked(Blocked, String),
-    /// A rule denies the images of this pattern.
-    Denied(String),
+    /// A rule denies the image, perhaps because its tag matches this pattern.
+    Denied(Option<String>),
     /// With another name of the same repository, if a rule approves that.
     NotApproved(Option<String>),
     /// The upstream has not had the image for long enough, as this text says.
@@ -94,7 +94,8 @@ impl fmt::Display for Reason {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreadable(error) => write!(out, "the reference is not valid: {error}"),
-            Self::Denied(pattern) => write!(out, "it matches {pattern}; use another image, or ask for the rule to be changed"),
+            Self::Denied(Some(tags)) => write!(out, "tags that match {tags:?} are denied; use another tag, or ask for the rule to be changed"),
+            Self::Denied(None) => out.write_str("denied; use another image, or ask for the rule to be changed"),
             Self::NotApproved(Some(name)) => write!(out, "no rule approves it under this name; write {name} instead"),
             Self::NotApproved(None) => out.write_str("no rule approves it; use an approved image, or ask for a rule"),
             Self::Unmet(Requirement::Exists) => out.write_str(

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use crate::documents::exception::Exception;
 use crate::documents::scan_limit::ScanLimit;
 use crate::documents::scanner::ScanSettings;
+use crate::trust::scanning::findings::{self, DatedFinding};
 use crate::trust::scanning::stored::ScanTarget;
-use crate::trust::scanning::summary::{DatedFinding, RETRY_AWAITED_AFTER, ScanOutcome, ScanResult, ScanSummary};
+use crate::trust::scanning::summary::{RETRY_AWAITED_AFTER, ScanOutcome, ScanResult, ScanSummary};
 use crate::values::escape;
 use crate::values::timestamp::to_second;
 
@@ -107,19 +108,40 @@ impl ScanCheck<'_> {
         };
         let mut found = self.to_findings(&result.best);
         let Some(gap) = result.gap(self.settings, self.now_ms) else { return found };
-        match result.best.scan.outcome.flaw() {
-            Some(flaw) if self.accepts([flaw]) => {}
-            Some(flaw) => {
-                let text = format!("{gap}; use another image, or ask for an exception with `findings: [{flaw}]`");
-                let scan = result.best.scan;
-                let retry_ms = scan.scanned_ms + RETRY_AWAITED_AFTER.as_millis() as u64;
-                let is_retried = scan.outcome == ScanOutcome::Failed && retry_ms <= self.now_ms;
-                let consequence = if is_retried { ScanConsequence::Pending } else { ScanConsequence::Denial };
-                found.push(ScanObjection::new(consequence, &flaw.replace('-', " "), text));
-            }
-            None => found.push(ScanObjection::new(ScanConsequence::Warning, "scan outdated", gap)),
+        let later = result.later_flaw();
+        let Some(flaw) = result.best.scan.outcome.flaw().or(later.map(|(flaw, _)| flaw)) else {
+            found.push(ScanObjection::new(ScanConsequence::Warning, "scan outdated", gap));
+            return found;
+        };
+        if self.accepts([flaw]) {
+            return found;
         }
+        let scan = result.best.scan;
+        let retry_ms = scan.scanned_ms + RETRY_AWAITED_AFTER.as_millis() as u64;
+        let consequence = match later {
+            Some((_, since_ms)) => self.consequence_of_later(since_ms),
+            None if scan.outcome == ScanOutcome::Failed && retry_ms <= self.now_ms => ScanConsequence::Pending,
+            None => ScanConsequence::Denial,
+        };
+        let text = if result.best.is_about_image() {
+            format!(
+                "{gap}; use another image{}, or ask for an exception with `findings: [{flaw}]`",
+                before(consequence)
+            )
+        } else {
+            format!("{gap}; the scanner may need more time, memory or room, so tell an administrator")
+        };
+        found.push(ScanObjection::new(consequence, &flaw.replace('-', " "), text));
         found
+    }
+
+    /// What follows from something that was found after the first complete scan.
+    fn consequence_of_later(&self, since_ms: u64) -> ScanConsequence {
+        match self.limit.grace_ms.map(|grace_ms| since_ms.saturating_add(grace_ms)) {
+            Some(deadline_ms) if deadline_ms <= self.now_ms => ScanConsequence::Denial,
+            Some(deadline_ms) => ScanConsequence::Deadline(deadline_ms),
+            None => ScanConsequence::Warning,
+        }
     }
 
     fn to_findings(&self, summary: &ScanSummary) -> Vec<ScanObjection> {
@@ -131,13 +153,11 @@ impl ScanCheck<'_> {
             if self.accepts(finding.ids()) {
                 continue;
             }
-            let deadline_ms = self.limit.grace_ms.map(|grace_ms| since_ms.saturating_add(grace_ms));
-            if since_ms <= summary.scan.first_scanned_ms
-                || deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.now_ms)
-            {
+            let own = self.consequence_of_later(since_ms);
+            if since_ms <= summary.scan.first_scanned_ms || own == ScanConsequence::Denial {
                 denied.push(finding);
             } else {
-                consequence = consequence.min(deadline_ms.map_or(ScanConsequence::Warning, ScanConsequence::Deadline));
+                consequence = consequence.min(own);
                 later.push(finding);
             }
         }
@@ -147,20 +167,28 @@ impl ScanCheck<'_> {
             found.push(ScanObjection::new(ScanConsequence::Denial, &format!("has {}", first.id), text));
         }
         if let Some(first) = later.first() {
-            let mut text = format!("a later scan has found {}; update the image", named(&later));
-            if let ScanConsequence::Deadline(deadline_ms) = consequence {
-                text.push_str(&format!(" before {}, when it will be denied", to_second(deadline_ms / 1000)));
-            }
+            let text = format!("a later scan has found {}; update the image{}", named(&later), before(consequence));
             found.push(ScanObjection::new(consequence, &format!("new {}", first.id), text));
         }
         found
     }
 }
 
-fn named(findings: &[&DatedFinding]) -> String {
-    let mut names = Vec::from_iter(findings.iter().take(NAMED_MAX).map(ToString::to_string));
-    if findings.len() > NAMED_MAX {
-        names.push(format!("{} more that `flotilla inspect IMAGE --findings` lists", findings.len() - NAMED_MAX));
+/// The words for a deadline, if there is one.
+fn before(consequence: ScanConsequence) -> String {
+    match consequence {
+        ScanConsequence::Deadline(time_ms) => format!(" before {}, when it will be denied", to_second(time_ms / 1000)),
+        _ => String::new(),
+    }
+}
+
+fn named(all: &[&DatedFinding]) -> String {
+    let listed = all.iter().filter(|finding| finding.unlisted.is_none());
+    let mut names = Vec::from_iter(listed.take(NAMED_MAX).map(ToString::to_string));
+    let rest = findings::count(all.iter().copied()) - names.len() as u64;
+    if rest > 0 {
+        let what = if names.is_empty() { "findings" } else { "more" };
+        names.push(format!("{rest} {what} that `flotilla inspect IMAGE --findings` lists"));
     }
     names.join(", and ")
 }

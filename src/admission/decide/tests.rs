@@ -61,6 +61,7 @@ fn subject(images: Vec<String>, is_template: bool) -> Subject {
         namespace: "prod".into(),
         is_template,
         is_fixed: false,
+        system: PodSystem::Linux,
         now_ms: 100_000,
         account: None,
         images: images.map(image).collect(),

@@ -49,7 +49,8 @@ pub(crate) struct RunningScan {
     pub(crate) is_unreachable: bool,
     /// Whether it has a critical finding that no exception accepts.
     pub(crate) is_critical: bool,
-    /// Those of them that its first scan did not have.
+    /// Those of them that its first scan did not have. An image that has lost its complete scan also has the reason here, such
+    /// as `end-of-life`.
     pub(crate) new_findings: BTreeSet<String>,
     /// When the oldest scan of its platforms was made, in milliseconds since the Unix epoch.
     #[serde(skip)]
@@ -169,7 +170,12 @@ impl RunningScan {
     fn add(&mut self, result: &ScanResult, check: &ScanCheck<'_>) {
         let scan = result.best.scan;
         self.gap = self.gap.take().or_else(|| result.gap(check.settings, check.now_ms));
-        self.scanned_ms = Some(self.scanned_ms.unwrap_or(u64::MAX).min(scan.scanned_ms));
+        self.scanned_ms = Some(self.scanned_ms.unwrap_or(u64::MAX).min(result.checked().scanned_ms));
+        if let Some((flaw, _)) = result.later_flaw()
+            && !check.accepts([flaw])
+        {
+            self.new_findings.insert(flaw.to_owned());
+        }
         for finding in &result.best.findings {
             if let Some(since_ms) = finding.exceeds_since_ms(&check.limit)
                 && !check.accepts(finding.ids())

@@ -101,6 +101,12 @@ impl ScanBacklog {
         }
     }
 
+    /// Lets the jobs that have failed begin again, for example because a missing database has arrived.
+    pub(super) fn end_pauses(&mut self) {
+        let now = Instant::now();
+        self.waiting.values_mut().for_each(|job| job.not_before = now);
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.active.is_empty()
     }

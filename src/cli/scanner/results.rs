@@ -94,8 +94,10 @@ fn status_text(status: &ScannerStatus) -> String {
     let mut lines =
         vec![status.problem.as_ref().map_or("The scanner works.".to_owned(), |problem| format!("Problem: {problem}."))];
     if let Some(report) = &status.report {
-        if let Some(database_ms) = report.database_ms {
-            lines.push(format!("Its database is from {}.", timestamp::to_second(database_ms / 1000)));
+        for (name, built_ms) in [("database", report.database_ms), ("Java index", report.java_index_ms)] {
+            lines.extend(
+                built_ms.map(|built_ms| format!("Its {name} is from {}.", timestamp::to_second(built_ms / 1000))),
+            );
         }
         if report.waiting > 0 {
             lines.push(format!("Waiting: {}.", counted(report.waiting, "image")));

@@ -17,6 +17,7 @@ use crate::cli::output::{complain, progress};
 use crate::documents::scan_limit::DeniedSeverity;
 use crate::process::backoff::Backoff;
 use crate::process::signals;
+use crate::trust::scanning::findings;
 use crate::trust::scanning::key::ScannerKey;
 use crate::trust::scanning::protocol::{NewsCursor, NewsRequest, ScannerReport};
 
@@ -142,13 +143,16 @@ impl RunningScanner<'_> {
             .is_ok_and(|now| now != pem && ScannerKey::parse(&now).is_ok())
         {
             sleep(LOOK_EVERY).await;
-            self.trivy.replace(self.command.trivy_state().await?);
+            let state = self.command.trivy_state().await?;
+            if self.trivy.replace(state.clone()) != state {
+                self.backlog.borrow_mut().end_pauses();
+            }
         }
         Ok(())
     }
 
     fn report(&self) -> ScannerReport {
-        let TrivyState { database_ms, mut trouble, .. } = self.trivy.borrow().clone();
+        let TrivyState { database_ms, java_index_ms, mut trouble, .. } = self.trivy.borrow().clone();
         if let Some((since, error)) = &*self.round_error.borrow()
             && since.elapsed() > ROUND_FAILS_FOR
         {
@@ -156,6 +160,7 @@ impl RunningScanner<'_> {
         }
         ScannerReport {
             database_ms,
+            java_index_ms,
             trouble: trouble.map(|text| format!("{text:.500}")),
             round_seconds: self.round_began.get().map_or(0, |began| began.elapsed().as_secs()),
             ..self.backlog.borrow().report()
@@ -273,8 +278,9 @@ impl RunningScanner<'_> {
                 backlog.put(ended.clone());
             }
             Ok(JobResult::Stored(summary)) => {
-                let critical = summary.findings.iter().filter(|it| it.severity == DeniedSeverity::Critical).count();
-                let counts = format!("{critical} critical, {} high", summary.findings.len() - critical);
+                let [critical, high] = [DeniedSeverity::Critical, DeniedSeverity::High]
+                    .map(|severity| findings::count(summary.findings.iter().filter(|it| it.severity == severity)));
+                let counts = format!("{critical} critical, {high} high");
                 progress(format_args!("Scanned {}: {}.", ended.job, summary.shortcoming().unwrap_or(counts)));
             }
             Err(error) => complain(format_args!("cannot scan {}: {error:#}", ended.job)),

@@ -13,7 +13,7 @@ use super::socket::{Frames, SocketPath, TrivyFindings, TrivyReply, TrivyRequest}
 use crate::registry::image::{Artifact, Descriptor, Manifest, Platform};
 use crate::registry::oci::manifest_document::FOREIGN_LAYERS;
 use crate::trust::scanning::protocol::{ScanJob, ScanOrder};
-use crate::trust::scanning::summary::{CompressedReport, SUMMARY_MAX, ScanHead, ScanOutcome, ScanSummary};
+use crate::trust::scanning::summary::{CompressedReport, ScanHead, ScanOutcome, ScanSummary};
 use crate::values::{duration, size, timestamp};
 
 /// A larger image leaves the quick lane to others.
@@ -82,12 +82,6 @@ impl ScanAttempt<'_> {
         let began = Instant::now();
         let (found, report) = self.examine(&media_type, &body, &manifest).await?;
         let mut summary = dated(found, &report, database_ms, time_ms + began.elapsed().as_millis() as u64);
-        // Base64 makes it a third larger.
-        if serde_json::to_vec(&summary)?.len() as u64 > SUMMARY_MAX * 2 / 3 {
-            summary.scan.outcome = ScanOutcome::Failed;
-            summary.reason = "it has too many high and critical findings".to_owned();
-            summary.findings.clear();
-        }
         for earlier in &earlier {
             summary.inherit(earlier);
         }
@@ -110,20 +104,21 @@ impl ScanAttempt<'_> {
         manifest: &Manifest,
     ) -> anyhow::Result<(TrivyFindings, Vec<u8>)> {
         let ScanOptions { trivy, max_time, max_size } = self.options;
-        let failed = |reason: String| Ok((TrivyFindings::none(ScanOutcome::Failed, reason), Vec::new()));
+        let unfinished = |reason: String| Ok((TrivyFindings::unfinished(reason), Vec::new()));
         // Runtimes accept more than they should, so whatever has a file system goes to Trivy.
         let may_run = Artifact::of(manifest) == Artifact::Image || manifest.has_file_system_layer();
         if !may_run || !manifest.manifests.is_empty() {
             return Ok((TrivyFindings::none(ScanOutcome::NoPackages, "it is not a container image"), Vec::new()));
         }
         if manifest.blobs().map(|blob| blob.size).fold(0, u64::saturating_add) > max_size.as_u64() {
-            return failed(format!("it is larger than the scanner's --max-size of {max_size}"));
+            return unfinished(format!("it is larger than the scanner's --max-size of {max_size}"));
         }
 
         for layer in &manifest.layers {
             let is_foreign = FOREIGN_LAYERS.iter().any(|prefix| layer.media_type.starts_with(prefix));
             if is_foreign && self.registry.blob(&self.job.repository, layer.digest, *max_time).await.is_err() {
-                return failed("it has a layer that is stored outside of the registry".to_owned());
+                let reason = "it has a layer that is stored outside of the registry";
+                return Ok((TrivyFindings::none(ScanOutcome::Failed, reason), Vec::new()));
             }
         }
         let request = TrivyRequest::Scan { media_type: media_type.to_owned(), database_ms: self.database_ms };
@@ -145,8 +140,8 @@ impl ScanAttempt<'_> {
             Ok(Ok((TrivyReply::Unavailable(reason), _))) => bail!("{reason:.300}"),
             Ok(Err(error)) if !self.is_repeated => Err(error.context("`flotilla scanner trivy` has ended")),
             // Without a result, an image that exhausts the memory would end Trivy's container again and again.
-            Ok(Err(error)) => failed(format!("Trivy has ended, perhaps for lack of memory: {error}")),
-            Err(_) => failed(format!("Trivy took longer than {}", timestamp::duration(*max_time))),
+            Ok(Err(error)) => unfinished(format!("Trivy has ended, perhaps for lack of memory: {error}")),
+            Err(_) => unfinished(format!("Trivy took longer than {}", timestamp::duration(*max_time))),
         }
     }
 
@@ -177,6 +172,7 @@ fn dated(found: TrivyFindings, report: &[u8], database_ms: u64, time_ms: u64) ->
     let mut summary = ScanSummary {
         scan: ScanHead::first(found.outcome, database_ms, time_ms),
         reason: format!("{:.300}", found.reason),
+        blames_image: found.blames_image,
         findings: found.findings,
         report: if report.is_empty() { None } else { Some(described) },
         dated_by: BTreeSet::new(),

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-use crate::trust::scanning::summary::{DatedFinding, ScanOutcome};
+use crate::trust::scanning::findings::DatedFinding;
+use crate::trust::scanning::summary::ScanOutcome;
 use crate::values::path;
 
 /// The largest frame, in bytes.
@@ -37,6 +38,7 @@ pub(super) enum TrivyRequest {
 pub(super) struct TrivyState {
     /// `None` if Trivy cannot scan.
     pub(super) database_ms: Option<u64>,
+    pub(super) java_index_ms: Option<u64>,
     pub(super) trouble: Option<String>,
     pub(super) can_read_key: bool,
 }
@@ -54,6 +56,8 @@ pub(super) enum TrivyReply {
 pub(super) struct TrivyFindings {
     pub(super) outcome: ScanOutcome,
     pub(super) reason: String,
+    /// Whether the image is the cause if the scan has failed.
+    pub(super) blames_image: bool,
     pub(super) findings: Vec<DatedFinding>,
     /// The size of the uncompressed report.
     pub(super) report_bytes: u64,
@@ -62,7 +66,12 @@ pub(super) struct TrivyFindings {
 impl TrivyFindings {
     /// A result without findings or a report.
     pub(super) fn none(outcome: ScanOutcome, reason: impl ToString) -> Self {
-        Self { outcome, reason: reason.to_string(), findings: Vec::new(), report_bytes: 0 }
+        Self { outcome, reason: reason.to_string(), blames_image: true, findings: Vec::new(), report_bytes: 0 }
+    }
+
+    /// A scan that has met a limit of the scanner.
+    pub(super) fn unfinished(reason: String) -> Self {
+        Self { blames_image: false, ..Self::none(ScanOutcome::Failed, reason) }
     }
 }
 

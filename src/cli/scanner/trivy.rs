@@ -1,42 +1,45 @@
 //! `flotilla scanner trivy`: runs Trivy for the scanner. This process has no key and no login, and never talks to a node.
 
 mod database;
+mod evidence;
+mod layers;
 mod layout;
 mod report;
+mod updates;
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
-use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::time::Duration;
+use std::process::{ExitStatus, Stdio};
 
 use anyhow::{Context as _, bail, ensure};
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, future, stream};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::process::Command;
 use uuid::Uuid;
 
-use self::database::TrivyDatabase;
+use self::database::{DatabaseKind, TrivyDatabase};
+use self::evidence::ScanEvidence;
+use self::layers::LayerFile;
 use self::layout::ScanInput;
+use self::report::TrivyReport;
 use super::socket::{Frames, SocketPath, TrivyFindings, TrivyReply, TrivyRequest, TrivyState};
 use crate::cli::api;
 use crate::cli::output::{complain, complain_of, progress};
 use crate::process::blocking::blocking;
 use crate::process::signals;
+use crate::trust::scanning::findings;
 use crate::trust::scanning::summary::ScanOutcome;
 use crate::values::path;
 
 /// The most connections at a time. A scanner needs three.
 const CONNECTIONS_MAX: usize = 8;
 
-/// How often the database is looked at, how long its download may take, and the pause after one.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
-const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-const DOWNLOAD_PAUSE: Duration = Duration::from_secs(60 * 60);
-
 /// The variables that Trivy gets, after `TRIVY_`. Many others would leave findings out without a trace.
-const VARIABLES: [&str; 9] = [
+const VARIABLES: [&str; 8] = [
     "DB_REPOSITORY",
     "JAVA_DB_REPOSITORY",
     "SKIP_DB_UPDATE",
@@ -45,8 +48,11 @@ const VARIABLES: [&str; 9] = [
     "PASSWORD",
     "INSECURE",
     "PARALLEL",
-    "VEX",
 ];
+
+/// The file with Trivy's log in the folder in which it runs, and how much of its end is searched for the cause of a failure.
+const LOG: &str = "trivy.log";
+const LOG_END_BYTES: u64 = 4096;
 
 /// Trivy's cache of layers is off, because it trusts the ids that an image states.
 const SCAN_OPTIONS: [&str; 14] = [
@@ -55,9 +61,9 @@ const SCAN_OPTIONS: [&str; 14] = [
     "--pkg-types=os,library",
     "--ignore-unfixed=false",
     "--list-all-pkgs",
-    "--show-suppressed",
     "--cache-backend=memory",
     "--skip-db-update",
+    "--skip-java-db-update",
     "--offline-scan",
     "--exit-code=0",
     "--exit-on-eol=0",
@@ -66,10 +72,10 @@ const SCAN_OPTIONS: [&str; 14] = [
     "--output=report.json",
 ];
 
-/// Run Trivy for `flotilla scanner run`, and keep its database up to date.
+/// Run Trivy for `flotilla scanner run`, and keep its database and its Java index up to date.
 ///
 /// Run this as another user or in another container, so that Trivy cannot read the scanner's key. Trivy gets some of its
-/// variables, such as TRIVY_DB_REPOSITORY and TRIVY_VEX. With TRIVY_SKIP_DB_UPDATE=true, you provide the database.
+/// variables, such as TRIVY_DB_REPOSITORY. With TRIVY_SKIP_DB_UPDATE=true, you provide the database and the index.
 ///
 /// Example: `flotilla scanner trivy --cache-dir /var/cache/flotilla-trivy`
 #[derive(Debug, clap::Args)]
@@ -77,7 +83,7 @@ pub(in crate::cli) struct ServeTrivy {
     #[command(flatten)]
     path: SocketPath,
 
-    /// Trivy's directory, with its database in db/. It also holds the images while they are scanned
+    /// Trivy's directory, with its database in db/ and its Java index in java-db/. It also holds the images while they are scanned
     #[arg(long, value_name = "DIR", default_value = "/var/cache/flotilla-trivy", value_parser = path::option())]
     cache_dir: PathBuf,
 
@@ -89,9 +95,26 @@ pub(in crate::cli) struct ServeTrivy {
     #[arg(long, hide = true, value_name = "FILE", value_parser = path::option())]
     copy_to: Option<PathBuf>,
 
-    /// Why the last download of the database has failed.
+    /// Why the last download of a database has failed.
     #[arg(skip)]
-    download_error: RefCell<Option<String>>,
+    download_errors: RefCell<BTreeMap<DatabaseKind, String>>,
+}
+
+/// Trivy has ended with an error.
+#[derive(Debug, thiserror::Error)]
+#[error("Trivy ended with {status}: {}", self.cause())]
+struct TrivyFailure {
+    status: ExitStatus,
+    /// The end of its log, as one line.
+    log: String,
+}
+
+impl TrivyFailure {
+    /// It is at the end of a long chain.
+    fn cause(&self) -> &str {
+        let log = self.log.rsplit("Fatal error").next().unwrap_or_default().trim();
+        &log[log.floor_char_boundary(log.len().saturating_sub(240))..]
+    }
 }
 
 impl ServeTrivy {
@@ -131,7 +154,8 @@ impl ServeTrivy {
                 tokio::time::sleep(api::PAUSE).await;
             }
         });
-        stop.run_until_cancelled(async { tokio::join!(served, self.keep_database()) }).await;
+        let kept = future::join_all(DatabaseKind::ALL.map(|kind| self.keep(kind)));
+        stop.run_until_cancelled(future::join(served, kept)).await;
         Ok(())
     }
 
@@ -148,51 +172,31 @@ impl ServeTrivy {
         command
     }
 
-    /// Runs `trivy image` in an empty folder, so that it finds no configuration or ignore file. The inner error is Trivy's own.
-    async fn run_trivy(&self, folder: &Path, cache_dir: &Path, options: &[&str]) -> anyhow::Result<Result<(), String>> {
+    /// Runs `trivy image` in a new folder, so that it finds no configuration or ignore file. That is also its cache.
+    async fn run_trivy(&self, folder: &Path, options: &[&str]) -> anyhow::Result<Result<(), TrivyFailure>> {
+        let mut log = File::options().read(true).append(true).create(true).open(folder.join(LOG))?;
         let mut command = self.command();
-        command.args(["image", "--quiet", "--disable-telemetry", "--skip-version-check", "--timeout=24h"]);
-        command.args(options).arg("--cache-dir").arg(cache_dir).current_dir(folder).env("TMPDIR", folder);
-        let output = command.stderr(Stdio::piped()).spawn().context("cannot start Trivy")?.wait_with_output().await?;
-        if output.status.success() {
+        command.args(["image", "--disable-telemetry", "--skip-version-check", "--timeout=24h"]);
+        command.args(options).arg("--cache-dir").arg(folder).current_dir(folder).env("TMPDIR", folder);
+        let status = command.stderr(log.try_clone()?).status().await.context("cannot start Trivy")?;
+        if status.success() {
             return Ok(Ok(()));
         }
-        // The cause is at the end of a long chain.
-        let log = String::from_utf8_lossy(&output.stderr);
-        let log = Vec::from_iter(log.split_whitespace()).join(" ");
-        let end = &log[log.floor_char_boundary(log.len().saturating_sub(240))..];
-        Ok(Err(format!("Trivy ended with {}: {end}", output.status)))
+        let mut end = Vec::new();
+        log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(LOG_END_BYTES)))?;
+        log.read_to_end(&mut end)?;
+        let log = Vec::from_iter(String::from_utf8_lossy(&end).split_whitespace()).join(" ");
+        Ok(Err(TrivyFailure { status, log }))
     }
 
-    async fn keep_database(&self) {
-        if std::env::var("TRIVY_SKIP_DB_UPDATE").is_ok_and(|value| matches!(&*value.to_lowercase(), "true" | "1")) {
-            return;
-        }
-        loop {
-            let mut pause = LOOK_EVERY;
-            if TrivyDatabase::read(&self.cache_dir).is_ok_and(|database| !database.is_due()) {
-                self.download_error.take();
-            } else if let Err(error) = self.download().await {
-                let text = format!("cannot download Trivy's database: {error:#}");
-                complain(&text);
-                self.download_error.replace(Some(text));
-            } else {
-                progress("Downloaded Trivy's database.");
-                self.download_error.take();
-                pause = DOWNLOAD_PAUSE;
+    /// Scans the image in a folder. Trivy only gets the databases that are whole, and fails if it needs another one.
+    async fn run_scan(&self, folder: &Path) -> anyhow::Result<Result<(), TrivyFailure>> {
+        for kind in DatabaseKind::ALL {
+            if TrivyDatabase::read(&self.cache_dir, kind).is_ok() {
+                symlink(self.cache_dir.join(kind.folder()), folder.join(kind.folder()))?;
             }
-            tokio::time::sleep(pause).await;
         }
-    }
-
-    /// Downloads the database beside the one in use, so that scans continue.
-    async fn download(&self) -> anyhow::Result<()> {
-        let folder = WorkFolder::create(&self.work_dir())?;
-        let download = self.run_trivy(&folder.0, &folder.0, &["--download-db-only"]);
-        tokio::time::timeout(DOWNLOAD_TIMEOUT, download).await??.map_err(anyhow::Error::msg)?;
-        let downloaded = folder.0.clone();
-        let cache_dir = self.cache_dir.clone();
-        blocking(move || TrivyDatabase::install(&downloaded, &cache_dir)).await?
+        self.run_trivy(folder, &SCAN_OPTIONS).await
     }
 
     async fn answer(&self, mut frames: Frames) -> anyhow::Result<()> {
@@ -215,41 +219,69 @@ impl ServeTrivy {
     }
 
     fn state(&self, key_file: &Path) -> TrivyState {
-        let database = TrivyDatabase::read(&self.cache_dir);
-        TrivyState {
-            database_ms: database.as_ref().ok().map(|database| database.built_ms),
-            trouble: self.download_error.borrow().clone().or(database.err().map(|error| format!("{error:#}"))),
-            can_read_key: File::open(key_file).is_ok(),
-        }
+        let mut troubles = Vec::new();
+        let [database_ms, java_index_ms] = DatabaseKind::ALL.map(|kind| {
+            let database = TrivyDatabase::read(&self.cache_dir, kind);
+            let lack = database.as_ref().err().map(|error| match kind {
+                DatabaseKind::Advisories => format!("{error:#}"),
+                DatabaseKind::Java => format!("images with JAR files are not scanned: {error:#}"),
+            });
+            troubles.extend(self.download_errors.borrow().get(&kind).cloned().or(lack));
+            database.ok().map(|database| database.built_ms)
+        });
+        let trouble = troubles.into_iter().next();
+        TrivyState { database_ms, java_index_ms, trouble, can_read_key: File::open(key_file).is_ok() }
     }
 
-    /// Fails if Trivy cannot scan anything, so that no image is blamed for that.
-    async fn check_trivy(&self) -> anyhow::Result<()> {
+    /// The result of a scan that Trivy has not finished.
+    ///
+    /// # Errors
+    /// Trivy's trouble has nothing to do with the image.
+    async fn blame(&self, failure: TrivyFailure) -> anyhow::Result<TrivyFindings> {
+        if failure.log.contains("Java DB") {
+            TrivyDatabase::read(&self.cache_dir, DatabaseKind::Java).context("it has JAR files")?;
+            bail!(failure);
+        }
+        ensure!(!failure.log.contains("no space left on device"), failure);
+        if failure.log.contains("unable to find CPE indices") {
+            let reason = "the database has nothing for its release of Red Hat";
+            return Ok(TrivyFindings::none(ScanOutcome::UnknownDistribution, reason));
+        }
         let folder = WorkFolder::create(&self.work_dir())?;
         ScanInput::create(&folder.0).await?.write_empty().await?;
-        self.run_trivy(&folder.0, &self.cache_dir, &SCAN_OPTIONS).await?.map_err(anyhow::Error::msg)
+        self.run_scan(&folder.0).await??;
+        Ok(match failure.status.code() {
+            Some(_) => TrivyFindings::none(ScanOutcome::Failed, failure),
+            None => {
+                TrivyFindings::unfinished(format!("Trivy ended with {}, perhaps for lack of memory", failure.status))
+            }
+        })
     }
 
+    /// The findings, and the compressed report.
     async fn scan(
         &self,
         folder: &Path,
-        layers: Vec<PathBuf>,
+        layers: Vec<LayerFile>,
         database_ms: u64,
     ) -> anyhow::Result<(TrivyFindings, Vec<u8>)> {
-        let ended = self.run_trivy(folder, &self.cache_dir, &SCAN_OPTIONS).await?;
-        let database = TrivyDatabase::read(&self.cache_dir)?;
+        let ended = self.run_scan(folder).await?;
+        let database = TrivyDatabase::read(&self.cache_dir, DatabaseKind::Advisories)?;
         ensure!(database.built_ms == database_ms, "the database has changed during the scan");
-        let file = folder.join("report.json");
-        let read = match ended {
-            Ok(()) => {
-                blocking(move || report::read(&file, &layers, &database)).await?.map_err(|error| format!("{error:#}"))
-            }
-            Err(reason) => {
-                self.check_trivy().await?;
-                Err(reason)
-            }
-        };
-        Ok(read.unwrap_or_else(|reason| (TrivyFindings::none(ScanOutcome::Failed, reason), Vec::new())))
+        if let Err(failure) = ended {
+            return Ok((self.blame(failure).await?, Vec::new()));
+        }
+        let folder = folder.to_owned();
+        blocking(move || {
+            let report = TrivyReport::read(&folder.join("report.json"))?;
+            let evidence =
+                ScanEvidence { report: &report, log: &folder.join(LOG), layers: &layers, database: &database };
+            let (outcome, reason) = evidence.outcome()?;
+            let (compressed, report_bytes) = report.compressed()?;
+            let findings = findings::fitted(report.into_findings());
+            Ok((TrivyFindings { findings, report_bytes, ..TrivyFindings::none(outcome, reason) }, compressed))
+        })
+        .await?
     }
 }
 

@@ -18,6 +18,7 @@ use crate::admission::workloads::RunningScans;
 use crate::documents;
 use crate::documents::in_force::Versioned;
 use crate::documents::policy::{Mode, Policy};
+use crate::documents::scan_limit::FLAWS;
 use crate::documents::scanner::{ScanSettings, ScannerKeys};
 use crate::node::Node;
 use crate::process::blocking::blocking;
@@ -259,10 +260,13 @@ fn running_problems(running: &RunningScans, now_ms: u64) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (id, images) in affected.into_iter().rev().take(FINDINGS_MAX) {
         let more = if images.len() > 1 { format!(" and {} more", images.len() - 1) } else { String::new() };
-        let message = format!("the new critical finding {id} is in use: {}{more}", images[0]);
-        let remedy = format!(
-            "Update the images that `flotilla running --cve {id}` lists, or accept the finding with an exception"
-        );
+        let (message, command) = if FLAWS.contains(&id) {
+            (format!("the scan of {}{more} is no longer complete: {id}", images[0]), "scanner status".to_owned())
+        } else {
+            (format!("the new critical finding {id} is in use: {}{more}", images[0]), format!("running --cve {id}"))
+        };
+        let remedy =
+            format!("Update the images that `flotilla {command}` lists, or accept the finding with an exception");
         problems.push(Problem::new(ProblemKind::NewCriticalFinding, id, message, remedy));
     }
     let is_old = |scanned_ms: u64| scanned_ms + 2 * RESCAN_AFTER_MS < now_ms;

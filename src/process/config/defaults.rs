@@ -90,7 +90,10 @@ fn complete_peers(peers: &[&String], domain: Option<&str>, port: u16, given: &mu
     for &peer in peers {
         match (values::host_and_port(peer), domain) {
             (Ok(address), _) => addresses.push(address),
-            (Err(_), Some(domain)) if peer.parse::<IpAddr>().is_err() => {
+            (Err(reason), _) if peer.parse::<IpAddr>().is_ok() => {
+                return Err(Refused::new("peers", origin, format!("{reason}. Add the port")));
+            }
+            (Err(_), Some(domain)) => {
                 addresses.push(format!("{}:{port}", in_domain(peer, domain)));
             }
             (Err(reason), _) => {

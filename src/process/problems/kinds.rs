@@ -100,11 +100,13 @@ kinds! {
     SecretReused = "secret_reused",
     /// An image in use will soon be refused, because its attestation or a finding becomes older than a policy allows.
     AttestationExpiring = "attestation_expiring",
-    /// An image in use has a critical finding that its first scan did not have, and that no exception accepts.
+    /// An image in use has a critical finding that its first scan did not have, or has lost its complete scan. No exception
+    /// accepts that.
     NewCriticalFinding = "new_critical_finding",
     /// The scanner has been silent for a minute, lacks its key, cannot use Trivy, or has an outdated database.
     ScannerStopped = "scanner_stopped",
-    /// New images wait more than 15 minutes for their scans, a round takes more than a day, or images cannot be scanned.
+    /// New images wait more than 15 minutes for their scans, a round takes more than a day, the Java index is missing, or images cannot
+    /// be scanned.
     ScannerBehind = "scanner_behind",
     /// A policy has `mode: enforce`, but no webhook enforces it.
     PolicyUnenforced = "policy_unenforced",

@@ -72,7 +72,7 @@ impl Examiner {
             subject,
             layer: Some(layer),
             label: Label::new(SCAN_TYPE, None),
-            arrived_ms: result.best.scan.scanned_ms,
+            arrived_ms: result.checked().scanned_ms,
             statement: None,
             signers: vec![SCANNER.to_owned()],
             objection: None,

@@ -12,12 +12,10 @@ use crate::documents::images::ImageRules;
 use crate::registry::image::{Artifact, ImageGraph};
 use crate::registry::view::{Repository, View};
 use crate::trust::scanning::protocol::{ScanJob, ScanOrder};
-use crate::trust::scanning::stored::{ScanReadError, ScanTarget};
-use crate::trust::scanning::summary::{
-    RESCAN_AFTER_MS, RETRY_AWAITED_AFTER, ScanHead, ScanOutcome, ScanResult, ScanSummary, is_due,
-};
+use crate::trust::scanning::stored::{PodSystem, ScanReadError, ScanTarget};
+use crate::trust::scanning::summary::{RESCAN_AFTER_MS, RETRY_AWAITED_AFTER, ScanHead, is_due, predecessors};
 
-/// When a round repeats a failed scan.
+/// When a round repeats a scan that is not settled.
 const RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
 
 /// For how long a round makes up for a push that the scanner has missed, in milliseconds.
@@ -66,7 +64,7 @@ impl<'a> JobList<'a> {
         if self.jobs.len() >= JOBS_MAX || repository.holds_scans() {
             return Ok(());
         }
-        let targets = match reader.targets(self.rules, repository, image) {
+        let targets = match reader.targets(self.rules, repository, image, PodSystem::Linux) {
             Ok(targets) => targets,
             Err(ScanReadError::Storage(error)) => return Err(error),
             // The scanner then gets the same error, and reports it.
@@ -75,7 +73,7 @@ impl<'a> JobList<'a> {
         let now_ms = self.examiner.shared.consensus.now_ms();
         for ScanTarget { digest, .. } in targets {
             let scans = Vec::from_iter(reader.list(&digest)?.iter().map(|stored| stored.label.scan));
-            let has_result = scans.iter().any(|scan| scan.outcome != ScanOutcome::Failed);
+            let has_result = scans.iter().any(ScanHead::is_settled);
             if (reason == ScanReason::Pushed && has_result) || !is_due(&scans, self.database_ms, now_ms, RETRY_AFTER) {
                 continue;
             }
@@ -127,7 +125,7 @@ impl<'a> JobList<'a> {
     pub(crate) fn order(&self, job: &ScanJob) -> Result<ScanOrder, ScanReadError> {
         let registry = self.examiner.registry();
         let reader = self.examiner.scan_reader();
-        let targets = reader.targets(self.rules, &job.repository, job.digest)?;
+        let targets = reader.targets(self.rules, &job.repository, job.digest, PodSystem::Linux)?;
         if targets.iter().any(|target| target.digest != job.digest) {
             let jobs = targets.iter().map(|target| ScanJob { digest: target.digest, ..job.clone() });
             return Ok(ScanOrder::Split(jobs.collect()));
@@ -143,14 +141,7 @@ impl<'a> JobList<'a> {
         {
             return Ok(ScanOrder::Skip);
         }
-        let mut earlier = Vec::new();
-        if let Some(result) = history.result() {
-            earlier.push(ScanSummary::clone(&result.best));
-            let incomplete =
-                history.current.iter().filter(|(_, summary)| summary.scan.outcome != ScanOutcome::Complete);
-            let result = ScanResult::of(incomplete.map(|(_, summary)| summary.clone()).collect());
-            earlier.extend(result.map(|result| ScanSummary::clone(&result.best)));
-        }
+        let earlier = predecessors(&Vec::from_iter(history.current.iter().map(|(_, summary)| summary.clone())));
         let [shared, of_site] = RepositoryName::of_scans();
         let repository = if registry.follow_of(&shared)?.is_some() { of_site } else { shared };
         // Whatever the clocks do, a later finding must not pass for one of the first scan, and this scan must be the newest.

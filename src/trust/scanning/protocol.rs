@@ -33,7 +33,9 @@ impl fmt::Display for ScanJob {
 pub(crate) struct ScannerReport {
     /// When its database was built, in milliseconds since the Unix epoch; null if it has none.
     pub(crate) database_ms: Option<u64>,
-    /// Why it cannot scan, or cannot update its database; null if it can.
+    /// When its Java index was built; null if it has none.
+    pub(crate) java_index_ms: Option<u64>,
+    /// Why it cannot scan, or lacks or cannot update a database; null if it can.
     pub(crate) trouble: Option<String>,
     /// How many images it knows to be waiting.
     pub(crate) waiting: u64,

@@ -67,6 +67,15 @@ pub(crate) struct ScanTarget {
     pub(crate) platform: Option<Platform>,
 }
 
+/// The operating system that a pod asks for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum PodSystem {
+    /// Also if it names none.
+    #[default]
+    Linux,
+    Windows,
+}
+
 /// Why scans cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ScanReadError {
@@ -181,29 +190,41 @@ impl ScanReader<'_> {
         self.with_content(&layer.digest(), layer.size(), verify).map_err(|error| unread(&error))
     }
 
-    /// The platforms of an image that a worker node may run, whether or not they are stored here.
+    /// The platforms of an image that a pod may run, whether or not they are stored here. Those for Windows only count if the
+    /// pod asks for that, or if there are no others.
     pub(crate) fn targets(
         &self,
         rules: &ImageRules,
         repository: &RepositoryName,
         image: Digest,
+        system: PodSystem,
     ) -> Result<Vec<ScanTarget>, ScanReadError> {
         let images = ImageGraph::new(self.registry, repository).with_deleted();
         let mut targets = Vec::new();
         let mut open = vec![ScanTarget { digest: image, platform: None }];
         for _ in 0..=MANIFESTS_MAX {
-            let Some(target) = open.pop() else { return Ok(targets) };
+            let Some(target) = open.pop() else {
+                let has_only_windows = targets.is_empty() && system == PodSystem::Linux;
+                return if has_only_windows {
+                    self.targets(rules, repository, image, PodSystem::Windows)
+                } else {
+                    Ok(targets)
+                };
+            };
             let record = images.record(&target.digest)?;
             let mut entries = match record.filter(|record| !record.manifests.is_empty() || !record.either.is_empty()) {
                 Some(index) => self.with_content(&target.digest, index.size, Manifest::read)?.manifests,
                 None => Vec::new(),
             };
             entries.retain(|entry| !entry.platform.as_ref().is_some_and(Platform::is_unknown));
-            if rules.is_cached(repository) {
-                keep_platforms(&mut entries, &rules.scanning.cached_platforms);
-            }
             if entries.is_empty() {
                 targets.push(target);
+            }
+            if system == PodSystem::Linux {
+                entries.retain(|entry| entry.platform.as_ref().is_none_or(|platform| platform.os != "windows"));
+                if rules.is_cached(repository) {
+                    keep_platforms(&mut entries, &rules.scanning.cached_platforms);
+                }
             }
             for entry in entries.into_iter().take(MANIFESTS_MAX).rev() {
                 open.push(ScanTarget { digest: entry.digest, platform: entry.platform.map(Platform::shortened) });
@@ -223,7 +244,8 @@ impl ScanReader<'_> {
 
 /// Leaves out the entries for other platforms. A runtime falls back to those if its own is missing, so then all stay.
 fn keep_platforms(entries: &mut Vec<Descriptor>, names: &[String]) {
-    let wanted = Vec::<Platform>::from_iter(names.iter().filter_map(|name| name.parse().ok()));
+    let mut wanted = Vec::<Platform>::from_iter(names.iter().filter_map(|name| name.parse().ok()));
+    wanted.retain(|platform| platform.os != "windows");
     let is_listed = |wanted: &Platform| entries.iter().flat_map(|entry| &entry.platform).any(|own| wanted.covers(own));
     if !wanted.is_empty() && wanted.iter().all(is_listed) {
         let is_wanted = |own: &Platform| !own.is_real() || wanted.iter().any(|wanted| wanted.covers(own));

@@ -2,14 +2,14 @@
 
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashMap};
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
-use crate::documents::scan_limit::{DeniedSeverity, NO_PACKAGES, SCAN_FAILED, ScanLimit, UNKNOWN_DISTRIBUTION};
+use super::findings::DatedFinding;
+use crate::documents::scan_limit::{END_OF_LIFE, NO_PACKAGES, SCAN_FAILED, UNKNOWN_DISTRIBUTION};
 use crate::documents::scanner::ScanSettings;
 use crate::values::timestamp::rfc3339;
 
@@ -25,11 +25,16 @@ pub(crate) const RESCAN_AFTER_MS: u64 = 24 * 60 * 60 * 1000;
 /// After this time, a failed scan is repeated if somebody waits for it.
 pub(crate) const RETRY_AWAITED_AFTER: Duration = Duration::from_secs(60);
 
+/// The version of the rules that decide the outcome of a scan. Raise it to have all earlier scans repeated.
+const OUTCOME_RULES: u32 = 1;
+
 /// How a scan has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum ScanOutcome {
     Complete,
+    /// Trivy has judged the image, but its distribution publishes no more advisories.
+    EndOfLife,
     NoPackages,
     UnknownDistribution,
     #[serde(other)]
@@ -41,6 +46,7 @@ impl ScanOutcome {
     pub(crate) fn flaw(self) -> Option<&'static str> {
         match self {
             Self::Complete => None,
+            Self::EndOfLife => Some(END_OF_LIFE),
             Self::NoPackages => Some(NO_PACKAGES),
             Self::UnknownDistribution => Some(UNKNOWN_DISTRIBUTION),
             Self::Failed => Some(SCAN_FAILED),
@@ -50,7 +56,8 @@ impl ScanOutcome {
     /// How much it tells. No scan replaces one that tells more.
     fn rank(self) -> u8 {
         match self {
-            Self::Complete => 2,
+            Self::Complete => 3,
+            Self::EndOfLife => 2,
             Self::NoPackages | Self::UnknownDistribution => 1,
             Self::Failed => 0,
         }
@@ -69,12 +76,27 @@ pub(crate) struct ScanHead {
     pub(crate) first_scanned_ms: u64,
     /// When the database of that scan was built.
     pub(crate) first_database_ms: u64,
+    /// The version of the rules that have decided its outcome.
+    #[serde(default)]
+    rules: u32,
 }
 
 impl ScanHead {
     /// A scan that knows of no earlier one.
     pub(crate) fn first(outcome: ScanOutcome, database_ms: u64, scanned_ms: u64) -> Self {
-        Self { outcome, database_ms, scanned_ms, first_scanned_ms: scanned_ms, first_database_ms: database_ms }
+        Self {
+            outcome,
+            database_ms,
+            scanned_ms,
+            first_scanned_ms: scanned_ms,
+            first_database_ms: database_ms,
+            rules: OUTCOME_RULES,
+        }
+    }
+
+    /// Whether it needs no repetition before the next database. One by earlier rules may be wrongly complete.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.outcome != ScanOutcome::Failed && self.rules >= OUTCOME_RULES
     }
 
     /// If two sites have each made a first scan, that with the older database counts: the image may run because of it.
@@ -105,12 +127,12 @@ impl ScanHead {
     }
 }
 
-/// Whether a platform with these scans should be scanned with a database. A failure is repeated after `retry_after`.
+/// Whether a platform with these scans should be scanned with a database. One that is not settled is repeated
+/// after `retry_after`.
 pub(crate) fn is_due(scans: &[ScanHead], database_ms: u64, now_ms: u64, retry_after: Duration) -> bool {
     let has_better = |scan: &ScanHead| scan.outcome != ScanOutcome::Failed && scan.database_ms > database_ms;
     let is_fresh = |scan: &ScanHead| {
-        let lasts_ms =
-            if scan.outcome == ScanOutcome::Failed { retry_after.as_millis() as u64 } else { RESCAN_AFTER_MS };
+        let lasts_ms = if scan.is_settled() { RESCAN_AFTER_MS } else { retry_after.as_millis() as u64 };
         scan.database_ms == database_ms && now_ms.saturating_sub(scan.scanned_ms) < lasts_ms
     };
     !scans.iter().any(|scan| has_better(scan) || is_fresh(scan))
@@ -122,6 +144,9 @@ pub(crate) struct ScanSummary {
     pub(crate) scan: ScanHead,
     /// Why it is not complete; empty if it is.
     pub(crate) reason: String,
+    /// If it has failed, whether the image is the cause, and not a limit of the scanner.
+    #[serde(default)]
+    pub(crate) blames_image: bool,
     /// The high and critical findings, the worst first.
     pub(crate) findings: Vec<DatedFinding>,
     /// `None` if Trivy wrote none.
@@ -131,69 +156,12 @@ pub(crate) struct ScanSummary {
     pub(crate) dated_by: BTreeSet<Digest>,
 }
 
-/// Trivy's whole report.
+/// What is kept of Trivy's report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CompressedReport {
     pub(crate) digest: Digest,
     pub(crate) bytes: u64,
     pub(crate) uncompressed_bytes: u64,
-}
-
-/// A vulnerability in a package.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct DatedFinding {
-    pub(crate) severity: DeniedSeverity,
-    pub(crate) id: String,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) aliases: Vec<String>,
-    pub(crate) package: String,
-    pub(crate) version: String,
-    /// The version with a fix; empty if there is none.
-    pub(crate) fixed: String,
-    /// Since when every scan has listed it.
-    pub(crate) since_ms: u64,
-    /// Since when it has had this severity or a worse one.
-    pub(crate) severe_since_ms: u64,
-    /// Since when it has had a fix, if it has one.
-    pub(crate) fixable_since_ms: u64,
-}
-
-impl DatedFinding {
-    /// Its id and its aliases.
-    pub(crate) fn ids(&self) -> impl Iterator<Item = &str> {
-        std::iter::once(&self.id).chain(&self.aliases).map(String::as_str)
-    }
-
-    /// Since when it exceeds a limit; `None` if it does not.
-    pub(crate) fn exceeds_since_ms(&self, limit: &ScanLimit) -> Option<u64> {
-        if self.severity > limit.deny || (limit.fixable && self.fixed.is_empty()) {
-            return None;
-        }
-        let since_ms = if limit.deny == DeniedSeverity::Critical { self.severe_since_ms } else { self.since_ms };
-        Some(if limit.fixable { since_ms.max(self.fixable_since_ms) } else { since_ms })
-    }
-
-    fn inherit(&mut self, earlier: &Self) {
-        self.since_ms = self.since_ms.min(earlier.since_ms);
-        if earlier.severity <= self.severity {
-            self.severe_since_ms = self.severe_since_ms.min(earlier.severe_since_ms);
-        }
-        if !earlier.fixed.is_empty() {
-            self.fixable_since_ms = self.fixable_since_ms.min(earlier.fixable_since_ms);
-        }
-    }
-}
-
-/// Such as `CVE-2026-1234 (critical) in libssl3 3.5.1, fixed in 3.5.2`.
-impl fmt::Display for DatedFinding {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{:.60} ({}) in {:.100} {:.60}", self.id, self.severity.name(), self.package, self.version)?;
-        if self.fixed.is_empty() {
-            out.write_str(", without a fix")
-        } else {
-            write!(out, ", fixed in {:.60}", self.fixed)
-        }
-    }
 }
 
 impl ScanSummary {
@@ -215,9 +183,7 @@ impl ScanSummary {
         }
         for finding in &mut self.findings {
             let mut dated = finding.clone();
-            for since_ms in [&mut dated.since_ms, &mut dated.severe_since_ms, &mut dated.fixable_since_ms] {
-                *since_ms = (*since_ms).max(earlier.scan.first_scanned_ms + 1);
-            }
+            dated.date_after(earlier.scan.first_scanned_ms);
             // An advisory gets another id once it has a CVE.
             for id in finding.ids() {
                 for earlier in
@@ -232,8 +198,9 @@ impl ScanSummary {
 
     /// Drops the dates of earlier scans, so that this one counts as the first.
     pub(crate) fn make_first(&mut self) {
-        let ScanHead { outcome, database_ms, scanned_ms, .. } = self.scan;
-        self.scan = ScanHead::first(outcome, database_ms, scanned_ms);
+        let scanned_ms = self.scan.scanned_ms;
+        self.scan.first_scanned_ms = scanned_ms;
+        self.scan.first_database_ms = self.scan.database_ms;
         self.dated_by.clear();
         for finding in &mut self.findings {
             finding.since_ms = scanned_ms;
@@ -242,10 +209,36 @@ impl ScanSummary {
         }
     }
 
+    /// Whether the image is the reason if the scan is not complete.
+    pub(crate) fn is_about_image(&self) -> bool {
+        self.scan.outcome != ScanOutcome::Failed || self.blames_image
+    }
+
+    /// Adds what a later scan that tells less has found.
+    fn add_later(&mut self, later: &Self) {
+        let undated = |finding: &DatedFinding| DatedFinding {
+            since_ms: 0,
+            severe_since_ms: 0,
+            fixable_since_ms: 0,
+            ..finding.clone()
+        };
+        let known = BTreeSet::from_iter(self.findings.iter().map(undated));
+        for finding in later.findings.iter().filter(|finding| !known.contains(&undated(finding))) {
+            let mut finding = finding.clone();
+            finding.date_after(self.scan.scanned_ms);
+            self.findings.push(finding);
+        }
+        self.findings.sort();
+        if later.scan.outcome == ScanOutcome::EndOfLife {
+            self.report = later.report;
+        }
+    }
+
     /// What is wrong with the scan, as a clause; `None` if it is complete.
     pub(crate) fn shortcoming(&self) -> Option<String> {
         let what = match self.scan.outcome {
             ScanOutcome::Complete => return None,
+            ScanOutcome::EndOfLife => "its distribution is past its end of life",
             ScanOutcome::NoPackages => "its scan found no packages",
             ScanOutcome::UnknownDistribution => "the scanner does not know its distribution",
             ScanOutcome::Failed => "its scan failed",
@@ -262,6 +255,29 @@ pub(crate) struct ScanResult {
     pub(crate) best: Arc<ScanSummary>,
     /// The newest scan of all.
     pub(crate) latest: Arc<ScanSummary>,
+    /// If `best` is complete, the best of the later scans that say that the image cannot be judged. Like a later finding, that
+    /// only warns.
+    lapse: Option<Arc<ScanSummary>>,
+}
+
+/// The newest of the scans that tell most, with the dates of the earlier ones. They are sorted by their recency.
+fn best_of<'a>(scans: impl Iterator<Item = &'a Arc<ScanSummary>>) -> Option<Arc<ScanSummary>> {
+    scans.cloned().reduce(|best, mut next| {
+        if next.scan.outcome.rank() < best.scan.outcome.rank() {
+            return best;
+        }
+        if next.lacks_dates_of(&best) {
+            Arc::make_mut(&mut next).inherit(&best);
+        }
+        next
+    })
+}
+
+/// The scans whose dates a new one may take over: the best for each amount that they tell.
+pub(crate) fn predecessors(scans: &[Arc<ScanSummary>]) -> Vec<ScanSummary> {
+    let ranks = BTreeSet::from_iter(scans.iter().map(|summary| summary.scan.outcome.rank()));
+    let up_to = |rank: u8| ScanResult::of(scans.iter().filter(|it| it.scan.outcome.rank() <= rank).cloned().collect());
+    ranks.into_iter().filter_map(up_to).map(|result| Arc::unwrap_or_clone(result.best)).collect()
 }
 
 impl ScanResult {
@@ -269,21 +285,29 @@ impl ScanResult {
     pub(crate) fn of(mut scans: Vec<Arc<ScanSummary>>) -> Option<Self> {
         scans.sort_by_key(|summary| summary.scan.recency());
         let latest = scans.last()?.clone();
-        let best = scans.into_iter().reduce(|best, mut next| {
-            if next.scan.outcome.rank() < best.scan.outcome.rank() {
-                return best;
-            }
-            if next.lacks_dates_of(&best) {
-                Arc::make_mut(&mut next).inherit(&best);
-            }
-            next
-        })?;
-        Some(Self { best, latest })
+        let mut best = best_of(scans.iter())?;
+        let later = scans.iter().filter(|it| it.scan.recency() > best.scan.recency() && it.is_about_image());
+        let lapse = best_of(later).filter(|_| best.scan.outcome == ScanOutcome::Complete);
+        if let Some(lapse) = &lapse {
+            Arc::make_mut(&mut best).add_later(lapse);
+        }
+        Some(Self { best, latest, lapse })
+    }
+
+    /// The name of the flaw that the image has got after a complete scan, and since when it has had that.
+    pub(crate) fn later_flaw(&self) -> Option<(&'static str, u64)> {
+        let lapse = &self.lapse.as_ref()?.scan;
+        Some((lapse.outcome.flaw()?, lapse.first_scanned_ms.max(self.best.scan.scanned_ms + 1)))
+    }
+
+    /// The last scan that has told something about the image.
+    pub(crate) fn checked(&self) -> ScanHead {
+        self.lapse.as_ref().unwrap_or(&self.best).scan
     }
 
     /// Why the image may have findings that `best` does not list.
     pub(crate) fn gap(&self, settings: &ScanSettings, now_ms: u64) -> Option<String> {
-        if let Some(reason) = self.best.shortcoming() {
+        if let Some(reason) = self.best.shortcoming().or_else(|| self.lapse.as_ref()?.shortcoming()) {
             return Some(reason);
         }
         let database_ms = self.best.scan.database_ms;

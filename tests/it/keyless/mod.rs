@@ -164,7 +164,7 @@ fn denials_tell_their_causes_apart_and_explain_prints_a_signer_that_works() -> R
             ("signed", "other-owner", "signed by somebody else", "its owner_id is 666, not 1234567"),
             ("signed", "email", "signed by somebody else", "its issuer is"),
             ("fresh", "cosign3", "attestation too old", "it is older than 1s"),
-            ("signed", "absent", "unknown image", "app has no such tag"),
+            ("signed", "absent", "no such tag", "its repository has no such tag"),
             ("signed", "cosign30-rekor2", "signature not verified", "cosign 3.1"),
             ("built", "cosign2-intoto", "signature not verified", "cosign 2.2"),
         ] {

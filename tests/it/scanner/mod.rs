@@ -3,6 +3,7 @@
 
 mod keeping;
 mod permissions;
+mod systems;
 
 use std::fs;
 use std::time::{Duration, SystemTime};
@@ -11,10 +12,8 @@ use anyhow::{Context as _, Result, ensure};
 use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::image::Image;
-use chaos_tests::reports::Subject;
 use chaos_tests::scanner::{OPENSSL, POLICY, Scanner, ZLIB, alpine, alpine_files, database, image_of};
 use chaos_tests::wait::until_ok;
-use serde_json::json;
 
 use crate::fixture::{SOON, on_cluster_with, push_index_of, succeeds, want};
 use crate::problems::Views;
@@ -173,7 +172,7 @@ fn no_incomplete_scan_is_clean_and_each_kind_has_its_exception() -> Result<()> {
         client.push(APP, "endless", &endless, Way::Put).await?;
         let images = [
             ("no-packages", image_of(&[("note", "text".to_owned())])?),
-            ("unknown-distribution", image_of(&alpine_files("3.99.1", &["openssl"]))?),
+            ("unknown-distribution", image_of(&alpine_files("3.98.1", &["openssl"]))?),
             ("scan-failed", Image::of_layers(vec!["no archive".into()])),
         ];
         for (flaw, image) in &images {
@@ -226,36 +225,6 @@ fn the_first_use_of_a_cached_image_recovers_by_itself() -> Result<()> {
         succeeds(cluster, &["repository", "delete", "hub/team/app", "--erase", "--yes"]).await?;
         client.post("/api/v1/retention/run").await?.expect(&[200])?;
         admits(cluster, "hub.example/team/app:v1", "").await
-    })
-}
-
-#[test]
-#[ignore = "slow"]
-fn only_the_vex_of_the_administrator_suppresses_a_finding() -> Result<()> {
-    on_policy(async |cluster, client| {
-        let statement = json!({
-            "vulnerability": {"name": OPENSSL[0]}, "products": [{"@id": "pkg:apk/alpine/openssl"}],
-            "status": "not_affected", "justification": "vulnerable_code_not_in_execute_path",
-        });
-        let vex = json!({"@context": "https://openvex.dev/ns/v0.2.0", "timestamp": "2026-01-01T00:00:00Z", "statements": [statement]});
-        let image = push(client, "v1", &["openssl"]).await?;
-        let subject = Subject { client, repository: APP, digest: &image.digest };
-        subject.attach("application/vnd.openvex+json", vex.to_string(), json!({})).await?;
-        let first = Scanner::new(&[OPENSSL], &[])?;
-        let process = first.start(cluster).await?;
-        denies(cluster, "v1", OPENSSL[0]).await?;
-        drop(process);
-
-        let second = Scanner::new(&[OPENSSL], &[("TRIVY_VEX", &first.path("vex.json").to_string_lossy())])?;
-        fs::copy(first.path("key"), second.path("key"))?;
-        let _process = second.start(cluster).await?;
-        // While the file is missing, Trivy cannot scan anything. That is no result.
-        second.logs("cannot scan team/app").await?;
-        fs::write(first.path("vex.json"), vex.to_string())?;
-        admits(cluster, "v1", "").await?;
-        let shown = succeeds(cluster, &["inspect", "team/app:v1", "--findings"]).await?;
-        ensure!(shown.contains(OPENSSL[0]), "{shown}");
-        Ok(())
     })
 }
 

@@ -152,7 +152,7 @@ async fn stays_private(cache: &Cluster, token: &str, image: &Image) -> Result<()
         json!({"auths": {&cache.node(0).url: {"username": "root", "password": token}}}).to_string(),
     )?;
     let credentials = credentials.display().to_string();
-    command(&other, &other_token, &["import", &cache.node(0).url, "--credentials", &credentials]).await?;
+    command(&other, &other_token, &["import", &cache.node(0).url, "--credentials", &credentials, "--yes"]).await?;
     check(&other, &other_token).await?;
     erase_all().await?;
 

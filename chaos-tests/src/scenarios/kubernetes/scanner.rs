@@ -50,12 +50,13 @@ async fn install(on: &Installation) -> Result<()> {
     images::write_archive(&images::trivy()?, TRIVY, &archive)?;
     on.cluster.load(&archive, TRIVY).await?;
     publish(on, &[OPENSSL]).await?;
+    let folders = ["db", "java-db"];
     // These values stand in for the internet.
     let trivy = json!({
         "image": TRIVY,
         "extraEnv": [{"name": "TRIVY_SKIP_DB_UPDATE", "value": "true"}],
-        "extraVolumes": [{"name": "database", "hostPath": {"path": format!("{CACHE_DIR}/db")}}],
-        "extraVolumeMounts": [{"name": "database", "mountPath": "/var/cache/flotilla-trivy/db"}],
+        "extraVolumes": folders.map(|name| json!({"name": name, "hostPath": {"path": format!("{CACHE_DIR}/{name}")}})),
+        "extraVolumeMounts": folders.map(|name| json!({"name": name, "mountPath": format!("/var/cache/flotilla-trivy/{name}")})),
     });
     on.release("flotilla", &json!({"scanner": {"enabled": true, "trivy": trivy}}), &[]).await?;
     on.rolled_out().await?;
@@ -74,7 +75,7 @@ async fn publish(on: &Installation, advisories: &[Advisory<'_>]) -> Result<()> {
 }
 
 async fn push(login: &Login, tag: &str, package: &str) -> Result<()> {
-    let image = images::sleeper_with_files(tag, &alpine_files("3.23.1", &[package]))?;
+    let image = images::sleeper_with_files(tag, &alpine_files("3.99.1", &[package]))?;
     login.client.push("public/app", tag, &image, Way::Put).await?;
     Ok(())
 }

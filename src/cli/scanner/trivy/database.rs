@@ -1,8 +1,9 @@
-//! The date of Trivy's database, and the distributions in it.
+//! Trivy's two databases: their dates, whether they are whole, and the distributions that they have.
 //!
 //! For a release that the database lacks, Trivy reports no findings and no error. So this reads the names of the top-level
-//! buckets of its bbolt file, such as `alpine 3.23`.
+//! buckets of its bbolt file, such as `alpine 3.23`. With a damaged Java index, it would skip JAR files just as silently.
 
+use std::fmt;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -13,8 +14,7 @@ use serde::Deserialize;
 
 use crate::values::{duration, timestamp};
 
-const DATA: &str = "db/trivy.db";
-const METADATA: &str = "db/metadata.json";
+const METADATA: &str = "metadata.json";
 
 /// The layout of bbolt: the sizes of a page's header and of each of its elements, and the flag of a branch.
 const HEADER_BYTES: u64 = 16;
@@ -26,9 +26,47 @@ const MAGIC: u64 = 0xED0C_DAED;
 const ELEMENTS_MAX: u64 = 10_000;
 const NAME_MAX: u64 = 200;
 
-/// The families of Trivy's reports whose buckets have other names.
-const RENAMED: [(&str, &str); 3] =
-    [("centos", "Red Hat"), ("sles", "SUSE Linux Enterprise"), ("slem", "SUSE Linux Enterprise Micro")];
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DatabaseKind {
+    Advisories,
+    /// Says which library a JAR file is.
+    Java,
+}
+
+impl DatabaseKind {
+    pub(super) const ALL: [Self; 2] = [Self::Advisories, Self::Java];
+
+    /// Its folder in Trivy's directory.
+    pub(super) fn folder(self) -> &'static str {
+        match self {
+            Self::Advisories => "db",
+            Self::Java => "java-db",
+        }
+    }
+
+    fn file(self) -> &'static str {
+        match self {
+            Self::Advisories => "trivy.db",
+            Self::Java => "trivy-java.db",
+        }
+    }
+
+    pub(super) fn download_option(self) -> &'static str {
+        match self {
+            Self::Advisories => "--download-db-only",
+            Self::Java => "--download-java-db-only",
+        }
+    }
+}
+
+impl fmt::Display for DatabaseKind {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::Advisories => "database",
+            Self::Java => "Java index",
+        })
+    }
+}
 
 pub(super) struct TrivyDatabase {
     /// In milliseconds since the Unix epoch.
@@ -45,26 +83,33 @@ struct DatabaseMetadata {
 }
 
 impl TrivyDatabase {
-    /// Reads the database in Trivy's directory. That takes a few pages, and starts no Trivy.
-    pub(super) fn read(cache_dir: &Path) -> anyhow::Result<Self> {
+    /// Reads a database in Trivy's directory. That takes a few pages, and starts no Trivy.
+    pub(super) fn read(cache_dir: &Path, kind: DatabaseKind) -> anyhow::Result<Self> {
+        let folder = cache_dir.join(kind.folder());
         let read = || {
-            let metadata: DatabaseMetadata = serde_json::from_slice(&fs::read(cache_dir.join(METADATA))?)?;
+            let metadata: DatabaseMetadata =
+                serde_json::from_slice(&fs::read(folder.join(METADATA)).context(METADATA)?)?;
+            let file = File::open(folder.join(kind.file())).context(kind.file())?;
             anyhow::Ok(Self {
                 built_ms: duration::since_epoch(&metadata.updated_at).map_err(anyhow::Error::msg)?.as_millis() as u64,
                 next_update: duration::since_epoch(&metadata.next_update).unwrap_or_default(),
-                buckets: bucket_names(&File::open(cache_dir.join(DATA))?)?,
+                buckets: match kind {
+                    DatabaseKind::Advisories => bucket_names(&file)?,
+                    DatabaseKind::Java => check_sqlite(&file).map(|()| Vec::new())?,
+                },
             })
         };
-        read().with_context(|| format!("Trivy has no usable database in {} yet", cache_dir.join("db").display()))
+        read().with_context(|| format!("Trivy has no usable {kind} in {} yet", folder.display()))
     }
 
     /// Moves a downloaded database into place. Its date comes last, so that no scan claims a newer one than it had.
-    pub(super) fn install(downloaded: &Path, cache_dir: &Path) -> anyhow::Result<()> {
-        Self::read(downloaded)?;
-        fs::create_dir_all(cache_dir.join("db"))?;
-        for name in [DATA, METADATA] {
-            File::open(downloaded.join(name))?.sync_all()?;
-            fs::rename(downloaded.join(name), cache_dir.join(name))?;
+    pub(super) fn install(downloaded: &Path, cache_dir: &Path, kind: DatabaseKind) -> anyhow::Result<()> {
+        Self::read(downloaded, kind)?;
+        let [from, to] = [downloaded, cache_dir].map(|directory| directory.join(kind.folder()));
+        fs::create_dir_all(&to)?;
+        for name in [kind.file(), METADATA] {
+            File::open(from.join(name))?.sync_all()?;
+            fs::rename(from.join(name), to.join(name))?;
         }
         Ok(())
     }
@@ -79,19 +124,24 @@ impl TrivyDatabase {
         self.buckets.iter().any(|bucket| bucket.contains("::"))
     }
 
-    /// Whether it has advisories for a release of a distribution. A bucket without a version is for all releases.
-    pub(super) fn knows(&self, family: &str, release: &str) -> bool {
-        let letters = |text: &str| text.replace(|letter: char| !letter.is_ascii_alphabetic(), "").to_lowercase();
-        let family = letters(RENAMED.iter().find(|(known, _)| *known == family).map_or(family, |(_, name)| name));
-        self.buckets.iter().any(|bucket| {
-            let (name, version) =
-                bucket.split_at(bucket.find(|letter: char| letter.is_ascii_digit()).unwrap_or(bucket.len()));
-            let has_name = letters(name).strip_prefix(&family).is_some_and(|rest| matches!(rest, "" | "linux" | "os"));
-            let rest = release.strip_prefix(version);
-            has_name
-                && (version.is_empty() || rest.is_some_and(|rest| !rest.starts_with(|it: char| it.is_ascii_digit())))
-        })
+    /// Whether it has a bucket with exactly this name.
+    pub(super) fn has(&self, bucket: &str) -> bool {
+        self.buckets.iter().any(|known| known == bucket)
     }
+}
+
+/// The header of SQLite has the size of pages at 16, where 1 stands for 64 KiB, and their number at 28.
+fn check_sqlite(file: &File) -> anyhow::Result<()> {
+    let mut header = [0; 32];
+    file.read_exact_at(&mut header, 0).context("it is incomplete")?;
+    ensure!(header.starts_with(b"SQLite format 3\0"), "it has an unknown format");
+    let page_bytes = match u16::from_be_bytes([header[16], header[17]]) {
+        1 => 1 << 16,
+        bytes => u64::from(bytes),
+    };
+    let page_count = u32::from_be_bytes([header[28], header[29], header[30], header[31]]);
+    ensure!(u64::from(page_count) * page_bytes <= file.metadata()?.len(), "it is incomplete");
+    Ok(())
 }
 
 fn bucket_names(file: &File) -> anyhow::Result<Vec<String>> {
@@ -127,30 +177,4 @@ fn bucket_names(file: &File) -> anyhow::Result<Vec<String>> {
         }
     }
     Ok(names)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_release_is_only_known_if_it_has_a_bucket() {
-        let buckets =
-            "alpine 3.2,alpine edge,debian 12,ubuntu 22.04,amazon linux 2,Red Hat,wolfi,CBL-Mariner 2.0,Photon OS 5.0";
-        let database = TrivyDatabase {
-            built_ms: 0,
-            next_update: Duration::ZERO,
-            buckets: buckets.split(',').map(String::from).collect(),
-        };
-        let knows = |text: &str| text.split_once(' ').is_some_and(|(family, release)| database.knows(family, release));
-        for known in
-            "alpine 3.2.1,debian 12.9,ubuntu 22.04,amazon 2 (Karoo),centos 7,wolfi 2023,cbl-mariner 2.0.1,photon 5.0"
-                .split(',')
-        {
-            assert!(knows(known), "{known}");
-        }
-        for unknown in ["alpine 3.23.0", "debian trixie/sid", "amazon 2023", "fedora 42", "none "] {
-            assert!(!knows(unknown), "{unknown}");
-        }
-    }
 }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use tokio::fs::{self, File};
 use tokio::io::AsyncWriteExt as _;
 
+use super::layers::LayerFile;
 use crate::cli::scanner::socket::Frames;
 use crate::registry::image::Manifest;
 
@@ -23,7 +24,7 @@ impl ScanInput {
     }
 
     /// Writes the image that the scanner sends. Returns the files of its layers.
-    pub(super) async fn receive(&self, frames: &mut Frames, media_type: &str) -> anyhow::Result<Vec<PathBuf>> {
+    pub(super) async fn receive(&self, frames: &mut Frames, media_type: &str) -> anyhow::Result<Vec<LayerFile>> {
         let body = frames.receive().await?;
         self.write_manifest(media_type, &body).await?;
         let manifest = Manifest::read(&body);
@@ -38,7 +39,11 @@ impl ScanInput {
             }
             file.flush().await?;
         }
-        Ok(manifest.layers.iter().map(|layer| self.file_of(&layer.digest)).collect())
+        Ok(manifest
+            .layers
+            .iter()
+            .map(|layer| LayerFile { digest: layer.digest, path: self.file_of(&layer.digest) })
+            .collect())
     }
 
     /// Writes an image without files.

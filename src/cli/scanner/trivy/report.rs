@@ -1,142 +1,146 @@
-//! Turns Trivy's report into findings and an outcome. Unlike the readers of attached reports, this fails on any surprise.
+//! Reads Trivy's report as a stream, and keeps what Flotilla uses. Unlike the readers of attached reports, this fails on any
+//! surprise.
+//!
+//! Descriptions and links make up most of a report. The configuration of an image is dropped, too: it may have secrets, and a
+//! scan outlasts the deletion of its image.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader, Read, Write as _};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{BufReader, Read as _, Write as _};
+use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use flate2::Compression;
-use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
-use serde_json::Value;
-use serde_json::value::{RawValue, to_raw_value};
+use serde::{Deserialize, Serialize};
 
-use super::database::TrivyDatabase;
-use crate::cli::scanner::socket::TrivyFindings;
+use crate::cli::scanner::socket::FRAME_MAX;
 use crate::documents::scan_limit::DeniedSeverity;
-use crate::trust::scanning::summary::{DatedFinding, ScanOutcome};
+use crate::trust::scanning::findings::DatedFinding;
 use crate::trust::signatures::formats::SIZE_MAX;
 
-/// The files by which distributions name themselves or list their packages.
-const MARKS: [&str; 4] = ["etc/os-release", "usr/lib/os-release", "var/lib/pacman/local", "nix/store"];
+/// The largest report that is read, in bytes. That is about 500,000 findings.
+const REPORT_MAX: u64 = 2 << 30;
 
-/// How much of a layer is searched for them, in bytes.
-const SEARCHED_MAX: u64 = 32 << 30;
-
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct TrivyReport {
+pub(super) struct TrivyReport {
     schema_version: u32,
-    metadata: TrivyMetadata,
     #[serde(default)]
-    results: Vec<TrivyResult>,
+    created_at: String,
+    pub(super) metadata: TrivyMetadata,
+    #[serde(default)]
+    pub(super) results: Vec<TrivyResult>,
 }
 
-#[derive(Deserialize)]
-struct TrivyMetadata {
-    #[serde(rename = "OS")]
-    os: Option<TrivyDistribution>,
-}
-
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct TrivyDistribution {
-    family: String,
-    name: String,
+pub(super) struct TrivyMetadata {
+    #[serde(rename = "OS", skip_serializing_if = "Option::is_none")]
+    pub(super) os: Option<TrivyDistribution>,
+    #[serde(default, rename = "ImageID")]
+    image_id: String,
+    #[serde(default)]
+    pub(super) image_config: TrivyPlatform,
+    /// What Trivy has read for each of the ids in the image's configuration.
+    #[serde(default, skip_serializing)]
+    pub(super) layers: Vec<TrivyLayer>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct TrivyDistribution {
+    pub(super) family: String,
+    pub(super) name: String,
+    #[serde(default, rename = "EOSL")]
+    pub(super) has_ended: bool,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct TrivyPlatform {
+    pub(super) os: String,
+    architecture: String,
+    variant: String,
+}
+
+#[derive(Deserialize)]
+pub(super) struct TrivyLayer {
+    #[serde(default, rename = "Digest")]
+    pub(super) digest: String,
+}
+
+#[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct TrivyResult {
-    class: String,
-    packages: Vec<IgnoredAny>,
+pub(super) struct TrivyResult {
+    target: String,
+    pub(super) class: String,
+    #[serde(rename = "Type")]
+    pub(super) kind: String,
+    pub(super) packages: Vec<TrivyPackage>,
     vulnerabilities: Vec<TrivyVulnerability>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct TrivyPackage {
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    epoch: Option<i64>,
+    version: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    release: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    src_name: String,
+    identifier: TrivyIdentifier,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct TrivyIdentifier {
+    #[serde(default, rename = "PURL")]
+    url: String,
+}
+
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct TrivyVulnerability {
     #[serde(rename = "VulnerabilityID")]
     id: String,
-    #[serde(default, rename = "VendorIDs")]
+    #[serde(default, rename = "VendorIDs", skip_serializing_if = "Vec::is_empty")]
     aliases: Vec<String>,
     pkg_name: String,
     #[serde(default)]
     installed_version: String,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     fixed_version: String,
     #[serde(default)]
     severity: String,
 }
 
-/// The findings in a report, and the compressed report. Does blocking I/O.
-pub(super) fn read(
-    file: &Path,
-    layers: &[PathBuf],
-    database: &TrivyDatabase,
-) -> anyhow::Result<(TrivyFindings, Vec<u8>)> {
-    let report_bytes = fs::metadata(file).context("Trivy wrote no report")?.len();
-    ensure!(report_bytes <= SIZE_MAX, "its report is larger than {} MiB", SIZE_MAX >> 20);
-    let text = without_config(&fs::read(file)?).context("cannot read Trivy's report")?;
-    let report: TrivyReport = serde_json::from_slice(&text).context("cannot read Trivy's report")?;
-    ensure!(report.schema_version == 2, "Trivy's report has an unknown format");
-    let (outcome, reason) = report.outcome(layers, database);
-    let vulnerabilities = report.results.into_iter().flat_map(|result| result.vulnerabilities);
-    let findings = BTreeSet::from_iter(vulnerabilities.filter_map(TrivyVulnerability::if_severe));
-    let mut compressed = GzEncoder::new(Vec::new(), Compression::default());
-    compressed.write_all(&text)?;
-    Ok((
-        TrivyFindings { outcome, reason, findings: findings.into_iter().collect(), report_bytes: text.len() as u64 },
-        compressed.finish()?,
-    ))
-}
-
-/// The configuration of an image may have secrets, and its scan outlasts its deletion. So only the platform stays.
-fn without_config(text: &[u8]) -> anyhow::Result<Vec<u8>> {
-    let mut report: BTreeMap<String, &RawValue> = serde_json::from_slice(text)?;
-    let mut metadata: Value = serde_json::from_str(report.get("Metadata").context("it has no metadata")?.get())?;
-    if let Some(Value::Object(config)) = metadata.get_mut("ImageConfig") {
-        config.retain(|field, _| matches!(field.as_str(), "os" | "architecture" | "variant"));
-    }
-    let metadata = to_raw_value(&metadata)?;
-    report.insert("Metadata".to_owned(), &metadata);
-    Ok(serde_json::to_vec(&report)?)
-}
-
 impl TrivyReport {
-    fn outcome(&self, layers: &[PathBuf], database: &TrivyDatabase) -> (ScanOutcome, String) {
-        let has_packages = |class: &str| self.results.iter().any(|it| it.class == class && !it.packages.is_empty());
-        let unrecognized = (ScanOutcome::UnknownDistribution, "Trivy does not recognize it".to_owned());
-        match &self.metadata.os {
-            Some(os) if os.family == "none" => unrecognized,
-            Some(TrivyDistribution { family, name }) if !database.knows(family, name) => {
-                (ScanOutcome::UnknownDistribution, format!("the database has nothing for {family} {name}"))
-            }
-            Some(os) if !has_packages("os-pkgs") => {
-                (ScanOutcome::NoPackages, format!("it is based on {}, but lacks the list of its packages", os.family))
-            }
-            None if let Some(found) =
-                layers.iter().map(|layer| has_distribution(layer)).find(|it| !matches!(it, Ok(false))) =>
-            {
-                match found {
-                    Ok(_) => unrecognized,
-                    Err(_) => (
-                        ScanOutcome::UnknownDistribution,
-                        "Trivy names none, and only layers in tar or gzip format can be searched for one".to_owned(),
-                    ),
-                }
-            }
-            None if !has_packages("lang-pkgs") => {
-                (ScanOutcome::NoPackages, "Trivy recognizes nothing in it".to_owned())
-            }
-            None if !database.knows_languages() => {
-                (ScanOutcome::NoPackages, "it only has libraries, for which the database has nothing".to_owned())
-            }
-            _ => (ScanOutcome::Complete, String::new()),
-        }
+    /// Does blocking I/O.
+    pub(super) fn read(file: &Path) -> anyhow::Result<Self> {
+        let file = File::open(file).context("Trivy wrote no report")?;
+        let report: Self =
+            serde_json::from_reader(BufReader::new(file.take(REPORT_MAX))).context("cannot read Trivy's report")?;
+        ensure!(report.schema_version == 2, "Trivy's report has an unknown format");
+        Ok(report)
+    }
+
+    /// The report in gzip format, and its size without that. It is empty if no node could read it.
+    pub(super) fn compressed(&self) -> anyhow::Result<(Vec<u8>, u64)> {
+        let text = serde_json::to_vec(self)?;
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+        encoder.write_all(&text)?;
+        let compressed = encoder.finish()?;
+        let fits = text.len() as u64 <= SIZE_MAX && compressed.len() <= FRAME_MAX;
+        Ok(if fits { (compressed, text.len() as u64) } else { (Vec::new(), 0) })
+    }
+
+    /// The high and critical findings.
+    pub(super) fn into_findings(self) -> BTreeSet<DatedFinding> {
+        let vulnerabilities = self.results.into_iter().flat_map(|result| result.vulnerabilities);
+        vulnerabilities.filter_map(TrivyVulnerability::if_severe).collect()
     }
 }
 
@@ -157,18 +161,4 @@ impl TrivyVulnerability {
             ..DatedFinding::default()
         })
     }
-}
-
-/// Trivy's report looks the same for a program on an empty base as for one on a distribution that it does not know.
-fn has_distribution(layer: &Path) -> std::io::Result<bool> {
-    let mut file = BufReader::new(File::open(layer)?);
-    let content: Box<dyn Read> =
-        if file.fill_buf()?.starts_with(&[0x1f, 0x8b]) { Box::new(MultiGzDecoder::new(file)) } else { Box::new(file) };
-    for entry in tar::Archive::new(content.take(SEARCHED_MAX)).entries()?.raw(true) {
-        let name = String::from_utf8_lossy(&entry?.path_bytes()).into_owned();
-        if MARKS.iter().any(|mark| Path::new(name.trim_start_matches(['.', '/'])).starts_with(mark)) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }

@@ -1,5 +1,7 @@
 use super::*;
-use DeniedSeverity::{Critical, High};
+use crate::documents::scan_limit::DeniedSeverity::{self, Critical, High};
+use crate::documents::scan_limit::ScanLimit;
+use crate::trust::scanning::findings;
 
 /// A scan on a day, with a database of that day.
 fn scan(day: u64, outcome: ScanOutcome, findings: &[(&str, DeniedSeverity, &str)]) -> ScanSummary {
@@ -15,12 +17,14 @@ fn scan(day: u64, outcome: ScanOutcome, findings: &[(&str, DeniedSeverity, &str)
             since_ms: day,
             severe_since_ms: day,
             fixable_since_ms: day,
+            unlisted: None,
         }
     };
     let scan = ScanHead::first(outcome, day, day);
     ScanSummary {
         scan,
         reason: String::new(),
+        blames_image: false,
         findings: findings.iter().map(finding).collect(),
         report: None,
         dated_by: BTreeSet::new(),
@@ -90,4 +94,53 @@ fn of_two_first_scans_that_with_the_older_database_counts() {
     let merged = best(&[&here, &there]);
     assert!(merged.findings[0].severe_since_ms > merged.scan.first_scanned_ms);
     assert!(!here.scan.supersedes(&there.scan));
+}
+
+#[test]
+fn an_image_that_loses_its_complete_scan_has_a_later_flaw_and_still_gets_new_findings() {
+    let mut scans = vec![Arc::new(complete(1, &[("A", High, "")]))];
+    for day in [2, 3] {
+        let mut next = scan(day, ScanOutcome::EndOfLife, &[("A", High, ""), ("B", Critical, "")]);
+        predecessors(&scans).iter().for_each(|earlier| next.inherit(earlier));
+        scans.retain(|earlier| !next.scan.supersedes(&earlier.scan));
+        scans.push(Arc::new(next));
+    }
+    scans.push(Arc::new(scan(4, ScanOutcome::Failed, &[])));
+    let result = ScanResult::of(scans.clone()).unwrap();
+    assert_eq!((scans.len(), result.later_flaw(), result.checked().scanned_ms), (3, Some(("end-of-life", 2)), 3));
+    let dates = Vec::from_iter(result.best.findings.iter().map(|finding| (finding.id.as_str(), finding.since_ms)));
+    assert_eq!(dates, [("B", 2), ("A", 1)]);
+
+    scans.push(Arc::new(complete(5, &[])));
+    assert_eq!(ScanResult::of(scans).unwrap().later_flaw(), None);
+}
+
+#[test]
+fn a_scan_by_earlier_rules_counts_but_is_repeated() {
+    let stored = r#"{"outcome":"complete","database_ms":1,"scanned_ms":1,"first_scanned_ms":1,"first_database_ms":1}"#;
+    let earlier = ScanSummary { scan: serde_json::from_str(stored).unwrap(), ..complete(1, &[]) };
+    assert!(is_due(&[earlier.scan], 1, 2, Duration::ZERO));
+    let repeated = ScanSummary { scan: ScanHead::first(ScanOutcome::UnknownDistribution, 1, 2), ..complete(2, &[]) };
+    assert!(!is_due(&[earlier.scan, repeated.scan], 1, 3, Duration::ZERO));
+    let result = ScanResult::of(vec![earlier.into(), repeated.into()]).unwrap();
+    assert_eq!(
+        (result.best.scan.outcome, result.later_flaw()),
+        (ScanOutcome::Complete, Some(("unknown-distribution", 2)))
+    );
+}
+
+#[test]
+fn findings_without_room_are_counted_and_the_urgent_ones_are_listed() {
+    let mut summary = complete(1_800_000_000_000, &[]);
+    let finding = |number: u64| DatedFinding {
+        severity: if number % 1000 == 999 { Critical } else { High },
+        id: format!("CVE-2099-{number:06}"),
+        fixed: if number.is_multiple_of(2) { "2".into() } else { String::new() },
+        ..DatedFinding::default()
+    };
+    summary.findings = findings::fitted((0..50_000).map(finding).collect());
+    summary.make_first();
+    assert!(serde_json::to_vec(&summary).unwrap().len() as u64 <= SUMMARY_MAX * 2 / 3);
+    assert_eq!(findings::count(&summary.findings), 50_000);
+    assert_eq!(summary.findings.iter().filter(|it| it.severity == Critical && it.unlisted.is_none()).count(), 50);
 }
