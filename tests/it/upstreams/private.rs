@@ -18,8 +18,8 @@ fn rules(public: &str) -> String {
 }
 
 /// Starts a node with logins. Also returns the token of the administrator `root`.
-async fn start() -> Result<(Cluster, String)> {
-    let cluster = Cluster::start(Options { nodes: 1, auth: true, ..Options::default() }).await?;
+async fn start(extra_args: Vec<String>) -> Result<(Cluster, String)> {
+    let cluster = Cluster::start(Options { nodes: 1, auth: true, extra_args, ..Options::default() }).await?;
     let token = add(&cluster, &["robot", "add", "root", "--group", "admins"]).await?;
     Ok((cluster, token))
 }
@@ -46,8 +46,8 @@ async fn is_withheld(anonymous: &Client, image: &Image) -> Result<()> {
 #[test]
 fn private_images_need_a_login_and_public_ones_outlast_an_outage() -> Result<()> {
     block_on(async {
-        let (origin, origin_token) = start().await?;
-        let (cache, token) = start().await?;
+        let (origin, origin_token) = start(Vec::new()).await?;
+        let (cache, token) = start(Vec::new()).await?;
         let result = mirror(&origin, &origin_token, &cache, &token).await;
         origin.judged(cache.judged(result))
     })
@@ -131,7 +131,10 @@ async fn stays_private(cache: &Cluster, token: &str, image: &Image) -> Result<()
 
     let archive = cache.folder().join("archive").display().to_string();
     command(cache, token, &["export", &archive]).await?;
-    let (other, other_token) = start().await?;
+    let secrets = cache.folder().join("secrets");
+    fs::create_dir_all(secrets.join("follow"))?;
+    fs::write(secrets.join("follow/login"), format!("root:{token}"))?;
+    let (other, other_token) = start(vec![format!("--secrets-dir={}", secrets.display())]).await?;
     let admin = other.client().logged_in("root", &other_token);
     admin.apply(&rules("hub/**")).await?;
     command(&other, &other_token, &["import", &archive]).await?;
@@ -161,9 +164,7 @@ async fn stays_private(cache: &Cluster, token: &str, image: &Image) -> Result<()
     command(&other, &other_token, &["import", &single, "--into", "hub/moved"]).await?;
     other.client().manifest("hub/moved", &image.digest).await?.expect(&[401])?;
 
-    let login = other.folder().join("login");
-    fs::write(&login, format!("root:{token}"))?;
-    let follow = json!({"kind": "follow", "name": "main", "urls": cache.urls(), "credentials_file": login});
+    let follow = json!({"kind": "follow", "name": "main", "urls": cache.urls(), "credentials_file": "login"});
     admin.apply(&follow.to_string()).await?;
     command(&other, &other_token, &["follow", "wait", "--timeout", "60s"]).await?;
     other.judged(check(&other, &other_token).await)
