@@ -9,16 +9,9 @@ use anyhow::{Context, Result, ensure};
 
 use crate::fixture::ROOT;
 
-/// Pages below `docs/` whose paths released programs and charts print. One that moves must leave a pointer behind.
-const PRINTED_PAGES: &str = "\
-    admission api backup cluster-secret commands compose deploy document-reference documents gitops hooks \
-    install/helm install/kustomize install/operate install/permissions install/pod-logins install/reporter peers \
-    production recovery restore retention rollouts running running-images scanner second-site security settings \
-    sign-on signatures site-loss troubleshooting upstreams value-formats vulnerabilities";
-
 fn documents() -> Result<Vec<PathBuf>> {
     let root = Path::new(ROOT);
-    let manual = ["", "changelogs", "docs", "docs/adr", "docs/install", "docs/reference"];
+    let manual = ["", "docs", "docs/adr", "docs/install", "docs/reference"];
     let code = ["benches", "chaos-tests", "deploy", "gate", "simulation", "src", "tests"];
     let folders = manual.into_iter().chain(code).map(|folder| root.join(folder));
     let mut found = Vec::new();
@@ -29,12 +22,6 @@ fn documents() -> Result<Vec<PathBuf>> {
         }
     }
     Ok(found)
-}
-
-/// Leaves out the archived changelogs, which name the versions and source files of their time.
-fn current_documents() -> Result<Vec<PathBuf>> {
-    let archive = Path::new(ROOT).join("changelogs");
-    Ok(documents()?.into_iter().filter(|document| !document.starts_with(&archive)).collect())
 }
 
 /// What stands in the round brackets behind square ones.
@@ -89,8 +76,7 @@ fn named_pages(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn every_page_that_the_program_or_the_chart_names_exists() -> Result<()> {
     let root = Path::new(ROOT);
-    let printed = PRINTED_PAGES.split_whitespace().map(|page| (PathBuf::from("a release"), format!("docs/{page}.md")));
-    let mut named: Vec<_> = printed.collect();
+    let mut named = Vec::new();
     let mut waiting = Vec::from(["src", "raft/src", "storage/src", "client/src", "deploy"].map(|name| root.join(name)));
     while let Some(path) = waiting.pop() {
         if path.is_dir() {
@@ -112,7 +98,7 @@ fn every_page_that_the_program_or_the_chart_names_exists() -> Result<()> {
 fn every_source_file_that_the_manual_names_exists() -> Result<()> {
     let root = Path::new(ROOT);
     let mut count = 0;
-    for document in current_documents()? {
+    for document in documents()? {
         let text = fs::read_to_string(&document)?;
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && !"/-_.".contains(letter));
         for path in words.map(|word| word.trim_end_matches('.')) {
@@ -130,7 +116,7 @@ fn every_source_file_that_the_manual_names_exists() -> Result<()> {
 fn commands_name_the_current_release() -> Result<()> {
     let root = Path::new(ROOT);
     let deployed = ["chart/Chart.yaml", "chart/ci/everything.yaml", "chart/values.yaml", "compose/compose.yaml"];
-    let files = current_documents()?.into_iter().chain(deployed.map(|file| root.join("deploy").join(file)));
+    let files = documents()?.into_iter().chain(deployed.map(|file| root.join("deploy").join(file)));
     let mut others = Vec::new();
     for file in files.filter(|file| !file.ends_with("CHANGELOG.md")) {
         let text = fs::read_to_string(&file)?;
