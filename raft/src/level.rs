@@ -197,6 +197,9 @@ pub const LOGOUTS: u32 = 11;
 /// The admission webhooks only tell digests to a caller that has their key.
 pub const WEBHOOK_KEYS: u32 = 11;
 
+/// An exception can accept `end-of-life`, and the scanner needs evidence to call a scan complete.
+pub const PROVEN_SCANS: u32 = 11;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

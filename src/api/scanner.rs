@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actix_web::{HttpRequest, HttpResponse, get, post, web};
+use flotilla_raft::level;
 use serde::{Deserialize, Serialize};
 
 use super::documents::refused;
@@ -23,6 +24,7 @@ use crate::node::scanning::oversight::scanner_problem;
 use crate::node::scanning::work::{NO_SCANNER, ScannerCall, current_key};
 use crate::registry::view::View;
 use crate::trust::scanning::protocol::{NewsRequest, ScanJob, ScannerReport};
+use crate::trust::scanning::summary::OUTCOME_RULES;
 use crate::values::name;
 
 /// The largest request for news, in bytes.
@@ -88,8 +90,12 @@ async fn scan_verdict(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
     let awaited = AwaitedImage { repository: image.repository.name().clone(), tag, digest, namespace };
     let mut verdict = node.admission.scan_verdict(awaited).await?;
     if verdict.pending {
-        let trouble = last_report(&node).await.and_then(|heard| heard.contact.trouble);
-        verdict.warnings.extend(trouble.map(|trouble| format!("the scanner is in trouble: {trouble}")));
+        let mut heard = last_report(&node).await;
+        // Those may be the images of other teams.
+        heard.iter_mut().for_each(|heard| heard.contact.unreachable.clear());
+        let settings = &node.admission.image_rules().await?.scanning;
+        let problem = scanner_problem(heard.as_ref(), Duration::MAX, settings, node.consensus.now_ms());
+        verdict.warnings.extend(problem.map(|problem| problem.message));
     }
     Ok(at_revision(node.consensus.applied_index(), freshness, &verdict))
 }
@@ -104,8 +110,13 @@ async fn scan_news(
 ) -> Result<HttpResponse, HttpError> {
     let mut memory = node.oci.bodies.share();
     let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
-    let NewsRequest { report, waits, cursor } = serde_json::from_slice(&body).map_err(refused)?;
+    let NewsRequest { mut report, waits, cursor } = serde_json::from_slice(&body).map_err(refused)?;
     check_key(&node, &request).await?;
+    if report.rules < OUTCOME_RULES && node.consensus.level() >= level::PROVEN_SCANS {
+        report.database_ms = None;
+        report.trouble =
+            Some("it runs an earlier release, which passes images that Trivy cannot judge: upgrade it".to_owned());
+    }
     node.scanning.hear(report.clone());
     let database_ms = report.database_ms.ok_or_else(|| HttpError::conflict(report.trouble.unwrap_or_default()))?;
     let news = ScannerCall::new(&node, View::of(&request)?, database_ms).await?.news(cursor, waits).await?;

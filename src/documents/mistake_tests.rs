@@ -30,6 +30,10 @@ fn scans_and_tags_are_read_as_people_write_them() {
     ] {
         parse_all(&scanned("{deny: critical}", id)).expect(id);
     }
+    assert_eq!(
+        parse_all(&scanned("{deny: high}", "end-of-life")).unwrap()[0].level,
+        flotilla_raft::level::PROVEN_SCANS
+    );
     let refusal = parse_all(&scanned("true", "CVE-2026-1234")).unwrap_err().to_string();
     assert!(refusal.contains("{deny: critical}"), "{refusal}");
     let text = "kind: retention\nrules: [{repositories: a, tags: [1.10, on], keep_newest: 1}]";

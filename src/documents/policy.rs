@@ -13,7 +13,7 @@ use super::demand::{Attested, Demand, short_type};
 use super::exception::{Exception, WrittenException};
 use super::image_pattern::{Pattern, namespace};
 use super::protection::{Protection, by_field};
-use super::scan_limit::{ScanLimit, WrittenScanLimit, written_limit};
+use super::scan_limit::{END_OF_LIFE, ScanLimit, WrittenScanLimit, written_limit};
 #[cfg(test)]
 use super::stand_ins;
 use super::{InvalidDocument, yaml};
@@ -352,7 +352,9 @@ impl Policy {
 
     /// The level of the state from which on all nodes understand it.
     pub(super) fn level(&self) -> u32 {
-        if self.requires_scans() {
+        if self.exceptions().any(|(_, exception)| exception.accepts(END_OF_LIFE)) {
+            level::PROVEN_SCANS
+        } else if self.requires_scans() {
             level::SCANNER
         } else if self.has_exception_fields {
             level::EXCEPTIONS

@@ -358,11 +358,13 @@ impl RetentionRules {
         let scans = super::numbered("scans", &scans, |pattern| pattern);
         let mut all = [rules, scans].concat();
         for (number, quota) in self.space.quotas.iter().enumerate() {
-            match quota.folder().filter(|_| quota.covers_own_name()) {
-                Some(path) => {
-                    all.extend([path.to_owned(), format!("{path}/**")].map(|it| (format!("quotas[{number}].path"), it)))
+            match quota.folder() {
+                Some(path) if quota.covers_own_name() => {
+                    all.extend(
+                        [path.to_owned(), format!("{path}/**")].map(|it| (format!("quotas[{number}].path"), it)),
+                    );
                 }
-                None => all.push((format!("quotas[{number}].repositories"), quota.repositories.clone())),
+                _ => all.push((format!("quotas[{number}].repositories"), quota.repositories.clone())),
             }
         }
         all

@@ -102,8 +102,10 @@ impl ScanCheck<'_> {
 
     fn to_platform(&self, result: Option<&ScanResult>) -> Vec<ScanObjection> {
         let Some(result) = result else {
-            let text = "it has not been scanned yet; try again in a moment, or wait with `flotilla scanner wait IMAGE`"
-                .to_owned();
+            let text =
+                "it has not been scanned yet; try again in a moment. `flotilla scanner wait IMAGE` waits, and says \
+                        if the scanner is in trouble"
+                    .to_owned();
             return vec![ScanObjection::new(ScanConsequence::Pending, "not scanned yet", text)];
         };
         let mut found = self.to_findings(&result.best);

@@ -105,6 +105,7 @@ impl ScanBacklog {
     pub(super) fn end_pauses(&mut self) {
         let now = Instant::now();
         self.waiting.values_mut().for_each(|job| job.not_before = now);
+        self.failures.clear();
     }
 
     pub(super) fn is_empty(&self) -> bool {

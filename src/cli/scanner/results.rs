@@ -42,6 +42,7 @@ impl WaitForScan {
         let mut verdict = self.ask(&self.image).await?;
         if verdict.pending {
             progress(format_args!("Waiting for the scan of {}.", verdict.image));
+            verdict.warnings.iter().for_each(|text| progress(format_args!("Note that {}.", escape::line(text))));
         }
         while verdict.pending && began.elapsed() < self.wait {
             tokio::time::sleep(api::PAUSE).await;

@@ -10,7 +10,7 @@ use super::backlog::{JobUrgency, ScanBacklog, ScanLane, WaitingJob};
 use super::connection::ScannerConnection;
 use super::keys::KeyFile;
 use super::scan::{JobResult, ScanAttempt, ScanOptions};
-use super::socket::{Frames, TrivyRequest, TrivyState};
+use super::socket::{Frames, RELEASE, TrivyRequest, TrivyState};
 use crate::cli::api::{self, Node};
 use crate::cli::image_names::if_earlier_release;
 use crate::cli::output::{complain, progress};
@@ -20,6 +20,7 @@ use crate::process::signals;
 use crate::trust::scanning::findings;
 use crate::trust::scanning::key::ScannerKey;
 use crate::trust::scanning::protocol::{NewsCursor, NewsRequest, ScannerReport};
+use crate::trust::scanning::summary::OUTCOME_RULES;
 
 /// The pause between two rounds. Only what is due is scanned, so most rounds find nothing.
 const ROUND_PAUSE: Duration = Duration::from_secs(15 * 60);
@@ -101,7 +102,10 @@ impl RunScanner {
     async fn trivy_state(&self) -> anyhow::Result<TrivyState> {
         let key_file = std::path::absolute(&self.key.key_file)?;
         let asked = async {
-            Frames::ask(&self.options.trivy.socket, &TrivyRequest::State { key_file }).await?.receive_json().await
+            let mut frames = Frames::ask(&self.options.trivy.socket, &TrivyRequest::State { key_file }).await?;
+            let state: TrivyState = frames.receive_json().await?;
+            ensure!(state.release == RELEASE, "`flotilla scanner trivy` runs another release: restart it");
+            Ok(state)
         };
         let state = tokio::time::timeout(STATE_TIMEOUT, asked)
             .await
@@ -161,6 +165,7 @@ impl RunningScanner<'_> {
         ScannerReport {
             database_ms,
             java_index_ms,
+            rules: OUTCOME_RULES,
             trouble: trouble.map(|text| format!("{text:.500}")),
             round_seconds: self.round_began.get().map_or(0, |began| began.elapsed().as_secs()),
             ..self.backlog.borrow().report()
@@ -260,6 +265,7 @@ impl RunningScanner<'_> {
                 options: &self.command.options,
                 job: &begun.job,
                 database_ms,
+                is_only_pushed: begun.urgency == JobUrgency::Pushed,
                 is_repeated: begun.failures > 0,
             };
             let result = attempt.run(lane).await;

@@ -19,6 +19,9 @@ use crate::values::{duration, size, timestamp};
 /// A larger image leaves the quick lane to others.
 const LARGE_BYTES: u64 = 500 << 20;
 
+/// The largest configuration whose operating system is read, in bytes.
+const CONFIG_MAX: u64 = 1 << 20;
+
 /// The options for each scan.
 #[derive(Debug, clap::Args)]
 pub(super) struct ScanOptions {
@@ -50,6 +53,8 @@ pub(super) struct ScanAttempt<'a> {
     pub(super) options: &'a ScanOptions,
     pub(super) job: &'a ScanJob,
     pub(super) database_ms: u64,
+    /// Whether the manifest has just arrived, and nobody waits for it.
+    pub(super) is_only_pushed: bool,
     /// Whether an earlier attempt has ended with an error.
     pub(super) is_repeated: bool,
 }
@@ -61,10 +66,10 @@ impl ScanAttempt<'_> {
     /// The registry or Trivy is not available. That says nothing about the image, so nothing is signed.
     pub(super) async fn run(&self, lane: ScanLane) -> anyhow::Result<JobResult> {
         let Self { registry, job, database_ms, .. } = *self;
-        let (time_ms, earlier, repository) = match registry.order(database_ms, job).await? {
+        let (time_ms, oldest_ms, earlier, repository) = match registry.order(database_ms, job).await? {
             ScanOrder::Skip => return Ok(JobResult::Skipped),
             ScanOrder::Split(jobs) => return Ok(JobResult::Split(jobs)),
-            ScanOrder::Scan { time_ms, earlier, repository } => (time_ms, earlier, repository),
+            ScanOrder::Scan { time_ms, oldest_ms, earlier, repository } => (time_ms, oldest_ms, earlier, repository),
         };
         let (media_type, body) = registry.manifest(job).await?;
         let manifest = Manifest::read(&body);
@@ -75,12 +80,16 @@ impl ScanAttempt<'_> {
             };
             return Ok(JobResult::Split(jobs));
         }
+        // The platforms of an index arrive before it.
+        if self.is_only_pushed && self.is_for_windows(&manifest).await? {
+            return Ok(JobResult::Skipped);
+        }
         if lane == ScanLane::Quick && manifest.blob_bytes() > LARGE_BYTES {
             return Ok(JobResult::Deferred);
         }
 
         let began = Instant::now();
-        let (found, report) = self.examine(&media_type, &body, &manifest).await?;
+        let (found, report) = self.examine(&media_type, &body, &manifest, oldest_ms).await?;
         let mut summary = dated(found, &report, database_ms, time_ms + began.elapsed().as_millis() as u64);
         for earlier in &earlier {
             summary.inherit(earlier);
@@ -96,12 +105,22 @@ impl ScanAttempt<'_> {
         Ok(JobResult::Stored(summary))
     }
 
+    async fn is_for_windows(&self, manifest: &Manifest) -> anyhow::Result<bool> {
+        let Some(config) = manifest.config.as_ref().filter(|config| config.size <= CONFIG_MAX) else {
+            return Ok(false);
+        };
+        let response = self.registry.blob(&self.job.repository, config.digest, self.options.max_time).await?;
+        let config: serde_json::Value = serde_json::from_slice(&response.bytes().await?).unwrap_or_default();
+        Ok(config["os"] == "windows")
+    }
+
     /// Trivy's findings, and its compressed report.
     async fn examine(
         &self,
         media_type: &str,
         body: &[u8],
         manifest: &Manifest,
+        oldest_ms: u64,
     ) -> anyhow::Result<(TrivyFindings, Vec<u8>)> {
         let ScanOptions { trivy, max_time, max_size } = self.options;
         let unfinished = |reason: String| Ok((TrivyFindings::unfinished(reason), Vec::new()));
@@ -121,7 +140,8 @@ impl ScanAttempt<'_> {
                 return Ok((TrivyFindings::none(ScanOutcome::Failed, reason), Vec::new()));
             }
         }
-        let request = TrivyRequest::Scan { media_type: media_type.to_owned(), database_ms: self.database_ms };
+        let request =
+            TrivyRequest::Scan { media_type: media_type.to_owned(), database_ms: self.database_ms, oldest_ms };
         let mut frames = Frames::ask(&trivy.socket, &request).await?;
         let sent = tokio::time::timeout(*max_time, async {
             frames.send(body).await?;

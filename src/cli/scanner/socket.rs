@@ -18,6 +18,9 @@ use crate::values::path;
 /// The largest frame, in bytes.
 pub(super) const FRAME_MAX: usize = 16 << 20;
 
+/// Both processes must have the same release, because one decides what the other signs.
+pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
 /// Where the two processes meet.
 #[derive(Debug, clap::Args)]
 pub(super) struct SocketPath {
@@ -31,11 +34,14 @@ pub(super) enum TrivyRequest {
     /// The reply is a [`TrivyState`].
     State { key_file: PathBuf },
     /// The manifest follows, and then each of its blobs as frames that end with an empty one. The reply is a [`TrivyReply`].
-    Scan { media_type: String, database_ms: u64 },
+    /// A database that was built before `oldest_ms` is not used.
+    Scan { media_type: String, database_ms: u64, oldest_ms: u64 },
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct TrivyState {
+    pub(super) release: String,
     /// `None` if Trivy cannot scan.
     pub(super) database_ms: Option<u64>,
     pub(super) java_index_ms: Option<u64>,

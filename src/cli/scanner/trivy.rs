@@ -26,7 +26,7 @@ use self::evidence::ScanEvidence;
 use self::layers::LayerFile;
 use self::layout::ScanInput;
 use self::report::TrivyReport;
-use super::socket::{Frames, SocketPath, TrivyFindings, TrivyReply, TrivyRequest, TrivyState};
+use super::socket::{Frames, RELEASE, SocketPath, TrivyFindings, TrivyReply, TrivyRequest, TrivyState};
 use crate::cli::api;
 use crate::cli::output::{complain, complain_of, progress};
 use crate::process::blocking::blocking;
@@ -52,13 +52,14 @@ const VARIABLES: [&str; 8] = [
 
 /// The file with Trivy's log in the folder in which it runs, and how much of its end is searched for the cause of a failure.
 const LOG: &str = "trivy.log";
-const LOG_END_BYTES: u64 = 4096;
+const LOG_END_BYTES: u64 = 16 << 10;
 
-/// Trivy's cache of layers is off, because it trusts the ids that an image states.
+/// Trivy's cache of layers is off, because it trusts the ids that an image states. Only its debug log tells of a damaged Java
+/// index.
 const SCAN_OPTIONS: [&str; 14] = [
     "--scanners=vuln",
     "--severity=UNKNOWN,LOW,MEDIUM,HIGH,CRITICAL",
-    "--pkg-types=os,library",
+    "--debug",
     "--ignore-unfixed=false",
     "--list-all-pkgs",
     "--cache-backend=memory",
@@ -105,15 +106,27 @@ pub(in crate::cli) struct ServeTrivy {
 #[error("Trivy ended with {status}: {}", self.cause())]
 struct TrivyFailure {
     status: ExitStatus,
-    /// The end of its log, as one line.
+    /// Its fatal error, or else the end of its log, as one line.
     log: String,
 }
 
 impl TrivyFailure {
-    /// It is at the end of a long chain.
-    fn cause(&self) -> &str {
-        let log = self.log.rsplit("Fatal error").next().unwrap_or_default().trim();
-        &log[log.floor_char_boundary(log.len().saturating_sub(240))..]
+    /// It begins a crash, and ends a long chain of errors.
+    fn cause(&self) -> String {
+        match self.log.split_once("panic: ") {
+            Some((_, panic)) => format!("it has crashed, perhaps because its database is damaged: {panic:.120}"),
+            None => format!(
+                "{:.240}",
+                self.log.rsplit(" - ").next().unwrap_or_default().rsplit("error: ").next().unwrap_or_default()
+            ),
+        }
+    }
+
+    /// Whether it has failed while it read the image, and not for a reason that Trivy names as its own.
+    fn is_in_analysis(&self) -> bool {
+        let has = |words: &str| self.log.contains(words);
+        has("failed analysis")
+            && !["panic: ", "Java DB", "no space left on device", "context canceled"].into_iter().any(has)
     }
 }
 
@@ -174,7 +187,7 @@ impl ServeTrivy {
 
     /// Runs `trivy image` in a new folder, so that it finds no configuration or ignore file. That is also its cache.
     async fn run_trivy(&self, folder: &Path, options: &[&str]) -> anyhow::Result<Result<(), TrivyFailure>> {
-        let mut log = File::options().read(true).append(true).create(true).open(folder.join(LOG))?;
+        let mut log = File::options().read(true).write(true).create(true).truncate(true).open(folder.join(LOG))?;
         let mut command = self.command();
         command.args(["image", "--disable-telemetry", "--skip-version-check", "--timeout=24h"]);
         command.args(options).arg("--cache-dir").arg(folder).current_dir(folder).env("TMPDIR", folder);
@@ -185,26 +198,38 @@ impl ServeTrivy {
         let mut end = Vec::new();
         log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(LOG_END_BYTES)))?;
         log.read_to_end(&mut end)?;
-        let log = Vec::from_iter(String::from_utf8_lossy(&end).split_whitespace()).join(" ");
+        let end = String::from_utf8_lossy(&end);
+        let log = Vec::from_iter(end.rsplit("Fatal error").next().unwrap_or_default().split_whitespace()).join(" ");
         Ok(Err(TrivyFailure { status, log }))
     }
 
-    /// Scans the image in a folder. Trivy only gets the databases that are whole, and fails if it needs another one.
-    async fn run_scan(&self, folder: &Path) -> anyhow::Result<Result<(), TrivyFailure>> {
+    /// Gives the Trivy in a folder the databases that are usable. It fails if it needs another one.
+    fn link_databases(&self, folder: &Path, oldest_ms: u64) -> anyhow::Result<()> {
         for kind in DatabaseKind::ALL {
-            if TrivyDatabase::read(&self.cache_dir, kind).is_ok() {
+            if TrivyDatabase::read(&self.cache_dir, kind).is_ok_and(|database| database.built_ms >= oldest_ms) {
                 symlink(self.cache_dir.join(kind.folder()), folder.join(kind.folder()))?;
             }
         }
-        self.run_trivy(folder, &SCAN_OPTIONS).await
+        Ok(())
+    }
+
+    /// Scans the image in a folder.
+    async fn run_scan(&self, folder: &Path) -> anyhow::Result<Result<(), TrivyFailure>> {
+        let scan = async |types: &str| self.run_trivy(folder, &[SCAN_OPTIONS.as_slice(), &[types]].concat()).await;
+        match scan("--pkg-types=os,library").await? {
+            // Trivy gives up on a release of Red Hat that its database lacks, but the libraries must still be judged.
+            Err(failure) if failure.log.contains("unable to find CPE indices") => scan("--pkg-types=library").await,
+            ended => Ok(ended),
+        }
     }
 
     async fn answer(&self, mut frames: Frames) -> anyhow::Result<()> {
-        let (media_type, database_ms) = match frames.receive_json().await? {
+        let (media_type, database_ms, oldest_ms) = match frames.receive_json().await? {
             TrivyRequest::State { key_file } => return frames.send_json(&self.state(&key_file)).await,
-            TrivyRequest::Scan { media_type, database_ms } => (media_type, database_ms),
+            TrivyRequest::Scan { media_type, database_ms, oldest_ms } => (media_type, database_ms, oldest_ms),
         };
         let folder = WorkFolder::create(&self.work_dir())?;
+        self.link_databases(&folder.0, oldest_ms)?;
         let layers = ScanInput::create(&folder.0).await?.receive(&mut frames, &media_type).await?;
         let scanned = tokio::select! {
             scanned = self.scan(&folder.0, layers, database_ms) => scanned,
@@ -222,15 +247,22 @@ impl ServeTrivy {
         let mut troubles = Vec::new();
         let [database_ms, java_index_ms] = DatabaseKind::ALL.map(|kind| {
             let database = TrivyDatabase::read(&self.cache_dir, kind);
-            let lack = database.as_ref().err().map(|error| match kind {
-                DatabaseKind::Advisories => format!("{error:#}"),
-                DatabaseKind::Java => format!("images with JAR files are not scanned: {error:#}"),
+            let lack = database.as_ref().err().map(|error| {
+                let effect = if kind == DatabaseKind::Java { "images with JAR files are not scanned: " } else { "" };
+                let remedy = if updates::is_provided(kind) { ". Downloads are off, so copy it there" } else { "" };
+                format!("{effect}{error:#}{remedy}")
             });
             troubles.extend(self.download_errors.borrow().get(&kind).cloned().or(lack));
             database.ok().map(|database| database.built_ms)
         });
-        let trouble = troubles.into_iter().next();
-        TrivyState { database_ms, java_index_ms, trouble, can_read_key: File::open(key_file).is_ok() }
+        let trouble = (!troubles.is_empty()).then(|| troubles.join("; "));
+        TrivyState {
+            release: RELEASE.to_owned(),
+            database_ms,
+            java_index_ms,
+            trouble,
+            can_read_key: File::open(key_file).is_ok(),
+        }
     }
 
     /// The result of a scan that Trivy has not finished.
@@ -238,24 +270,23 @@ impl ServeTrivy {
     /// # Errors
     /// Trivy's trouble has nothing to do with the image.
     async fn blame(&self, failure: TrivyFailure) -> anyhow::Result<TrivyFindings> {
-        if failure.log.contains("Java DB") {
-            TrivyDatabase::read(&self.cache_dir, DatabaseKind::Java).context("it has JAR files")?;
-            bail!(failure);
+        if failure.status.code().is_none() {
+            return Ok(TrivyFindings::unfinished(format!(
+                "Trivy ended with {}, perhaps for lack of memory",
+                failure.status
+            )));
         }
-        ensure!(!failure.log.contains("no space left on device"), failure);
-        if failure.log.contains("unable to find CPE indices") {
-            let reason = "the database has nothing for its release of Red Hat";
-            return Ok(TrivyFindings::none(ScanOutcome::UnknownDistribution, reason));
-        }
+        ensure!(
+            !failure.log.contains("on the first run"),
+            "it has JAR files, and the Java index is missing or outdated"
+        );
+        ensure!(failure.is_in_analysis(), failure);
+        // Trivy may be unable to read any image.
         let folder = WorkFolder::create(&self.work_dir())?;
+        self.link_databases(&folder.0, 0)?;
         ScanInput::create(&folder.0).await?.write_empty().await?;
         self.run_scan(&folder.0).await??;
-        Ok(match failure.status.code() {
-            Some(_) => TrivyFindings::none(ScanOutcome::Failed, failure),
-            None => {
-                TrivyFindings::unfinished(format!("Trivy ended with {}, perhaps for lack of memory", failure.status))
-            }
-        })
+        Ok(TrivyFindings::none(ScanOutcome::Failed, failure))
     }
 
     /// The findings, and the compressed report.

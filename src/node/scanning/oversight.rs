@@ -244,6 +244,11 @@ pub(crate) fn scanner_problem(
     if let Some(trouble) = trouble {
         return behind(format!("the scanner is in trouble: {trouble}"));
     }
+    if report.java_index_ms.is_some_and(|built_ms| settings.is_outdated(built_ms, now_ms)) {
+        let message =
+            "images with JAR files are not scanned, because the Java index is older than scanning.max_database_age";
+        return behind(message.to_owned());
+    }
     if report.longest_wait_seconds > WAIT_MAX.as_secs() || report.round_seconds > RESCAN_AFTER_MS / 1000 {
         return behind(format!("the scanner has fallen behind, and at least {} images are waiting", report.waiting));
     }

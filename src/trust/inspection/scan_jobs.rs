@@ -153,6 +153,7 @@ impl<'a> JobList<'a> {
             }
         };
         let time_ms = scans.iter().map(|scan| after(scan) + 1).fold(now_ms, u64::max);
-        Ok(ScanOrder::Scan { time_ms, earlier, repository })
+        let oldest_ms = now_ms.saturating_sub(self.rules.scanning.max_database_age.as_millis() as u64);
+        Ok(ScanOrder::Scan { time_ms, oldest_ms, earlier, repository })
     }
 }

@@ -50,6 +50,12 @@ impl DatedFinding {
         Some(if limit.fixable { since_ms.max(self.fixable_since_ms) } else { since_ms })
     }
 
+    /// Whether both only differ in their dates.
+    pub(super) fn is_same_as(&self, other: &Self) -> bool {
+        (self.severity, &self.id, &self.package, &self.version, &self.fixed)
+            == (other.severity, &other.id, &other.package, &other.version, &other.fixed)
+    }
+
     /// Makes it a finding that a scan at this time did not have.
     pub(super) fn date_after(&mut self, time_ms: u64) {
         for since_ms in [&mut self.since_ms, &mut self.severe_since_ms, &mut self.fixable_since_ms] {

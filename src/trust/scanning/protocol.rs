@@ -35,6 +35,8 @@ pub(crate) struct ScannerReport {
     pub(crate) database_ms: Option<u64>,
     /// When its Java index was built; null if it has none.
     pub(crate) java_index_ms: Option<u64>,
+    /// The version of the rules by which it calls a scan complete.
+    pub(crate) rules: u32,
     /// Why it cannot scan, or lacks or cannot update a database; null if it can.
     pub(crate) trouble: Option<String>,
     /// How many images it knows to be waiting.
@@ -95,6 +97,9 @@ pub(crate) enum ScanOrder {
     Scan {
         /// The time of the scan.
         time_ms: u64,
+        /// A database that was built before this time is outdated.
+        #[serde(default)]
+        oldest_ms: u64,
         /// The scans whose dates of first sight it takes over.
         earlier: Vec<ScanSummary>,
         /// Where to store it.

@@ -26,7 +26,7 @@ pub(crate) const RESCAN_AFTER_MS: u64 = 24 * 60 * 60 * 1000;
 pub(crate) const RETRY_AWAITED_AFTER: Duration = Duration::from_secs(60);
 
 /// The version of the rules that decide the outcome of a scan. Raise it to have all earlier scans repeated.
-const OUTCOME_RULES: u32 = 1;
+pub(crate) const OUTCOME_RULES: u32 = 1;
 
 /// How a scan has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +37,8 @@ pub(crate) enum ScanOutcome {
     EndOfLife,
     NoPackages,
     UnknownDistribution,
+    /// Trivy has judged the other layers.
+    UnreadLayer,
     #[serde(other)]
     Failed,
 }
@@ -49,7 +51,7 @@ impl ScanOutcome {
             Self::EndOfLife => Some(END_OF_LIFE),
             Self::NoPackages => Some(NO_PACKAGES),
             Self::UnknownDistribution => Some(UNKNOWN_DISTRIBUTION),
-            Self::Failed => Some(SCAN_FAILED),
+            Self::UnreadLayer | Self::Failed => Some(SCAN_FAILED),
         }
     }
 
@@ -58,7 +60,7 @@ impl ScanOutcome {
         match self {
             Self::Complete => 3,
             Self::EndOfLife => 2,
-            Self::NoPackages | Self::UnknownDistribution => 1,
+            Self::NoPackages | Self::UnknownDistribution | Self::UnreadLayer => 1,
             Self::Failed => 0,
         }
     }
@@ -177,6 +179,11 @@ impl ScanSummary {
         self.dated_by.extend(&earlier.dated_by);
         self.scan.first_scanned_ms = earlier.scan.first_scanned_ms;
         self.scan.first_database_ms = earlier.scan.first_database_ms;
+        self.date_findings_by(earlier);
+    }
+
+    /// Gives each finding the dates that it had in an earlier scan, or else dates after the first scan.
+    fn date_findings_by(&mut self, earlier: &Self) {
         let mut known = HashMap::<(&str, &str, &str), Vec<&DatedFinding>>::new();
         for finding in &earlier.findings {
             known.entry((&finding.id, &finding.package, &finding.version)).or_default().push(finding);
@@ -214,24 +221,17 @@ impl ScanSummary {
         self.scan.outcome != ScanOutcome::Failed || self.blames_image
     }
 
-    /// Adds what a later scan that tells less has found.
+    /// Adds what a later scan that tells less has found. One that has only met an end of life replaces the findings.
     fn add_later(&mut self, later: &Self) {
-        let undated = |finding: &DatedFinding| DatedFinding {
-            since_ms: 0,
-            severe_since_ms: 0,
-            fixable_since_ms: 0,
-            ..finding.clone()
-        };
-        let known = BTreeSet::from_iter(self.findings.iter().map(undated));
-        for finding in later.findings.iter().filter(|finding| !known.contains(&undated(finding))) {
-            let mut finding = finding.clone();
-            finding.date_after(self.scan.scanned_ms);
-            self.findings.push(finding);
-        }
-        self.findings.sort();
+        let mut later = later.clone();
+        later.date_findings_by(self);
         if later.scan.outcome == ScanOutcome::EndOfLife {
+            self.findings.clear();
             self.report = later.report;
         }
+        self.findings.extend(later.findings);
+        self.findings.sort();
+        self.findings.dedup_by(|one, other| one.is_same_as(other));
     }
 
     /// What is wrong with the scan, as a clause; `None` if it is complete.
@@ -241,7 +241,7 @@ impl ScanSummary {
             ScanOutcome::EndOfLife => "its distribution is past its end of life",
             ScanOutcome::NoPackages => "its scan found no packages",
             ScanOutcome::UnknownDistribution => "the scanner does not know its distribution",
-            ScanOutcome::Failed => "its scan failed",
+            ScanOutcome::UnreadLayer | ScanOutcome::Failed => "its scan failed",
         };
         Some(format!("{what} ({:.300})", self.reason))
     }
@@ -255,9 +255,8 @@ pub(crate) struct ScanResult {
     pub(crate) best: Arc<ScanSummary>,
     /// The newest scan of all.
     pub(crate) latest: Arc<ScanSummary>,
-    /// If `best` is complete, the best of the later scans that say that the image cannot be judged. Like a later finding, that
-    /// only warns.
-    lapse: Option<Arc<ScanSummary>>,
+    /// What the scans after `best` add up to, apart from those that have met a limit of the scanner.
+    later: Option<Box<Self>>,
 }
 
 /// The newest of the scans that tell most, with the dates of the earlier ones. They are sorted by their recency.
@@ -287,27 +286,31 @@ impl ScanResult {
         let latest = scans.last()?.clone();
         let mut best = best_of(scans.iter())?;
         let later = scans.iter().filter(|it| it.scan.recency() > best.scan.recency() && it.is_about_image());
-        let lapse = best_of(later).filter(|_| best.scan.outcome == ScanOutcome::Complete);
-        if let Some(lapse) = &lapse {
-            Arc::make_mut(&mut best).add_later(lapse);
+        let later = Self::of(later.cloned().collect()).map(Box::new);
+        if let Some(later) = &later {
+            Arc::make_mut(&mut best).add_later(&later.best);
         }
-        Some(Self { best, latest, lapse })
+        Some(Self { best, latest, later })
     }
 
-    /// The name of the flaw that the image has got after a complete scan, and since when it has had that.
+    /// The name of the flaw that the image has got after a complete scan, and since when it has had that. Like a later finding,
+    /// it only warns.
     pub(crate) fn later_flaw(&self) -> Option<(&'static str, u64)> {
-        let lapse = &self.lapse.as_ref()?.scan;
-        Some((lapse.outcome.flaw()?, lapse.first_scanned_ms.max(self.best.scan.scanned_ms + 1)))
+        if self.best.scan.outcome != ScanOutcome::Complete {
+            return None;
+        }
+        let later = self.later.as_ref()?.best.scan;
+        Some((later.outcome.flaw()?, later.first_scanned_ms.max(self.best.scan.scanned_ms + 1)))
     }
 
     /// The last scan that has told something about the image.
     pub(crate) fn checked(&self) -> ScanHead {
-        self.lapse.as_ref().unwrap_or(&self.best).scan
+        self.later.as_ref().map_or(self.best.scan, |later| later.checked())
     }
 
     /// Why the image may have findings that `best` does not list.
     pub(crate) fn gap(&self, settings: &ScanSettings, now_ms: u64) -> Option<String> {
-        if let Some(reason) = self.best.shortcoming().or_else(|| self.lapse.as_ref()?.shortcoming()) {
+        if let Some(reason) = self.best.shortcoming().or_else(|| self.later.as_ref()?.best.shortcoming()) {
             return Some(reason);
         }
         let database_ms = self.best.scan.database_ms;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::Write as _;
 use std::process::Command;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -179,6 +179,7 @@ fn simple_images() -> Result<Vec<(String, Files, &'static str)>> {
         ("old-alpine", system("alpine", "3.12.12", 2), ENDED),
         ("old-debian", system("debian", "10.13", 2), ENDED),
         ("ubi-10", system("rhel", "10.0", 1), UNKNOWN),
+        ("ubi-10-with-library", with(system("rhel", "10.0", 2), library(1)), CVE),
         ("new-service-pack", system("sles", "99.7", 1), UNKNOWN),
         ("new-amazon", system("amzn", "2099.1.1 (Amazon Linux)", 2), UNKNOWN),
         ("debian-testing", system("debian", "forky/sid", 1), UNKNOWN),
@@ -273,9 +274,9 @@ fn windows_only_counts_for_pods_that_ask_for_it_or_if_there_is_nothing_else() ->
     on_policy(async |cluster, client| {
         let program = layer_of(&[library(2)])?;
         let windows = assembled("windows", &[&program], &[&program]);
-        let both = push_for_systems(client, "both", &[("linux", &alpine(&["zlib"])?), ("windows", &windows)]).await?;
         let scanner = Scanner::new(&[OPENSSL], &[])?;
         let _process = scanner.start(cluster).await?;
+        let both = push_for_systems(client, "both", &[("windows", &windows), ("linux", &alpine(&["zlib"])?)]).await?;
         admits(cluster, "both", "").await?;
         ensure!(scans_of(client, &windows).await?.is_empty());
 
@@ -308,15 +309,45 @@ fn without_a_whole_java_index_nothing_is_signed_for_jar_files() -> Result<()> {
         client.push(APP, "java", &java, Way::Put).await?;
         push(client, "plain", &["zlib"]).await?;
         admits(cluster, "plain", "").await?;
-        scanner.logs("it has JAR files: Trivy has no usable Java index").await?;
+        scanner.logs("it has JAR files, and the Java index is missing").await?;
         except(client, "scan-failed").await?;
         denies(cluster, "java", "not been scanned yet").await?;
         ensure!(scans_of(client, &java).await?.is_empty());
         Views::of(cluster).show(cluster, "scanner_behind", "images with JAR files are not scanned").await?;
 
+        database::write_java_index(&scanner.path(""), SystemTime::now() - Duration::from_secs(8 * 24 * 60 * 60))?;
+        let is_reported = async || Views::of(cluster).show(cluster, "scanner_behind", "the Java index is older").await;
+        until_ok(SOON, "its age is a problem", is_reported).await?;
+        let mut damaged = fs::read(&index)?;
+        damaged[512..].fill(0);
+        let metadata = scanner.path("java-db/metadata.json");
+        fs::write(&index, damaged)?;
+        fs::copy(scanner.path("db/metadata.json"), metadata)?;
+        denies(cluster, "java", "not been scanned yet").await?;
+        scanner.logs("Java index is damaged").await?;
+        ensure!(scans_of(client, &java).await?.is_empty());
+
         database::write_java_index(&scanner.path(""), SystemTime::now())?;
         denies(cluster, "java", CVE).await?;
         ensure!(succeeds(cluster, &["scanner", "status"]).await?.contains("Its Java index is from"));
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_damaged_database_is_not_blamed_on_an_image() -> Result<()> {
+    on_policy(async |cluster, client| {
+        let mut database = database();
+        database.put(&["vulnerability"], CVE, json!("no details"));
+        database.put(&["alpine 3.99", "zlib"], CVE, json!("no advisory"));
+        let scanner = scanner_with(&database)?;
+        let _process = scanner.start(cluster).await?;
+        for package in ["openssl", "zlib"] {
+            let image = push(client, package, &[package]).await?;
+            scanner.logs(&format!("cannot scan {APP}@{}", image.digest)).await?;
+            ensure!(scans_of(client, &image).await?.is_empty());
+        }
         Ok(())
     })
 }

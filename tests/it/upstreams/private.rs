@@ -163,6 +163,7 @@ async fn stays_private(cache: &Cluster, token: &str, image: &Image) -> Result<()
     command(cache, token, &["export", &single, "--repository", "hub/closed"]).await?;
     command(&other, &other_token, &["import", &single, "--into", "hub/moved"]).await?;
     other.client().manifest("hub/moved", &image.digest).await?.expect(&[401])?;
+    command(&other, &other_token, &["repository", "delete", "hub/moved", "--erase", "--yes"]).await?;
 
     let follow = json!({"kind": "follow", "name": "main", "urls": cache.urls(), "credentials_file": "login"});
     admin.apply(&follow.to_string()).await?;

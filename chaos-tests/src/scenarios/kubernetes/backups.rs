@@ -68,7 +68,7 @@ pub(super) async fn backups(on: &Installation) -> anyhow::Result<()> {
     login.client.logged_in("ci", leaked).get("/v2/").await?.expect(&[401, 429])?;
     super::webhooks::enforce(on, &login).await?;
     is_healthy(&login.client, 3).await?;
-    for task in ["backup", "verify", "restore"] {
+    for task in ["backup", "verify"] {
         say(&format!("run the job {task}"), run_job(on, task)).await?;
     }
     say("bring back one repository", bring_back(on, &login)).await

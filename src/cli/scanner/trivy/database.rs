@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use serde::Deserialize;
 
 use crate::values::{duration, timestamp};
@@ -104,7 +104,8 @@ impl TrivyDatabase {
 
     /// Moves a downloaded database into place. Its date comes last, so that no scan claims a newer one than it had.
     pub(super) fn install(downloaded: &Path, cache_dir: &Path, kind: DatabaseKind) -> anyhow::Result<()> {
-        Self::read(downloaded, kind)?;
+        Self::read(downloaded, kind)
+            .map_err(|error| anyhow!("what has arrived is not usable: {}", error.root_cause()))?;
         let [from, to] = [downloaded, cache_dir].map(|directory| directory.join(kind.folder()));
         fs::create_dir_all(&to)?;
         for name in [kind.file(), METADATA] {

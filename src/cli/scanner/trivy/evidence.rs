@@ -5,13 +5,15 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::path::Path;
 
+use anyhow::ensure;
+
 use super::database::TrivyDatabase;
 use super::layers::LayerFile;
 use super::report::{TrivyDistribution, TrivyReport};
 use crate::trust::scanning::summary::ScanOutcome;
 
 /// How much of Trivy's log is read, in bytes.
-const LOG_MAX: u64 = 64 << 20;
+const LOG_MAX: u64 = 1 << 30;
 
 /// The releases of Red Hat for which Trivy finds vulnerabilities. They share one bucket, so the database does not tell.
 const RED_HAT_RELEASES: [&str; 4] = ["6", "7", "8", "9"];
@@ -29,17 +31,23 @@ pub(super) struct ScanEvidence<'a> {
 
 impl ScanEvidence<'_> {
     /// The outcome, and why it is not complete. Does blocking I/O.
-    pub(super) fn outcome(&self) -> io::Result<(ScanOutcome, String)> {
+    ///
+    /// # Errors
+    /// A database is damaged.
+    pub(super) fn outcome(&self) -> anyhow::Result<(ScanOutcome, String)> {
         let metadata = &self.report.metadata;
+        let log = TrivyLog::read(self.log, metadata.os.as_ref().map_or("", |os| &os.family))?;
+        ensure!(!log.has_damaged_index, "Trivy's Java index is damaged: replace it");
+        ensure!(!log.has_damaged_database, "Trivy's database is damaged: replace it");
         if let Some(reason) = self.unread_layer() {
-            return Ok((ScanOutcome::Failed, reason));
+            return Ok((ScanOutcome::UnreadLayer, reason));
         }
         if !matches!(metadata.image_config.os.as_str(), "linux" | "") {
             let reason = format!("Trivy has no advisories for {}", metadata.image_config.os);
             return Ok((ScanOutcome::UnknownDistribution, reason));
         }
         match &metadata.os {
-            Some(distribution) => self.with_distribution(distribution),
+            Some(distribution) => Ok(self.with_distribution(distribution, &log)),
             None => Ok(self.without_distribution()),
         }
     }
@@ -60,18 +68,17 @@ impl ScanEvidence<'_> {
         None
     }
 
-    fn with_distribution(&self, distribution: &TrivyDistribution) -> io::Result<(ScanOutcome, String)> {
+    fn with_distribution(&self, distribution: &TrivyDistribution, log: &TrivyLog) -> (ScanOutcome, String) {
         let TrivyDistribution { family, name, has_ended, .. } = distribution;
         if family == "none" {
-            return Ok(unrecognized());
+            return unrecognized();
         }
-        let log = TrivyLog::read(self.log, family)?;
         let buckets =
             Option::<Vec<String>>::from_iter(log.releases.iter().map(|release| log.bucket(distribution, release)));
         let Some(buckets) = buckets.filter(|buckets| !buckets.is_empty()) else {
-            return Ok((ScanOutcome::UnknownDistribution, format!("Trivy does not support {family} {name}")));
+            return (ScanOutcome::UnknownDistribution, format!("Trivy cannot judge {family} {name}"));
         };
-        Ok(if let Some(bucket) = buckets.iter().find(|bucket| !self.database.has(bucket)) {
+        if let Some(bucket) = buckets.iter().find(|bucket| !self.database.has(bucket)) {
             (ScanOutcome::UnknownDistribution, format!("the database has nothing for {bucket}"))
         } else if !self.has_packages("os-pkgs") {
             (ScanOutcome::NoPackages, format!("it is based on {family}, but lacks the list of its packages"))
@@ -79,7 +86,7 @@ impl ScanEvidence<'_> {
             (ScanOutcome::EndOfLife, format!("{family} {name} gets no more security fixes"))
         } else {
             (ScanOutcome::Complete, String::new())
-        })
+        }
     }
 
     /// The report looks the same for a program on an empty base as for one on a distribution that Trivy does not know.
@@ -88,7 +95,9 @@ impl ScanEvidence<'_> {
             match layer.has_distribution() {
                 Ok(false) => {}
                 Ok(true) => return unrecognized(),
-                Err(error) => return (ScanOutcome::Failed, format!("cannot read the layer {}: {error}", layer.digest)),
+                Err(error) => {
+                    return (ScanOutcome::UnreadLayer, format!("cannot read the layer {}: {error}", layer.digest));
+                }
             }
         }
         if !self.has_packages("lang-pkgs") {
@@ -111,13 +120,16 @@ fn unrecognized() -> (ScanOutcome, String) {
     (ScanOutcome::UnknownDistribution, "Trivy does not recognize it".to_owned())
 }
 
-/// What only Trivy's log says about a distribution.
+/// What only Trivy's log says.
 #[derive(Default)]
 struct TrivyLog {
     /// The releases that it has looked up. An image might add lines to the log, so all of them must be known.
     releases: Vec<String>,
     /// Whether its list of the ends of life lacks the release.
     is_unlisted: bool,
+    /// Trivy then leaves out a JAR file, or the severity of a finding.
+    has_damaged_index: bool,
+    has_damaged_database: bool,
 }
 
 impl TrivyLog {
@@ -137,6 +149,8 @@ impl TrivyLog {
         let values = fields.next().unwrap_or_default();
         let value =
             |name: &str| values.split_once(&format!("{name}=\""))?.1.split('"').next().filter(|it| !it.is_empty());
+        self.has_damaged_index |= line.contains("failed to search by ");
+        self.has_damaged_database |= message.contains("vulnerability details") && values.contains("unmarshal");
         self.is_unlisted |= message.ends_with("is not on the EOL list");
         if message.starts_with(start) && message.ends_with("vulnerabilities...") {
             // For Alpine, the newest release in /etc/apk/repositories takes precedence.

@@ -12,11 +12,16 @@ const LOOK_EVERY: Duration = Duration::from_secs(60);
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(3 * 60 * 60);
 const DOWNLOAD_PAUSE: Duration = Duration::from_secs(60 * 60);
 
+/// Whether the administrator provides a database.
+pub(super) fn is_provided(kind: DatabaseKind) -> bool {
+    let is_set = |name: &str| std::env::var(name).is_ok_and(|value| matches!(&*value.to_lowercase(), "true" | "1"));
+    is_set("TRIVY_SKIP_DB_UPDATE") || (kind == DatabaseKind::Java && is_set("TRIVY_SKIP_JAVA_DB_UPDATE"))
+}
+
 impl ServeTrivy {
-    /// Downloads a database whenever it is due, unless the administrator provides it.
+    /// Downloads a database whenever it is due.
     pub(super) async fn keep(&self, kind: DatabaseKind) {
-        let is_set = |name: &str| std::env::var(name).is_ok_and(|value| matches!(&*value.to_lowercase(), "true" | "1"));
-        if is_set("TRIVY_SKIP_DB_UPDATE") || (kind == DatabaseKind::Java && is_set("TRIVY_SKIP_JAVA_DB_UPDATE")) {
+        if is_provided(kind) {
             return;
         }
         loop {

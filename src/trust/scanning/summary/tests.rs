@@ -144,3 +144,16 @@ fn findings_without_room_are_counted_and_the_urgent_ones_are_listed() {
     assert_eq!(findings::count(&summary.findings), 50_000);
     assert_eq!(summary.findings.iter().filter(|it| it.severity == Critical && it.unlisted.is_none()).count(), 50);
 }
+
+#[test]
+fn a_scan_that_tells_less_adds_findings_and_only_an_end_of_life_withdraws_them() {
+    let ids = |scans: &[&ScanSummary]| Vec::from_iter(best(scans).findings.into_iter().map(|finding| finding.id));
+    let first = complete(1, &[("A", Critical, "")]);
+    let ended = scan(2, ScanOutcome::EndOfLife, &[("B", Critical, "")]);
+    let unknown = scan(3, ScanOutcome::UnknownDistribution, &[("B", Critical, ""), ("C", Critical, "")]);
+    assert_eq!(ids(&[&first, &unknown]), ["A", "B", "C"]);
+    assert_eq!(ids(&[&first, &ended, &unknown]), ["B", "C"]);
+    assert_eq!(ids(&[&ended, &unknown]), ["B", "C"]);
+    let partial = scan(1, ScanOutcome::UnreadLayer, &[("A", Critical, "")]);
+    assert_eq!(ids(&[&partial, &scan(2, ScanOutcome::Failed, &[])]), ["A"]);
+}
