@@ -90,7 +90,10 @@ impl Cache<'_> {
         }
         pull(client, "hub/app", &self.pulled).await?;
         let key = client.get("/api/v1/admission/key").await?.json();
-        let api_server = cluster.api_server()?.with_key(key["key"].as_str().context("a key")?);
+        let mut api_server = cluster.api_server()?;
+        if let Some(key) = key["key"].as_str() {
+            api_server = api_server.with_key(key);
+        }
         let verdict = api_server.admit("signed", "hub.example/app:multi").await?;
         ensure!(verdict.allowed, "{}", verdict.message);
         Ok(())

@@ -84,7 +84,8 @@ async fn forward(shared: Data<Shared>, request: HttpRequest) -> HttpResponse {
         _ => {}
     }
     let method = reqwest::Method::from_bytes(request.method().as_str().as_bytes()).expect("a method");
-    let mut forwarded = shared.http.request(method, format!("{}{}", shared.target, request.path()));
+    let path = if request.path().starts_with("/api/") { request.uri().to_string() } else { request.path().to_owned() };
+    let mut forwarded = shared.http.request(method, format!("{}{path}", shared.target));
     if let Some(range) = request.headers().get("range") {
         forwarded = forwarded.header("range", range.as_bytes());
     }

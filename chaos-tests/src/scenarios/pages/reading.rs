@@ -35,10 +35,10 @@ async fn find_and_compare(window: &BrowserWindow<'_>) -> Result<()> {
     let runs = "Namespace default in cluster production-eu";
     window.shows(&["Signed by release", &COMMIT[..7], "CVE-2026-2817", runs]).await?;
 
-    // The page only has a verdict of its own for the cluster that the registry is connected to.
     let image = window.address().await?;
-    window.click("Check whether it may run", "").await?;
-    window.shows(&["Yes, registry.example.com/shop/cart:1.5.0 may run.", "ready-for-production"]).await?;
+    window.fill("Namespace", "default").await?;
+    window.click("May it run?", "").await?;
+    window.shows(&["may run in namespace default.", "ready-for-production"]).await?;
     window.go(&image).await?;
 
     window.control("Copy", "").await?.context("no command can be copied")?.click().await?;
