@@ -312,8 +312,12 @@ pub(crate) fn pin(
     let mut pinned = Vec::new();
     for judged in decision.images.iter().filter(|judged| pins || (judged.needs_digest && !subject.is_template)) {
         let Ok(reference) = ImageReference::parse(&judged.image.text) else { continue };
-        // Images that will be denied are not changed, so that the message shows the original text.
-        let denied = |finding: &Finding| finding.effect == Effect::Deny && finding.image == judged.image;
+        // Images that will be denied are not changed, so that the message shows the original text. But a scan or a signature
+        // may arrive before the pod is validated.
+        let denied = |finding: &Finding| {
+            let may_pass = !subject.is_template && finding.reason.is_pending();
+            finding.effect == Effect::Deny && finding.image == judged.image && !may_pass
+        };
         if reference.digest.is_some() || as_pods.iter().any(denied) {
             continue;
         }

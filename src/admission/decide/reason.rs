@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::Blocked;
-use super::scans::ScanObjection;
+use super::scans::{ScanConsequence, ScanObjection};
 use crate::documents::demand::{APPROVAL, Demand};
 use crate::trust::signatures::{Cause, Shortfall};
 
@@ -52,6 +52,11 @@ impl Reason {
     /// Whether pinning would end the objection.
     pub(super) fn is_lack_of_digest(&self) -> bool {
         matches!(self, Self::Unpinned | Self::Unmet(Requirement::Digest | Requirement::ImmutableTag))
+    }
+
+    /// Whether the objection may end at any moment, without a change of the image.
+    pub(super) fn is_pending(&self) -> bool {
+        matches!(self, Self::Undecided(_) | Self::Scan(ScanObjection { consequence: ScanConsequence::Pending, .. }))
     }
 
     /// Whether the cooldown of an upstream stops the image for now.

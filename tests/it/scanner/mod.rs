@@ -14,6 +14,7 @@ use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::image::Image;
 use chaos_tests::scanner::{OPENSSL, POLICY, Scanner, ZLIB, alpine, alpine_files, database, image_of};
 use chaos_tests::wait::until_ok;
+use chaos_tests::webhooks::{Hook, pod};
 
 use crate::fixture::{SOON, on_cluster_with, push_index_of, succeeds, want};
 use crate::problems::Views;
@@ -99,6 +100,9 @@ fn an_image_is_denied_until_each_platform_has_passed() -> Result<()> {
         push_index_of(client, APP, "mixed", &[(&clean.digest, "amd64"), (&vulnerable.digest, "arm64")]).await?;
         except(client, OPENSSL[0]).await?;
         denies(cluster, "vulnerable", "not been scanned yet").await?;
+        // The scan may arrive between the two webhooks.
+        let early = cluster.api_server()?.call(Hook::Mutate, &pod("shop", &["reg.example/team/app:clean"])).await?;
+        ensure!(early.patch.is_some(), "{early:?}");
         ensure!(waited(cluster, "clean", "0s").await? == Some(4));
 
         let _process = scanner.start(cluster).await?;

@@ -54,6 +54,8 @@ async fn install(on: &Installation) -> Result<()> {
     // These values stand in for the internet.
     let trivy = json!({
         "image": TRIVY,
+        // These kubelets do not count ephemeral storage.
+        "resources": {"requests": {"memory": "512Mi"}},
         "extraEnv": [{"name": "TRIVY_SKIP_DB_UPDATE", "value": "true"}],
         "extraVolumes": folders.map(|name| json!({"name": name, "hostPath": {"path": format!("{CACHE_DIR}/{name}")}})),
         "extraVolumeMounts": folders.map(|name| json!({"name": name, "mountPath": format!("/var/cache/flotilla-trivy/{name}")})),
