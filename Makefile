@@ -11,7 +11,7 @@ timed = @echo "$(2)"; mkdir -p '$(TARGET_DIR)'; start=$$(date +%s); $(2) && prin
 WORKSPACE := --workspace --no-default-features --locked
 
 .DEFAULT_GOAL := help
-.PHONY: help dev test ci gate unit check test-with-tools trial tools former setup fix conformance fuzzers fuzz simulation simulate
+.PHONY: help dev test ci gate unit check test-with-tools trial tools setup fix conformance fuzzers fuzz simulation simulate
 .PHONY: chaos chaos-kubernetes bench docs image release advisories pictures manifests deploy-check clean
 # Only one cargo at a time: they share a target directory, and tests start real clusters.
 .NOTPARALLEL:
@@ -93,9 +93,6 @@ trial: ## Build an optimized program that is quick to build again after an edit:
 tools: ## Install missing programs that the tests need (NO_INSTALL=1: only report them)
 	$(call timed,install the test tools,.ci/tools $(TOOLS_OPTION))
 
-former: ## Build release 0.12.1, which the tests of old levels and `make release` need
-	tests/tools/build-release 0.12.1
-
 setup: tools
 
 fix: ## Format the code and apply clippy's fixes
@@ -138,13 +135,15 @@ simulate: simulation ## Run clusters in simulated time until a seed fails or you
 chaos: gate ## The same as `make gate`
 
 CHAOS := cargo run --release --locked --package chaos-tests --
-SCENARIOS ?= dead-machine 'dead-machine --machines 5' sick-node zones upgrade 'upgrade --from former' scaling shrinking lost-volume drain power-cut \
-	api-server clusters pod-logins backups documents argo second-site restricted uninstall models manual ipv6 random-user spreading traefik aks
+SCENARIOS ?= dead-machine 'dead-machine --machines 5' sick-node zones upgrade 'stop-all --from $(TARGET_DIR)/tools/3d40db2' \
+	scaling shrinking lost-volume drain power-cut api-server clusters pod-logins backups documents argo \
+	second-site restricted uninstall models manual ipv6 random-user spreading traefik aks
 IMAGE = $(TARGET_DIR)/image/flotilla-$(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml).tar
 
-chaos-kubernetes: tools former image ## Run the image in a real Kubernetes cluster, without a record (SCENARIOS='drain ipv6')
+chaos-kubernetes: tools image ## Run the image in a real Kubernetes cluster, without a record (SCENARIOS='drain ipv6')
 	cargo build --release --locked --bin flotilla
 	tests/tools/build-release previous
+	$(if $(findstring 3d40db2,$(SCENARIOS)),tests/tools/build-release 3d40db2)
 	for scenario in $(SCENARIOS); do $(CHAOS) kubernetes $$scenario --image $(IMAGE) || exit 1; done
 
 bench: ## Show where the benchmarks are documented
@@ -157,8 +156,9 @@ docs: ## Build the manual as a web site, and check its links: target/site/
 image: ## Build a container image with buildah: target/image/*.tar
 	deploy/build-image
 
-release: former ## Build the files of a release for x86-64 and arm64, and start each of them: target/release-files/
+release: ## Build the files of a release for x86-64 and arm64, and start each of them: target/release-files/
 	.ci/tools --release
+	tests/tools/build-release previous
 	cargo build --release --package chaos-tests --locked
 	deploy/release
 	deploy/try-release '$(TARGET_DIR)/release-files'

@@ -3,7 +3,7 @@
 use std::{convert::Infallible, ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use rand::{RngCore, SeedableRng, rngs::SmallRng};
+use rand::{Rng, SeedableRng, rngs::SmallRng};
 use registry_client::image::{Image, Payload, finish, random_bytes, sha256};
 use reqwest::Body;
 use sha2::{Digest, Sha256};

@@ -18,7 +18,6 @@ use std::{process::ExitCode, sync::Arc};
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use rand::{RngCore, rngs::OsRng};
 
 use crate::{
     cli::{Cli, Command, LimitsArgs, Name, PlanArgs},
@@ -111,6 +110,6 @@ fn list() {
 
 fn new_run() -> String {
     let mut bytes = [0; 4];
-    rand::TryRngCore::unwrap_err(OsRng).fill_bytes(&mut bytes);
+    rand::fill(&mut bytes);
     hex::encode(bytes)
 }

@@ -71,7 +71,7 @@ impl History {
     }
 
     /// A random acknowledged put, except those in one repository.
-    pub fn any_acknowledged(&self, random: &mut impl rand::Rng, except: &str) -> Option<Operation> {
+    pub fn any_acknowledged(&self, random: &mut impl rand::RngExt, except: &str) -> Option<Operation> {
         let operations = self.operations.lock().unwrap_or_else(PoisonError::into_inner);
         let is_wanted =
             |op: &&Operation| op.action == Action::Put && op.outcome == Outcome::Ok && op.repository != except;

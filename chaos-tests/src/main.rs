@@ -132,12 +132,8 @@ enum Scenario {
         /// That program, or a script that runs it with an emulator.
         program: PathBuf,
     },
-    /// Upgrades five nodes of an earlier release one by one under load, and back again: no pull fails, no push is lost.
-    Upgrade {
-        /// Its version. Default: the previous release in releases.toml.
-        #[arg(long, value_name = "VERSION")]
-        from: Option<String>,
-    },
+    /// Upgrades five nodes of the previous release one by one under load, and back again: no pull fails, no push is lost.
+    Upgrade,
     /// Compares the results of `flotilla drill` with those of an independent client.
     Drill {
         #[arg(long, default_value_t = 5)]
@@ -327,7 +323,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Scanner { images } => scenarios::scanner(images).await,
         Scenario::Signatures { images } => scenarios::signatures(images).await,
         Scenario::Mixed { program } => scenarios::mixed(&program, seed).await,
-        Scenario::Upgrade { from } => scenarios::upgrade(from.as_deref(), seed).await,
+        Scenario::Upgrade => scenarios::upgrade(seed).await,
         Scenario::Drill { times } => scenarios::drill(times, seed).await,
         Scenario::Haproxy { times } => scenarios::haproxy(times, seed).await,
         Scenario::Damage => scenarios::damage::damage().await,

@@ -51,28 +51,24 @@ pub fn require(names: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The folder with the program and the chart of a release in `releases.toml`.
-pub fn release_folder(version: &str) -> anyhow::Result<PathBuf> {
-    let folder = folder()?.join(version);
-    ensure!(folder.is_dir(), "release {version} is missing: run `tests/tools/build-release {version}`");
+/// The folder with the program and the chart of the previous release.
+pub fn previous_folder() -> anyhow::Result<PathBuf> {
+    let version = previous_version()?;
+    let folder = folder()?.join(&version);
+    ensure!(folder.is_dir(), "release {version} is missing: run `tests/tools/build-release previous`");
     Ok(folder)
 }
 
-/// The program of a release. A test of an old level names the release that it needs.
-pub fn release(version: &str) -> anyhow::Result<PathBuf> {
-    Ok(release_folder(version)?.join("flotilla"))
-}
-
-/// The program that upgrades start from: `$FORMER_RELEASE`, else that of the [`previous_version`].
+/// The program that upgrades start from: `$FORMER_RELEASE`, else that of the previous release.
 pub fn previous_release() -> anyhow::Result<PathBuf> {
     match env::var_os("FORMER_RELEASE") {
         Some(named) => Ok(PathBuf::from(named)),
-        None => release(&previous_version()?),
+        None => Ok(previous_folder()?.join("flotilla")),
     }
 }
 
-/// The newest entry of `releases.toml` before the version of these sources.
-pub fn previous_version() -> anyhow::Result<String> {
+/// The newest release in `releases.toml` before the version of these sources.
+fn previous_version() -> anyhow::Result<String> {
     #[derive(Deserialize)]
     struct Releases {
         release: Vec<Release>,

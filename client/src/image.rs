@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256, Sha512};
 
@@ -35,7 +35,7 @@ pub fn sha512(bytes: &[u8]) -> String {
 }
 
 /// Generates `count` random bytes.
-pub fn random_bytes(random: &mut impl Rng, count: usize) -> Bytes {
+pub fn random_bytes(random: &mut impl RngExt, count: usize) -> Bytes {
     let mut bytes = vec![0; count];
     random.fill_bytes(&mut bytes);
     Bytes::from(bytes)
@@ -130,14 +130,14 @@ impl Image {
     }
 
     /// An image that nobody has pushed before, with layers of these sizes in bytes.
-    pub fn random(random: &mut impl Rng, layers: &[usize]) -> Self {
+    pub fn random(random: &mut impl RngExt, layers: &[usize]) -> Self {
         let layers = layers.iter().map(|size| random_bytes(random, *size)).collect();
         let config = json!({"architecture": "amd64", "os": "linux", "serial": random.random::<u128>().to_string()});
         Self::of(Bytes::from(config.to_string()), layers)
     }
 
     /// An image with one layer that may lie in the log and one that is surely a file (over 12 KiB).
-    pub fn mixed(random: &mut impl Rng) -> Self {
+    pub fn mixed(random: &mut impl RngExt) -> Self {
         let sizes = [random.random_range(1..8_000), random.random_range(13_000..60_000)];
         Self::random(random, &sizes)
     }

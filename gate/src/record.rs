@@ -21,8 +21,7 @@ const REASON_WORDS_MIN: usize = 5;
 pub struct Record {
     /// The version of the release.
     pub version: String,
-    /// The hash of the product's sources that the steps were run for. In the records of 0.15.0 and 0.16.0, that only
-    /// holds for the core steps.
+    /// The hash of the product's sources that the steps were run for.
     pub sources: String,
     /// Each step, by its name.
     pub steps: BTreeMap<String, Entry>,

@@ -7,12 +7,6 @@ use crate::checkout::Checkout;
 use crate::record::Record;
 use crate::steps::Steps;
 
-/// The releases from before the gate. Every other one needs a record.
-const WITHOUT_RECORD: [&str; 15] = [
-    "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0",
-    "0.12.1", "0.13.0", "0.14.0",
-];
-
 #[derive(Deserialize)]
 struct Releases {
     release: Vec<Release>,
@@ -31,7 +25,7 @@ pub fn is_released(checkout: &Checkout, version: &str) -> Result<bool> {
 
 /// Checks that each step in the record of each release has passed, or is waived with a reason. This only reads files.
 pub fn check_records(checkout: &Checkout) -> Result<()> {
-    for release in gated(checkout)? {
+    for release in releases(checkout)? {
         complete_record(checkout, &release.version)?;
     }
     Ok(())
@@ -39,7 +33,7 @@ pub fn check_records(checkout: &Checkout) -> Result<()> {
 
 /// Checks that the commit of each release has the sources of its record. This needs the history of the repository.
 pub fn check_sources(checkout: &Checkout) -> Result<()> {
-    for release in gated(checkout)? {
+    for release in releases(checkout)? {
         has_sources(checkout, &complete_record(checkout, &release.version)?, &release.commit)?;
     }
     Ok(())
@@ -62,12 +56,6 @@ pub fn check_candidate(checkout: &Checkout) -> Result<()> {
 
 fn releases(checkout: &Checkout) -> Result<Vec<Release>> {
     Ok(checkout.read_toml::<Releases>("releases.toml")?.release)
-}
-
-fn gated(checkout: &Checkout) -> Result<Vec<Release>> {
-    let mut releases = releases(checkout)?;
-    releases.retain(|release| !WITHOUT_RECORD.contains(&release.version.as_str()));
-    Ok(releases)
 }
 
 fn complete_record(checkout: &Checkout, version: &str) -> Result<Record> {

@@ -547,51 +547,58 @@ impl Command {
         }
     }
 
-    /// The lowest level at which the command may be proposed: older releases cannot read it.
+    /// The lowest level at which this release proposes the command.
     pub fn level(&self) -> u32 {
         match self {
-            Self::ChangeDocuments { condition: Some(DocumentCondition::UnchangedSince(_)), .. }
-            | Self::ChangeRetention { condition: Some(DocumentCondition::UnchangedSince(_)), .. } => {
-                level::UNCHANGED_SINCE
-            }
+            // Raft needs these to change its members, and to reach the floor.
+            Self::RaiseLevel { .. } | Self::PlaceNode { .. } | Self::DrainNode { .. } => level::FIRST,
+            Self::RecordVisibility { .. } | Self::AddCacheNotes(_) => level::PRIVATE_CACHES,
+            Self::EndSession { .. } => level::LOGOUTS,
             Self::Found { .. }
             | Self::LinkBlob { .. }
             | Self::MountBlob { .. }
-            | Self::PutManifest(_)
+            | Self::PutManifest { .. }
             | Self::DeleteTag { .. }
             | Self::DeleteManifest { .. }
             | Self::UnlinkBlob { .. }
-            | Self::MoveTags(_)
+            | Self::MoveTags { .. }
             | Self::ChangeDocuments { .. }
             | Self::TouchBlob { .. }
             | Self::Collect { .. }
             | Self::CollectUntagged { .. }
-            | Self::PlaceNode { .. }
-            | Self::DrainNode { .. }
-            | Self::RaiseLevel { .. } => level::FIRST,
-            Self::ChangeRetention { .. } | Self::DeleteRepository { .. } | Self::RecordPulls(_) => level::RETENTION,
-            Self::FetchManifest(_) | Self::EvictManifest { .. } => level::EVICTION,
-            Self::ReleaseBlobs(_) => level::RELEASED_BLOBS,
-            Self::ChangeBlocks { .. } => level::BLOCKS,
-            Self::RestorePartialManifest { .. } => level::PARTIAL_RESTORE,
-            Self::MoveCursor { .. } => level::HOOKS,
-            Self::ChangeDelegated { .. } => level::DELEGATIONS,
-            Self::ShelveRepository { .. } | Self::ResumeDeletion { .. } | Self::Undo(_) => level::UNDO,
-            Self::ChangeReport(_) | Self::RequestReports => level::REPORTERS,
-            Self::Follow(command) => command.action.level(),
-            Self::ChangeFollowers(action) => action.level(),
-            Self::SetSurplus(_) => level::SURPLUS_NODES,
-            Self::RecordDeclared(_) => level::DECLARED_DOCUMENTS,
-            Self::ChangeClock(_) => level::CLOCKS,
-            Self::RecordSighting { .. } => level::SIGHTINGS,
-            Self::RecordVisibility { .. } | Self::AddCacheNotes(_) => level::PRIVATE_CACHES,
-            Self::EndSession { .. } => level::LOGOUTS,
-            Self::Restore(_) | Self::ImportTags(_) => level::RESTORES,
-            Self::ChangeAsOwner(_) | Self::UndoAsOwner(_) => level::TEAMS,
-            Self::CountPulls(_) => level::PULL_COUNTS,
-            Self::ShelveIfUnchanged(_) | Self::UndoIfUnchanged(..) | Self::RestoreTags(_) => level::PAGE_ACTIONS,
-            Self::AdoptAccounts { .. } | Self::ChangeAccounts(_) => level::ENDED_SECRETS,
-            Self::RollBackTag(_) | Self::DeleteUnneededManifest { .. } => level::PRECONDITIONS,
+            | Self::ChangeRetention { .. }
+            | Self::DeleteRepository { .. }
+            | Self::RecordPulls { .. }
+            | Self::FetchManifest { .. }
+            | Self::EvictManifest { .. }
+            | Self::ReleaseBlobs { .. }
+            | Self::ChangeBlocks { .. }
+            | Self::RestorePartialManifest { .. }
+            | Self::MoveCursor { .. }
+            | Self::ChangeDelegated { .. }
+            | Self::ShelveRepository { .. }
+            | Self::ResumeDeletion { .. }
+            | Self::Undo { .. }
+            | Self::ChangeReport { .. }
+            | Self::RequestReports { .. }
+            | Self::Follow { .. }
+            | Self::ChangeFollowers { .. }
+            | Self::SetSurplus { .. }
+            | Self::RecordDeclared { .. }
+            | Self::ChangeClock { .. }
+            | Self::RecordSighting { .. }
+            | Self::Restore { .. }
+            | Self::ImportTags { .. }
+            | Self::ChangeAsOwner { .. }
+            | Self::UndoAsOwner { .. }
+            | Self::CountPulls { .. }
+            | Self::ShelveIfUnchanged { .. }
+            | Self::UndoIfUnchanged { .. }
+            | Self::RestoreTags { .. }
+            | Self::AdoptAccounts { .. }
+            | Self::ChangeAccounts { .. }
+            | Self::RollBackTag { .. }
+            | Self::DeleteUnneededManifest { .. } => level::FLOOR,
         }
     }
 

@@ -93,10 +93,6 @@ const PROMISE_LAG_MAX: u64 = REQUESTS_WINDOW / 2;
 /// this many blobs.
 const LAG_MAX: u64 = 1000;
 
-/// Releases that support this level report the layout revision 0 only if their counts of blobs are incomplete. Older
-/// releases also report 0 for complete counts of the first layout.
-const MARKS_INCOMPLETE_COUNTS: u32 = 6;
-
 /// The Raft group as this node sees it.
 #[derive(Debug, Clone)]
 pub struct RaftStatus {
@@ -509,9 +505,7 @@ impl Consensus {
 
     /// Whether a node has compared all its blobs with the current layout, so that its count of missing blobs is valid.
     pub fn has_compared(&self, pong: &Pong) -> bool {
-        let marks_incomplete_counts = pong.levels.highest >= MARKS_INCOMPLETE_COUNTS;
-        let lowest_complete_revision = if marks_incomplete_counts { 1 } else { 0 };
-        pong.blobs.layout_revision >= self.layout_revision().max(lowest_complete_revision)
+        pong.blobs.layout_revision >= self.layout_revision().max(1)
     }
 
     /// Sets the fingerprint of the secrets in use, which this node reports to the others.

@@ -11,7 +11,7 @@ use crate::WholeState as _;
 use crate::actor;
 use crate::command::{Body, Command, ManifestPut};
 use crate::consensus::{Consensus, Options, StartError};
-use crate::level::Levels;
+use crate::level::{FLOOR, Levels};
 use crate::member::NodeRecord;
 use crate::names::{RepositoryName, Tag};
 use crate::wire::{Kind, VERSION};
@@ -124,13 +124,14 @@ async fn an_upgrade_raises_the_level_and_an_older_release_refuses_to_start_then(
     let node = start_with(dir.path(), Levels::SUPPORTED).await.expect("starts");
     node.found(BTreeMap::from([(node.node_id(), node.record().clone())])).await.expect("founded");
     ready(&node).await;
-    assert_eq!(node.level(), 1, "nobody asked for it, and the node has just started");
+    assert!(node.reaches_level(FLOOR).await);
+    assert_eq!(node.level(), FLOOR, "nobody asked for more, and the node has just started");
     node.upgrade().await.expect("raised");
     assert_eq!(node.level(), Levels::SUPPORTED.highest);
     node.shutdown().await;
     drop(node);
     // Whether the level is already in the stored rows or only in the log.
-    let refused = start_with(dir.path(), Levels { lowest: 1, highest: 1 }).await.err();
+    let refused = start_with(dir.path(), Levels { lowest: 1, highest: FLOOR }).await.err();
     assert!(matches!(refused, Some(StartError::Storage(StorageError::Incompatible { .. }))), "{refused:?}");
 }
 

@@ -182,7 +182,7 @@ pub(crate) struct OtherSigns {
     pub(crate) answers: bool,
     /// Whether the member's pings arrive.
     pub(crate) calls: bool,
-    /// Releases before 0.17 send none.
+    /// What the member has last reported about itself.
     pub(crate) vitals: Option<Vitals>,
 }
 

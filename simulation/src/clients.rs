@@ -9,7 +9,7 @@ use flotilla_raft::{
     WholeState as _, actor,
 };
 use flotilla_storage::{Algorithm, Digest, StorageError};
-use rand::Rng;
+use rand::RngExt;
 use uuid::Uuid;
 
 use crate::history::{Event, Number, Reply, Request, TagChange, Value};

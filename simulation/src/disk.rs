@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use flotilla_storage::{LogMeta, Rows};
-use rand::Rng;
+use rand::RngExt;
 use uuid::Uuid;
 
 use crate::history::Id;
@@ -50,7 +50,7 @@ impl Disk {
     }
 
     /// Loses some of the last writes that were not synced. The log and the state lose theirs independently.
-    pub(crate) fn lose_power(&mut self, random: &mut impl Rng) {
+    pub(crate) fn lose_power(&mut self, random: &mut impl RngExt) {
         self.sync_log(random.random_range(0..=self.unsynced_log.len()));
         self.unsynced_log.clear();
         self.unsynced_rows.truncate(random.random_range(0..=self.unsynced_rows.len()));

@@ -3,7 +3,8 @@
 //! Each seed only uses some kinds of faults. If all of them were active in every run, the cluster would never be
 //! healthy for long enough to get to its slower decisions.
 
-use rand::Rng;
+use flotilla_raft::level::FLOOR;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
@@ -18,7 +19,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
         seed,
         nodes: pick(random, &[3, 3, 3, 3, 3, 4, 4, 5, 5, 7]),
         max_voters: pick(random, &[3, 5, 5, 7]),
-        level: u64::from(NEWEST - pick(random, &[0, 0, 2, 3])),
+        level: u64::from(pick(random, &[NEWEST, FLOOR])),
         upgrade_after: pick(random, &[0, 5000]),
         snapshot_every: pick(random, &[10, 40, 20_000]),
         keep: pick(random, &[1, 20]),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use flotilla_raft::NodeId;
 use flotilla_raft::network::{Call, CallError, ConnectionFailure};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use tokio::sync::oneshot;
 

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use anyhow::{Context, Result, bail, ensure};
 use flotilla_raft::Levels;
+use flotilla_raft::level::FLOOR;
 
 /// The level of the newest release.
 pub(crate) const NEWEST: u32 = Levels::SUPPORTED.highest;
@@ -197,6 +198,7 @@ impl FromStr for Plan {
         let mut given = Vec::new();
         // With a number, a scenario would turn into one of an upgrade as soon as there is another level.
         let text = text.replace("level newest", &format!("level {NEWEST}"));
+        let text = text.replace("level previous", &format!("level {FLOOR}"));
         for (number, line) in (1..).zip(text.lines()) {
             let words: Vec<&str> = line.split('#').next().unwrap_or_default().split_whitespace().collect();
             let read = match words[..] {
@@ -217,7 +219,10 @@ impl FromStr for Plan {
         ensure!(plan.snapshot_every > 0, "`snapshot-every` must be at least 1");
         let releases = plan.faults.iter().filter(|fault| matches!(fault.kind, Kind::Join | Kind::Release));
         let mut levels = releases.map(|fault| fault.amount).chain([plan.level as i64]);
-        ensure!(levels.all(|level| (1..=NEWEST.into()).contains(&level)), "a `level` must be 1 to {NEWEST}");
+        ensure!(
+            levels.all(|level| (FLOOR.into()..=NEWEST.into()).contains(&level)),
+            "a `level` must be {FLOOR} to {NEWEST}"
+        );
         Ok(plan)
     }
 }

@@ -12,7 +12,7 @@ use flotilla_raft::network::{CallError, ConnectionFailure};
 use flotilla_raft::{Levels, NodeRecord, Options};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use uuid::Uuid;
 
 use crate::disk::Disk;

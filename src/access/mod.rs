@@ -118,11 +118,6 @@ pub(crate) enum LoginError {
     #[error("a token is not enough here: log in with your password or through single sign-on")]
     NoSession,
     #[error(
-        "personal tokens are available once the upgrade is complete: an administrator must upgrade all nodes and run \
-         `flotilla cluster upgrade`"
-    )]
-    NotUpgraded,
-    #[error(
         "the registry is being restored, and only the cluster secret logs in until it knows which tokens are revoked; try again later"
     )]
     Restoring,

@@ -106,14 +106,11 @@ impl Access {
     /// Makes a personal token for the user of a session. Returns when it expires as well, since the Unix epoch.
     ///
     /// # Errors
-    /// The client has no session or is no user, or some nodes would refuse the token.
+    /// The client has no session or is no user.
     pub(crate) async fn make_personal_token(&self, client: &Client) -> Result<(String, Duration), LoginError> {
         let (Some(session), Some(accounts), true) = (&client.session, &client.accounts, client.is_user()) else {
             return Err(LoginError::NoSession);
         };
-        if !self.0.consensus.reaches_level(level::SIGN_ON).await {
-            return Err(LoginError::NotUpgraded);
-        }
         let issued_ms = self.0.consensus.now_ms();
         let lifetime = accounts.token_lifetime(&session.who).ok_or(LoginError::Ended)?;
         // The groups are as old as the session.

@@ -121,9 +121,9 @@ pub(super) struct Claims {
     /// The claims that kept it out of another group of its issuer. They only explain refusals.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) unmet_claims: Vec<String>,
-    /// The revision of the account or the issuer. Release 0.11 refuses the token once this has changed.
+    /// The revision of the account or the issuer. A token without a `source` ends when that changes.
     pub(super) credential: u64,
-    /// What the client had logged in with, as [`source`] signs it. Missing in tokens of release 0.11, and for anonymous
+    /// What the client had logged in with, as [`source`] signs it. Missing for anonymous
     /// clients and ServiceAccounts, which have no document.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) source: Option<String>,
@@ -307,7 +307,7 @@ mod tests {
         let claims = Claims { source: Some(source(b"first", &secret)), ..claims("robot:ci") };
         assert!(claims.is_from(b"first", &secret));
         assert!(!claims.is_from(b"second", &secret) && !claims.is_from(b"first", &super::tests::secret()));
-        assert!(!self::claims("robot:ci").is_from(b"", &secret), "a token of release 0.11");
+        assert!(!self::claims("robot:ci").is_from(b"", &secret), "a token without a source");
     }
 
     #[test]

@@ -168,16 +168,24 @@ impl Admission {
         image: &str,
         pod: AskedPod,
     ) -> Result<Explanation, HttpError> {
+        let image = without_scheme(image);
+        self.check_may_ask(view, image).await?;
+        self.explain_permitted(view, image, pod).await
+    }
+
+    /// As [`Admission::explain`], for a client that may ask about the image.
+    async fn explain_permitted(
+        self: &Arc<Self>,
+        view: &View,
+        image: &str,
+        pod: AskedPod,
+    ) -> Result<Explanation, HttpError> {
         let AskedPod { namespace, account, planned } = pod;
         if account.as_ref().is_some_and(|account| account.split('/').count() != 2) {
             return Err(HttpError::bad_request(Code::Unsupported, "expected a ServiceAccount as NAMESPACE/NAME"));
         }
         name::check_namespace(&namespace).map_err(|reason| HttpError::bad_request(Code::Unsupported, reason))?;
-        let image = without_scheme(image).to_owned();
-        // A promotion has checked the permissions for both of its repositories.
-        if planned.is_none() {
-            self.check_may_ask(view, &image).await?;
-        }
+        let image = image.to_owned();
         let asked = if planned.is_some() { Vec::new() } else { vec![image.clone()] };
         let (mut lookups, is_stale) = Lookups::for_images(self, |_| asked, QUORUM_TIMEOUT).await;
         lookups.planned = planned;
@@ -194,7 +202,7 @@ impl Admission {
 
     /// Explains whether a pod may run an image of a repository, under the name that fares best: that of this registry, or of the
     /// registry that the image is a copy from. `ending` is the tag or digest with its separator. `host` counts as the name of
-    /// this registry while it has none.
+    /// this registry while it has none. The caller has checked the client's permissions for the repository.
     pub(crate) async fn explain_stored(
         self: &Arc<Self>,
         view: &View,
@@ -203,14 +211,19 @@ impl Admission {
         pod: AskedPod,
     ) -> Result<Explanation, HttpError> {
         let rules = self.image_rules().await?;
-        let mut names = rules.distinct_names_of(repository).into_iter();
+        // An earlier alias may give the same name to another repository.
+        let leads_here = |name: &String| {
+            let image = ImageReference::parse(name).ok();
+            image.and_then(|image| rules.repository_of(&image.registry, &image.repository)).as_ref() == Some(repository)
+        };
+        let mut names = rules.distinct_names_of(repository).into_iter().filter(leads_here);
         let first = names.next().unwrap_or_else(|| format!("{host}/{repository}"));
-        let mut best = self.explain(view, &format!("{first}{ending}"), pod.clone()).await?;
+        let mut best = self.explain_permitted(view, &format!("{first}{ending}"), pod.clone()).await?;
         for name in names {
             if best.is_approved() {
                 break;
             }
-            let other = self.explain(view, &format!("{name}{ending}"), pod.clone()).await?;
+            let other = self.explain_permitted(view, &format!("{name}{ending}"), pod.clone()).await?;
             if other.is_approved() {
                 best = other;
             }

@@ -205,7 +205,11 @@ impl Lookups {
                 None => self.cooldowns.remove(&key),
             };
             let unread = match result {
-                Some(Ok(LookedUp { blocked, unread })) => {
+                Some(Ok(LookedUp { blocked, unread, is_unkept })) => {
+                    if is_unkept {
+                        self.failures
+                            .insert(repository.clone(), "there is no room or no quorum to store it".to_owned());
+                    }
                     self.blocked.extend(reference.parse().ok().map(|tag| (repository.clone(), tag)).zip(blocked));
                     unread
                 }
@@ -253,13 +257,12 @@ impl Lookups {
                 self.cooldown_by_state(repository, reference, &error.to_string()).await
             }
             // The pod may have a login that this registry lacks.
-            Some(Err(error)) => Some(Reason::CooldownUnchecked(error.to_string())),
+            Some(Err(error)) => match self.cooldown_by_state(repository, reference, &error.to_string()).await {
+                Some(Reason::AgeUnknown(cause)) => Some(Reason::CooldownUnchecked(cause)),
+                known => known,
+            },
             // Finding the age of a new image can take longer than a review. It continues in the background.
-            None if reference.parse::<Digest>().is_ok() => {
-                self.cooldown_by_state(repository, reference, "its upstream has not answered yet").await
-            }
-            // The mirror holds a tag back by itself.
-            None => None,
+            None => self.cooldown_by_state(repository, reference, "its upstream has not answered yet").await,
         }
     }
 

@@ -7,7 +7,7 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, get, post, put, web};
 use flotilla_raft::actor::ANONYMOUS;
 use flotilla_raft::json::Object;
-use flotilla_raft::{Actor, DocumentKind, DocumentName, level};
+use flotilla_raft::{Actor, DocumentKind, DocumentName};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ use crate::documents::access::Permission;
 use crate::documents::account::User;
 use crate::documents::account_changes::{self, RevokedBy};
 use crate::documents::parse_stored;
-use crate::documents::revocations::{Revocations, is_user};
+use crate::documents::revocations::is_user;
 use crate::documents::teams::Team;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -235,19 +235,13 @@ async fn revoke_own(node: web::Data<Node>, request: HttpRequest) -> Result<HttpR
 /// Ends all personal tokens, access tokens and sessions of a client.
 ///
 /// # Errors
-/// 400 unless it is a person, 409 until the upgrade to 0.15 is complete, 429 if it has just asked for this.
+/// 400 unless it is a person, 429 if it has just asked for this.
 pub(crate) async fn end_own_tokens(node: &Node, client: &Client) -> Result<OwnRevocation, HttpError> {
     let user = own_user(client)?;
     let revision = if client.may(Permission::Admin, None) {
         revoke(node, user).await?
     } else {
         node.consensus.read_barrier().await?;
-        if node.consensus.level() < level::ENDED_SECRETS {
-            return Err(HttpError::conflict(
-                "until the upgrade of this registry is complete, only administrators can revoke tokens: ask one to run \
-                 `flotilla user revoke` with your name",
-            ));
-        }
         check_pace(user)?;
         let command = account_changes::revocation(&node.consensus, user, RevokedBy::SameUser).await;
         change(node, command.map_err(unavailable)?).await?
@@ -344,21 +338,8 @@ async fn revoke(node: &Node, user: &str) -> Result<u64, HttpError> {
 
 async fn add_revocation(node: &Node, user: &str) -> Result<u64, HttpError> {
     node.consensus.read_barrier().await?;
-    if node.consensus.level() >= level::ENDED_SECRETS {
-        let command = account_changes::revocation(&node.consensus, user, RevokedBy::Administrator).await;
-        return change(node, command.map_err(unavailable)?).await;
-    }
-    let stored =
-        text_at(node, &DocumentName::default_of(DocumentKind::Revocations), node.consensus.applied_index()).await?;
-    let revision = stored.as_ref().map_or(0, |(revision, _)| *revision);
-    let user = user.to_owned();
-    let now_ms = node.consensus.now_ms();
-    let documents = blocking_http(move || {
-        let known = stored.map(|(_, text)| Revocations::parse(&text)).transpose().map_err(refused)?;
-        parse_stored(&known.unwrap_or_default().text_with(&user, now_ms).map_err(refused)?).map_err(refused)
-    });
-    let changes = put_all(node, documents.await?, Some(revision)).await?;
-    Ok(changes.first().map_or(revision, |change| change.revision))
+    let command = account_changes::revocation(&node.consensus, user, RevokedBy::Administrator).await;
+    change(node, command.map_err(unavailable)?).await
 }
 
 /// Reads a JSON object. The parser's message is left out, because it may repeat a password.

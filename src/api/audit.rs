@@ -2,9 +2,8 @@
 
 use actix_web::{HttpRequest, HttpResponse, get, web};
 use clap::ValueEnum as _;
-use flotilla_raft::{DocumentKind, DocumentName, Member};
+use flotilla_raft::{DocumentKind, DocumentName};
 use flotilla_storage::Digest;
-use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use super::documents::{owners, refused};
@@ -19,7 +18,6 @@ use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{client, query, query_all};
 use crate::node::Node;
 use crate::node::auditing::Auditing;
-use crate::peers::client::PeerError;
 use crate::values::timestamp::{now, now_ms, rfc3339};
 use crate::values::{duration, patterns};
 
@@ -35,29 +33,13 @@ pub(crate) struct AuditRecords {
     pub(crate) records: Vec<AuditRecord<'static>>,
     /// Whether older matching records were left out, because there are too many.
     pub(crate) is_cut: bool,
-    /// If so: the value of `until` for the next page. During an upgrade, that may also follow an empty page.
+    /// If so: the value of `until` for the next page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) next_until: Option<String>,
     /// The names of nodes that did not answer, so their reads and their latest changes are missing.
     pub(crate) unreachable: Vec<String>,
-    /// From when the result is complete, and what may be missing. Releases before 0.17 do not say.
-    pub(crate) completeness: Option<AuditCompleteness>,
-}
-
-impl AuditRecords {
-    /// Does what a node before 0.16 has left undone: it has ignored `changes`, and gives no sentences and no next page.
-    pub(crate) fn completed(mut self, asked: &AuditQuery) -> Self {
-        if self.next_until.is_none() {
-            let page = AuditPage::of_earlier_release(self.records, self.is_cut);
-            self.records = page.records;
-            self.next_until = page.next_until;
-        }
-        self.records.retain(|record| record.sentence.is_some() || !asked.only_changes || record.is_change());
-        for record in self.records.iter_mut().filter(|record| record.sentence.is_none()) {
-            record.sentence = Some(record.to_sentence());
-        }
-        self
-    }
+    /// From when the result is complete, and what may be missing.
+    pub(crate) completeness: AuditCompleteness,
 }
 
 /// What the pages of a search have said about missing records, so that nothing is said twice.
@@ -72,19 +54,10 @@ impl ToldGaps {
     /// Adds the gaps of a page, and returns the sentences that are new.
     pub(crate) fn add(&mut self, page: &AuditRecords) -> &[String] {
         let known = self.sentences.len();
-        if let Some(completeness) = &page.completeness {
-            for gap in &completeness.gaps {
-                if !self.gaps.iter().any(|told| told.repeats(gap)) {
-                    self.sentences.push(gap.sentence.clone());
-                    self.gaps.push(gap.clone());
-                }
-            }
-        } else {
-            for name in &page.unreachable {
-                let sentence = format!("The node {name} did not answer, so its records are missing.");
-                if !self.sentences.contains(&sentence) {
-                    self.sentences.push(sentence);
-                }
+        for gap in &page.completeness.gaps {
+            if !self.gaps.iter().any(|told| told.repeats(gap)) {
+                self.sentences.push(gap.sentence.clone());
+                self.gaps.push(gap.clone());
             }
         }
         &self.sentences[known..]
@@ -139,8 +112,6 @@ impl AuditQuery {
 
     /// The query of a request for this search.
     pub(crate) fn encoded(&self) -> String {
-        // Releases before 0.16 ignore `changes`, and would mostly answer with reads.
-        let action = if self.only_changes { self.action.as_deref().or(Some("write")) } else { self.action.as_deref() };
         let limit = self.limit.map(|limit| limit.to_string());
         let mut encoded = form_urlencoded::Serializer::new(String::new());
         for (name, value) in [
@@ -148,7 +119,7 @@ impl AuditQuery {
             ("until", self.until.as_deref()),
             ("who", self.who.as_deref()),
             ("repository", self.repository.as_deref()),
-            ("action", action),
+            ("action", self.action.as_deref()),
             ("changes", self.only_changes.then_some("true")),
             ("limit", limit.as_deref()),
         ] {
@@ -178,7 +149,6 @@ impl AuditQuery {
             action: action.map_err(|_| refused("action must be read, write or refused"))?,
             only_changes: self.only_changes,
             scope,
-            without_copies: false,
         })
     }
 }
@@ -239,16 +209,15 @@ pub(crate) async fn search_within(
 
     let members = node.consensus.members();
     let own = node.consensus.node_id();
+    // Without this parameter, a node of the previous release leaves out its copies of changes.
     let encoded = format!("{}&copies=true", asked.encoded());
     let searches = members
         .iter()
         .filter(|member| member.id != own)
-        .map(async |member| (&member.record.name, ask_peer(node, member, &encoded, wanted.scope.as_ref()).await));
+        .map(async |member| (&member.record.name, node.peers.audit_page(member, &encoded, &wanted.scope).await));
     let (here, mut pages) = futures::join!(search(node, wanted.clone(), limit), futures::future::join_all(searches));
     pages.push((&node.config.name, Ok(here?)));
     let mut coverage = ClusterCoverage::default();
-    // Clients before 0.17 know no gaps, so this list has every node whose records are missing.
-    let mut unreachable = Vec::new();
     for (name, found) in pages {
         match found {
             Ok(mut page) => {
@@ -256,20 +225,11 @@ pub(crate) async fn search_within(
                     Some(answer) => coverage.answers.push(answer),
                     None => coverage.not_recording.push(name.clone()),
                 }
-                // Earlier releases ignore some parameters.
-                page.records = page.records.into_iter().filter_map(|record| wanted.select(record)).collect();
                 newest.add_page(page);
             }
             Err(error) => {
                 tracing::debug!(%error, "a node did not search its audit log");
-                unreachable.push(name.clone());
-                match error {
-                    // Its release lacks this kind of search.
-                    PeerError::Refused { status: StatusCode::NOT_FOUND, .. } => {
-                        coverage.not_recording.push(name.clone())
-                    }
-                    _ => coverage.unreachable.push(name.clone()),
-                }
+                coverage.unreachable.push(name.clone());
             }
         }
     }
@@ -278,7 +238,8 @@ pub(crate) async fn search_within(
     for record in &mut records {
         record.sentence = Some(record.to_sentence());
     }
-    let completeness = Some(coverage.completeness(&wanted, now_ms()));
+    let unreachable = coverage.unreachable.clone();
+    let completeness = coverage.completeness(&wanted, now_ms());
     Ok(AuditRecords { records, is_cut: next_until.is_some(), next_until, unreachable, completeness })
 }
 
@@ -327,18 +288,6 @@ async fn scope_of(node: &Node, teams: Option<&Teams>) -> Result<Option<AuditScop
     scope.await.map(Some)
 }
 
-async fn ask_peer(node: &Node, peer: &Member, query: &str, scope: Option<&AuditScope>) -> Result<AuditPage, PeerError> {
-    match node.peers.audit_page(peer, query, &scope).await {
-        // Such a node cannot confine a search, so the end of its page would tell an owner about hidden records.
-        Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) if scope.is_none() => {
-            let records: Vec<AuditRecord<'static>> = node.peers.audit(peer, query).await?;
-            let is_cut = records.len() >= FOUND_MAX;
-            Ok(AuditPage::of_earlier_release(records, is_cut))
-        }
-        answer => answer,
-    }
-}
-
 /// Searches this node's audit log for another node, which has found the `scope` of its client.
 pub(crate) async fn for_peer(
     node: &Node,
@@ -346,21 +295,7 @@ pub(crate) async fn for_peer(
     scope: Option<AuditScope>,
 ) -> Result<AuditPage, HttpError> {
     let asked = AuditQuery::of(request)?;
-    let wanted = AuditFilter { without_copies: query(request, "copies").is_none(), ..asked.filter(scope)? };
-    search(node, wanted, asked.limit.unwrap_or(FOUND_MAX)).await
-}
-
-/// Searches this node's audit log for a node before 0.16, which only lets auditors ask. It takes an answer for complete
-/// unless that has exactly [`FOUND_MAX`] records.
-pub(crate) async fn for_earlier_peer(
-    node: &Node,
-    request: &HttpRequest,
-) -> Result<Vec<AuditRecord<'static>>, HttpError> {
-    let wanted = AuditFilter { without_copies: true, ..AuditQuery::of(request)?.filter(None)? };
-    let mut records = search(node, wanted, 2 * FOUND_MAX).await?.records;
-    let excess = records.len().saturating_sub(FOUND_MAX);
-    records.drain(..excess);
-    Ok(records)
+    search(node, asked.filter(scope)?, asked.limit.unwrap_or(FOUND_MAX)).await
 }
 
 /// Searches this node's audit log.
@@ -382,34 +317,4 @@ async fn search(node: &Node, wanted: AuditFilter, limit: usize) -> Result<AuditP
         })
     })
     .await
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn the_answer_of_an_earlier_release_gets_sentences_and_a_next_page() {
-        let record = |millisecond: u64, path: &str| {
-            json!({
-                "time": rfc3339(millisecond), "node": "n1", "request_id": "r", "who": "robot:ci", "address": "::1",
-                "method": "PUT", "path": path, "repository": "app", "status": 201, "received_bytes": 0,
-                "sent_bytes": 0, "duration_ms": 0,
-            })
-        };
-        let records = [
-            record(1, "/v2/app/manifests/v1"),
-            record(2, "/v2/app/blobs/uploads/1"),
-            record(3, "/v2/app/manifests/v2"),
-        ];
-        let answer = json!({"records": records, "is_cut": true, "unreachable": []});
-        let asked = AuditQuery { only_changes: true, ..AuditQuery::default() };
-        assert_eq!(asked.encoded(), "action=write&changes=true");
-        let found = serde_json::from_value::<AuditRecords>(answer).unwrap().completed(&asked);
-        let sentences = Vec::from_iter(found.records.iter().map(|record| record.sentence.as_deref()));
-        assert_eq!(sentences, [Some("robot:ci pushed app:v2.")]);
-        assert_eq!(found.next_until, Some(rfc3339(2)));
-    }
 }

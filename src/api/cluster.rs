@@ -56,7 +56,6 @@ async fn cluster(node: web::Data<Node>, request: HttpRequest) -> Result<web::Jso
     if !has_tasks {
         status.tasks.clear();
     }
-    // `status --wait` of release 0.14 asks for the tasks, and must not wait for another site.
     if !query(&request, "sites").map_or(!has_tasks, |sites| sites == "true") {
         status.verdict = status.own_verdict();
     }

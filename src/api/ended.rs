@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use actix_web::{HttpRequest, HttpResponse, get, put, web};
 use flotilla_raft::json::Object;
 use flotilla_raft::secrets::{ENDED_MAX, EndedRecord, EndedRecords, Fingerprint, affects_secrets};
-use flotilla_raft::{DocumentName, WholeState as _, level};
+use flotilla_raft::{DocumentName, WholeState as _};
 use serde::{Deserialize, Serialize};
 
 use super::account::AccountChanged;
@@ -118,11 +118,6 @@ pub(super) async fn add_revocations(
         if records.insert(ended.account.to_lowercase(), record).is_some() {
             return Err(refused(format_args!("accounts[{number}].account: it is listed twice")));
         }
-    }
-    if !node.consensus.reaches_level(level::ENDED_SECRETS).await {
-        return Err(HttpError::conflict(
-            "this needs the upgrade to be complete: upgrade all nodes, run `flotilla cluster upgrade`, and try again",
-        ));
     }
     node.consensus.read_barrier().await?;
     let command = account_changes::addition(&node.consensus, records, disabled).await.map_err(unavailable)?;

@@ -5,7 +5,6 @@ use std::fmt::{self, Display};
 use std::str::FromStr;
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::{ACCEPT, USER_AGENT};
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, get, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::http::checked;
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::http::request::{header, query};
+use crate::http::request::query;
 use crate::http::revision::answer;
 use crate::node::Node;
 use crate::registry::oci::extract::encoded;
@@ -33,9 +32,6 @@ const PAGE_BYTES: u64 = 1 << 20;
 
 /// How many manifests are read at a time.
 const MANIFESTS_MAX: usize = 50;
-
-/// The prefixes of the user agents that do not know `rank`. Releases before 0.14 send no user agent.
-const AGENTS_WITHOUT_RANK: [&str; 3] = ["flotilla/0.14.", "flotilla/0.15.", "flotilla/0.16."];
 
 /// A page of the images of all repositories at one revision.
 #[derive(Debug, Serialize, Deserialize)]
@@ -64,10 +60,10 @@ pub(crate) struct TagOfImage {
     pub(crate) tag: Tag,
     #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
-    /// The revision at which it last moved. The CLI of a release before 0.17 gets `rank` here, because it sorts by this field.
+    /// The revision at which it last moved.
     #[serde(default)]
     pub(crate) revision: u64,
-    /// When it was last pushed or moved, in RFC 3339 format. Releases before 0.12 do not say it.
+    /// When it was last pushed or moved, in RFC 3339 format.
     #[serde(default)]
     pub(crate) pushed: Option<String>,
     /// Orders the tags of a repository that have the same time. Only present if it differs from `revision`, as after an
@@ -98,10 +94,10 @@ pub(crate) struct ImageManifest {
     pub(crate) content: Option<String>,
     /// The blobs that it names, as far as the repository held them at the revision.
     pub(crate) blobs: Vec<SizedBlob>,
-    /// Whether it came from an upstream, so that it may be evicted. Releases before 0.13 do not say it.
+    /// Whether it came from an upstream, so that it may be evicted.
     #[serde(default)]
     pub(crate) fetched: Option<bool>,
-    /// When the repository got it, in RFC 3339 format. Releases before 0.17 do not say it.
+    /// When the repository got it, in RFC 3339 format.
     #[serde(default)]
     pub(crate) pushed: Option<String>,
 }
@@ -245,13 +241,8 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
     let freshness = node.catch_up().await?;
     let revision = past::revision(&node.oci, &request).await?.unwrap_or(node.consensus.applied_index());
     let view = View::of(&request)?;
-    let mut rows = blocking_http(move || read(&view, revision, after, &wanted, listed)).await?;
+    let rows = blocking_http(move || read(&view, revision, after, &wanted, listed)).await?;
     past::still_kept(&node.oci, revision)?;
-    if sorts_by_revision(&request) {
-        for tag in &mut rows.tags {
-            tag.revision = tag.rank();
-        }
-    }
 
     let mut images = Images {
         revision,
@@ -289,16 +280,6 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
     }
     let body = serde_json::to_vec(&images).map_err(|_| HttpError::internal())?;
     Ok(response.content_type("application/json").body(node.oci.lists.share().hold(body)?))
-}
-
-/// Whether the client is the CLI of a release that does not know `rank`. If its backup had the tags in another order,
-/// retention would delete the wrong ones after a restore.
-fn sorts_by_revision(request: &HttpRequest) -> bool {
-    match header(request, USER_AGENT) {
-        Some(agent) => AGENTS_WITHOUT_RANK.iter().any(|release| agent.starts_with(release)),
-        // Earlier releases only send the default header of their HTTP library.
-        None => header(request, ACCEPT) == Some("*/*"),
-    }
 }
 
 /// Reads the state for one page.

@@ -81,7 +81,7 @@ pub(crate) struct DescribedTag {
     /// Whether it is signed, in words.
     pub(crate) signature: String,
     pub(crate) is_blocked: bool,
-    /// About how often its image was pulled in the last 30 days, by any name; null until the upgrade to 0.16 is complete.
+    /// About how often its image was pulled in the last 30 days, by any name.
     #[serde(default)]
     pub(crate) pulls: Option<u64>,
     /// When its image was last pulled, in RFC 3339 format; null if no pull is recorded.

@@ -18,7 +18,7 @@ const SOON: Duration = Duration::from_secs(1);
 pub(crate) struct NodeReport {
     /// The free space on the disk of the data directory, in bytes.
     pub(crate) free_bytes: u64,
-    /// For how many seconds the node has counted what follows. Null in releases before 0.8.
+    /// For how many seconds the node has counted what follows.
     pub(crate) counted_seconds: Option<u64>,
     /// The manifests that clients pulled in each minute, the oldest first.
     pub(crate) pulls: Vec<u32>,
@@ -38,7 +38,7 @@ pub(crate) async fn own(node: &Node) -> Result<NodeReport, HttpError> {
     Ok(NodeReport { free_bytes, counted_seconds, pulls, pushes, denials: node.admission.metrics.denials() })
 }
 
-/// The reports of all nodes that answer soon. Earlier releases do not report anything.
+/// The reports of all nodes that answer soon.
 pub(crate) async fn all(node: &Node) -> Result<BTreeMap<NodeId, NodeReport>, HttpError> {
     let members = node.consensus.members();
     let this = node.consensus.node_id();

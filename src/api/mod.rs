@@ -21,7 +21,6 @@ pub(crate) mod image_names;
 pub(crate) mod images;
 pub(crate) mod inspection;
 pub(crate) mod last_hour;
-pub(crate) mod legacy;
 pub(crate) mod metrics;
 pub(crate) mod nodes;
 mod probes;
@@ -94,7 +93,7 @@ pub(crate) fn configure(routes: &mut impl Routes) {
 async fn propose(node: &Node, command: Command) -> Result<u64, HttpError> {
     require_level(node, command.level()).await?;
     let answer = node.consensus.propose(Uuid::new_v4(), command).await?;
-    answer.result.map_err(|refusal| documents::explained(node, refusal).revision(answer.revision))?;
+    answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
     Ok(answer.revision)
 }
 

@@ -51,6 +51,7 @@ async fn readyz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
             reason => reason,
         },
         None if let Some(held) = node.consensus.why_held() => held.to_string(),
+        None if let Some(reason) = node.consensus.why_below_floor() => reason,
         None if !node.consensus.quorum_reachable() => "catching up: waiting for a quorum".into(),
         None => "catching up".into(),
     }))

@@ -12,7 +12,7 @@ use clap::ValueEnum;
 use flotilla_raft::paging;
 use flotilla_raft::pull_counts::DAY_MS;
 use flotilla_raft::rules::{GlobMatcher, Quota, Rules};
-use flotilla_raft::{Registry, RepositoryName, RepositorySize, TotalSize, level};
+use flotilla_raft::{Registry, RepositoryName, RepositorySize, TotalSize};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +62,7 @@ pub(crate) struct Repositories {
     /// The paths of the client's teams; missing if it owns none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) paths: Vec<SizedPath>,
-    /// For how many days pulls have been counted, up to 30; null until the upgrade to 0.16 is complete.
+    /// For how many days pulls have been counted, up to 30.
     #[serde(default)]
     pub(crate) counted_days: Option<u64>,
 }
@@ -156,11 +156,10 @@ pub(crate) struct SizedRepository {
     pub(crate) shared_bytes: u64,
     /// By how many bytes it grew since the beginning of yesterday (UTC). Negative if it shrank.
     pub(crate) growth_bytes: i64,
-    /// When an image was last pushed, to the minute, in RFC 3339 format. Missing if that was before the upgrade to
-    /// 0.8 was complete.
+    /// When an image was last pushed, to the minute, in RFC 3339 format. Missing if that is not recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pushed: Option<String>,
-    /// About how often its images were pulled in the last 30 days. Missing until the upgrade to 0.16 is complete.
+    /// About how often its images were pulled in the last 30 days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pulls: Option<u64>,
 }
@@ -379,7 +378,6 @@ pub(crate) struct RepositoryDeleted {
 ///
 /// Until it is gone, pushes to it get 503. If this request is interrupted, the leader deletes the rest. If it follows
 /// another site, only what that site has deleted can be erased.
-// Until an upgrade from a release before 0.14 is complete, every deletion erases.
 #[cfg_attr(test, utoipa::path(
     params(
         ("repository" = String, Path, description = "The repository; may contain slashes"),
@@ -423,7 +421,6 @@ pub(crate) async fn delete_whole(
     unchanged_since: Option<u64>,
 ) -> Result<RepositoryDeleted, HttpError> {
     node.oci.check_deletable(repository, None).await?;
-    super::require_level(node, level::RETENTION).await?;
     let answer = node.maintenance.delete_repository(repository.name(), erases, unchanged_since).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
     node.consensus.wait_applied_everywhere(answer.revision).await;

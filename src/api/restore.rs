@@ -4,7 +4,7 @@ use actix_web::{HttpRequest, HttpResponse, delete, get, post, web};
 use flotilla_raft::command::{RestoreAction, RestoreStart, RestoreStep};
 use flotilla_raft::restore::{BackupId, RestoreStage};
 use flotilla_raft::second_site::{HistoryMark, SourcePosition};
-use flotilla_raft::{Command, RepositoryName, WholeState as _, level};
+use flotilla_raft::{Command, RepositoryName, WholeState as _};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -89,7 +89,7 @@ pub(crate) struct ClusterLineage {
     pub(crate) is_incomplete: bool,
     /// Why no backup may be made now.
     pub(crate) no_backups: Option<String>,
-    /// Whether the upgrade that restores and the times of imported tags need is complete.
+    /// Always true.
     pub(crate) keeps_times: bool,
 }
 
@@ -190,9 +190,6 @@ async fn abandon_restore(node: web::Data<Node>) -> Result<HttpResponse, HttpErro
 }
 
 async fn take_step(node: &Node, run: u64, step: RestoreStep) -> Result<HttpResponse, HttpError> {
-    if !node.consensus.reaches_level(level::RESTORES).await {
-        return Err(HttpError::conflict("the registry is not being restored"));
-    }
     let command = Command::Restore(Box::new(RestoreAction::Step { run, step }));
     let answer = node.consensus.propose(Uuid::new_v4(), command).await?;
     answer.result?;
@@ -226,7 +223,7 @@ async fn get_lineage(node: web::Data<Node>, request: HttpRequest) -> Result<web:
         restored_from: if restore.stage == RestoreStage::Finished { restore.backup } else { None },
         is_incomplete: restore.is_incomplete,
         no_backups: why_no_backups(&node)?.map(str::to_owned),
-        keeps_times: node.consensus.level() >= level::RESTORES,
+        keeps_times: true,
     }))
 }
 

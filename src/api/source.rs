@@ -33,8 +33,8 @@ use crate::registry::view::{Handout, Item, Purpose, View};
 use crate::second_site::offer::{Offer, depends_on_source};
 use crate::second_site::offered_documents::content_digest;
 use crate::second_site::protocol::{
-    EntryKey, FollowerQuery, FormerAnswers, FormerItems, NOBODY_LEADS, SiteInfo, SiteTerms, SourceChanges,
-    SourceDocuments, SourceEnded, SourceInventory, SourceManifest, TEXTS_MAX,
+    EntryKey, FollowerQuery, FormerAnswers, FormerItems, NOBODY_LEADS, SiteInfo, SourceChanges, SourceDocuments,
+    SourceEnded, SourceInventory, SourceManifest, TEXTS_MAX, TOO_OLD,
 };
 
 /// The maximum size of a report, in bytes.
@@ -92,11 +92,9 @@ async fn check_request(node: &Node, request: &HttpRequest) -> Result<FollowerReq
     }
 
     node.consensus.read_barrier().await?;
-    if node.consensus.level() < level::FOLLOWS {
-        return Err(HttpError::unavailable(
-            "its upgrade to 0.14 is not complete: run `flotilla cluster upgrade` there",
-        ));
-    }
+    let Some(level) = asked.level.filter(|level| *level >= level::FLOOR) else {
+        return Err(HttpError::conflict(format!("the replica site {TOO_OLD}")));
+    };
     let restore = registry.restore()?;
     if restore.is_rehearsal {
         return Err(HttpError::unavailable("it is the rehearsal of a restore, so no site may follow it"));
@@ -111,7 +109,7 @@ async fn check_request(node: &Node, request: &HttpRequest) -> Result<FollowerReq
         upstreams: node.documents.upstreams(),
         scope,
         has_accounts: asked.accounts,
-        level: asked.level.unwrap_or(level::FOLLOWS).clamp(level::FOLLOWS, node.consensus.level()),
+        level: level.min(node.consensus.level()),
     };
 
     let applied = node.consensus.applied_index();
@@ -146,13 +144,11 @@ fn record_contact(node: &Node, request: &HttpRequest, offer: &Offer, asked: &Fol
     let key = Followers::key(&follower);
     let mut contact = FollowerContact {
         follower,
-        // Release 0.14 only says up to where it has read.
-        revision: if asked.level.is_some() { asked.reached } else { None },
+        revision: asked.reached,
         lag_seconds: asked.lag.unwrap_or(0),
         blocks_revision: asked.documents.unwrap_or(0),
         reported: asked.reported.unwrap_or(0),
-        is_older: !offer.has_current_rules(),
-        lacks_teams: offer.has_accounts && offer.level < level::TEAMS && node.consensus.level() >= level::TEAMS,
+        is_older: false,
     };
     // The requests of one follower may overtake each other, so these revisions never go back.
     if let Some(last) = node.maintenance.contacts().follower(&key).filter(|last| last.age < SILENT_AFTER) {
@@ -161,15 +157,6 @@ fn record_contact(node: &Node, request: &HttpRequest, offer: &Offer, asked: &Fol
     }
     node.maintenance.contacts().hear_follower(key, contact);
     Ok(())
-}
-
-/// Checks a request for a route that release 0.14 does not have. Both sites must have completed the upgrade.
-async fn check_current_request(node: &Node, request: &HttpRequest) -> Result<FollowerRequest, HttpError> {
-    let checked = check_request(node, request).await?;
-    if !checked.offer.has_current_rules() {
-        return Err(HttpError::conflict("this needs the upgrade to 0.15 to be complete at both sites"));
-    }
-    Ok(checked)
 }
 
 /// Reads and parses a JSON body of up to `limit` bytes. The second value reserves the memory for the parsed body until
@@ -206,7 +193,7 @@ async fn describe_site(node: web::Data<Node>, request: HttpRequest) -> Result<we
     params(FollowerQuery, ("asked" = Option<u64>, Query, description = "From the last response")),
     responses(
         (status = 200, body = SourceChanges),
-        (status = 409, description = "By the rules of release 0.14: this site follows the one that asks"),
+        (status = 409, description = "The site that asks is too old, or this site follows it"),
         (status = 410, description = "The changes are no longer kept"),
     )
 ))]
@@ -229,10 +216,7 @@ async fn source_changes(node: web::Data<Node>, request: HttpRequest) -> Result<w
         let wait = if found.position.revision == first.revision { WAIT_MAX } else { WAIT_BUSY };
         let time_left = wait.saturating_sub(began.elapsed());
         let has_new_documents = Some(found.documents) != asked.documents;
-        let has_new_terms = found
-            .terms
-            .as_ref()
-            .is_some_and(|terms| Some(terms.asked) != known_report_request || terms.waits_for_you());
+        let has_new_terms = Some(found.terms.asked) != known_report_request || found.terms.waits_for_you();
         let has_news = !found.revisions.is_empty() || found.hands_over || has_new_documents || has_new_terms;
         if has_news || time_left.is_zero() {
             return Ok(web::Json(found));
@@ -265,7 +249,7 @@ fn changes_after(
         hands_over: false,
         terms: offer.terms(&records, asked, applied)?,
     };
-    if found.terms.as_ref().is_some_and(SiteTerms::waits_for_you) {
+    if found.terms.waits_for_you() {
         return Ok(found);
     }
     if relation.is_some_and(depends_on_source) {
@@ -357,12 +341,10 @@ async fn source_documents(
     let consensus = node.consensus.clone();
     blocking_http(move || {
         let mut found = if names.is_empty() { listing(&offer)? } else { texts(&offer, names)? };
-        if offer.has_current_rules() {
-            // The mark must be no earlier than the documents. So it is taken after they were read, and includes an
-            // entry that is still being applied.
-            let revision = consensus.applied_index().max(offer.documents_revision()?);
-            found.known = Some(offer.mark(revision)?);
-        }
+        // The mark must be no earlier than the documents. So it is taken after they were read, and includes an entry that
+        // is still being applied.
+        let revision = consensus.applied_index().max(offer.documents_revision()?);
+        found.known = Some(offer.mark(revision)?);
         Ok::<_, StorageError>(web::Json(found))
     })
     .await
@@ -370,22 +352,17 @@ async fn source_documents(
 
 /// Lists all offered documents with their digests, but without their texts. Does blocking I/O.
 fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
-    let mut found =
-        SourceDocuments { digests: offer.digests(offer.has_current_rules())?, ..SourceDocuments::default() };
-    if offer.has_current_rules() {
-        found.sources = offer.sources()?;
-        found.origins = offer.origins()?;
-        found.retention = offer.retention_digests()?;
-        found.ended = offer.registry.kind_revision(DocumentKind::Revocations)?;
-    }
-    if offer.offers_scanner_keys() {
-        let keys = offer.scanner_keys()?;
-        found.scanner_keys = Some(keys.fingerprints());
-        if offer.has_accounts {
-            found.scanner = keys.document.text().ok();
-        }
-    }
-    Ok(found)
+    let keys = offer.scanner_keys()?;
+    Ok(SourceDocuments {
+        digests: offer.digests()?,
+        sources: offer.sources()?,
+        origins: offer.origins()?,
+        retention: offer.retention_digests()?,
+        ended: offer.registry.kind_revision(DocumentKind::Revocations)?,
+        scanner_keys: Some(keys.fingerprints()),
+        scanner: if offer.has_accounts { keys.document.text().ok() } else { None },
+        ..SourceDocuments::default()
+    })
 }
 
 /// Returns the texts of those named documents that are offered. Does blocking I/O.
@@ -397,11 +374,8 @@ fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<SourceDocuments, Sto
             continue;
         }
         let Some(text) = offer.text(&name)? else { continue };
-        if offer.has_current_rules() {
-            found.digests.insert(name.clone(), content_digest(&name, &text));
-        }
-        if offer.has_current_rules()
-            && name.kind() == DocumentKind::Block
+        found.digests.insert(name.clone(), content_digest(&name, &text));
+        if name.kind() == DocumentKind::Block
             && let Ok(block) = Block::parse(&text)
         {
             let mut tags = tags_that_have_left(&offer.registry, &block)?;
@@ -420,7 +394,7 @@ fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<SourceDocuments, Sto
 ))]
 #[get("/api/v1/source/ended")]
 async fn source_ended(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SourceEnded>, HttpError> {
-    let offer = check_current_request(&node, &request).await?.offer;
+    let offer = check_request(&node, &request).await?.offer;
     if !offer.has_accounts {
         return Err(refused("accounts must be true"));
     }
@@ -438,7 +412,7 @@ async fn source_former(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<web::Json<FormerAnswers>, HttpError> {
-    let offer = check_current_request(&node, &request).await?.offer;
+    let offer = check_request(&node, &request).await?.offer;
     let (FormerItems { images, documents }, _memory) = json_body(&node, &request, payload, QUESTION_MAX).await?;
     blocking_http(move || {
         let images = images.iter().map(|image| offer.has_had_image(image)).collect::<Result<_, _>>()?;
@@ -461,7 +435,7 @@ async fn source_report(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let FollowerRequest { offer, asked } = check_current_request(&node, &request).await?;
+    let FollowerRequest { offer, asked } = check_request(&node, &request).await?;
     let (report, _memory) = json_body(&node, &request, payload, REPORT_MAX).await?;
     node.maintenance.followers().receive(identity(&request, &offer, &asked)?, report).await?;
     record_contact(&node, &request, &offer, &asked)?;

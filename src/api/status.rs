@@ -39,7 +39,7 @@ pub(crate) struct ClusterStatus {
     /// The blobs that nodes still have to fetch from each other; missing if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) moving: Option<Moving>,
-    /// Whether the nodes were asked to count their blobs for this response. Missing without a quorum, and before release 0.13.
+    /// Whether the nodes were asked to count their blobs for this response. Missing without a quorum.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) counts_confirmed: bool,
     /// The Raft term of the node that responded.

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use actix_web::{HttpRequest, post, web};
 use flotilla_raft::clock::AHEAD_MAX_MS;
-use flotilla_raft::level;
 use serde::{Deserialize, Serialize};
 
 use super::routes::Routes;
@@ -64,11 +63,6 @@ async fn reset_time(node: web::Data<Node>, request: HttpRequest) -> Result<web::
 
     let consensus = &node.consensus;
     consensus.read_barrier().await?;
-    if consensus.level() < level::CLOCKS {
-        return Err(HttpError::conflict(
-            "the time can only be reset once the upgrade is complete: upgrade all nodes, then run `flotilla cluster upgrade`",
-        ));
-    }
     let timeline = consensus.timeline()?;
     check_clocks(timeline.now_ms, client_time)?;
 

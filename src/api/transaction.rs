@@ -41,7 +41,7 @@ pub(crate) struct Transaction {
     /// 1 to 1,000 changes, each to a different tag.
     #[serde(deserialize_with = "objects")]
     pub(crate) changes: Vec<Change>,
-    /// Only check the changes. Earlier releases refuse this field.
+    /// Only check the changes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) dry_run: bool,
 }
@@ -169,7 +169,7 @@ async fn change_in_order(
         let view = View::of(request)?;
         let node = node.clone();
         blocking_http(move || check_all(&node, &view, &changes)).await?;
-        // Earlier releases know no `dry_run` in the audit log, and would take these tags for changed.
+        // A dry run changes nothing, so its record names nothing as affected.
         request.extensions_mut().remove::<HandlerNotes>();
         return Ok(TagsChanged { revision, dry_run: true });
     }

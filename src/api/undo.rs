@@ -4,7 +4,7 @@ mod irreversible;
 
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{Actor, RepositoryName, UnchangedRepository, level};
+use flotilla_raft::{Actor, RepositoryName, UnchangedRepository};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
@@ -124,7 +124,7 @@ async fn undo_changes(
     let Object::<UndoRequest>(asked) = serde_json::from_slice(&body).map_err(refused)?;
     let notes = OperationNotes::of(&request);
     notes.set_dry_run(asked.dry_run);
-    require_upgrade(&node).await?;
+    node.consensus.read_barrier().await?;
     // This node has caught up now, and may have learned that the client owns less.
     check_again(&request).await?;
     let teams = client(&request)?.confined_to(Permission::Admin);
@@ -179,17 +179,6 @@ fn operations(report: &UndoReport, unnamed: &AuditOperation) -> Vec<AuditOperati
     names.into_iter().map(|name| AuditOperation { name, ..unnamed.clone() }).collect()
 }
 
-async fn require_upgrade(node: &Node) -> Result<(), HttpError> {
-    node.consensus.read_barrier().await?;
-    if node.consensus.level() >= level::UNDO {
-        return Ok(());
-    }
-    Err(HttpError::conflict(
-        "the upgrade from a release before 0.14 is not complete: upgrade all nodes, and run `flotilla cluster upgrade`. Until then, \
-         `flotilla tag rollback` restores single tags, and a repository that is deleted can only be restored from a backup",
-    ))
-}
-
 fn respond(node: &Node, request: &HttpRequest, report: &UndoReport) -> HttpResponse {
     note_tags(request, report);
     at_revision(node.consensus.applied_index(), Freshness::Current, report)
@@ -212,7 +201,7 @@ pub(crate) struct DeletedRepositories {
     pub(crate) repositories: Vec<RestorableRepository>,
     /// Whether there are more.
     pub(crate) more: bool,
-    /// Whether a deletion would erase a repository at once, because the upgrade to 0.14 is not complete.
+    /// Always false.
     pub(crate) erases: bool,
 }
 
@@ -241,7 +230,6 @@ async fn list_deleted(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
     let view = View::of(&request)?;
     let rules = node.consensus.rules();
     let now_ms = node.consensus.now_ms();
-    let erases = node.consensus.level() < level::UNDO;
     let list = blocking_http(move || {
         let found = view.deleted_repositories(after.as_ref(), LIST_MAX + 1, |name, deletion| {
             deletion.kept_until_ms(name, &rules) > now_ms
@@ -254,7 +242,7 @@ async fn list_deleted(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
             deleted_at: rfc3339(deletion.time_ms),
             deleted_by: deletion.actor,
         });
-        Ok::<_, StorageError>(DeletedRepositories { repositories: repositories.collect(), more, erases })
+        Ok::<_, StorageError>(DeletedRepositories { repositories: repositories.collect(), more, erases: false })
     });
     Ok(at_revision(node.consensus.applied_index(), freshness, &list.await?))
 }
@@ -278,7 +266,7 @@ pub(crate) async fn restore(
     is_dry_run: bool,
     unchanged_since: Option<u64>,
 ) -> Result<UndoReport, HttpError> {
-    require_upgrade(node).await?;
+    node.consensus.read_barrier().await?;
     let rules = node.consensus.rules();
     let now_ms = node.consensus.now_ms();
     let Some(deletion) = repository.deletion()?.filter(|it| it.kept_until_ms(repository.name(), &rules) > now_ms)

@@ -84,11 +84,6 @@ impl UploadCopies {
         self.limit - self.room.available_permits()
     }
 
-    /// Removes a complete copy and its bytes. Returns false if there is none.
-    pub(crate) fn remove(&self, upload: Uuid) -> bool {
-        self.complete.lock().remove(&upload).is_some()
-    }
-
     /// Removes the copies that have waited for their seal for longer than `limit`.
     pub(crate) fn expire(&self, limit: Duration) {
         self.complete.lock().retain(|_, copy| copy.completed.elapsed() < limit);

@@ -1,6 +1,6 @@
 //! The other nodes that have a blob: in which order they are asked, and how their responses are read.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flotilla_raft::{Member, NodeId};
 use flotilla_storage::{Digest, SUMMED_BYTES, Sums};
-use parking_lot::Mutex;
 use reqwest::Response;
 use tokio::time::timeout;
 
@@ -24,25 +23,6 @@ const REPLACED_AFTER: Duration = Duration::from_secs(1);
 /// A reader only leaves a slow holder after this many bytes. It has then made progress, so it asks all nodes again, and
 /// returns to this one if no other has the blob.
 const LEFT_AFTER_BYTES: u64 = SUMMED_BYTES as u64;
-
-/// How long [`RecentNodes`] remembers a node.
-const REMEMBERED_FOR: Duration = Duration::from_secs(30);
-
-/// The nodes with which something has happened a short while ago.
-#[derive(Default)]
-pub(super) struct RecentNodes(Mutex<HashMap<NodeId, Instant>>);
-
-impl RecentNodes {
-    pub(super) fn record(&self, node: NodeId) {
-        let mut nodes = self.0.lock();
-        nodes.retain(|_, at| at.elapsed() < REMEMBERED_FOR);
-        nodes.insert(node, Instant::now());
-    }
-
-    pub(super) fn contains(&self, node: NodeId) -> bool {
-        self.0.lock().get(&node).is_some_and(|at| at.elapsed() < REMEMBERED_FOR)
-    }
-}
 
 /// A range of a blob while it arrives from one node.
 pub(crate) struct HolderResponse {
@@ -121,7 +101,7 @@ impl Blobs {
 }
 
 impl HolderResponse {
-    /// The holder's checksums of the range, if they were requested. Releases before 0.16 send none.
+    /// The holder's checksums of the range, if they were requested.
     pub(super) fn checksums(&self) -> Option<Sums> {
         Sums::from_hex(self.response.headers().get(CHECKSUMS_HEADER)?.as_bytes(), self.length)
     }

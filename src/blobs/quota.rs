@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{Command, Refusal, RepositoryName, WholeState as _, level};
+use flotilla_raft::{Command, Refusal, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
@@ -33,7 +33,7 @@ impl Blobs {
         for _ in 0..ENTRIES_MAX {
             let refusal = consensus.registry().over_quota(&rules, repository, digest, size)?;
             let Some(Refusal::QuotaExceeded { repositories, limit_bytes, .. }) = refusal else { break };
-            if consensus.level() < level::RELEASED_BLOBS || size > limit_bytes {
+            if size > limit_bytes {
                 break;
             }
 

@@ -74,7 +74,7 @@ impl Blobs {
                 return Ok(self.stream_from(ReadSource::Passing(passing), digest, range, first.unwrap_or_default()));
             }
         }
-        // The blob is small, or its holders run an earlier release, or their files have no checksums.
+        // The blob is small, or its holders' files have no checksums.
         let is_whole = range.start == 0 && range.end == size && size > 0;
         let mut others = Box::new(RemoteReader::new(self.clone(), digest, range.clone(), Checks::IfPossible));
         let first = others.next().await?.unwrap_or_default();

@@ -4,7 +4,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use flotilla_raft::clock::AHEAD_MAX_MS;
-use flotilla_raft::{Command, RepositoryName, Tag, WholeState as _, level};
+use flotilla_raft::{Command, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 use serde::Deserialize;
 use uuid::Uuid;
@@ -131,7 +131,8 @@ impl Fetcher {
         match checked {
             Ok(()) => LocalAge::OldEnough,
             Err(error) if error.is_withheld() => LocalAge::TooNew(error.to_string()),
-            Err(_) if self.0.consensus.leader().is_none() => LocalAge::Unrecorded,
+            // A node remembers its leader long after the quorum is lost.
+            Err(_) if !self.0.consensus.quorum_reachable() => LocalAge::Unrecorded,
             Err(_) => LocalAge::Unknown,
         }
     }
@@ -140,8 +141,8 @@ impl Fetcher {
         if self.0.consensus.registry().tag(&cached.repository, tag)?.is_some() {
             return Ok(());
         }
-        let running = self.running_versions().await?.version_of(&cached.repository, tag);
-        running.map(drop).ok_or_else(|| cached.late())
+        let is_running = self.running_versions().await?.contains_tag(&cached.repository, tag);
+        if is_running { Ok(()) } else { Err(cached.late()) }
     }
 
     async fn check_known_digest(&self, cached: &Cached, digest: Digest) -> Result<(), RemoteError> {
@@ -176,8 +177,7 @@ impl Fetcher {
     /// Keeps a manifest that was cached without a sighting from having to wait after its eviction.
     pub(super) async fn remember_served(&self, repository: &RepositoryName, digest: Digest) {
         let consensus = &self.0.consensus;
-        if consensus.level() >= level::SIGHTINGS
-            && let Ok(Some(cached)) = self.cached(repository)
+        if let Ok(Some(cached)) = self.cached(repository)
             && !cached.upstream.min_age.is_zero()
         {
             // Without a quorum, the eviction fails as well.
@@ -187,7 +187,7 @@ impl Fetcher {
         }
     }
 
-    /// Does nothing without a quorum, or during an upgrade.
+    /// Does nothing without a quorum.
     async fn record_sighting(&self, cached: &Cached, digest: Digest) -> Result<(), RemoteError> {
         let consensus = &self.0.consensus;
         let registry = consensus.registry().clone();
@@ -199,7 +199,6 @@ impl Fetcher {
         });
         let sighting = Command::RecordSighting { repository: cached.repository.clone(), digest };
         if !is_known.await??
-            && consensus.level() >= level::SIGHTINGS
             && let Ok(answer) = consensus.propose(Uuid::new_v4(), sighting).await
         {
             consensus.wait_applied(answer.revision, APPLIED_WITHIN).await;

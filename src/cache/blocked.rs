@@ -16,9 +16,8 @@ use crate::process::blocking::blocking;
 use crate::registry::image::Manifest;
 use crate::registry::oci::extract::Reference;
 
-/// The most blocked manifests that are read for one repository, and that a node remembers.
-const READ_MAX: usize = 64;
-const REMEMBERED_MAX: usize = 1000;
+/// The most blocked manifests that a node remembers.
+const REMEMBERED_MAX: usize = 10_000;
 
 /// The blobs that blocked manifests name at their upstreams.
 pub(super) struct BlockedLayers(Cache<(RepositoryName, Digest), Arc<HashSet<Digest>>>);
@@ -31,6 +30,9 @@ impl Default for BlockedLayers {
 
 impl Fetcher {
     /// Whether a blocked image of a repository has a blob, and no image that is stored here does.
+    ///
+    /// # Errors
+    /// The upstream does not send a blocked manifest now. Docker Hub still sends layers while it limits manifests.
     pub(super) async fn is_layer_of_blocked(&self, cached: &Cached, blob: &Digest) -> Result<bool, HttpError> {
         let consensus = &self.0.consensus;
         let is_in_use = || Ok::<_, StorageError>(consensus.registry().present_uses(&cached.repository, blob)? > 0);
@@ -39,10 +41,14 @@ impl Fetcher {
         }
         for manifest in self.blocked_by_name(cached)? {
             let blobs = self.blobs_at_upstream(cached, manifest).await;
-            if blobs.is_ok_and(|blobs| blobs.contains(blob)) {
-                // Without a quorum, the manifest of an image that shares the layer could not have been stored.
-                return Ok(consensus.read_barrier().await.is_ok() && !is_in_use()?);
+            if blobs.as_ref().is_ok_and(|blobs| !blobs.contains(blob)) {
+                continue;
             }
+            // Without a quorum, the manifest of an image that shares the layer could not have been stored.
+            if consensus.read_barrier().await.is_err() || is_in_use()? {
+                return Ok(false);
+            }
+            return Ok(blobs?.contains(blob));
         }
         Ok(false)
     }
@@ -56,7 +62,7 @@ impl Fetcher {
             .all
             .iter()
             .filter(|block| one_image(&block.image).is_ok_and(|image| names.contains(&image.repository.as_str())));
-        Ok(of_repository.flat_map(|block| block.digests.iter().copied()).take(READ_MAX).collect())
+        Ok(of_repository.flat_map(|block| block.digests.iter().copied()).collect())
     }
 
     async fn blobs_at_upstream(&self, cached: &Cached, manifest: Digest) -> Result<Arc<HashSet<Digest>>, RemoteError> {

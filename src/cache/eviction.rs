@@ -6,7 +6,7 @@ use std::collections::{BinaryHeap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{Actor, Answer, Command, DocumentKind, Outcome, RepositoryName, WholeState as _, actor, level};
+use flotilla_raft::{Actor, Answer, Command, DocumentKind, Outcome, RepositoryName, WholeState as _, actor};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
@@ -93,7 +93,7 @@ impl Fetcher {
             }
             let mut full = self.0.full.lock().await;
             full.retain(|_, since| since.elapsed() < full_for);
-            let may_evict = !full.contains_key(&quota.repositories) && self.0.consensus.level() >= level::EVICTION;
+            let may_evict = !full.contains_key(&quota.repositories);
             if may_evict && !self.evict_for(&shortage).await? {
                 tokio::spawn(self.clone().evict_later(shortage.clone()));
             }

@@ -73,6 +73,11 @@ impl Unkept {
         is_index(&self.media_type)
     }
 
+    /// The manifests that it lists.
+    pub(super) fn parts(&self) -> Vec<Digest> {
+        Manifest::read(self.body.as_bytes()).manifests.iter().map(|entry| entry.digest).collect()
+    }
+
     pub(super) fn into_response(self) -> HttpResponse {
         let digest = (DOCKER_CONTENT_DIGEST, checked(self.digest));
         HttpResponse::Ok().content_type(self.media_type).insert_header(digest).body(self.body)
@@ -425,6 +430,7 @@ impl Fetcher {
         match actor::on_behalf_of(cached.actor(), kept).await {
             Ok(()) => {
                 self.store_answer_soon(cached);
+                self.ask_after_fetch(cached, digest);
                 Ok(Fetched::default())
             }
             // Another node has fetched it as well, perhaps a newer version.

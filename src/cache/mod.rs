@@ -32,7 +32,7 @@ mod whole;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use actix_web::http::StatusCode;
 use flotilla_raft::{Actor, Consensus, Member, RepositoryName, WholeState as _};
@@ -108,6 +108,8 @@ struct FetcherInner {
     blocked_layers: blocked::BlockedLayers,
     decoys: decoys::Decoys,
     running: running::LastRunning,
+    /// When the manifests that run were last cached, and the revision of the settings at that time.
+    running_cached: Mutex<Option<(Instant, u64)>>,
     /// The blobs that are on their way. By their repository, too: a client may only see what it could pull there.
     arrivals: Mutex<HashMap<(RepositoryName, Digest), Arrival>>,
 }
@@ -119,6 +121,8 @@ pub(crate) struct LookedUp {
     pub(crate) blocked: Option<Digest>,
     /// Why one of its indexes is not stored, so that a blocked manifest in it would be missed.
     pub(crate) unread: Option<String>,
+    /// Whether the upstream has its manifest, but it could not be stored.
+    pub(crate) is_unkept: bool,
 }
 
 /// A repository that belongs to an upstream.
@@ -162,6 +166,7 @@ impl Fetcher {
             blocked_layers: blocked::BlockedLayers::default(),
             decoys: decoys::Decoys::default(),
             running: running::LastRunning::default(),
+            running_cached: Mutex::default(),
             arrivals: Mutex::default(),
         }))
     }
@@ -177,6 +182,9 @@ impl Fetcher {
             self,
             |this| async move { this.complete_visibilities().await },
         );
+        tasks.every_within("running manifests", CHECK_EVERY, flotilla_raft::LONG_ROUND, self, |this| async move {
+            this.cache_running_manifests().await
+        });
         tasks.every_within("upstreams", CHECK_EVERY, flotilla_raft::LONG_ROUND, self, |this| async move {
             if !this.outages()?.is_empty() {
                 this.client()?.check_outages().await;
@@ -208,14 +216,15 @@ impl Fetcher {
             return Ok(LookedUp {
                 blocked: found.blocked,
                 unread: self.store_nested_indexes(&cached, reference).await?,
+                is_unkept: false,
             });
         };
         // The node that fetched it may have had no quorum, and so not know the block.
         if self.0.consensus.registry().blocked_by(&unkept.digest)?.is_some() {
-            return Ok(LookedUp { blocked: Some(unkept.digest), unread: None });
+            return Ok(LookedUp { blocked: Some(unkept.digest), ..LookedUp::default() });
         }
         let unread = unkept.is_index().then(|| "there is no room or no quorum to store its index".to_owned());
-        Ok(LookedUp { blocked: None, unread })
+        Ok(LookedUp { blocked: None, unread, is_unkept: true })
     }
 
     /// Whether a repository holds the images of an upstream.

@@ -39,12 +39,13 @@ pub(crate) async fn serve(
     payload: Payload,
 ) -> Result<HttpResponse, HttpError> {
     fetcher.check_no_decoy(&route)?;
-    let resolved = decoys::resolved_tag(request, &route);
-    let answer = answer(fetcher, request, route, payload).await;
-    match resolved {
-        Some(tag) => Box::pin(fetcher.hold_refusal(request, tag, answer)).await,
-        None => answer,
-    }
+    let Some(tag) = decoys::resolved_tag(request, &route) else {
+        return answer(fetcher, request, route, payload).await;
+    };
+    // The lookup continues, so a later request gets its result.
+    let in_time = tokio::time::timeout(BEGINS_WITHIN, Box::pin(answer(fetcher, request, route, payload))).await;
+    let resolved = in_time.unwrap_or_else(|_| Err(HttpError::unavailable("the tag was not resolved in time")));
+    Box::pin(fetcher.hold_refusal(request, tag, resolved)).await
 }
 
 async fn answer(
@@ -118,6 +119,13 @@ impl CachedPull {
                 fetcher.0.oci.check_not_blocked(&digest)?;
             }
             if let Some(unkept) = found.unkept {
+                // A runtime would get a blocked platform from the origin, and the state does not have this index.
+                let route = Route::Manifest(cached.repository.clone(), reference.to_owned());
+                if decoys::resolved_tag(&self.request, &route).is_some() {
+                    for part in unkept.parts() {
+                        fetcher.0.oci.check_not_blocked(&part)?;
+                    }
+                }
                 return Ok(unkept.into_response());
             }
             let mut available = reference.to_owned();

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_raft::{RepositoryName, Tag, WholeState as _};
+use flotilla_raft::{DocumentKind, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 
 use super::Fetcher;
@@ -12,6 +12,9 @@ use crate::cache::client::RemoteError;
 use crate::documents::image_reference::ImageReference;
 use crate::kubernetes::Age;
 use crate::process::blocking::blocking;
+
+/// How often the manifests that run are cached, while the settings stay the same.
+const CACHE_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// For how long a list is used. Every refused pull asks for one.
 const LISTED_FOR: Duration = Duration::from_secs(10);
@@ -25,6 +28,8 @@ pub(super) struct RunningVersions {
     digests: HashSet<(RepositoryName, Digest)>,
     /// What worker nodes got for tags. Reports do not count here, because a reporter must not choose where a tag points.
     tags: HashMap<(RepositoryName, Tag), Digest>,
+    /// The tags that pods run in the clusters that report.
+    reported_tags: HashSet<(RepositoryName, Tag)>,
 }
 
 /// The last list, and when it was made.
@@ -33,6 +38,12 @@ pub(super) type LastRunning = tokio::sync::Mutex<Option<(Instant, Arc<RunningVer
 impl RunningVersions {
     pub(super) fn contains(&self, repository: &RepositoryName, digest: Digest) -> bool {
         self.digests.contains(&(repository.clone(), digest))
+    }
+
+    /// Whether pods in any cluster run a version of a tag.
+    pub(super) fn contains_tag(&self, repository: &RepositoryName, tag: &Tag) -> bool {
+        let key = (repository.clone(), tag.clone());
+        self.tags.contains_key(&key) || self.reported_tags.contains(&key)
     }
 
     /// A version of a tag that pods run.
@@ -77,7 +88,11 @@ impl Fetcher {
             }
             for reporter in reporters {
                 for entry in registry.reported_images(&reporter.name)? {
-                    running.digests.extend(cached(&entry.image).map(|(repository, _)| repository).zip(entry.digest));
+                    let Some(((repository, tag), digest)) = cached(&entry.image).zip(entry.digest) else { continue };
+                    running.digests.insert((repository.clone(), digest));
+                    if let Some(tag) = tag {
+                        running.reported_tags.insert((repository, tag));
+                    }
                 }
             }
             Ok::<_, StorageError>(Arc::new(running))
@@ -85,5 +100,46 @@ impl Fetcher {
         let running = running.await??;
         *last = Some((Instant::now(), running.clone()));
         Ok(running)
+    }
+
+    /// Lets the leader cache the manifests that run. After a drain, the last pod is gone before its replacement is checked.
+    pub(super) async fn cache_running_manifests(&self) -> Result<(), RemoteError> {
+        let consensus = &self.0.consensus;
+        let registry = consensus.registry();
+        let settings = registry.kind_revision(DocumentKind::Settings)?;
+        let last_round = *self.0.running_cached.lock();
+        let is_due = last_round.is_none_or(|(at, revision)| revision != settings || at.elapsed() >= CACHE_INTERVAL);
+        let leads = consensus.leader() == Some(consensus.node_id()) && consensus.quorum_reachable();
+        if !is_due || !leads || self.0.upstreams.all(registry)?.iter().all(|upstream| upstream.min_age.is_zero()) {
+            return Ok(());
+        }
+        *self.0.running_cached.lock() = Some((Instant::now(), settings));
+
+        // The last list may have been made for other settings.
+        *self.0.running.lock().await = None;
+        let running = self.running_versions().await?;
+        let mut missing = Vec::new();
+        for (repository, tag) in running.tags.keys() {
+            if registry.tag(repository, tag)?.is_none() {
+                missing.push((repository, tag.to_string()));
+            }
+        }
+        for (repository, digest) in &running.digests {
+            if registry.manifest(repository, digest)?.is_none() {
+                missing.push((repository, digest.to_string()));
+            }
+        }
+
+        let mut failing_upstreams = HashSet::new();
+        for (repository, reference) in missing {
+            let Some(cached) = self.cached(repository)? else { continue };
+            let upstream = cached.upstream.registry().to_owned();
+            if !failing_upstreams.contains(&upstream)
+                && self.manifest(&cached, &reference).await.is_err_and(|error| error.is_temporary())
+            {
+                failing_upstreams.insert(upstream);
+            }
+        }
+        Ok(())
     }
 }

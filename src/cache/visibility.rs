@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use flotilla_raft::DocumentKind;
 use flotilla_raft::actor::ANONYMOUS;
 use flotilla_raft::{CacheNotes, Command, RepositoryName, UpstreamVisibility, WholeState as _, actor, level};
-use flotilla_storage::StorageError;
+use flotilla_storage::{Digest, StorageError};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -41,6 +41,9 @@ const SETTLED_FOR: Duration = Duration::from_secs(60);
 
 /// How often it asks again about a repository that the upstream lacks.
 const REPEATED_EVERY: Duration = Duration::from_secs(60 * 60);
+
+/// The most manifests of a previous upstream that are checked at the new one. A repository with more stays private.
+const INHERITED_MAX: usize = 256;
 
 /// The most repositories that a problem names.
 const NAMED_MAX: usize = 20;
@@ -172,6 +175,25 @@ impl Fetcher {
         self.store_answer_soon(cached);
     }
 
+    /// Asks about a repository in the background after credentials have fetched a manifest, even if no rule for `anonymous`
+    /// covers it. The stored answer also counts under later rules, and wherever a backup is imported.
+    pub(super) fn ask_after_fetch(&self, cached: &Cached, digest: Digest) {
+        let Cached { upstream, repository, .. } = cached;
+        if self.0.config.auth == Auth::Off || upstream.credentials.is_none() || upstream.shares_private() {
+            return;
+        }
+        if self.0.visibilities.asked.get(repository).is_some_and(|last| last.at.elapsed() < upstream.fresh_for) {
+            return;
+        }
+        let fetcher = self.clone();
+        let of = cached.clone();
+        drop(self.0.visibilities.running.start(cached, "ask", async move {
+            fetcher.ask_and_note(&of, Some(Reference::Digest(digest))).await;
+            // The assumption may still be on its way to the log, and then no second task is started.
+            fetcher.store_answer(&of).await
+        }));
+    }
+
     /// Stores what is known about a repository in the background. No client waits for the log.
     pub(super) fn store_answer_soon(&self, cached: &Cached) {
         let fetcher = self.clone();
@@ -182,6 +204,9 @@ impl Fetcher {
     /// Tries the image that a client wants, one that is here, and one that the upstream lists, until the upstream has one.
     /// A list of tags is no evidence, because some registries let anybody browse what they may not pull.
     async fn is_public(&self, cached: &Cached, wanted: Option<Reference>) -> Result<Option<bool>, RemoteError> {
+        if self.has_private_images_from_elsewhere(cached).await? {
+            return Ok(None);
+        }
         if let Some(wanted) = wanted
             && let Some(is_public) = self.is_image_public(cached, &wanted).await?
         {
@@ -198,6 +223,28 @@ impl Fetcher {
             Some(tag) => self.is_image_public(cached, &Reference::Tag(tag)).await,
             None => Ok(None),
         }
+    }
+
+    /// Whether a repository was private at a previous URL, and has a manifest that is not public at the current one. The
+    /// current upstream's answer must not publish that manifest.
+    async fn has_private_images_from_elsewhere(&self, cached: &Cached) -> Result<bool, RemoteError> {
+        let registry = self.0.consensus.registry().clone();
+        let repository = cached.repository.clone();
+        let Some(stored) = registry.visibility(&repository)? else { return Ok(false) };
+        let is_assumed = stored == UpstreamVisibility::assumed_private();
+        if stored.is_public || is_assumed || stored.source == cached.upstream.source(&repository) {
+            return Ok(false);
+        }
+        let manifests = blocking(move || registry.manifests_at(&repository, u64::MAX, None, INHERITED_MAX)).await??;
+        if manifests.len() >= INHERITED_MAX {
+            return Ok(true);
+        }
+        for (digest, _) in manifests {
+            if self.is_image_public(cached, &Reference::Digest(digest)).await? != Some(true) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// `None` if the upstream does not serve the image with the credentials either. Many registries refuse what they lack

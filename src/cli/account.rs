@@ -166,7 +166,6 @@ impl Password {
     async fn change(self) -> anyhow::Result<()> {
         let Self { name, new, query } = self;
         let node = &query.node;
-        // Nodes before 0.14 do not know this.
         let profile = node.get::<Profile>("/api/v1/account").await.map(|(profile, _)| profile);
         let own_name = profile.as_ref().ok().and_then(|profile| Actor::parse(&profile.name).user()).map(str::to_owned);
         // People expect to choose their own password.

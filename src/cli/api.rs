@@ -81,7 +81,7 @@ pub(super) struct Node {
 
     /// Certificate authority of the nodes (PEM), in addition to those of this machine; default: the one in the cluster
     /// secret, if this machine has it, or else that of `flotilla login`
-    #[arg(long, alias = "ca", env = "FLOTILLA_CA", value_name = "FILE")]
+    #[arg(long, env = "FLOTILLA_CA", value_name = "FILE")]
     #[arg(help_heading = HEADING, value_parser = path::option())]
     node_ca: Option<PathBuf>,
 
@@ -288,7 +288,7 @@ impl Node {
     }
 
     /// The id of the cluster and a proof of its secret, before the first request. A refusal names the cluster as well,
-    /// but it would be recorded in the audit log. Nodes before 0.12.1 only name it there.
+    /// but it would be recorded in the audit log.
     async fn first_proof(&self) -> Option<(Uuid, HeaderValue)> {
         if self.has_login() || self.learned.probed.swap(true, Ordering::Relaxed) || self.secret_file().is_none() {
             return None;

@@ -20,15 +20,10 @@ use super::preview::{ShownPreview, tell_warnings};
 use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without};
 use super::teams::{self, TeamOwner};
 use super::{confirm, input, retention};
-use crate::api::documents::{
-    ChangedDocument, DocumentChanges, DocumentResult, DocumentVersions, FLOTILLA_PRUNE_CHECK, ListedVersion,
-};
-use crate::api::secret_files::SecretFiles;
+use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentVersions, ListedVersion};
 use crate::api::status::ClusterStatus;
 use crate::documents::account::is_account;
-use crate::documents::source::{
-    CHART_SOURCE, DocumentSource, has_source, is_empty_list, listed, source_in, without_source,
-};
+use crate::documents::source::{DocumentSource, has_source, is_empty_list, listed, source_in, without_source};
 use crate::documents::{Document, combined, files, join, parse_stored, removals};
 use crate::events::hooks::receiver_warnings;
 use crate::values::text;
@@ -218,7 +213,7 @@ impl Apply {
             // Not through links: those of a ConfigMap lead to another directory after each change.
             None => PathBuf::from_iter(std::path::absolute(file)?.components()).display().to_string(),
         };
-        // This removes a login, which a node of an earlier release would store.
+        // This removes a login, so that no message repeats it.
         let source = DocumentSource::new(&name).map_err(|reason| anyhow::anyhow!("--source: {reason}"))?;
         let place = if self.is_piped() { FilesPlace::default() } else { FilesPlace::of(file) };
         Ok(PruneSource { name: source.name().to_owned(), place })
@@ -249,11 +244,6 @@ impl Apply {
         // Asked first, because the node that refuses may be replaced right afterwards.
         let is_mixed = self.has_nodes_of_another_release().await;
         let response = self.node.open(Method::POST, "/api/v1/documents/config-map", fill).await?;
-        // During a rolling upgrade, a later attempt gets a newer node.
-        ensure!(
-            response.status() != StatusCode::NOT_FOUND,
-            NoAnswer("this node runs a release before 0.15, which reads no ConfigMap".to_owned())
-        );
         let may_be_too_new = is_mixed && response.status() == StatusCode::BAD_REQUEST;
         let response = match api::accepted(response).await {
             Err(error) if may_be_too_new => {
@@ -284,7 +274,6 @@ impl Apply {
             if let Some(flaw) = &document.flaw {
                 ensure!(self.was_in_force(document).await?, "{flaw}");
             }
-            self.check_no_secret(document).await?;
         }
 
         let mut is_asked = false;
@@ -420,15 +409,7 @@ impl Apply {
             }
             Err(error) => return Err(error),
         };
-        let is_checked = response.headers().contains_key(FLOTILLA_PRUNE_CHECK);
         let DocumentChanges { changes, .. } = response.json().await?;
-        let deletes = changes.iter().any(|change| change.result == DocumentResult::Deleted);
-        if deletes && !is_checked && !self.force_prune && source.name != CHART_SOURCE {
-            complain(
-                "note: this node runs an earlier release, which does not check whether another pipeline uses the same \
-                 --source: make sure that the documents to delete are yours",
-            );
-        }
         Ok(PrunePlan { changes, refusal })
     }
 
@@ -447,11 +428,6 @@ impl Apply {
         }
         let fill = |request: RequestBuilder| request.body(body.to_owned()).query(&query).timeout(api::RETRY_TIMEOUT);
         let response = self.node.open(Method::POST, "/api/v1/documents/sync", fill).await?;
-        // During a rolling upgrade, a later attempt gets a newer node.
-        ensure!(
-            response.status() != StatusCode::NOT_FOUND,
-            NoAnswer("this node runs a release before 0.14, which cannot prune".to_owned())
-        );
         api::accepted(response).await
     }
 
@@ -516,32 +492,6 @@ impl Apply {
                 listed(&kept, LISTED_MAX)
             ));
         }
-    }
-
-    /// Refuses a secret in place of the name of its file. The node would, too, but an earlier release would store it.
-    async fn check_no_secret(&self, document: &Document) -> anyhow::Result<()> {
-        for named in document.references.files.iter().filter(|named| named.may_be_secret()) {
-            let exists = match named.folder() {
-                Some(folder) => self.has_secret_file(&format!("{folder}/{}", named.name)).await?,
-                // No node lists its environment.
-                None => None,
-            };
-            let is_accepted = exists.unwrap_or(!named.is_known_token()) || self.was_in_force(document).await?;
-            ensure!(is_accepted, "{}: {}", document.name, named.secret_refusal());
-        }
-        Ok(())
-    }
-
-    /// Whether the node has a file in `secrets_dir`; `None` if it cannot say.
-    async fn has_secret_file(&self, path: &str) -> anyhow::Result<Option<bool>> {
-        let limited = |request: RequestBuilder| request.timeout(api::RETRY_TIMEOUT);
-        let response = self.node.open(Method::GET, "/api/v1/secret-files", limited).await?;
-        // A release before 0.15 lists no files, and a node may read files in a directory that it cannot list.
-        if matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
-            return Ok(None);
-        }
-        let SecretFiles { files } = api::accepted(response).await?.json().await?;
-        Ok(Some(files.iter().any(|file| file == path)))
     }
 
     async fn was_in_force(&self, document: &Document) -> anyhow::Result<bool> {

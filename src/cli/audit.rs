@@ -24,7 +24,7 @@ use crate::values::escape;
 pub(super) struct Audit {
     /// Only requests of this account, and failed logins under its name: a user, user:ISSUER/NAME, robot:NAME, serviceaccount:NAMESPACE/NAME, operator or
     /// anonymous
-    #[arg(long = "by", alias = "who", value_name = "ACCOUNT")]
+    #[arg(long = "by", value_name = "ACCOUNT")]
     who: Option<String>,
 
     /// Only requests for repositories that match this glob
@@ -91,7 +91,7 @@ impl Audit {
 
     async fn search(&self, asked: &AuditQuery) -> anyhow::Result<AuditRecords> {
         let (found, _) = self.query.node.get::<AuditRecords>(&format!("/api/v1/audit?{}", asked.encoded())).await?;
-        Ok(found.completed(asked))
+        Ok(found)
     }
 
     async fn print_page(&self, asked: &AuditQuery) -> anyhow::Result<ExitCode> {
@@ -149,13 +149,8 @@ fn tell_completeness(found: &AuditRecords, gaps: &[String]) -> ExitCode {
     for gap in gaps {
         complain(format_args!("warning: {gap}"));
     }
-    match &found.completeness {
-        Some(completeness) => {
-            let verdict = if gaps.is_empty() { "nothing is missing in this period; " } else { "" };
-            complain(format_args!("note: {verdict}the log is complete since {}", output::time(&completeness.since)));
-        }
-        None => complain("warning: this node runs an earlier release, which cannot tell whether records are missing"),
-    }
+    let verdict = if gaps.is_empty() { "nothing is missing in this period; " } else { "" };
+    complain(format_args!("note: {verdict}the log is complete since {}", output::time(&found.completeness.since)));
     input::success_if_complete(gaps.is_empty())
 }
 

@@ -209,19 +209,10 @@ impl BlockCommand {
         if let Some(since) = &self.since {
             query.push(("since", since.clone()));
         }
-        let is_narrowed = !query.is_empty();
         query.extend([("image", self.image.clone()), ("quick", is_quick.to_string())]);
         let fill = |request: RequestBuilder| request.query(&query).timeout(api::RETRY_TIMEOUT);
         let answer = self.node.open(Method::GET, "/api/v1/blocks/plan", fill).await?;
-        let plan: BlockPlan = api::accepted(answer).await?.json().await?;
-        if let Some(digest) = lone_digest(&self.image).filter(|digest| !is_narrowed && !plan.digests.contains(digest)) {
-            bail!("this node runs an earlier release, which needs the name of the image: write REPOSITORY@{digest}");
-        }
-        ensure!(
-            plan.narrowed || !is_narrowed,
-            "this node runs an earlier release, which cannot narrow a block: use another node, or block NAME@DIGEST"
-        );
-        Ok(plan)
+        Ok(api::accepted(answer).await?.json().await?)
     }
 
     /// Writes the block and prints the change. The inner error names the nodes that have not confirmed it.

@@ -53,7 +53,6 @@ impl CheckConfig {
         for (key, problem) in &problems {
             complain(format_args!("{key} ({}): {problem:#}", loaded.origin(key)));
         }
-        loaded.config.flaws.iter().for_each(complain);
         let mut warned = Vec::from_iter(loaded.config.doubts.iter().map(ToString::to_string));
         for (key, warning) in warnings::of_settings(&loaded) {
             warned.push(format!("{key} ({}): {warning}", loaded.origin(key)));
@@ -63,7 +62,7 @@ impl CheckConfig {
             warned.push(format!("{CONFIG_FILE} was not checked: name it with --config"));
         }
         warned.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
-        if !problems.is_empty() || !loaded.config.flaws.is_empty() {
+        if !problems.is_empty() {
             return Ok(ExitCode::from(input::EXIT_USAGE));
         }
         if !self.format.is_json() {

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use reqwest::{Method, RequestBuilder};
 
+use super::api::accepted;
 use super::api::{self, Query};
-use super::image_names::accepted;
 use super::input::success_if_complete;
 use super::inspect::made;
 use super::output::table;

@@ -105,7 +105,7 @@ fn plan(plan: &GcPlan) -> String {
 
 /// What a collection would delete now.
 fn what_is_due(plan: &GcPlan) -> String {
-    // An earlier release does not report its time. All times have the same format, so their texts can be compared.
+    // All times have the same format, so their texts can be compared.
     let now = plan.now.clone().unwrap_or_else(|| rfc3339(now().as_millis() as u64));
     let due = Vec::from_iter(plan.unused.iter().filter(|one| one.unused.due_at <= now));
     let repositories = plan.untagged.iter().flat_map(|untagged| &untagged.repositories);

@@ -96,12 +96,10 @@ fn every_kind_has_every_verb_in_either_order_and_number() {
 }
 
 fn check_verb(kind: DocumentKind, verb: &str, beginning: [&str; 2]) {
-    // With --json, the hidden commands of earlier releases do not apply.
     let rest: &[&str] = match verb {
-        "list" => &["--json"],
-        "edit" => &["first"],
-        "rollback" => &["first", "--to", "1", "--json"],
-        _ => &["first", "--json"],
+        "list" => &[],
+        "rollback" => &["first", "--to", "1"],
+        _ => &["first"],
     };
     let words = [&beginning[..], rest].concat();
     let (command, arguments) = parsed(&words).unwrap_or_else(|error| panic!("{words:?}: {error}"));

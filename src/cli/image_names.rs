@@ -66,7 +66,6 @@ pub(super) fn ends_with_digits(text: &str) -> bool {
 #[derive(Deserialize)]
 struct NamedRepository {
     repository: RepositoryName,
-    /// Earlier releases do not say.
     #[serde(default)]
     own_host: bool,
 }
@@ -185,7 +184,7 @@ impl Digestible {
 
 /// Asks for the manifest of an image.
 pub(super) async fn resolve(node: &Node, name: &ImageName) -> anyhow::Result<ResolvedImage> {
-    Ok(accepted(ask(node, &name.to_string()).await?).await?.json().await?)
+    Ok(api::accepted(ask(node, &name.to_string()).await?).await?.json().await?)
 }
 
 async fn ask(node: &Node, image: &str) -> anyhow::Result<Response> {
@@ -206,24 +205,6 @@ pub(super) async fn completed(node: &Node, text: &str) -> anyhow::Result<String>
     };
     let digest = resolve(node, &name).await?.digest;
     Ok(ImageName { digest: Some(Pointer::Digest(digest)), ..name }.to_string())
-}
-
-/// As [`api::accepted`], for routes that releases before 0.14 lack.
-pub(super) async fn accepted(response: Response) -> anyhow::Result<Response> {
-    api::accepted(response).await.map_err(if_earlier_release)
-}
-
-/// Explains the error for such a route, and for a dry run that a release does not know.
-pub(super) fn if_earlier_release(error: anyhow::Error) -> anyhow::Error {
-    match error.to_string().as_str() {
-        "no such endpoint" => {
-            anyhow::anyhow!("this node runs an earlier release, which cannot do this: upgrade it first")
-        }
-        text if text.starts_with("unknown field `dry_run`") => {
-            anyhow::anyhow!("this node runs an earlier release, which cannot do a dry run of this: upgrade it first")
-        }
-        _ => error,
-    }
 }
 
 #[cfg(test)]

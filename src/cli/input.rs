@@ -1,6 +1,5 @@
 //! What several commands read: the configuration, files, and the values of options.
 
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -29,11 +28,6 @@ pub(super) fn load(flags: &Flags) -> Result<Loaded, ExitCode> {
         complain(format_args!("invalid configuration: {refused}"));
         ExitCode::from(EXIT_USAGE)
     })
-}
-
-/// Reads a text file, or standard input for `-`.
-pub(super) fn read_document(file: &Path) -> anyhow::Result<String> {
-    if file.as_os_str() == "-" { values::text::read_stdin() } else { values::text::read(file) }
 }
 
 /// Parses a duration in an option. Scripts may rely on what a document would refuse, so that is only a warning.

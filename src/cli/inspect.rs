@@ -5,8 +5,9 @@ use std::process::ExitCode;
 use bytesize::ByteSize;
 use reqwest::{Method, RequestBuilder};
 
+use super::api::accepted;
 use super::api::{self, Query};
-use super::image_names::{self, accepted};
+use super::image_names;
 use super::output::{self, complain, counted, table};
 use crate::registry::image::{ImageName, ShortDigest};
 use crate::trust::inspection::{Fact, Inspection};

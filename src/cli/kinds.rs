@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 
 use clap::Command;
-use clap::error::ErrorKind;
 use flotilla_raft::{DocumentKind, DocumentName, InvalidName};
 
 /// What can be done with each kind. All but `list` are commands of the same name.
@@ -105,12 +104,12 @@ pub(super) fn is_kind_or_verb(text: &str) -> bool {
     named(text).is_some() || VERBS.contains(&usual(text))
 }
 
-/// A kind as a group of its own visible commands and all verbs. It is only for help and completion, because
+/// A kind as a group of its own commands and all verbs. It is only for help and completion, because
 /// [`translate`] replaces the verbs before the words are parsed.
 pub(super) fn group(program: &Command, kind: DocumentKind) -> Command {
     let mut group = Command::new(kind.as_str()).about(format!("List, print and change {}", noun(kind)));
     group = group.subcommand_required(true);
-    if let Some(own) = program.find_subcommand(kind.as_str()).filter(|own| !own.is_hide_set()) {
+    if let Some(own) = program.find_subcommand(kind.as_str()) {
         group = group.about(own.get_about().cloned().unwrap_or_default());
         group = group.subcommands(own.get_subcommands().filter(|inner| !inner.is_hide_set()).cloned());
     }
@@ -191,11 +190,10 @@ fn put_verb_first(
     let verb = usual(&typed);
     let group = program.find_subcommand(kind.as_str());
     let own = |name: &str| group.and_then(|group| group.find_subcommand(name));
-    let is_visible = |own: &Command| !own.is_hide_set() && group.is_some_and(|group| !group.is_hide_set());
-    if own(&typed).is_some_and(|own| is_visible(own) || is_for_former_command(program, words)) {
+    if own(&typed).is_some() {
         return Ok(());
     }
-    if own(verb).is_some_and(is_visible) {
+    if own(verb).is_some() {
         words[1] = verb.into();
         return Ok(());
     }
@@ -227,14 +225,6 @@ fn put_verb_first(
         words.splice(..2, [command, kind.as_str()].map(OsString::from));
     }
     Ok(())
-}
-
-/// Whether a hidden command of an earlier release understands these words. Otherwise, no script can rely on them.
-fn is_for_former_command(program: &Command, words: &[OsString]) -> bool {
-    match program.clone().no_binary_name(true).try_get_matches_from(words) {
-        Ok(_) => true,
-        Err(error) => !matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument),
-    }
 }
 
 /// The word at a position; empty if there is none, or if it is not text.

@@ -61,7 +61,6 @@ pub(super) async fn warn(node: &Node, changes: &[PendingChange], versions: &[Lis
     if !changes.iter().any(|change| matters(&change.name)) {
         return false;
     }
-    // Releases before 0.14 cannot say who the client is.
     let Ok((profile, _)) = node.get::<Profile>("/api/v1/account").await else { return false };
     // An owner can change neither the delegations nor an account that owns a team.
     let is_only_owner = !profile.is_admin && !profile.teams.is_empty();

@@ -42,7 +42,7 @@ pub(super) struct LoginCommand {
     password_stdin: bool,
 
     /// Certificate authority of the nodes (PEM), to trust for this registry only; default: that of the last login
-    #[arg(long, alias = "ca", env = "FLOTILLA_CA", value_name = "FILE", value_parser = path::option())]
+    #[arg(long, env = "FLOTILLA_CA", value_name = "FILE", value_parser = path::option())]
     node_ca: Option<PathBuf>,
 }
 
@@ -222,7 +222,6 @@ async fn verify(registry: &KnownRegistry, credentials: &Credentials) -> anyhow::
     if !response.status().is_success() {
         return Ok(Err(api::refusal(response.status(), &response.text().await?)));
     }
-    // Releases before 0.14 have no profile.
     Ok(Ok(match node.get::<Profile>("/api/v1/account").await {
         Ok((Profile { name, expires: Some(expires), .. }, _)) => format!("{name}, until {expires}"),
         Ok((Profile { name, .. }, _)) => name,
@@ -285,10 +284,6 @@ impl Whoami {
             let response =
                 node.open(Method::GET, "/api/v1/account", |request| request.timeout(api::RETRY_TIMEOUT)).await?;
             let url = node.url().map(Url::origin).map(|origin| origin.ascii_serialization()).unwrap_or_default();
-            ensure!(
-                response.status() != StatusCode::NOT_FOUND,
-                "{url} cannot say who you are: that needs release 0.14"
-            );
             Ok(ProfileAt { url, profile: api::accepted(response).await?.json().await? })
         })?;
         self.query.show(&found, described)?;

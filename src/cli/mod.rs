@@ -37,7 +37,6 @@ mod inspect;
 #[cfg(test)]
 mod json_tests;
 mod kinds;
-mod legacy;
 mod lockout;
 mod login;
 mod node;
@@ -139,8 +138,6 @@ enum Command {
     Scrub(scrub::Scrub),
     #[command(subcommand)]
     Hook(hook::HookCommand),
-    #[command(subcommand, hide = true)]
-    Settings(legacy::Settings),
     #[command(subcommand)]
     User(account::UserCommand),
     #[command(subcommand)]
@@ -220,7 +217,6 @@ pub(crate) fn run() -> ExitCode {
         Command::Retention(retention) => retention.run(),
         Command::Hook(hook) => hook.run(),
         Command::Scrub(scrub) => scrub.run(),
-        Command::Settings(settings) => settings.run(),
         Command::User(user) => user.run(),
         Command::Robot(robot) => robot.run(),
         Command::Access(access) => access.run(),

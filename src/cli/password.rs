@@ -85,6 +85,7 @@ pub(super) fn ask(prompt: &str) -> anyhow::Result<String> {
     };
     let mut terminal = terminal.context("there is no terminal to ask for the password")?;
 
+    // rpassword prints the prompt before it turns off the echo, so it would show a password that a script sends at once.
     let before = tcgetattr(&terminal)?;
     let mut hidden = before.clone();
     hidden.local_modes = (before.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;

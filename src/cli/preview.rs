@@ -109,7 +109,6 @@ async fn request<T: DeserializeOwned>(
 ) -> anyhow::Result<Option<T>> {
     let response = node.open(Method::POST, path, |request| fill(request).timeout(api::RETRY_TIMEOUT)).await?;
     match response.status() {
-        StatusCode::NOT_FOUND => anyhow::bail!("this node runs an earlier release"),
         status if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => Ok(None),
         _ => Ok(Some(api::accepted(response).await?.json().await?)),
     }

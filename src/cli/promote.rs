@@ -4,9 +4,10 @@ use std::process::ExitCode;
 
 use reqwest::Method;
 
+use super::api::accepted;
 use super::api::{self, Query};
 use super::confirm::NoQuestion;
-use super::image_names::{self, accepted};
+use super::image_names;
 use super::input::EXIT_USAGE;
 use super::output::{complain, counted};
 use crate::api::promotions::{Promoted, PromotedImage, Promotion, Promotions};

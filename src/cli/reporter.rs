@@ -9,7 +9,6 @@ use flotilla_raft::{ClusterFacts, ReportedImage};
 use reqwest::{Method, RequestBuilder, StatusCode};
 
 use super::api::{self, Node, Query};
-use super::image_names::if_earlier_release;
 use super::output::{complain, progress, say_empty, table};
 use crate::documents::account::is_name;
 use crate::kubernetes::{ClusterListing, Kubernetes};
@@ -72,7 +71,7 @@ impl ReporterCommand {
                 Self::List(query) => list(&query).await,
             }
         });
-        done.map(|()| ExitCode::SUCCESS).map_err(if_earlier_release)
+        done.map(|()| ExitCode::SUCCESS)
     }
 }
 
@@ -98,7 +97,7 @@ impl RunReporter {
                 }
                 Err(error) => {
                     let pause = backoff.advance();
-                    complain(format_args!("{:#}; trying again in {pause:?}", if_earlier_release(error)));
+                    complain(format_args!("{:#}; trying again in {pause:?}", error));
                     tokio::time::sleep(pause).await;
                     last = None;
                 }

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::api::{self, Node, Query};
 use super::confirm::Consent;
-use super::image_names::{self, if_earlier_release};
+use super::image_names::{self};
 use super::output::{complain, counted, prompt, say_answer, say_empty, table, time};
 use super::preview::warn_of_deletions;
 use super::{tag, undo, unused};
@@ -127,7 +127,7 @@ impl List {
         if self.unused {
             return unused::print(&self.query, self.pattern.as_deref()).await;
         }
-        if self.deleted { self.print_deleted().await.map_err(if_earlier_release) } else { self.print().await }
+        if self.deleted { self.print_deleted().await } else { self.print().await }
     }
 
     async fn print(&self) -> anyhow::Result<()> {
@@ -135,18 +135,7 @@ impl List {
         parameters.append_pair("sort", &format!("{:?}", self.sort).to_lowercase());
         parameters.extend_pairs(self.pattern.iter().map(|pattern| ("repository", pattern)));
         let path = format!("/api/v1/repositories?{}", parameters.finish());
-        let (mut all, _): (Repositories, _) = self.query.node.get(&path).await?;
-
-        // Earlier releases ignore the pattern.
-        let wanted = self.wanted()?;
-        let received = all.repositories.len();
-        all.repositories.retain(|one| wanted.is_match(&one.repository));
-        if all.repositories.len() < received {
-            if all.total > received as u64 {
-                complain(format_args!("warning: this node runs an earlier release, so only {received} were searched"));
-            }
-            all.total = all.repositories.len() as u64;
-        }
+        let (all, _): (Repositories, _) = self.query.node.get(&path).await?;
 
         if all.total > 0 {
             return self.query.show(&all, |all| list(all, self.pattern.is_some()));
@@ -202,7 +191,7 @@ async fn existing_or_deleted(node: &Node, name: &ImageName) -> anyhow::Result<Re
 async fn last_deletion(node: &Node, name: &str) -> anyhow::Result<Option<RestorableRepository>> {
     let mut path = DELETED.to_owned();
     loop {
-        let (page, _): (DeletedRepositories, _) = node.get(&path).await.map_err(if_earlier_release)?;
+        let (page, _): (DeletedRepositories, _) = node.get(&path).await?;
         match page.repositories.last() {
             Some(last) if page.more && last.repository.as_str() < name => {
                 path = format!("{DELETED}?after={}", last.repository)
@@ -219,7 +208,6 @@ impl RestoreRepository {
         if !self.dry_run {
             return undo::restore(&self.query, &name).await;
         }
-        // The request itself is never sent: earlier releases would ignore a parameter for a dry run.
         tag::check_changeable(node, &name).await?;
         let deletion = last_deletion(node, name.as_str()).await?.with_context(|| {
             format!("{name} is not among the deleted repositories: `flotilla repository list --deleted` shows those that are kept")
@@ -251,9 +239,7 @@ impl Delete {
             return self.show_plan(name).await;
         }
         if !self.consent.yes {
-            let deleted = self.query.node.get::<DeletedRepositories>(DELETED).await;
-            let is_kept = !self.erase && deleted.is_ok_and(|(it, _)| !it.erases);
-            ensure!(is_confirmed(name, !is_kept)?, "Nothing was deleted");
+            ensure!(is_confirmed(name, self.erase)?, "Nothing was deleted");
         }
         // With slashes, some names would be those of other routes.
         let path = format!("/api/v1/repositories/{}?erase={}", name.as_str().replace('/', "%2F"), self.erase);
@@ -269,10 +255,9 @@ impl Delete {
         self.query.print(Method::DELETE, &path, text).await.map(drop)
     }
 
-    /// Never sends the deletion itself: earlier releases would ignore a parameter for a dry run.
+    /// Says what the deletion would do.
     async fn show_plan(&self, name: &RepositoryName) -> anyhow::Result<()> {
         let node = &self.query.node;
-        let (deleted, _): (DeletedRepositories, _) = node.get(DELETED).await.map_err(if_earlier_release)?;
         let erases_deleted = self.erase && last_deletion(node, name.as_str()).await?.is_some();
         if !erases_deleted {
             // This fails if the repository does not exist.
@@ -284,9 +269,8 @@ impl Delete {
         }
         let tags = tag::tags_in(node, name, None).await?;
         tag::check_deletion(node, name, &tags).await?;
-        let erases = self.erase || deleted.erases;
-        let fate = if erases { "It could not be restored" } else { "It could be restored within `history`" };
-        let plan = json!({ "repository": name, "tags": tags, "erases": erases, "dry_run": true });
+        let fate = if self.erase { "It could not be restored" } else { "It could be restored within `history`" };
+        let plan = json!({ "repository": name, "tags": tags, "erases": self.erase, "dry_run": true });
         let count = counted(tags.len(), "tag");
         self.query.show(&plan, |_| format!("This would delete {name} with all its images and {count}. {fate}."))?;
         let permission = if self.erase { ", or whether you have the permission `admin`" } else { "" };

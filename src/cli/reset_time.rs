@@ -4,7 +4,6 @@ use reqwest::Method;
 
 use super::api::{LONG_TIMEOUT, Query};
 use super::confirm::{self, Consent};
-use super::image_names::if_earlier_release;
 use super::output::{complain, time};
 use crate::api::time::TimeReset;
 use crate::values::timestamp::{now, rfc3339};
@@ -45,7 +44,7 @@ impl ResetTime {
         let response = self.query.node.send(Method::POST, "/api/v1/cluster/reset-time", |request| {
             request.query(&parameters).timeout(LONG_TIMEOUT)
         });
-        Ok(response.await.map_err(if_earlier_release)?.json().await?)
+        Ok(response.await?.json().await?)
     }
 }
 

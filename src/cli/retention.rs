@@ -92,10 +92,6 @@ impl Plan {
         let body = crate::documents::join(rules.into_iter().map(|rules| rules.text));
         let fill = |request: reqwest::RequestBuilder| request.body(body).timeout(api::RETRY_TIMEOUT);
         let response = self.query.node.open(Method::POST, "/api/v1/retention/preview", fill).await?;
-        ensure!(
-            response.status() != StatusCode::NOT_FOUND,
-            "this node runs an earlier release, which cannot try rules: apply them, and read the plan within an hour"
-        );
         self.query.show(&api::accepted(response).await?.json().await?, preview)
     }
 }
@@ -136,7 +132,7 @@ pub(super) async fn show_deletions(node: &Node, applied: Vec<String>, deleted: &
     let found = async {
         let fill = |request: reqwest::RequestBuilder| request.query(&query).body(body).timeout(api::RETRY_TIMEOUT);
         let response = node.open(Method::POST, "/api/v1/retention/preview", fill).await?;
-        // An earlier release, or a refusal that the next request will get as well.
+        // A refusal that the next request will get as well.
         if response.status().is_client_error() && response.status() != StatusCode::TOO_MANY_REQUESTS {
             return anyhow::Ok(None);
         }
@@ -286,7 +282,6 @@ fn tags(plan: &RetentionPlan) -> String {
 }
 
 fn no_tags(plan: &RetentionPlan) -> String {
-    // An earlier release does not say what the rules apply to.
     let Some(coverage) = plan.coverage else {
         return "No retention rule deletes a tag now. If you expected some, check `keep_for`, and the patterns: `ci` is one \
                 repository, and `ci/**` all below it."

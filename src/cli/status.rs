@@ -8,8 +8,7 @@ use super::input::duration;
 use super::output::{complain, table};
 use crate::api::status::{ClusterStatus, Verdict};
 use crate::node::health::members::{NodeFitness, NodeStatus, Role};
-use crate::node::health::of_members::{copies, of_members};
-use crate::node::health::tasks::{TaskStatus, has_just_started};
+use crate::node::health::tasks::TaskStatus;
 use crate::process::problems::Problem;
 
 /// Exit status if no node answered.
@@ -31,7 +30,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 pub(super) struct Status {
     /// Wait up to this long for the cluster to become healthy, and for new nodes to get their votes, such as 10m. Other sites
     /// do not count then
-    #[arg(long, alias = "timeout", value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
 
     /// Only succeed if at least this many nodes vote. Use it with --wait while nodes join: the cluster does not know of them yet
@@ -48,20 +47,13 @@ pub(super) struct Status {
 
 impl Status {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        let mut status = match api::run(self.ask()) {
+        let status = match api::run(self.ask()) {
             Ok(status) => status,
             Err(error) => {
                 complain(format_args!("{error:#}"));
                 return Ok(ExitCode::from(EXIT_NO_ANSWER));
             }
         };
-        // Releases before 0.12.1 list no problems.
-        if status.problems.is_empty() {
-            status.problems = of_members(&status.nodes);
-        }
-        if !self.tasks {
-            status.tasks.clear();
-        }
         self.query.show(&status, render)?;
         if !self.has_voters(&status) {
             complain("fewer nodes vote than --voters asks for: run `flotilla status` with the URL of each missing one");
@@ -78,15 +70,9 @@ impl Status {
     /// The first healthy status, or the last answer when the time is up. Nodes may be restarting in the meantime.
     async fn ask(&self) -> anyhow::Result<ClusterStatus> {
         let began = Instant::now();
-        let path =
-            if self.tasks || self.wait.is_some() { "/api/v1/cluster?tasks=true&sites=true" } else { "/api/v1/cluster" };
+        let path = if self.tasks { "/api/v1/cluster?tasks=true&sites=true" } else { "/api/v1/cluster" };
         loop {
-            let mut status = self.query.node.page::<ClusterStatus>(path).await.map(|(status, _)| status);
-            if let Ok(status) = &mut status
-                && self.wait.is_some()
-            {
-                distrust_recent_starts(status);
-            }
+            let status = self.query.node.page::<ClusterStatus>(path).await.map(|(status, _)| status);
             let is_final = match &status {
                 Ok(status) => {
                     status.own_verdict() == Verdict::Healthy && !awaits_vote(&status.nodes) && self.has_voters(status)
@@ -98,18 +84,6 @@ impl Status {
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
-    }
-}
-
-/// Corrects the verdict of a node of release 0.12.1, which trusts the counts of nodes that have just started.
-fn distrust_recent_starts(status: &mut ClusterStatus) {
-    if status.counts_confirmed || status.verdict != Verdict::Healthy {
-        return;
-    }
-    for node in status.nodes.iter_mut().filter(|node| node.reachable && has_just_started(&status.tasks, &node.name)) {
-        node.distrust_counts();
-        status.problems.splice(..0, node.blobs.and_then(|blobs| copies(&node.name, blobs)));
-        status.verdict = Verdict::Degraded;
     }
 }
 
@@ -127,8 +101,6 @@ fn awaits_vote(nodes: &[NodeStatus]) -> bool {
 
 fn render(status: &ClusterStatus) -> String {
     let leader = status.leader.as_ref().map_or("none", |leader| &leader.name);
-    // Releases before 0.12 do not report it.
-    let level = if status.level > 0 { format!("  level {}", status.level) } else { String::new() };
     let heads = ["name", "id", "role", "zone", "url", "version", "lag", "blob files", "missing", "secret", "state"];
     let mut table = table(heads);
     table.add_rows(status.nodes.iter().map(row));
@@ -139,9 +111,10 @@ fn render(status: &ClusterStatus) -> String {
     };
     let empty = "The registry is empty: it has no images and no accounts yet.\n";
     format!(
-        "cluster {}  leader {leader}  revision {}{level}\n{}\n{}{follows}{}{}{}",
+        "cluster {}  leader {leader}  revision {}  level {}\n{}\n{}{follows}{}{}{}",
         status.cluster_id,
         status.commit_index,
+        status.level,
         table.trim_fmt(),
         tasks(&status.tasks),
         if status.is_empty { empty } else { "" },

@@ -107,8 +107,7 @@ impl List {
         let mut next = Some(format!("/api/v1/tags/{repository}"));
         let mut tags = Vec::new();
         while let Some(path) = next {
-            let (page, after): (DescribedTags, _) =
-                self.node.get(&path).await.map_err(image_names::if_earlier_release)?;
+            let (page, after): (DescribedTags, _) = self.node.get(&path).await?;
             tags.extend(page.tags);
             next = after;
         }

@@ -26,7 +26,7 @@ impl TeamOwner {
     /// No node answers.
     pub(super) async fn of(node: &Node) -> anyhow::Result<Option<Self>> {
         let response = node.open(Method::GET, "/api/v1/account", limited).await?;
-        // An earlier release, an anonymous client, or a refusal that the next request will get as well.
+        // An anonymous client, or a refusal that the next request will get as well.
         if response.status().is_client_error() {
             return Ok(None);
         }

@@ -5,7 +5,6 @@ use bytesize::ByteSize;
 use reqwest::Method;
 
 use super::api::{LONG_TIMEOUT, Query};
-use super::image_names::if_earlier_release;
 use super::output::{counted, say_empty, say_json, table};
 use crate::registry::image::ShortDigest;
 use crate::registry::maintenance::{UnusedImages, UnusedList};
@@ -19,7 +18,7 @@ pub(super) async fn print(query: &Query, pattern: Option<&str>) -> anyhow::Resul
     let parameters = form_urlencoded::Serializer::new(String::new()).append_pair("repository", pattern).finish();
     let path = format!("/api/v1/unused-images?{parameters}");
     let response = query.node.send(Method::GET, &path, |request| request.timeout(LONG_TIMEOUT)).await;
-    let response = response.map_err(if_earlier_release)?;
+    let response = response?;
     let found: UnusedImages = response.json().await.context("cannot parse the response")?;
 
     let Some(list) = &found.unused else {

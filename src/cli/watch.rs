@@ -27,7 +27,7 @@ const EVENT_MAX: usize = 1 << 20;
 #[derive(Debug, clap::Args)]
 pub(super) struct Watch {
     /// Print the changes after this revision or event id; default: only new changes
-    #[arg(long = "after", alias = "since", value_name = "REVISION")]
+    #[arg(long = "after", value_name = "REVISION")]
     since: Option<String>,
 
     /// Only include repositories that match this glob, such as team/**

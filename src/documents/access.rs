@@ -5,7 +5,7 @@ use std::fmt;
 
 use flotilla_raft::actor::ANONYMOUS;
 use flotilla_raft::rules::{GlobMatcher, glob};
-use flotilla_raft::{Actor, RepositoryName, level};
+use flotilla_raft::{Actor, RepositoryName};
 use serde::Deserialize;
 
 use super::account::{check_name, is_name};
@@ -237,19 +237,6 @@ impl AccessRules {
         };
         self.0.iter().any(|rule| rule.who.contains(subject) && !is_within(rule))
             || self.teams().iter().any(|team| team.owners.iter().flatten().any(|owner| owner == subject))
-    }
-
-    /// The lowest level of the state at which all nodes know its permissions.
-    pub(super) fn level(&self) -> u32 {
-        if !self.claimed_groups().is_empty() {
-            return level::CLAIMED_GROUPS;
-        }
-        let level = |rule: &Rule| match rule.may {
-            Permission::Report => level::REPORTERS,
-            Permission::Follow | Permission::FollowAccounts => level::FOLLOWS,
-            _ => level::FIRST,
-        };
-        self.0.iter().map(level).max().unwrap_or(level::FIRST)
     }
 
     pub(super) fn references(&self) -> References {

@@ -6,7 +6,7 @@ use flotilla_raft::restore::RestoreStage;
 use flotilla_raft::secrets::{
     AccountOrigin, EndedRecord, EndedRecords, Fingerprint, HeldSecrets, SecretTerms, affects_secrets,
 };
-use flotilla_raft::{Command, Consensus, DocumentChange, DocumentKind, Registry, WholeState as _, level};
+use flotilla_raft::{Command, Consensus, DocumentChange, DocumentKind, Registry, WholeState as _};
 use flotilla_storage::StorageError;
 use flotilla_storage::planted::Bug;
 use tokio::sync::Mutex;
@@ -35,15 +35,15 @@ pub(crate) async fn command(
     terms: SecretTerms,
 ) -> anyhow::Result<Command> {
     let has_accounts = documents.changes.iter().any(|change| affects_secrets(&change.name));
-    // No older command has this condition without the rules.
+    // No other command has this condition without the rules.
     let has_bare_condition = documents.retention_revision.is_some() && documents.space.is_none();
-    if !(has_accounts || has_bare_condition) || consensus.level() < level::ENDED_SECRETS {
+    if !has_accounts && !has_bare_condition {
         return Ok(super::plain_command(documents));
     }
     Ok(Command::ChangeAccounts(Box::new(change(consensus, documents, terms).await?)))
 }
 
-/// The content of that command from [`level::ENDED_SECRETS`] on.
+/// The content of [`Command::ChangeAccounts`] for these documents.
 ///
 /// # Errors
 /// There is no quorum, or the data is damaged.
@@ -67,8 +67,7 @@ pub(crate) enum RevokedBy {
     SameUser,
 }
 
-/// The command that ends the personal tokens and sessions of a user, who is named `NAME` or `ISSUER/NAME`. Needs
-/// [`level::ENDED_SECRETS`].
+/// The command that ends the personal tokens and sessions of a user, who is named `NAME` or `ISSUER/NAME`.
 ///
 /// # Errors
 /// There is no quorum, or the document is unreadable.
@@ -93,7 +92,7 @@ pub(crate) async fn revocation(consensus: &Consensus, user: &str, by: RevokedBy)
     })))
 }
 
-/// The command that adds records from a backup, and ends the `disabled` secrets although accounts have them. Needs [`level::ENDED_SECRETS`].
+/// The command that adds records from a backup, and ends the `disabled` secrets although accounts have them.
 ///
 /// # Errors
 /// There is no quorum, or the data is damaged.

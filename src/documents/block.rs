@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use flotilla_raft::{RepositoryName, Tag, level};
+use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::{Algorithm, Digest};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -87,8 +87,7 @@ impl Block {
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
         let mut block: Self = yaml(text)?;
         let image = bare(&block.image);
-        // Releases up to 0.12 read `sha256:…` as a repository and a tag, and cannot read the other spellings. All nodes must
-        // block the same digests, so only those in the list count.
+        // In stored blocks, `sha256:…` was read as a repository and a tag, so only the digests in the list count.
         let named = match lone_digest(image) {
             Some(_) if misread_digest(image).is_some() => Ok(None),
             Some(digest) => Err(format!("write {digest}, and list it in digests")),
@@ -136,12 +135,6 @@ impl Block {
         self.former_tags.iter().flatten()
     }
 
-    /// The lowest level of the state at which all nodes understand it.
-    pub(super) fn level(&self) -> u32 {
-        let unresolved = self.unresolved.map(|_| level::UNRESOLVED_BLOCKS);
-        unresolved.max(self.former_tags.as_ref().map(|_| level::FORMER_TAGS)).unwrap_or(level::BLOCKS)
-    }
-
     /// Why it probably does not block what it names.
     pub(super) fn flaw(&self) -> Option<String> {
         let meant = misread_digest(bare(&self.image))?;
@@ -182,7 +175,7 @@ impl Block {
         left
     }
 
-    /// The document. It only has the fields that it needs, because earlier releases cannot read the others.
+    /// The document. Sites compare its digest, so its form must not change.
     pub(crate) fn text(&self) -> String {
         let Self { name, image, reason, digests, .. } = self;
         let list = if digests.is_empty() { " []" } else { "" };
@@ -400,23 +393,21 @@ mod tests {
         let mut block = of(b"", true);
         assert!(block.widen(&of(b"more", false)));
         let widened = Block::parse(&block.text()).unwrap();
-        assert_eq!(widened.level(), level::UNRESOLVED_BLOCKS);
         assert!(
             Blocks::new(vec![widened.into()]).of_name("docker.io/library/a", &"1".parse().unwrap(), true).is_some()
         );
     }
 
     #[test]
-    fn the_largest_block_is_a_valid_document_and_its_former_tags_need_a_level() {
+    fn the_largest_block_is_a_valid_document() {
         let digests = (0..DIGESTS_MAX).map(|number| Digest::of(Algorithm::Sha512, &number.to_be_bytes())).collect();
         let mut block = Block::new("a:1", "x", &digests, false);
-        assert_eq!(block.level(), level::BLOCKS);
         let tag = |number| format!("team/app:build-{number}").try_into().unwrap();
         let left = block.add_former_tags((0..5000).map(tag));
         parse_all(&block.text()).unwrap();
         let read = Block::parse(&block.text()).unwrap();
         assert!(!left.is_empty() && left.len() < 1000);
-        assert_eq!((read.former_tags().count(), read.level()), (5000 - left.len(), level::FORMER_TAGS));
+        assert_eq!(read.former_tags().count(), 5000 - left.len());
         let refusal = Block::parse(&(write("a:1", "x", &digests) + "former_tags: [reg.example:5000/a:1]")).unwrap_err();
         assert!(refusal.to_string().contains("without a registry"), "{refusal}");
     }

@@ -1,6 +1,6 @@
 //! Named documents of access and retention rules. The default document gives each a path, outside which it has no effect.
 
-use flotilla_raft::{DocumentKind, DocumentName, level};
+use flotilla_raft::{DocumentKind, DocumentName};
 use serde::{Deserialize, Deserializer};
 
 use super::InvalidDocument;
@@ -50,13 +50,10 @@ pub(super) struct Part {
     pub(super) name: Option<String>,
     /// What the default document delegates.
     pub(super) teams: Teams,
-    /// Whether it has a field that releases before 0.14 refuse.
-    is_new: bool,
 }
 
 impl Part {
     pub(super) fn new(name: Option<String>, delegations: Option<Vec<Delegation>>) -> Result<Self, InvalidDocument> {
-        let is_new = name.is_some() || delegations.is_some();
         let name = name.filter(|name| name != DEFAULT);
         let delegations = delegations.unwrap_or_default();
         if name.is_some() && !delegations.is_empty() {
@@ -72,7 +69,7 @@ impl Part {
                 return Err(refused("owners: all entries with this name need the same `owners` and `public`"));
             }
         }
-        Ok(Self { name, teams, is_new })
+        Ok(Self { name, teams })
     }
 
     /// Whether this default document lets a named one have a pattern for repositories.
@@ -81,10 +78,9 @@ impl Part {
         team.is_some_and(|team| team.paths.covers(pattern))
     }
 
-    /// The full name of the document, and the level that it needs. Adds what it defines and uses to its references.
-    pub(super) fn describe(&self, kind: DocumentKind, references: &mut References) -> (String, u32) {
+    /// The full name of the document. Adds what it defines and uses to its references.
+    pub(super) fn describe(&self, kind: DocumentKind, references: &mut References) -> String {
         let name = format!("{kind}/{}", self.name.as_deref().unwrap_or(DEFAULT));
-        let mut level = if self.is_new { level::DELEGATIONS } else { level::FIRST };
         for team in self.teams.iter() {
             let paths = |kind| Vec::from_iter(team.paths.iter().map(|path| format!("{kind}/{}:{path}", team.name)));
             references.define("path", &paths(kind));
@@ -92,14 +88,13 @@ impl Part {
                 references.define("private", [&format!("{kind}/{}", team.name)]);
             }
             if let Some(owners) = &team.owners {
-                level = level::TEAMS;
                 references.define("path", &paths(DocumentKind::Retention));
                 let place = format!("owners of {}", team.name);
                 references.clients.extend(owners.iter().map(|owner| (place.clone(), owner.clone())));
             }
         }
         references.delegated = self.name.is_some().then(|| name.clone());
-        (name, level)
+        name
     }
 }
 

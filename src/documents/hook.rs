@@ -1,7 +1,7 @@
 //! The documents `hook/NAME`: which events are posted where, and in which format.
 
 use flotilla_raft::rules::GlobMatcher;
-use flotilla_raft::{RepositoryName, Tag, level};
+use flotilla_raft::{RepositoryName, Tag};
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
@@ -153,11 +153,6 @@ impl Hook {
     /// Whether it wants the changes that this site copies from another one.
     pub(crate) fn includes_copies(&self) -> bool {
         self.includes_copies.unwrap_or(true)
-    }
-
-    /// The lowest level of the state at which all nodes understand it.
-    pub(super) fn level(&self) -> u32 {
-        if self.includes_copies.is_some() { level::SITES } else { level::HOOKS }
     }
 
     /// The patterns for repositories, each after its place.

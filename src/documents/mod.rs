@@ -97,7 +97,6 @@ use retention::RetentionRules;
 use revocations::Revocations;
 use settings::Settings;
 use signer::Signer;
-use spelling::Spelling;
 use split::is_content;
 pub(crate) use split::{join, split};
 
@@ -173,7 +172,7 @@ impl Document {
             })?;
         let at = |invalid: &dyn Display| InvalidDocument(format!("{kind} document at line {line}: {invalid}"));
         let mut space = None;
-        let mut level = level::FIRST;
+        let mut level = level::FLOOR;
         let mut references = References::default();
         let mut blocked = Vec::new();
         let mut flaw = None;
@@ -199,7 +198,6 @@ impl Document {
             DocumentKind::Block => {
                 let block = Block::parse(padded).map_err(|invalid| at(&invalid))?;
                 flaw = block.flaw();
-                level = block.level();
                 blocked = block.digests;
                 (format!("{kind}/{}", block.name), None)
             }
@@ -211,35 +209,30 @@ impl Document {
                     .extend(signer.repository.iter().map(|name| ("repository".into(), name.to_string())));
                 flaw = signer.key().and_then(PublicKey::flaw).map(|flaw| format!("key: {flaw}"));
                 flaw = flaw.or_else(|| signer.identity()?.flaw());
-                level = signer.level();
                 (format!("{kind}/{}", signer.name), None)
             }
             DocumentKind::Access => {
                 let rules = AccessRules::read(padded, is_new).map_err(|invalid| at(&invalid))?;
                 references = rules.references();
-                let (name, part_level) = rules.1.describe(kind, &mut references);
-                level = part_level.max(rules.level());
+                let name = rules.1.describe(kind, &mut references);
                 (name, None)
             }
             DocumentKind::Retention => {
                 let retention = RetentionRules::read(padded, is_new).map_err(|invalid| at(&invalid))?;
                 references.repositories = retention.patterns();
-                let (name, part_level) = retention.part.describe(kind, &mut references);
-                level = part_level.max(retention.level);
+                let name = retention.part.describe(kind, &mut references);
                 space = Some(Box::new(retention.space));
                 (name, None)
             }
             DocumentKind::User => {
                 let user = User::parse(padded).map_err(|invalid| at(&invalid))?;
                 flaw = user.flaw();
-                level = if user.has_bcrypt_hash() { level::SIGN_ON } else { level };
                 references.define("user", [&user.name]);
                 references.define("group", &user.groups);
                 (format!("{kind}/{}", user.name), None)
             }
             DocumentKind::Robot => {
                 let robot = Robot::parse(padded).map_err(|invalid| at(&invalid))?;
-                level = if robot.team.is_some() { level::TEAMS } else { level };
                 references.define("robot", [&robot.name]);
                 references.define("group", &robot.groups);
                 (format!("{kind}/{}", robot.name), None)
@@ -249,7 +242,6 @@ impl Document {
                 let is_discovery = issuer.url.ends_with("/.well-known/openid-configuration");
                 flaw = is_discovery.then(|| "url: leave out /.well-known/openid-configuration".to_owned());
                 flaw = flaw.or_else(|| issuer.flaw.clone());
-                level = if issuer.login.is_some() { level::SIGN_ON } else { level };
                 warnings = issuer.warnings();
                 references.define("issuer", [&issuer.name]);
                 if issuer.login.is_some() {
@@ -257,7 +249,6 @@ impl Document {
                 }
                 references.define("group", issuer.group_names());
                 if issuer.groups_claim.is_some() {
-                    level = level::CLAIMED_GROUPS;
                     references.define("groups-claim", [&issuer.name]);
                 }
                 if issuer.names_by_email() {
@@ -268,30 +259,25 @@ impl Document {
             }
             DocumentKind::Hook => {
                 let hook = Hook::parse(padded).map_err(|invalid| at(&invalid))?;
-                level = hook.level();
                 references.repositories = hook.patterns();
                 references.files = named_files::of_hook(&hook);
                 (format!("{kind}/{}", hook.name), None)
             }
             DocumentKind::Cluster => {
                 let cluster = ExpectedCluster::parse(padded).map_err(|invalid| at(&invalid))?;
-                level = level::REPORTERS;
                 (format!("{kind}/{}", cluster.name), None)
             }
             DocumentKind::Follow => {
                 let follow = Follow::parse(padded).map_err(|invalid| at(&invalid))?;
-                level = level::FOLLOWS;
                 references.files = named_files::of_follow(&follow);
                 (format!("{kind}/{}", follow.name), None)
             }
             DocumentKind::Revocations => {
                 Revocations::parse(padded).map_err(|invalid| at(&invalid))?;
-                level = level::SIGN_ON;
                 (kind.to_string(), None)
             }
             DocumentKind::Scanner => {
                 ScannerKeys::parse(padded).map_err(|invalid| at(&invalid))?;
-                level = level::SCANNER;
                 (kind.to_string(), None)
             }
             DocumentKind::Unknown => return Err(at(&"this release does not know its kind")),
@@ -299,19 +285,13 @@ impl Document {
         let name: DocumentName = name.parse().map_err(|invalid| InvalidDocument(format!("line {line}: {invalid}")))?;
         warnings.extend(pattern_warnings::of(kind, text));
         warnings.extend(lookalikes::warnings(text));
-        let spelling = Spelling::of(text);
-        let flaw = flaw.or(spelling.flaw).map(|flaw| at(&flaw).0);
-        Ok(Self {
-            name,
-            text: text.to_owned(),
-            level: level.max(spelling.level),
-            flaw,
-            warnings,
-            references,
-            rules,
-            space,
-            blocked,
-        })
+        let flaw = flaw.or_else(|| spelling::flaw(text)).map(|flaw| at(&flaw).0);
+        Ok(Self { name, text: text.to_owned(), level, flaw, warnings, references, rules, space, blocked })
+    }
+
+    /// Whether it is a robot that belongs to a team.
+    pub(crate) fn is_team_robot(&self) -> bool {
+        self.name.kind() == DocumentKind::Robot && account::team_in(&self.text).is_some()
     }
 
     /// Whether it is a policy that names this signer.

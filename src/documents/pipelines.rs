@@ -1,7 +1,7 @@
 //! Tells two pipelines apart that use the same name for their source, so that neither deletes the documents of the other.
 //!
 //! Their documents do not tell: both may declare the same one. So a second comment in each stored document describes the pipeline
-//! that has added it. Earlier releases ignore this comment. docs/reference/documents-and-hooks.md has the rule.
+//! that has added it. docs/reference/documents-and-hooks.md has the rule.
 
 use std::fmt;
 use std::path::Path;

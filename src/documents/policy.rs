@@ -239,8 +239,6 @@ pub(crate) struct Policy {
     /// The ServiceAccounts whose objects it does not pin, as patterns for `NAMESPACE/NAME`.
     pub(crate) unpinned: Arc<[GlobMatcher]>,
     namespaces: Arc<[GlobMatcher]>,
-    /// Whether it has `unpinned` or `except`. Releases before 0.14 cannot read these, even if they are empty.
-    has_exception_fields: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -285,7 +283,6 @@ impl Policy {
                 namespace(pattern, is_new).map_err(|error| refused(format_args!("namespaces[{number}]"), error))
             })
             .collect::<Result<_, _>>()?;
-        let has_exception_fields = policy.unpinned.is_some() || policy.rules.iter().any(|rule| rule.except.is_some());
         let unpinned = policy.unpinned.unwrap_or_default();
         at_most(unpinned.len(), "unpinned")?;
         let unpinned = unpinned.iter().enumerate().map(|(number, pattern)| {
@@ -302,7 +299,6 @@ impl Policy {
             templates: policy.templates,
             rules: rules.map(|(number, rule)| CompiledRule::new(number, rule, is_new)).collect::<Result<_, _>>()?,
             unpinned,
-            has_exception_fields,
             namespaces,
         })
     }
@@ -336,7 +332,6 @@ impl Policy {
             templates: Templates::Enforce,
             rules: [rule].into(),
             unpinned: [].into(),
-            has_exception_fields: false,
             namespaces: namespaces.collect(),
         }
     }
@@ -354,14 +349,8 @@ impl Policy {
     pub(super) fn level(&self) -> u32 {
         if self.exceptions().any(|(_, exception)| exception.accepts(END_OF_LIFE)) {
             level::PROVEN_SCANS
-        } else if self.requires_scans() {
-            level::SCANNER
-        } else if self.has_exception_fields {
-            level::EXCEPTIONS
-        } else if self.signers().is_empty() {
-            level::FIRST
         } else {
-            level::BLOCKS
+            level::FLOOR
         }
     }
 
@@ -589,19 +578,6 @@ mod tests {
         ] {
             let refusal = refusal(&document);
             assert!(refusal.contains(said), "{document:.80}: {refusal}");
-        }
-    }
-
-    #[test]
-    fn exceptions_and_keyless_signers_wait_until_all_nodes_understand_them() {
-        let policy = |fields: &str| format!("{{kind: policy, name: a, mode: enforce, default: deny, {fields}}}");
-        for (text, wanted) in [
-            (policy("rules: [{images: ['**'], verb: approve}]"), level::FIRST),
-            (policy("rules: [{images: ['**'], verb: approve, except: []}]"), level::EXCEPTIONS),
-            (policy("unpinned: [a/b]"), level::EXCEPTIONS),
-            ("{kind: signer, name: a, issuer: 'https://a.example', identity: b}".to_owned(), level::KEYLESS_SIGNERS),
-        ] {
-            assert_eq!(crate::documents::parse_all(&text).unwrap()[0].level, wanted, "{text}");
         }
     }
 

@@ -1,6 +1,6 @@
 //! Takes out of a plan what needs an upgrade to be complete, so that the rest can take effect.
 
-use flotilla_raft::{DocumentKind, DocumentName, level};
+use flotilla_raft::{DocumentKind, DocumentName};
 use flotilla_storage::StorageError;
 
 use super::Document;
@@ -27,7 +27,7 @@ impl SyncPlan {
         // The retention documents and the settings are one set of rules, and the owners of teams decide which of them
         // count. One part alone could delete what another part keeps.
         let has_waiting_part = self.put.iter().any(|Document { name, level: needed, .. }| {
-            *needed > level && (decides_deletions(name) || (has_teams(name) && *needed >= level::TEAMS))
+            *needed > level && (decides_deletions(name) || has_teams(name))
         });
         let changes_retention = self.put.iter().map(|document| &document.name).chain(&self.deleted).any(is_retention);
         for Document { name, .. } in self.put.extract_if(.., |document| document.level > level) {
@@ -97,6 +97,8 @@ fn is_kept_for(deleted: &DocumentName, waiting: &DocumentName) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_raft::level::FLOOR;
+
     use super::*;
     use crate::documents::parse_stored;
 
@@ -109,14 +111,19 @@ login: {registry_url: 'https://r.example', secret: corp}
 groups: [{name: builders, claims: {team: a}}]
 ";
 
-    /// What waits at the level before hooks and sign-on, and what is still deleted.
+    /// What waits if the documents with hooks, logins, owners or `page_actions` need the next level, and what is still deleted.
     fn waiting_and_deleted(declared: &[&str], deleted: &[&str]) -> (Vec<String>, Vec<String>) {
-        let put = parse_stored(&declared.join("\n---\n")).unwrap();
+        let mut put = parse_stored(&declared.join("\n---\n")).unwrap();
+        for document in &mut put {
+            if ["hook", "login", "owners", "page_actions"].iter().any(|word| document.text.contains(word)) {
+                document.level = FLOOR + 1;
+            }
+        }
         let deleted = deleted.iter().map(|name| name.parse().unwrap()).collect();
         let mut plan = SyncPlan { put, deleted, ..SyncPlan::default() };
         plan.renamed.insert("robot/renamed".parse().unwrap());
         let defined = |documents: &[Document]| Ok(Defined::by(documents.iter().map(|it| &it.references)));
-        let waiting = plan.postpone(level::SIGN_ON - 1, defined).unwrap();
+        let waiting = plan.postpone(FLOOR, defined).unwrap();
         let waiting = waiting.iter().map(|warning| warning.document.to_string()).collect();
         (waiting, plan.deleted.iter().map(ToString::to_string).collect())
     }

@@ -7,9 +7,9 @@ mod keeping;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use flotilla_raft::RepositoryName;
 use flotilla_raft::rules::{GlobMatcher, QUOTA_DEPTH, Quota, Retained, SpaceRules};
 use flotilla_raft::second_site::FollowScope;
-use flotilla_raft::{RepositoryName, level};
 use serde::Deserialize;
 
 use super::delegation::{self, Delegation, Part};
@@ -171,8 +171,6 @@ pub(crate) struct RetentionRules {
     /// The rules that every node must apply in the same way.
     pub(crate) space: SpaceRules,
     pub(super) part: Part,
-    /// The level of the state from which on all nodes understand its rules.
-    pub(super) level: u32,
     /// The paths outside which nothing is looked at; `None` for no such limit.
     within: Option<Paths>,
     /// The paths in which nothing is looked at.
@@ -221,16 +219,6 @@ impl RetentionRules {
                 return Err(InvalidDocument(format!("{list}: at most {limit} are allowed")));
             }
         }
-        let level = if rules.iter().any(|rule| rule.tags.is_some() || rule.count.is_some()) {
-            level::SELECTED_TAGS
-        } else if quotas.len() > LIST_MAX || quotas.iter().any(|quota| quota.path.is_some()) {
-            level::TEAM_QUOTAS
-        } else if scans.is_some() {
-            level::OLD_SCANS
-        } else {
-            level::FIRST
-        };
-
         let rules = rules.into_iter().enumerate().map(|(number, rule)| {
             rule.compiled(is_new).map_err(|reason| InvalidDocument(format!("rules[{number}].{reason}")))
         });
@@ -243,7 +231,7 @@ impl RetentionRules {
         };
         let scans = scans.map(|scans| scans.into_iter().enumerate().map(scan_rule).collect()).transpose()?;
         let space = SpaceRules { retained, quotas: quotas.collect::<Result<_, _>>()? };
-        Ok(Self { rules, scans, space, part, level, copied_for: scope_of(text), ..Self::default() })
+        Ok(Self { rules, scans, space, part, copied_for: scope_of(text), ..Self::default() })
     }
 
     /// The rules of the default document, and then those of the others within their paths. `teams` are those of the

@@ -134,14 +134,6 @@ impl Revocations {
         Ok(false)
     }
 
-    /// The text of the document with one more revocation.
-    pub(crate) fn text_with(&self, name: &str, now_ms: u64) -> anyhow::Result<String> {
-        let mut new = self.clone();
-        let last_ms = new.users.entry(name.to_lowercase()).or_default();
-        *last_ms = now_ms.max(last_ms.saturating_add(1));
-        new.text_to_store(now_ms)
-    }
-
     /// The text of this document with those entries of the one in force that it lacks; `None` if it has them all.
     pub(crate) fn text_keeping(mut self, in_force: &Self, now_ms: u64) -> anyhow::Result<Option<String>> {
         let before = self.clone();
@@ -151,11 +143,6 @@ impl Revocations {
         }
         self.add_declared(&in_force.declared);
         if self == before { Ok(None) } else { self.text_to_store(now_ms).map(Some) }
-    }
-
-    /// The text of the document with these fingerprints; `None` if it has them all.
-    pub(super) fn text_declaring(mut self, fingerprints: &[String]) -> anyhow::Result<Option<String>> {
-        if self.add_declared(fingerprints) { self.text().map(Some) } else { Ok(None) }
     }
 
     /// Returns whether any is new. Then all of them count as the newest.
@@ -255,30 +242,31 @@ mod tests {
 
     const NOW_MS: u64 = 1_800_000_000_123;
 
-    fn with(revocations: &Revocations, name: &str, now_ms: u64) -> Revocations {
-        Revocations::parse(&revocations.text_with(name, now_ms).unwrap()).unwrap()
+    fn revoked(name: &str, time_ms: u64) -> Revocations {
+        let mut revocations = Revocations::default();
+        revocations.users.insert(name.to_lowercase(), time_ms);
+        Revocations::parse(&revocations.text().unwrap()).unwrap()
     }
 
     #[test]
-    fn each_revocation_is_later_than_the_last_whatever_the_clock_says() {
+    fn a_revocation_is_read_back_whatever_the_name_is() {
         for name in ["alice", "corp/A@Example.com", "corp/#x:'y'", "1234", "null"] {
             let client = format!("user:{name}");
-            let first = with(&Revocations::default(), name, NOW_MS);
+            let first = revoked(name, NOW_MS);
             assert_eq!(first.last_ms(&client), NOW_MS, "{name}");
-            assert_eq!(with(&first, name, NOW_MS - 5000).last_ms(&client), NOW_MS + 1);
             assert_eq!(first.last_ms(&format!("robot:{name}")), 0);
         }
     }
 
     #[test]
     fn a_wrong_date_drops_no_entry() {
-        let first = with(&Revocations::default(), "alice", NOW_MS);
-        assert_eq!(with(&first, "bob", 2 * NOW_MS).last_ms("user:alice"), NOW_MS);
+        let merged = revoked("bob", NOW_MS).text_keeping(&revoked("alice", NOW_MS), 2 * NOW_MS).unwrap().unwrap();
+        assert_eq!(Revocations::parse(&merged).unwrap().last_ms("user:alice"), NOW_MS);
     }
 
     #[test]
     fn the_revocation_of_an_issuer_covers_its_users() {
-        let mut revocations = with(&Revocations::default(), "corp/alice", NOW_MS);
+        let mut revocations = revoked("corp/alice", NOW_MS);
         revocations
             .add_times(&[("issuer/corp".to_owned(), EndedRecord { revoked_ms: 5, fingerprints: vec![] })].into());
         let clients = ["user:corp/Alice", "user:corp/bob", "user:corp", "user:other/bob"];
@@ -304,19 +292,6 @@ mod tests {
         assert_eq!(shown.last_ms(&format!("user:corp/{:x>200}", 1000)), 1000);
         let shown = &shown.records()[UNKNOWN_ACCOUNT].fingerprints;
         assert!(shown.len() == DECLARED_MAX && shown.contains(&fingerprint(0)) && shown.contains(&fingerprint(4000)));
-    }
-
-    #[test]
-    fn the_newest_fingerprints_outlast_revocations_and_an_older_version() {
-        let all = Vec::from_iter((0..=DECLARED_MAX).map(|number| format!("{number:016}")));
-        let declaring = |before: Revocations, fingerprints: &[String]| {
-            Revocations::parse(&before.text_declaring(fingerprints).unwrap().unwrap()).unwrap()
-        };
-        let full = with(&declaring(Revocations::default(), &all[..DECLARED_MAX]), "alice", NOW_MS);
-        assert_eq!(full.clone().text_declaring(&all[..2]).unwrap(), None);
-        let next = declaring(full, &[all[0].clone(), all[DECLARED_MAX].clone()]);
-        let merged = Revocations::parse(&Revocations::default().text_keeping(&next, NOW_MS).unwrap().unwrap()).unwrap();
-        assert_eq!(Vec::from_iter(all.iter().filter(|one| !merged.declared.contains(one))), [&all[1]]);
     }
 
     #[test]

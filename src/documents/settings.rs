@@ -147,15 +147,7 @@ impl Settings {
 
     /// The level of the state from which on all nodes understand the settings.
     pub(super) fn level(&self) -> u32 {
-        // Earlier releases refuse a field that they do not know, whatever its value is.
-        let of_fields = if self.scanning.is_some() {
-            level::SCANNER
-        } else if self.page_actions.is_some() {
-            level::PAGE_ACTIONS
-        } else {
-            level::FIRST
-        };
-        self.upstreams.iter().map(Upstream::level).fold(of_fields, u32::max)
+        self.upstreams.iter().map(Upstream::level).fold(level::FLOOR, u32::max)
     }
 
     /// The fields that protect something.
@@ -439,10 +431,8 @@ mod tests {
     }
 
     #[test]
-    fn the_switch_for_actions_needs_its_level_whatever_it_says() {
+    fn actions_are_on_unless_they_are_turned_off() {
         assert!(settings("{}").allows_page_actions() && !settings(r#"{"page_actions":false}"#).allows_page_actions());
-        assert_eq!(settings("{}").level(), level::FIRST);
-        assert_eq!(settings(r#"{"page_actions":true}"#).level(), level::PAGE_ACTIONS);
     }
 
     #[test]

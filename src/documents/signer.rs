@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_raft::{RepositoryName, level};
+use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -103,15 +103,6 @@ impl Signer {
         match &self.credential {
             Credential::Key(key) => key.fingerprint(),
             Credential::Identity(identity) => identity.fingerprint(),
-        }
-    }
-
-    /// The level of the state from which on all nodes understand it.
-    pub(super) fn level(&self) -> u32 {
-        match &self.credential {
-            Credential::Key(key) if key.is_ed25519() => level::ED25519_SIGNERS,
-            Credential::Key(_) => level::BLOCKS,
-            Credential::Identity(_) => level::KEYLESS_SIGNERS,
         }
     }
 }

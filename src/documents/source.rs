@@ -1,6 +1,6 @@
 //! Documents that are declared in one place, such as a directory in Git, and disappear when they are removed there.
 //!
-//! A comment in each stored document names its source. So earlier releases and backups keep it, and a version that is applied from
+//! A comment in each stored document names its source. So backups keep it, and a version that is applied from
 //! elsewhere has none.
 
 use std::collections::BTreeSet;
@@ -10,7 +10,6 @@ use flotilla_storage::StorageError;
 
 use super::account::secrets_in;
 use super::block::Block;
-use super::revocations::{Revocations, revocations_name};
 use super::{DOCUMENT_MAX, Document, InvalidDocument};
 
 /// The longest name of a source, in bytes.
@@ -140,18 +139,6 @@ pub(crate) fn listed(names: &[DocumentName], max: usize) -> String {
         0 => first,
         more => format!("{first} and {more} more"),
     }
-}
-
-/// The document `revocations` with the tokens and passwords in these documents; `None` if it has them all. Until an upgrade is
-/// complete, this is how earlier releases recognize them once they have ended. Does blocking I/O.
-pub(crate) fn declaring(registry: &Registry, documents: &[Document]) -> Result<Option<Document>, SyncError> {
-    let secrets = documents.iter().filter_map(|document| secrets_in(&document.name, &document.text)).flatten();
-    let fingerprints = Vec::from_iter(secrets.map(|secret| secret.named.to_string()));
-    if fingerprints.is_empty() {
-        return Ok(None);
-    }
-    let known = text_in_force(registry, &revocations_name())?.map(|text| Revocations::parse(&text)).transpose()?;
-    Ok(known.unwrap_or_default().text_declaring(&fingerprints)?.map(|text| Document::parse(1, &text)).transpose()?)
 }
 
 /// The declared accounts that take a password or token over from one that is deleted. Does blocking I/O.

@@ -7,7 +7,7 @@ const DIRECTIVES: [&str; 2] = ["%YAML 1.1", "%YAML 1.2"];
 
 /// Splits a text into documents, with the line at which each begins. Comments before the first `---` belong to the
 /// first document. Other documents that contain only comments are skipped. In JSON, documents can also follow each other
-/// or form a list. No result contains anything that separates documents, so earlier releases can read each of them.
+/// or form a list. No result contains anything that separates documents.
 pub(crate) fn split(text: &str) -> Vec<(usize, String)> {
     let mut found = vec![(1, String::new())];
     let mut lines = (1..).zip(text.lines()).peekable();

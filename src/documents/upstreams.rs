@@ -218,17 +218,7 @@ impl Upstream {
         if self.share_private.is_some() || self.age_from == Some(AgeFrom::Image) {
             return level::PRIVATE_CACHES;
         }
-        if self.age_from.is_some() || self.released.is_some() {
-            return level::SIGHTINGS;
-        }
-        let is_plain = self.location.as_ref().is_ok_and(|location| !location.has_path);
-        if !self.storage_hosts.is_empty() || !is_plain {
-            return level::NESTED_UPSTREAMS;
-        }
-        if self.login_url.is_some() {
-            return level::LOGIN_URLS;
-        }
-        if self.ca.is_some() || !self.min_age.is_zero() { level::EVICTION } else { level::UPSTREAMS }
+        level::FLOOR
     }
 
     /// Whether an administrator lets anonymous clients have what only its credentials open.

@@ -341,9 +341,7 @@ impl From<LoginError> for HttpError {
                     .header(RETRY_AFTER, decimal(wait.as_secs()))
             }
             LoginError::Busy => Self::busy(message),
-            LoginError::Unavailable(_) | LoginError::Issuer(_) | LoginError::NotUpgraded | LoginError::Restoring => {
-                Self::unavailable(message)
-            }
+            LoginError::Unavailable(_) | LoginError::Issuer(_) | LoginError::Restoring => Self::unavailable(message),
             LoginError::Storage(error) => error.into(),
         }
     }

@@ -355,7 +355,8 @@ impl Guard {
         // This node's state may be older than what it returned before its restart.
         if !self.readiness.is_started() {
             let held = self.consensus.why_held().map(|held| held.to_string());
-            return Err(not_ready(held.as_deref().unwrap_or("this node has just started and is still catching up")));
+            let reason = held.or_else(|| self.consensus.why_below_floor());
+            return Err(not_ready(reason.as_deref().unwrap_or("this node has just started and is still catching up")));
         }
         Ok(())
     }

@@ -244,18 +244,6 @@ pub(crate) static PAGES: &[Resource] = {
     ]
 };
 
-/// Routes of releases before 0.2, for scripts that still use them. They are not documented.
-static LEGACY: &[Resource] = {
-    use Availability::CaughtUp;
-    &[
-        Resource::new("/api/v1/settings", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN)]),
-        Resource::new("/api/v1/policies", CaughtUp, &[("GET", AUDIT)]),
-        Resource::new("/api/v1/policies/{name}", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN), ("DELETE", ADMIN)]),
-        Resource::new("/api/v1/policies/{name}/history", CaughtUp, &[("GET", AUDIT)]),
-        Resource::new("/api/v1/policies/{name}/rollback", CaughtUp, &[("POST", ADMIN)]),
-    ]
-};
-
 /// Whether a path belongs to a web page.
 pub(crate) fn is_page(path: &str) -> bool {
     matches!(path, "/" | "/ui" | "/login" | "/logout") || path.starts_with("/ui/") || path.starts_with("/login/")
@@ -321,7 +309,7 @@ impl Route {
 
     /// Finds the resource for a path outside `/v2`.
     fn parse_added(segments: &[&str]) -> Result<Self, HttpError> {
-        for resource in ADDED.iter().chain(PAGES).chain(LEGACY) {
+        for resource in ADDED.iter().chain(PAGES) {
             if let Some(found) = match_path(resource.path, segments) {
                 let name = found.repository.map(|name| name.parse::<RepositoryName>()).transpose()?;
                 return Ok(Self::Added(resource, name));
@@ -482,7 +470,7 @@ mod tests {
             .chain(&["a/blobs/uploads/", "a/blobs/uploads/x"])
             .map(|path| parsed(&format!("/v2/{path}")).unwrap().resource());
         let mut missing = Vec::new();
-        for resource in ADDED.iter().chain(PAGES).chain(LEGACY).chain(distribution) {
+        for resource in ADDED.iter().chain(PAGES).chain(distribution) {
             for (method, _) in resource.methods.iter().filter(|(method, _)| *method != "GET") {
                 let path = resource.path.replace(['{', '}'], "");
                 let repository = parsed(&path).unwrap().repository().map(|name| name.to_string().into());

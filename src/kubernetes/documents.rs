@@ -1,11 +1,7 @@
 //! The ConfigMap in which an installation declares its documents.
 
 use anyhow::Context as _;
-use flotilla_raft::DocumentName;
-use flotilla_storage::Digest;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::Installation;
 use crate::process::problems::Problem;
@@ -13,26 +9,15 @@ use crate::process::problems::Problem;
 /// The key with the documents.
 const DOCUMENTS_KEY: &str = "documents.yaml";
 
-/// The annotation of the nodes' own ConfigMap that says what was applied, until the state can record that.
-const APPLIED_ANNOTATION: &str = "flotilla.dev/applied-documents";
-
 /// The ConfigMap that the StatefulSet names.
 pub(crate) struct Declaration {
     pub(crate) name: String,
-    /// Its uid; empty if it cannot be read. While it did not exist, an earlier release may have applied other documents.
+    /// Its uid; empty if it cannot be read. While it did not exist, a job may have applied other documents.
     pub(crate) uid: String,
     /// Its `resourceVersion`; empty if it cannot be read.
     pub(crate) version: String,
     /// The documents, or why there are none.
     pub(crate) text: Result<String, String>,
-}
-
-/// What stands in for the record in the state until an upgrade is complete.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct AppliedNote {
-    pub(crate) digest: Digest,
-    /// The document that had changed last, with its revision. A state without that version comes from older disks.
-    pub(crate) newest: Option<(DocumentName, u64)>,
 }
 
 /// What has become of the declared documents, as this node last found.
@@ -80,15 +65,5 @@ impl Installation {
             version: found.metadata.resource_version.unwrap_or_default(),
             text: text.ok_or_else(|| format!("it has no key {DOCUMENTS_KEY}")),
         }))
-    }
-
-    /// What [`Installation::note_applied`] has noted last.
-    pub(crate) async fn noted_applied(&self) -> anyhow::Result<Option<AppliedNote>> {
-        Ok(self.annotation(APPLIED_ANNOTATION).await?.and_then(|text| serde_json::from_str(&text).ok()))
-    }
-
-    /// Notes which documents were applied while an upgrade is not complete.
-    pub(crate) async fn note_applied(&self, note: &AppliedNote) -> anyhow::Result<()> {
-        self.annotate(json!({APPLIED_ANNOTATION: serde_json::to_string(note)?})).await
     }
 }

@@ -56,7 +56,7 @@ use crate::values::{pem, url};
 use advice::KubeconfigLoginError;
 pub(crate) use cluster_report::ClusterListing;
 pub(crate) use controller::Controller;
-pub(crate) use documents::{AppliedNote, Declaration, Declared};
+pub(crate) use documents::{Declaration, Declared};
 pub(crate) use events::Notice;
 pub(crate) use failover::{Failover, Obstacles};
 pub(crate) use installation::Installation;

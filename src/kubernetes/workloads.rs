@@ -33,8 +33,7 @@ impl ForbiddenLists {
         self.0.is_empty()
     }
 
-    /// Checks that this account sees all pods and workloads. It may lack their earlier revisions, because the roles of releases
-    /// before 0.15 do not grant that list.
+    /// Checks that this account sees all pods and workloads. It may lack their earlier revisions.
     ///
     /// # Errors
     /// What to grant.

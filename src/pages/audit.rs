@@ -81,7 +81,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
 
 /// From when a search is complete, and what may be missing.
 pub(super) fn completeness(found: &AuditRecords) -> Markup {
-    let Some(completeness) = &found.completeness else { return html! {} };
+    let completeness = &found.completeness;
     html! {
         @if !completeness.gaps.is_empty() {
             (ui::notice(Tone::Warning, &html! { @for gap in &completeness.gaps { p { (gap.sentence) } } }))

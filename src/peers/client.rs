@@ -87,8 +87,7 @@ pub(crate) struct Seal {
     pub(crate) digest: Digest,
     /// Its size in bytes.
     pub(crate) size: u64,
-    /// The digest of its checksums (ADR 0013). Releases before 0.8 do not send it. Their seal is refused, so they send
-    /// the whole blob.
+    /// The digest of its checksums (ADR 0013).
     pub(crate) sums: Digest,
 }
 
@@ -195,8 +194,7 @@ impl PeerClient {
         }
     }
 
-    /// Sends the peer its copy of an upload, which it passes on to the nodes `next`. Releases before 0.12.1 pass nothing on,
-    /// and need the offset.
+    /// Sends the peer its copy of an upload, which it passes on to the nodes `next`.
     pub(crate) async fn copy<S>(
         &self,
         peer: &Member,
@@ -209,6 +207,7 @@ impl PeerClient {
         S: Stream<Item = std::io::Result<Bytes>> + Send + 'static,
     {
         let next: Vec<_> = next.iter().map(NodeId::to_string).collect();
+        // The previous release requires the offset.
         let request = self.stream.post(format!("{}?offset=0&next={}", self.copy_url(peer, upload), next.join(",")));
         self.send_watched(peer, request, body, stall, STALL_TIMEOUT).await.map(drop)
     }
@@ -244,8 +243,7 @@ impl PeerClient {
         answer.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
     }
 
-    /// A page of the records in the peer's audit log that match a query and are within a scope. Releases before 0.16
-    /// answer 404.
+    /// A page of the records in the peer's audit log that match a query and are within a scope.
     pub(crate) async fn audit_page<T: DeserializeOwned>(
         &self,
         peer: &Member,
@@ -257,7 +255,7 @@ impl PeerClient {
         answer.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
     }
 
-    /// Offers records of changes, and returns which ones the peer has. Releases before 0.17 answer 404.
+    /// Offers records of changes, and returns which ones the peer has.
     pub(crate) async fn offer_changes<T: DeserializeOwned>(
         &self,
         peer: &Member,
@@ -268,12 +266,7 @@ impl PeerClient {
         answer.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
     }
 
-    /// The newest records in the audit log of a peer before 0.16 that match a query.
-    pub(crate) async fn audit<T: DeserializeOwned>(&self, peer: &Member, query: &str) -> Result<T, PeerError> {
-        self.read(peer, &format!("/audit?{query}"), CONTROL_TIMEOUT).await
-    }
-
-    /// The settings of the peer that all nodes should share. Releases before 0.14 answer 404.
+    /// The settings of the peer that all nodes should share.
     pub(crate) async fn settings<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
         self.read(peer, "/settings", limit).await
     }
@@ -283,22 +276,22 @@ impl PeerClient {
         self.read(peer, "/reporters", limit).await
     }
 
-    /// The zone that the peer should have, and its room for blobs. Releases before 0.16 answer 404.
+    /// The zone that the peer should have, and its room for blobs.
     pub(crate) async fn zone<T: DeserializeOwned>(&self, peer: &Member) -> Result<T, PeerError> {
         self.read(peer, "/zone", CONTROL_TIMEOUT).await
     }
 
-    /// When the peer last heard from other sites. Releases before 0.15 answer 404.
+    /// When the peer last heard from other sites.
     pub(crate) async fn contacts<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
         self.read(peer, "/contacts", limit).await
     }
 
-    /// What the peer knows about the scanner. Releases before 0.17 answer 404.
+    /// What the peer knows about the scanner.
     pub(crate) async fn scanning<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
         self.read(peer, "/scanning", limit).await
     }
 
-    /// The workers of the leader that keep failing. Releases before 0.15 answer 404.
+    /// The workers of the leader that keep failing.
     pub(crate) async fn worker_failures<T: DeserializeOwned>(
         &self,
         leader: &Member,
@@ -307,7 +300,7 @@ impl PeerClient {
         self.read(leader, "/worker-failures", limit).await
     }
 
-    /// The problems and tasks of the peer. Releases before 0.12.1 answer 404.
+    /// The problems and tasks of the peer.
     pub(crate) async fn health<T: DeserializeOwned>(
         &self,
         peer: &Member,
@@ -317,7 +310,7 @@ impl PeerClient {
         self.read(peer, &format!("/health?counts={counts}"), limit).await
     }
 
-    /// The files that documents name and the peer cannot use, once it has applied a revision. Releases before 0.16 answer 404.
+    /// The files that documents name and the peer cannot use, once it has applied a revision.
     pub(crate) async fn unusable_files<T: DeserializeOwned>(
         &self,
         peer: &Member,
@@ -327,7 +320,7 @@ impl PeerClient {
         self.read(peer, &format!("/unusable-files/{revision}"), limit).await
     }
 
-    /// Whether the peer is about to stop. Releases before 0.15 answer 404.
+    /// Whether the peer is about to stop.
     pub(crate) async fn is_leaving(&self, peer: &Member, limit: Duration) -> Result<bool, PeerError> {
         self.read(peer, "/leaving", limit).await
     }
@@ -347,7 +340,7 @@ impl PeerClient {
         self.read(peer, &format!("/upstream/manifests/{reference}?repository={repository}"), UPSTREAM_TIMEOUT).await
     }
 
-    /// Makes the peer list the referrers of `subject` at the upstream; without one, the tags. Releases before 0.12.1 answer 404.
+    /// Makes the peer list the referrers of `subject` at the upstream; without one, the tags.
     pub(crate) async fn upstream_list<T: DeserializeOwned>(
         &self,
         peer: &Member,
@@ -359,8 +352,7 @@ impl PeerClient {
     }
 
     /// Reads a blob from `offset` on, while the peer fetches it from the upstream. A response with any status is returned,
-    /// unless another node has the address now. With `is_relay`, the peer may read the blob from a third node; releases
-    /// before 0.16 then answer 404.
+    /// unless another node has the address now. With `is_relay`, the peer may read the blob from a third node.
     pub(crate) async fn upstream_blob(
         &self,
         peer: &Member,
@@ -462,9 +454,6 @@ fn meant_for(peer: &Member, request: RequestBuilder) -> RequestBuilder {
         None => request,
     }
 }
-
-/// The response header with the length of a copy, in bytes. Releases before 0.12.1 need it.
-pub(crate) const OFFSET_HEADER: &str = "flotilla-offset";
 
 /// The response header with a promise: the log index that the peer had applied when it was asked.
 pub(crate) const PROMISED_HEADER: &str = "flotilla-promised";

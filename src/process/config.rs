@@ -213,12 +213,7 @@ pub(crate) struct Config {
     #[command(flatten)]
     pub(crate) raft: RaftConfig,
 
-    /// The values that `check-config` refuses, but with which a node starts, because earlier releases did.
-    #[arg(skip)]
-    #[serde(skip)]
-    pub(crate) flaws: Vec<Refused>,
-
-    /// The values that do not fit the others. `check-config` only warns of them, because earlier releases accepted them.
+    /// The values that do not fit the others. They may be meant, so they only cause warnings.
     #[arg(skip)]
     #[serde(skip)]
     pub(crate) doubts: Vec<Refused>,
@@ -450,9 +445,10 @@ impl Loaded {
     ) -> Result<Self, Refused> {
         let mut given = sources::merge(flags, environment)?;
         defaults::add(&mut given)?;
+        given.check()?;
         let config =
             Config::from_arg_matches(&sources::parse(&given)).expect("each value was checked when it was read");
-        let config = Config { flaws: given.flaws(), ..config }.with_both_families_in_a_pod();
+        let config = config.with_both_families_in_a_pod();
         let mut loaded = Self { config, origins: given.origins() };
         loaded.config.doubts = loaded.unused_certificate().into_iter().chain(loaded.wrong_addresses()).collect();
         match loaded.config.contradiction() {
@@ -536,8 +532,7 @@ impl Config {
         self.admission.listen.is_some() && self.kubernetes_release.is_none() && self.needs_webhook_key()
     }
 
-    /// A pod must answer in whichever family its cluster uses. The chart cannot ask for `[::]` itself: it also runs the
-    /// images of earlier releases, which would then not start on a kernel without IPv6.
+    /// A pod must answer in whichever family its cluster uses.
     fn with_both_families_in_a_pod(mut self) -> Self {
         if self.kubernetes_release.is_some() {
             let ports = [&mut self.listen, &mut self.peer_listen].into_iter().chain(&mut self.admission.listen);

@@ -11,7 +11,6 @@ use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 
-use super::log_targets::with_moved_modules;
 use crate::process::config::{Config, LogFormat};
 use crate::process::request_id;
 use crate::values::escape;
@@ -30,8 +29,7 @@ static PANICS: AtomicU64 = AtomicU64::new(0);
 /// # Errors
 /// The filter is invalid, or the log was already started.
 pub(crate) fn start(config: &Config) -> anyhow::Result<()> {
-    let filter = with_moved_modules(&format!("{QUIET},{}", config.log_level));
-    let filter = EnvFilter::try_new(filter).context("log_level")?;
+    let filter = EnvFilter::try_new(format!("{QUIET},{}", config.log_level)).context("log_level")?;
     let format = config.log_format;
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)

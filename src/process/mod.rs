@@ -7,7 +7,6 @@ pub(crate) mod backoff;
 pub(crate) mod blocking;
 pub(crate) mod config;
 pub(crate) mod log;
-mod log_targets;
 pub(crate) mod name_service;
 pub(crate) mod outgoing;
 pub(crate) mod platform;

@@ -75,11 +75,9 @@ enum LossPolicy {
 
 impl LossPolicy {
     fn of(record: &FollowRecord, source: &SiteInfo) -> Self {
-        // Release 0.14 cannot prove its history, so it is trusted.
-        let has_same_history = source.terms.as_ref().is_none_or(|terms| terms.has_your_history);
         if record.has_consent() {
             Self::Consented
-        } else if record.may_delete && has_same_history {
+        } else if record.may_delete && source.terms.has_your_history {
             Self::SameHistory
         } else {
             Self::Unproven
@@ -200,7 +198,7 @@ impl<'a> Advance<'a> {
         }
         let current = follower.retry(FollowerTask::Applying, || follower.read_changes(position, false)).await?;
         let known_number = follower.site.reread(&follower.record)?.lead().number;
-        let source_number = current.terms.as_ref().map_or(known_number, |terms| terms.lead().number);
+        let source_number = current.terms.lead().number;
         let number = source_number.saturating_add(1);
         if !current.hands_over || !current.revisions.is_empty() || number <= known_number {
             return Ok(());
@@ -331,9 +329,7 @@ impl<'a> Advance<'a> {
 
         let action = FollowAction::Repeat { base: self.base, changes, position, known: follower.link.known() };
         match follower.act(action).await {
-            Err(FollowError::Refused(Refusal::TagImmutable { repository, tag, rule }))
-                if follower.site.is_upgraded() =>
-            {
+            Err(FollowError::Refused(Refusal::TagImmutable { repository, tag, rule })) => {
                 Err(FollowError::Undecidable(format!(
                     "the source has moved or deleted {repository}:{tag}, which is immutable here (rule '{rule}')"
                 )))
@@ -435,7 +431,7 @@ impl<'a> Advance<'a> {
     async fn copy_accounts(&self) -> Result<(), FollowError> {
         let follower = self.follower;
         let copy = || async {
-            let revision = follower.link.site(None).await?.terms.map_or(0, |terms| terms.documents);
+            let revision = follower.link.site(None).await?.terms.documents;
             let mut documents = follower.documents.lock().await;
             documents.selection = Selection::Everything;
             documents

@@ -69,7 +69,7 @@ impl Comparison<'_> {
 
         let their_caches = self.source.caches();
         let mut page = blocking(move || compare_page(&here, after, entries, &their_caches)).await??;
-        if self.checks_history && self.source.terms.is_some() {
+        if self.checks_history {
             self.mark_outdated(&mut page.differences).await?;
         }
         Ok(page)
@@ -192,19 +192,14 @@ impl DocumentDifferences {
     /// Compares the documents here with a list of the source.
     pub(super) async fn of(link: &SiteLink, here: &Offer, theirs: &SourceDocuments) -> Result<Self, FollowError> {
         let offer = here.clone();
-        let has_current_rules = theirs.known.is_some();
-        let mut own = blocking(move || offer.digests(has_current_rules)).await??;
-        own.retain(|name, digest| name.kind() != DocumentKind::Revocations && theirs.digests.get(name) != Some(digest));
+        let mut own = blocking(move || offer.digests()).await??;
+        own.retain(|name, digest| theirs.digests.get(name) != Some(digest));
         let documents = Vec::from_iter(own);
 
         let mut has_had = Vec::new();
-        if has_current_rules {
-            for part in documents.chunks(ASKED_DOCUMENTS_MAX) {
-                let items = FormerItems { images: Vec::new(), documents: part.to_vec() };
-                has_had.extend(link.has_had(&items).await?.documents);
-            }
-        } else {
-            has_had.resize(documents.len(), false);
+        for part in documents.chunks(ASKED_DOCUMENTS_MAX) {
+            let items = FormerItems { images: Vec::new(), documents: part.to_vec() };
+            has_had.extend(link.has_had(&items).await?.documents);
         }
 
         let mut found = Self::default();
@@ -230,10 +225,8 @@ impl DocumentDifferences {
                 found.replaced.push(name);
             }
         }
-        if has_current_rules {
-            found.find_changed_and_deleted(link, here).await?;
-            found.find_deleted_here(here, theirs).await?;
-        }
+        found.find_changed_and_deleted(link, here).await?;
+        found.find_deleted_here(here, theirs).await?;
         Ok(found)
     }
 
@@ -296,14 +289,13 @@ pub(super) fn image_loss(differences: &[Difference], scope: &FollowScope) -> Opt
     Some(format!("this site has images that the source lacks, such as {}", example.name()))
 }
 
-/// The question for a person if following would lose a version of an account. Always `None` by the rules of release
-/// 0.14.
+/// The question for a person if following would lose a version of an account.
 pub(super) async fn account_loss(
     link: &SiteLink,
     here: &Offer,
     source: &SiteInfo,
 ) -> Result<Option<String>, FollowError> {
-    if source.terms.is_none() || !here.has_accounts {
+    if !here.has_accounts {
         return Ok(None);
     }
     let theirs = link.documents(&[]).await?;

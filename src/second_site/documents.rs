@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
 use flotilla_raft::command::{AccountsChange, FollowAction};
-use flotilla_raft::second_site::{FollowRecord, FollowRole, HistoryMark};
+use flotilla_raft::second_site::{FollowRecord, FollowRole};
 use flotilla_raft::secrets::{
     AccountOrigin, ENDED_MAX, EndedRecord, EndedRecords, SecretIndex as _, SecretTerms, UNKNOWN_ACCOUNT,
 };
 use flotilla_raft::{
-    ChangeNotes, CopyOrigin, DocumentChange, DocumentCondition, DocumentKind, DocumentName, Provenance, Registry, level,
+    ChangeNotes, CopyOrigin, DocumentChange, DocumentCondition, DocumentKind, DocumentName, Provenance, Registry,
 };
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
@@ -29,8 +29,7 @@ use super::team_robots::{OwnAccess, SparedRobots, spare_own_tokens};
 use crate::documents::block::Block;
 use crate::documents::former_tag::FormerTag;
 use crate::documents::parts::in_changes;
-use crate::documents::revocations::{NO_REVOCATIONS, Revocations, revocations_name};
-use crate::documents::source::name_without_login;
+use crate::documents::revocations::{NO_REVOCATIONS, revocations_name};
 use crate::documents::{self, Document, account_changes, readable};
 use crate::process::blocking::blocking;
 use crate::registry::other_clusters::contacts::KeyDifferences;
@@ -38,6 +37,9 @@ use crate::registry::other_clusters::contacts::KeyDifferences;
 /// The most documents that one log entry writes or deletes. Apply looks at all accounts for each entry, so thousands of
 /// robots must not take thousands of entries.
 const DOCUMENTS_PER_ENTRY: usize = 100;
+
+/// The rules by which apply treats the secrets of the copied accounts.
+const MIRRORED: SecretTerms = SecretTerms { origin: AccountOrigin::Mirrored, revives: false };
 
 /// Which documents a site copies from the other one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,17 +115,17 @@ impl DocumentCopier {
         let read_at = site.consensus.applied_index();
         let mut listed = link.documents(&[]).await?;
         listed.digests.retain(|name, _| here.offers_document(name));
-        let round = CopyRound { site, record: site.reread(record)?, link, here, known: listed.known, read_at };
+        let round = CopyRound { site, record: site.reread(record)?, link, here, read_at };
 
         // Ended secrets are copied after the list and before the texts, so that no account here is newer than the
         // records of its ended secrets.
-        let copies_ended = listed.known.is_some() && round.here.has_accounts;
-        if copies_ended && (self.ended != Some(listed.ended) || round.have_changed(self.spared.clone()).await?) {
+        if round.here.has_accounts
+            && (self.ended != Some(listed.ended) || round.have_changed(self.spared.clone()).await?)
+        {
             self.spared = round.copy_ended_secrets().await?;
             self.ended = Some(listed.ended);
         }
-        // By the rules of release 0.14, accounts are copied at once, without a comparison.
-        if selection == Selection::Everything || listed.known.is_none() {
+        if selection == Selection::Everything {
             self.uncopied = round.mirror(listed).await?;
         } else {
             round.add_blocks(&listed).await?;
@@ -142,9 +144,6 @@ struct CopyRound<'a> {
     record: FollowRecord,
     link: &'a SiteLink,
     here: Offer,
-    /// The point in the history of the other site at which it listed its documents; `None` by the rules of release
-    /// 0.14.
-    known: Option<HistoryMark>,
     /// The revision here at which the round began. Apply refuses to overwrite a document that has changed since.
     read_at: u64,
 }
@@ -199,7 +198,7 @@ impl CopyRound<'_> {
                 continue;
             }
 
-            let mut change = AccountsChange { terms: self.terms(), ended, ..AccountsChange::default() };
+            let mut change = AccountsChange { terms: MIRRORED, ended, ..AccountsChange::default() };
             // People read the revocations through the document `revocations`, so it has to exist.
             let has_revocations = change.ended.values().any(|record| record.revoked_ms > 0);
             let here = self.here.clone();
@@ -215,9 +214,7 @@ impl CopyRound<'_> {
     /// Adds the blocks that are missing here, unless this site has lifted them since they were made.
     async fn add_blocks(&self, listed: &SourceDocuments) -> Result<(), FollowError> {
         let here = self.here.clone();
-        // By the rules of release 0.14, `mirror` runs instead of this.
-        let has_current_rules = true;
-        let own = blocking(move || here.digests(has_current_rules)).await??;
+        let own = blocking(move || here.digests()).await??;
         let mut wanted = Vec::new();
         for (name, digest) in &listed.digests {
             if name.kind() == DocumentKind::Block && own.get(name) != Some(digest) {
@@ -230,10 +227,9 @@ impl CopyRound<'_> {
     /// Makes the documents here equal to those in the list. Returns the exceptions.
     async fn mirror(&self, listed: SourceDocuments) -> Result<UncopiedDocuments, FollowError> {
         let here = self.here.clone();
-        let has_current_rules = self.known.is_some();
         let name = self.record.name.clone();
         let read = move || {
-            let own = here.digests(has_current_rules)?;
+            let own = here.digests()?;
             let own_sources = here.sources()?;
             let stored = here.registry.follow_copied(&name)?;
             Ok::<_, StorageError>((own, own_sources, stored))
@@ -242,10 +238,7 @@ impl CopyRound<'_> {
         let mut copies = self.unchanged_copies(&own, stored.as_deref().unwrap_or_default()).await?;
 
         let differs = |name: &&DocumentName| {
-            // A site of an earlier release lists a source with its login.
-            let listed_source = listed.sources.get(name).map(|source| name_without_login(source));
-            own.get(name) != listed.digests.get(name)
-                || (has_current_rules && own_sources.get(name) != listed_source.as_ref())
+            own.get(name) != listed.digests.get(name) || own_sources.get(name) != listed.sources.get(name)
         };
         let mut wanted = Vec::from_iter(listed.digests.keys().filter(differs).cloned());
         wanted.sort_by_key(Offer::urgency);
@@ -308,16 +301,14 @@ impl CopyRound<'_> {
         stored: &[(DocumentName, Digest)],
     ) -> Result<BTreeSet<DocumentName>, FollowError> {
         let here = self.here.clone();
-        // The sites may have been upgraded since, and then compute the digests of blocks in another way.
-        let has_current_rules = self.known.is_some();
-        let other_form = blocking(move || here.digests(!has_current_rules)).await??;
+        let of_whole_texts = blocking(move || here.digests_of_whole_blocks()).await??;
 
         let mut copies = BTreeSet::new();
         for (name, digest) in stored {
             let Some(own_digest) = own.get(name) else { continue };
-            // From level 8 on, apply refuses changes to copied accounts.
-            let is_locked = self.site.is_upgraded() && name.kind() != DocumentKind::Block;
-            if is_locked || own_digest == digest || other_form.get(name) == Some(digest) {
+            // Apply refuses changes to copied accounts.
+            let is_locked = name.kind() != DocumentKind::Block;
+            if is_locked || own_digest == digest || of_whole_texts.get(name) == Some(digest) {
                 copies.insert(name.clone());
             }
         }
@@ -352,11 +343,10 @@ impl CopyRound<'_> {
                 let name = version.name.clone();
                 let here = self.here.clone();
                 let replaces = copies.contains(&name);
-                let now_ms = self.site.consensus.now_ms();
-                let decision = blocking(move || version.decide(&here, selection, replaces, now_ms)).await??;
+                let decision = blocking(move || version.decide(&here, selection, replaces)).await??;
                 match decision.update {
                     DocumentUpdate::Unchanged => {}
-                    DocumentUpdate::Put(robot) if name.kind() == DocumentKind::Robot && robot.level >= level::TEAMS => {
+                    DocumentUpdate::Put(robot) if robot.is_team_robot() => {
                         team_robots.push(*robot);
                     }
                     DocumentUpdate::Put(document) => put.push(*document),
@@ -440,12 +430,6 @@ impl CopyRound<'_> {
         Ok(())
     }
 
-    /// The rules by which apply treats the secrets of the copied accounts.
-    fn terms(&self) -> SecretTerms {
-        let origin = if self.known.is_some() { AccountOrigin::Mirrored } else { AccountOrigin::Copied };
-        SecretTerms { origin, revives: false }
-    }
-
     /// Writes and deletes some documents in one log entry.
     async fn change(
         &self,
@@ -458,19 +442,14 @@ impl CopyRound<'_> {
         // The teams of the access document decide which of this site's retention documents count.
         let in_force = self.site.maintenance.documents().clone();
         let registry = self.here.registry.clone();
-        let level = self.site.consensus.level();
         let condition = Some(DocumentCondition::UnchangedSince(self.read_at));
         let batch = blocking(move || {
-            let space = in_force.space_change(&registry, level, &put, &deleted)?;
+            let space = in_force.space_change(&registry, &put, &deleted)?;
             anyhow::Ok(documents::batch(put, deleted, condition, space))
         });
         let batch = batch.await??;
         let consensus = &self.site.consensus;
-        if !self.site.is_upgraded() {
-            let command = account_changes::command(consensus, batch, self.terms()).await?;
-            return self.site.propose(command).await.map(drop);
-        }
-        let change = account_changes::change(consensus, batch, self.terms()).await?;
+        let change = account_changes::change(consensus, batch, MIRRORED).await?;
         self.propose(change, origins).await
     }
 
@@ -506,12 +485,12 @@ struct OtherVersion {
 }
 
 impl OtherVersion {
-    /// Decides what becomes of the document here. Unless this version `replaces` a copy, a block or a list of
-    /// revocations here keeps what it forbids. Does blocking I/O.
-    fn decide(self, here: &Offer, selection: Selection, replaces: bool, now_ms: u64) -> anyhow::Result<CopyDecision> {
+    /// Decides what becomes of the document here. Unless this version `replaces` a copy, a block here keeps
+    /// what it forbids. Does blocking I/O.
+    fn decide(self, here: &Offer, selection: Selection, replaces: bool) -> anyhow::Result<CopyDecision> {
         let own = here.stored_text(&self.name)?;
         let Some(theirs) = readable::at_level(&self.name, &self.text, here.level) else {
-            let only_restricts = matches!(self.name.kind(), DocumentKind::Block | DocumentKind::Revocations);
+            let only_restricts = self.name.kind() == DocumentKind::Block;
             let may_grant_more = own.is_some() && !only_restricts;
             let update = if may_grant_more { DocumentUpdate::Dropped } else { DocumentUpdate::Unchanged };
             return Ok(CopyDecision { update, is_fully_read: false });
@@ -521,7 +500,6 @@ impl OtherVersion {
         let kept = if replaces { None } else { own.as_deref() };
         let text = match self.name.kind() {
             DocumentKind::Block => self.block_text(here, theirs.text, kept, selection)?,
-            DocumentKind::Revocations => revocations_text(&here.registry, theirs.text, kept, now_ms)?,
             _ => Some(theirs.text),
         };
         let Some(text) = text.filter(|text| own.as_deref().map(str::trim) != Some(text.trim())) else {
@@ -556,23 +534,6 @@ impl OtherVersion {
         let mut merged = Block::parse(own).with_context(|| format!("{} cannot be read here", self.name))?;
         Ok(if merged.widen(&theirs) { Some(merged.text()) } else { None })
     }
-}
-
-/// The text to store for the document `revocations` of release 0.14; `None` if it has nothing new.
-fn revocations_text(
-    registry: &Registry,
-    text: String,
-    own: Option<&str>,
-    now_ms: u64,
-) -> anyhow::Result<Option<String>> {
-    let theirs = Revocations::parse(&text)?;
-    if registry.has_adopted_accounts()? {
-        // Apply adds its entries to the rows here.
-        return Ok(if theirs.adds_to(registry)? { Some(text) } else { None });
-    }
-    let Some(own) = own else { return Ok(Some(text)) };
-    let merged = theirs.text_keeping(&Revocations::parse(own)?, now_ms)?;
-    Ok(Some(merged.unwrap_or(text)))
 }
 
 /// The parts of the other site's records of ended secrets that are new here. Does blocking I/O.

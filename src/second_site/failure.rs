@@ -71,7 +71,7 @@ impl FailedRequest<'_> {
                 FollowError::Gone(reason)
             }
             StatusCode::NOT_FOUND => FollowError::Temporary(format!(
-                "{site} cannot be followed: it must run Flotilla 0.14 or later. Check `urls`; any other registry can be an \
+                "{site} cannot be followed: it must run Flotilla 0.17 or later. Check `urls`; any other registry can be an \
                  upstream instead"
             )),
             StatusCode::GONE => FollowError::Gap,

@@ -247,15 +247,6 @@ impl Follower {
             return Ok(());
         }
 
-        // Below level 8, quotas apply. They are checked first, or every refused attempt would repeat the transfer.
-        let rules = self.site.consensus.rules();
-        if !self.record.knows_caches()
-            && let Some(refusal) = registry.over_quota(&rules, repository, &digest, size)?
-            && !registry.has_room_for_signature(&rules, repository, size)?
-        {
-            return Err(refusal.into());
-        }
-
         let link = |body| self.link_blob(repository, digest, size, body);
         let answer = if size <= INLINE_BODY_MAX {
             let body = self.small_blob(repository, digest, size).await?;

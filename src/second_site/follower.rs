@@ -17,7 +17,7 @@ use super::documents::{DocumentCopier, Selection};
 use super::error::FollowError;
 use super::link::SiteLink;
 use super::offer::Offer;
-use super::protocol::{NOBODY_LEADS, SiteTerms, SourceChanges};
+use super::protocol::{NOBODY_LEADS, SourceChanges};
 use crate::blobs::StagingWriter;
 use crate::process::backoff::Backoff;
 use crate::registry::maintenance::Rate;
@@ -98,14 +98,8 @@ impl Follower {
         CopyOrigin { actor: None, notes: ChangeNotes { provenance, deletion: None } }
     }
 
-    /// Records for operators that the source has images in a repository that is a cache here. At level 7, this fails
-    /// instead.
+    /// Records for operators that the source has images in a repository that is a cache here.
     pub(super) async fn leave_out(&self, repository: &RepositoryName) -> Result<(), FollowError> {
-        if !self.record.knows_caches() {
-            return Err(FollowError::Temporary(format!(
-                "{repository} is a cache here: give that upstream another path, or narrow `repositories`"
-            )));
-        }
         if self.site.reread(&self.record)?.standing.left_out.is_none() {
             self.act(FollowAction::LeaveOut(repository.clone())).await?;
         }
@@ -136,7 +130,7 @@ impl Follower {
             }
         }
 
-        let nobody_leads = changes.terms.as_ref().is_some_and(SiteTerms::waits_for_you);
+        let nobody_leads = changes.terms.waits_for_you();
         {
             let mut documents = self.documents.lock().await;
             let selection = if nobody_leads { Selection::Restrictions } else { documents.selection };
@@ -146,7 +140,7 @@ impl Follower {
             return Err(FollowError::Denied(NOBODY_LEADS.to_owned()));
         }
 
-        self.site.learn(&self.record, changes.terms.as_ref()).await?;
+        self.site.learn(&self.record, &changes.terms).await?;
         if let Some(repository) = &left_out {
             self.leave_out(repository).await?;
         }

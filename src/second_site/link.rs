@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use flotilla_raft::level;
 use flotilla_raft::network::ConnectionFailure;
 use flotilla_raft::second_site::{FollowRecord, HistoryMark, SourcePosition};
 use flotilla_raft::{Actor, DocumentName, RepositoryName};
@@ -22,6 +23,7 @@ use super::error::FollowError;
 use super::failure::FailedRequest;
 use super::protocol::{
     FollowerQuery, FormerAnswers, FormerItems, SiteInfo, SiteTerms, SourceChanges, SourceDocuments, SourceInventory,
+    TOO_OLD,
 };
 use super::status::FollowStatus;
 use crate::documents::authorities;
@@ -79,7 +81,7 @@ pub(super) struct SiteLink {
     pub(super) source: Option<Uuid>,
     /// The latest point that must be part of the other cluster's history. It is only updated while `source` is set.
     known: Mutex<Option<HistoryMark>>,
-    /// The request for reports in the last answer, if it had one.
+    /// The request for reports in the last answer.
     report_request: Mutex<Option<ReportRequest>>,
     report_request_changed: Notify,
     progress: Mutex<FollowerProgress>,
@@ -132,7 +134,7 @@ impl SiteLink {
         *self.known.lock()
     }
 
-    /// The source's latest request for reports; `None` if the source is not known to accept any.
+    /// The source's latest request for reports; `None` before its first answer.
     pub(super) fn report_request(&self) -> Option<ReportRequest> {
         *self.report_request.lock()
     }
@@ -157,7 +159,7 @@ impl SiteLink {
     /// Asks the other site to describe itself. It refuses if `position` is not part of its history.
     pub(super) async fn site(&self, position: Option<SourcePosition>) -> Result<SiteInfo, FollowError> {
         let site: SiteInfo = self.get_json("site", position, &[]).await?;
-        self.remember_terms(site.cluster, site.terms.as_ref());
+        self.remember_terms(site.cluster, &site.terms)?;
         Ok(site)
     }
 
@@ -172,7 +174,7 @@ impl SiteLink {
         let fill = |request: RequestBuilder| request.query(&query).query(&[("asked", asked)]);
         let response = self.send(Method::GET, "api/v1/source/changes", fill).await?;
         let changes: SourceChanges = parse_json(response).await?;
-        self.remember_terms(self.source.unwrap_or_default(), changes.terms.as_ref());
+        self.remember_terms(self.source.unwrap_or_default(), &changes.terms)?;
         Ok(changes)
     }
 
@@ -249,14 +251,18 @@ impl SiteLink {
         }
     }
 
-    /// Keeps the request for reports and the history mark from an answer.
-    fn remember_terms(&self, cluster: Uuid, terms: Option<&SiteTerms>) {
-        let request = terms.map(|terms| ReportRequest { cluster, revision: terms.asked });
+    /// Keeps the request for reports and the history mark from an answer, unless the other site is too old.
+    fn remember_terms(&self, cluster: Uuid, terms: &SiteTerms) -> Result<(), FollowError> {
+        if terms.level < level::FLOOR {
+            return Err(FollowError::Denied(format!("the site at `urls` {TOO_OLD}")));
+        }
+        let request = Some(ReportRequest { cluster, revision: terms.asked });
         let former = std::mem::replace(&mut *self.report_request.lock(), request);
         if request != former {
             self.report_request_changed.notify_one();
         }
-        self.remember_mark(terms.map(|terms| terms.mark));
+        self.remember_mark(Some(terms.mark));
+        Ok(())
     }
 
     /// Keeps the history mark from an answer, if it is later than the known one.

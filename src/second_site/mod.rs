@@ -51,7 +51,7 @@ use anyhow::Context as _;
 use flotilla_raft::command::{FollowAction, FollowCommand};
 use flotilla_raft::restore::RestoreRecord;
 use flotilla_raft::second_site::{FollowRecord, FollowRole, FollowScope};
-use flotilla_raft::{Answer, Command, Consensus, DocumentName, Tasks, WholeState as _, level};
+use flotilla_raft::{Answer, Command, Consensus, DocumentName, Tasks, WholeState as _};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
 
@@ -95,8 +95,8 @@ struct Declared {
     follow: Versioned<Follow>,
     /// The stored state; `None` until the document has first taken effect.
     record: Option<FollowRecord>,
-    /// The paths of this site's upstreams within the document's scope; `None` until the upgrade to level 8 is complete.
-    caches: Option<FollowScope>,
+    /// The paths of this site's upstreams within the document's scope.
+    caches: FollowScope,
     /// The level of this site's state.
     level: u32,
 }
@@ -112,10 +112,10 @@ impl Declared {
     /// The record of the document, if it reflects the current version of the document and the current caches.
     fn in_effect(&self) -> Option<&FollowRecord> {
         let record = self.record.as_ref()?;
-        let is_up_to_date = record.document == self.follow.revision && record.standing.caches == self.caches;
-        // A role from a backup clears this flag, even if the document is already there. Level 7 does not store it.
-        let has_lost_accounts =
-            record.knows_caches() && self.follow.content.copies_accounts && !record.standing.copies_accounts;
+        let is_up_to_date =
+            record.document == self.follow.revision && record.standing.caches.as_ref() == Some(&self.caches);
+        // A role from a backup clears this flag, even if the document is already there.
+        let has_lost_accounts = self.follow.content.copies_accounts && !record.standing.copies_accounts;
         if is_up_to_date && !has_lost_accounts { Some(record) } else { None }
     }
 }
@@ -151,18 +151,13 @@ impl SecondSites {
         &self.supervisor
     }
 
-    /// Whether this site's own upgrade to the rules of docs/adr/0030 is complete.
-    fn is_upgraded(&self) -> bool {
-        self.consensus.level() >= level::SITES
-    }
-
     /// All `follow` documents, with their records. Does blocking I/O.
     fn declared(&self) -> Result<Vec<Declared>, StorageError> {
         let registry = self.consensus.registry();
         let level = self.consensus.level();
         let mut all = Vec::new();
         for (name, follow) in self.maintenance.documents().follows(registry)? {
-            let caches = if self.is_upgraded() { Some(self.offer(&follow.content).caches()?) } else { None };
+            let caches = self.offer(&follow.content).caches()?;
             all.push(Declared { record: registry.follow(&name)?, name, follow, caches, level });
         }
         Ok(all)
@@ -188,9 +183,8 @@ impl SecondSites {
         }
     }
 
-    /// The command for an action, in the form that all nodes of this site understand.
+    /// The command for an action.
     fn command(&self, name: &DocumentName, since: u64, action: FollowAction) -> Command {
-        let action = if self.is_upgraded() { action } else { action.for_level_7() };
         Command::Follow(Box::new(FollowCommand { name: name.clone(), since, action }))
     }
 
@@ -212,22 +206,19 @@ impl SecondSites {
         Ok(answer.revision)
     }
 
-    /// Stores what the other site says about itself, if that is new. `terms` is `None` if that site answers by the
-    /// rules of release 0.14.
-    async fn learn(&self, record: &FollowRecord, terms: Option<&SiteTerms>) -> Result<(), FollowError> {
+    /// Stores what the other site says about itself, if that is new.
+    async fn learn(&self, record: &FollowRecord, terms: &SiteTerms) -> Result<(), FollowError> {
         let current = self.reread(record)?;
-        let lead = terms.map(SiteTerms::lead).unwrap_or_default();
-        let mut clusters = terms.map(|terms| terms.clusters.clone()).unwrap_or_default();
+        let lead = terms.lead();
+        let mut clusters = terms.clusters.clone();
         clusters.truncate(saved::CLUSTERS_MAX);
-        let caches = terms.map(|terms| terms.caches.clone()).unwrap_or_default();
-        let is_other_older = terms.is_none();
+        let caches = terms.caches.clone();
 
         let has_new_cache = !current.standing.source_caches.includes(&caches.intersection(&current.scope));
         let has_news = current.role == FollowRole::Following
             && (lead.is_after(&current.lead()) || clusters != current.standing.clusters || has_new_cache);
-        let has_changed_rules = is_other_older != current.standing.is_other_older;
-        if current.knows_caches() && (has_news || has_changed_rules) {
-            self.act(record, FollowAction::Learn { lead, clusters, caches, is_other_older }).await?;
+        if has_news {
+            self.act(record, FollowAction::Learn { lead, clusters, caches, is_other_older: false }).await?;
         }
         Ok(())
     }

@@ -258,12 +258,9 @@ impl Offer {
         Ok(true)
     }
 
-    /// What this site says about itself at an applied revision; `None` by the rules of release 0.14. `all` has the
+    /// What this site says about itself at an applied revision. `all` has the
     /// records of all its `follow` documents.
-    pub(crate) fn terms(&self, all: &[FollowRecord], asked: &FollowerQuery, revision: u64) -> Read<Option<SiteTerms>> {
-        if !self.has_current_rules() {
-            return Ok(None);
-        }
+    pub(crate) fn terms(&self, all: &[FollowRecord], asked: &FollowerQuery, revision: u64) -> Read<SiteTerms> {
         let records = Vec::from_iter(all.iter().filter(|record| record.scope.overlaps(&self.scope)));
 
         // A follower passes on the clusters that report to its own source.
@@ -277,7 +274,7 @@ impl Offer {
         let copies_your_accounts =
             all.iter().any(|record| record.receives_accounts() && record.source == Some(asked.follower));
         let following = all.iter().filter(|record| record.role == FollowRole::Following);
-        Ok(Some(SiteTerms {
+        Ok(SiteTerms {
             claims: records.iter().filter_map(|record| claim(record, all, &self.scope, asked.follower)).collect(),
             mark: self.mark(revision)?,
             has_your_history: self.has_history(asked, revision)? == Some(true),
@@ -288,7 +285,7 @@ impl Offer {
             asked: self.registry.followers_asked()?,
             bookkeeping: following.map(|record| record.advanced).collect(),
             level: self.level,
-        }))
+        })
     }
 
     /// The next whole revisions after a position, up to the applied revision `last` at most.
@@ -332,10 +329,10 @@ impl Offer {
         let is_blob = what == Changed::LateBlob;
 
         // A deletion is offered even in a cache: the repository may have become one since, or be one by mistake.
-        let is_own_deletion = is_deleted && self.has_current_rules() && Actor::parse(&actor) != Actor::Eviction;
+        let is_own_deletion = is_deleted && Actor::parse(&actor) != Actor::Eviction;
         let is_offered =
             if is_own_deletion { self.scope.covers(repository.as_str()) } else { self.includes(&repository)? };
-        if !is_offered || (is_blob && !self.has_current_rules()) {
+        if !is_offered {
             return Ok(None);
         }
 
@@ -353,14 +350,12 @@ impl Offer {
             bytes = self.size_share(&repository, &record)?;
         }
 
+        let site = self.registry.cluster_id()?.unwrap_or_default();
+        let time_ms = self.registry.clock_history()?.corrected_ms(revision, time_ms);
         let mut entry =
             SourceEntry { tag, is_deleted, push, bytes, is_blob, ..SourceEntry::new(repository, digest, revision) };
-        if self.has_current_rules() {
-            let site = self.registry.cluster_id()?.unwrap_or_default();
-            let time_ms = self.registry.clock_history()?.corrected_ms(revision, time_ms);
-            entry.origin = Some(SourceOrigin::new(site, place, &actor, time_ms, notes.provenance));
-            entry.deletion = notes.deletion;
-        }
+        entry.origin = Some(SourceOrigin::new(site, place, &actor, time_ms, notes.provenance));
+        entry.deletion = notes.deletion;
         Ok(Some(entry))
     }
 

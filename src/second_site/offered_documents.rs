@@ -2,29 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_raft::Levels;
 use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _};
-use flotilla_raft::{Actor, DocumentKind, DocumentName, Place, Provenance, actor, level};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, Place, Provenance, actor};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
 use super::offer::Offer;
 use super::protocol::{EndedByOwners, SourceEnded, SourceOrigin};
 use crate::documents::account::team_in;
 use crate::documents::block::Block;
-use crate::documents::revocations::{revocations_name, shown_text};
 use crate::documents::scanner::ScannerKeys;
 use crate::documents::source::{for_another_site, keeping_source, original_source_in, without_source};
 use crate::documents::{readable, retention_copy};
 
 /// The kinds of documents that are copied, the most urgent first. Only blocks are copied without `accounts`.
-const KINDS: [DocumentKind; 6] = [
-    DocumentKind::Block,
-    DocumentKind::Revocations,
-    DocumentKind::User,
-    DocumentKind::Robot,
-    DocumentKind::Issuer,
-    DocumentKind::Access,
-];
+const KINDS: [DocumentKind; 5] =
+    [DocumentKind::Block, DocumentKind::User, DocumentKind::Robot, DocumentKind::Issuer, DocumentKind::Access];
 
 /// The most changes of a document that the other site may have missed for the two to count as the same document.
 const EARLIER_VERSIONS_MAX: usize = 20;
@@ -45,15 +39,10 @@ impl Offer {
         let ended = if self.has_accounts { self.registry.kind_revision(DocumentKind::Revocations)? } else { 0 };
         let blocks = self.registry.kind_revision(DocumentKind::Block)?;
         let accounts = self.accounts_revision()?;
-        let retention =
-            if self.offers_retention() { self.registry.kind_revision(DocumentKind::Retention)? } else { 0 };
-        let scanner = if self.offers_scanner_keys() { self.registry.kind_revision(DocumentKind::Scanner)? } else { 0 };
+        let retention = if self.has_accounts { self.registry.kind_revision(DocumentKind::Retention)? } else { 0 };
+        // The scope does not matter, because a key of the scanner can pull every image.
+        let scanner = self.registry.kind_revision(DocumentKind::Scanner)?;
         Ok(blocks.max(ended).max(accounts).max(retention).max(scanner))
-    }
-
-    /// Whether the sites compare the scanner's keys. The scope does not matter, because a key can pull every image.
-    pub(crate) fn offers_scanner_keys(&self) -> bool {
-        self.level >= level::SCANNER
     }
 
     /// The keys of this site's scanner.
@@ -62,13 +51,9 @@ impl Offer {
         Ok(text.and_then(|text| ScannerKeys::parse(&text).ok()).unwrap_or_default())
     }
 
-    fn offers_retention(&self) -> bool {
-        self.has_accounts && self.level >= level::COPIED_RETENTION
-    }
-
     /// Whether a document is the retention document of a team, and these are copied.
     pub(super) fn offers_retention_of(&self, name: &DocumentName) -> bool {
-        self.offers_retention() && name.kind() == DocumentKind::Retention && !name.is_default()
+        self.has_accounts && name.kind() == DocumentKind::Retention && !name.is_default()
     }
 
     /// The text of a team's retention document for the other site; `None` for any other document.
@@ -87,7 +72,7 @@ impl Offer {
                 digests.insert(name.clone(), content_digest(&name, &text));
             }
         }
-        Ok(self.offers_retention().then_some(digests))
+        Ok(self.has_accounts.then_some(digests))
     }
 
     /// Those of some documents that are still as a restore has loaded them.
@@ -124,33 +109,23 @@ impl Offer {
 
     /// The text of a document for the other site, in a form that it can read.
     pub(crate) fn text(&self, name: &DocumentName) -> Result<Option<String>, StorageError> {
-        self.text_for(name, self.has_current_rules())
-    }
-
-    /// The text of a document as it is offered by the current rules, or else by those of release 0.14.
-    fn text_for(&self, name: &DocumentName, has_current_rules: bool) -> Result<Option<String>, StorageError> {
         if !self.offers_document(name) {
             return Ok(None);
         }
         let mut text = self.stored_text(name)?;
-        if *name == revocations_name() {
-            // Only release 0.14 needs this document. Later releases copy the records of ended secrets directly.
-            return if has_current_rules { Ok(None) } else { shown_text(&self.registry, text) };
-        }
-        if self.level < level::NEWEST_DOCUMENTS {
+        if self.level < Levels::SUPPORTED.highest {
             // A reduced text has no comments. Without that about its source, the follower would fetch it in every round.
             let reduced =
                 |text: String| Some(keeping_source(&readable::at_level(name, &text, self.level)?.text, &text));
             text = text.and_then(reduced);
         }
-        // With release 0.14, a run from Git would prune the copy.
-        Ok(text.map(|text| if has_current_rules { for_another_site(name, text) } else { without_source(&text) }))
+        Ok(text.map(|text| for_another_site(name, text)))
     }
 
     /// The documents of the copied kinds that a site at this level gets only in part, or not at all.
     pub(super) fn too_new_for(&self, level: u32) -> Result<Vec<DocumentName>, StorageError> {
         let mut found = Vec::new();
-        if level >= self.level.min(level::NEWEST_DOCUMENTS) {
+        if level >= self.level {
             return Ok(found);
         }
         for name in self.registry.document_names()? {
@@ -163,16 +138,23 @@ impl Offer {
         Ok(found)
     }
 
-    /// The digest of each document, by the current rules or by those of release 0.14.
-    pub(crate) fn digests(&self, has_current_rules: bool) -> Result<BTreeMap<DocumentName, Digest>, StorageError> {
+    /// The digest of each document.
+    pub(crate) fn digests(&self) -> Result<BTreeMap<DocumentName, Digest>, StorageError> {
         let mut digests = BTreeMap::new();
-        // Ended secrets are offered in the document `revocations`, even if none is stored.
-        let mut names = BTreeSet::from_iter(self.registry.document_names()?);
-        names.insert(revocations_name());
-        for name in names {
-            if let Some(text) = self.text_for(&name, has_current_rules)? {
-                let digest = if has_current_rules { content_digest(&name, &text) } else { text_digest(&text) };
-                digests.insert(name, digest);
+        for name in self.registry.document_names()? {
+            if let Some(text) = self.text(&name)? {
+                digests.insert(name.clone(), content_digest(&name, &text));
+            }
+        }
+        Ok(digests)
+    }
+
+    /// The digests of the whole texts of blocks. A list of copies that release 0.14 has stored has these.
+    pub(super) fn digests_of_whole_blocks(&self) -> Result<BTreeMap<DocumentName, Digest>, StorageError> {
+        let mut digests = BTreeMap::new();
+        for name in self.registry.document_names_of(DocumentKind::Block)? {
+            if let Some(text) = self.stored_text(&name)? {
+                digests.insert(name, text_digest(&text));
             }
         }
         Ok(digests)
@@ -291,12 +273,8 @@ impl Offer {
         let disabled = self.registry.disabled_secrets()?;
         let mut offered = EndedRecords::new();
         let mut by_owners = EndedByOwners::default();
-        for (account, mut record) in records {
+        for (account, record) in records {
             self.note_team(&account, &mut by_owners)?;
-            // An older site has no such robot, and would let its owners end the tokens of other robots.
-            if self.level < level::TEAMS && by_owners.teams.contains_key(&account) {
-                record.fingerprints.clear();
-            }
             let mut fingerprints = Vec::new();
             for fingerprint in record.fingerprints {
                 if !self.works_although_ended(fingerprint, &disabled)? {
@@ -346,11 +324,6 @@ impl Offer {
             is_match && !disabled.contains(&secret.named)
         });
         Ok(!secrets.is_empty() && self.registry.has_ended(fingerprint)?)
-    }
-
-    /// Whether both sites have completed the upgrade to the rules of docs/adr/0030.
-    pub(crate) fn has_current_rules(&self) -> bool {
-        self.level >= level::SITES
     }
 }
 

@@ -78,12 +78,6 @@ impl SecondSites {
     fn warnings(&self, record: &FollowRecord) -> Vec<Problem> {
         let name = &record.name;
         let mut found = Vec::new();
-        if record.standing.is_other_older {
-            let message =
-                format!("the rules of release 0.14 apply to {name}, because the other site has not been upgraded");
-            let remedy = "Upgrade that site, and run `flotilla cluster upgrade` there";
-            found.push(Problem::new(ProblemKind::UpgradeWaiting, name, message, remedy));
-        }
         if record.role != FollowRole::Following {
             return found;
         }

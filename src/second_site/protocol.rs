@@ -8,7 +8,6 @@ use flotilla_raft::second_site::{FollowScope, HistoryMark, Lead, Mirrored, Sourc
 use flotilla_raft::secrets::EndedRecords;
 use flotilla_raft::{
     ChangeNotes, CopyOrigin, DocumentName, OriginalChange, Place, Provenance, RepositoryName, Tag, TagPush, actor,
-    level,
 };
 use flotilla_storage::{Algorithm, Digest};
 use serde::{Deserialize, Serialize};
@@ -24,6 +23,10 @@ pub(crate) const NOBODY_LEADS: &str =
 /// The error of a follower whose source waits for a person.
 pub(super) const SOURCE_HAS_STOPPED: &str = "the other site has stopped, and takes no pushes: see `flotilla follow status` there. \
     If no site leads, run `flotilla follow take-over` at the one that is to; if a third one does, point `urls` at it";
+
+/// What to do about a site below [`flotilla_raft::level::FLOOR`], after its name.
+pub(crate) const TOO_OLD: &str =
+    "is too old for replication with the other one: upgrade it, and run `flotilla cluster upgrade` there";
 
 /// What every request of a follower says.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -44,7 +47,7 @@ pub(crate) struct FollowerQuery {
     pub(crate) revision: Option<u64>,
     /// From the same position
     pub(crate) changed_ms: Option<u64>,
-    /// The level of the follower's state. Without it, or below 8, the rules of release 0.14 apply
+    /// The level of the follower's state. Without it, or below that of the previous release, the request is refused
     pub(crate) level: Option<u32>,
     /// From the last `mark` that the follower has seen, which must be part of this cluster's history
     pub(crate) known_revision: Option<u64>,
@@ -93,9 +96,8 @@ pub(crate) struct SiteInfo {
     /// Its own position when it took over.
     #[cfg_attr(test, schema(value_type = Option<Object>))]
     pub(crate) took_over_at: Option<SourcePosition>,
-    /// Missing by the rules of release 0.14.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) terms: Option<SiteTerms>,
+    #[serde(default)]
+    pub(crate) terms: SiteTerms,
     /// Whether it was restored from a backup, or is being restored.
     #[serde(default)]
     pub(crate) is_restored: bool,
@@ -122,34 +124,29 @@ impl SiteInfo {
             && self.claims().iter().all(|claim| matches!(claim.role, ClaimedRole::Leads | ClaimedRole::Joins))
     }
 
-    /// The site's own `follow` documents for the repositories; empty by the rules of release 0.14.
+    /// The site's own `follow` documents for the repositories.
     pub(super) fn claims(&self) -> &[Claim] {
-        self.terms.as_ref().map_or(&[], |terms| &terms.claims)
+        &self.terms.claims
     }
 
     /// The latest lead that the site knows.
     pub(super) fn lead(&self) -> Lead {
-        self.terms.as_ref().map(SiteTerms::lead).unwrap_or_default()
-    }
-
-    /// The highest level that both sites have reached.
-    pub(super) fn common_level(&self) -> u32 {
-        self.terms.as_ref().map_or(level::FOLLOWS, |terms| terms.level.max(level::SITES))
+        self.terms.lead()
     }
 
     /// The paths of the site's upstreams among the repositories.
     pub(super) fn caches(&self) -> FollowScope {
-        self.terms.as_ref().map(|terms| terms.caches.clone()).unwrap_or_default()
+        self.terms.caches.clone()
     }
 
     /// The action that makes this site follow the described one.
     pub(super) fn begin(&self, start: FollowStart) -> FollowAction {
-        let known = self.terms.as_ref().map(|terms| terms.mark);
+        let known = Some(self.terms.mark);
         FollowAction::Begin { source: self.cluster, lead: self.lead(), caches: self.caches(), known, start }
     }
 }
 
-/// What a site says about itself once the upgrade to release 0.15 is complete at both.
+/// What a site says about itself.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SiteTerms {
@@ -173,7 +170,7 @@ pub(crate) struct SiteTerms {
     pub(crate) asked: u64,
     /// Revisions at which it has only followed another site itself.
     pub(crate) bookkeeping: Vec<u64>,
-    /// The level of its state, or that of the asking site if it is lower. Release 0.15 leaves it out.
+    /// The level of its state, or that of the asking site if it is lower.
     #[serde(default)]
     pub(crate) level: u32,
 }
@@ -247,21 +244,19 @@ pub(crate) struct SourceChanges {
     pub(crate) now_ms: u64,
     /// Whether these are the last, and the follower is to take over.
     pub(crate) hands_over: bool,
-    /// Missing by the rules of release 0.14.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) terms: Option<SiteTerms>,
+    #[serde(default)]
+    pub(crate) terms: SiteTerms,
 }
 
 impl SourceChanges {
     /// Whether nothing has happened after a position, except that the source has stored how far it has followed another
     /// site.
     pub(super) fn is_only_bookkeeping(&self, after: SourcePosition) -> bool {
-        let Some(terms) = &self.terms else { return false };
         let mut revisions = after.revision.saturating_add(1)..=self.position.revision;
         self.revisions.is_empty()
             && !self.hands_over
             && self.position.changed_ms == after.changed_ms
-            && revisions.all(|revision| terms.bookkeeping.contains(&revision))
+            && revisions.all(|revision| self.terms.bookkeeping.contains(&revision))
     }
 }
 
@@ -482,7 +477,7 @@ pub(crate) struct SourceManifest {
     pub(crate) is_private: bool,
 }
 
-/// The documents that a follower copies. By the rules of release 0.14, there are only `digests` and `texts`.
+/// The documents that a follower copies.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SourceDocuments {

@@ -13,7 +13,6 @@ use super::documents::UncopiedDocuments;
 use super::error::FollowError;
 use super::follower::Follower;
 use super::protocol::SOURCE_HAS_STOPPED;
-use crate::process::blocking::blocking;
 use crate::registry::other_clusters::contacts::SourceContact;
 
 /// The pause between requests for changes while the source would answer at once.
@@ -21,10 +20,6 @@ const LONG_PAUSE: Duration = Duration::from_secs(2);
 
 /// The shortest time between two updates of the stored lag.
 const STORE_LAG_EVERY: Duration = Duration::from_millis(500);
-
-/// How often the time of the last contact is stored below level 8, in milliseconds. Nodes of release 0.14 only learn of
-/// a contact from the state.
-const CONTACT_EVERY_MS: u64 = 9000;
 
 impl Follower {
     /// Runs all tasks of the follower until one of them ends, or the role changes.
@@ -76,34 +71,20 @@ impl Follower {
     /// Reads the changes after a position into the backlog. This runs ahead of the images, so blocks do not wait for
     /// them and the lag is known.
     async fn keep_reading(&self, mut position: SourcePosition) -> Result<(), FollowError> {
-        // The revision here up to which removed upstreams are accounted for. A comparison accounts for all so far.
-        let mut caches_checked_at =
-            if self.record.is_exact { self.record.advanced.max(self.record.since) } else { u64::MAX };
         let mut may_wait = false;
         loop {
             let changes = self.retry(FollowerTask::Reading, || self.read_changes(position, may_wait)).await?;
             may_wait = true;
 
-            // From level 8 on, a change of the caches changes the record, which restarts the worker.
-            if !self.record.knows_caches() {
-                let here = self.here.clone();
-                let since = caches_checked_at;
-                caches_checked_at = self.site.consensus.applied_index();
-                if blocking(move || here.has_lost_cache(since)).await?? {
-                    return Err(FollowError::Gap);
-                }
-            }
-            if changes.terms.as_ref().is_some_and(|terms| terms.has_stopped(&self.record.scope)) {
+            if changes.terms.has_stopped(&self.record.scope) {
                 self.set_error(FollowerTask::Reading, Some(&FollowError::Denied(SOURCE_HAS_STOPPED.to_owned())));
             }
 
-            let is_account_circle =
-                self.here.has_accounts && changes.terms.as_ref().is_some_and(|terms| terms.copies_your_accounts);
+            let is_account_circle = self.here.has_accounts && changes.terms.copies_your_accounts;
             let now_ms = self.site.consensus.now_ms();
             let clock_ahead_ms = (changes.now_ms as i64).saturating_sub(now_ms as i64);
             let hands_over = changes.hands_over;
-            let source_caches = changes.terms.as_ref().map(|terms| terms.caches.clone()).unwrap_or_default();
-            self.backlog.lock().source_caches = source_caches;
+            self.backlog.lock().source_caches = changes.terms.caches.clone();
 
             // A full backlog drops the changes. The position stays, so they are read again.
             let is_full = self.backlog.lock().is_full();
@@ -152,11 +133,9 @@ impl Follower {
             let stored_coming = registry.follow_coming(name)?;
             let coming = coming.filter(|coming| *coming != stored_coming);
 
-            // The time of the last contact alone is not worth a log entry, except below level 8.
+            // The time of the last contact alone is not worth a log entry.
             let has_lag_changed = FollowLag { contact_ms: stored.contact_ms, ..lag.clone() } != stored;
-            let is_contact_due =
-                !self.site.is_upgraded() && lag.contact_ms.abs_diff(stored.contact_ms) >= CONTACT_EVERY_MS;
-            if coming.is_some() || has_lag_changed || is_contact_due {
+            if coming.is_some() || has_lag_changed {
                 let missing = match missing {
                     Some(missing) => missing,
                     None => registry.follow_missing(name)?,

@@ -30,7 +30,7 @@ impl SecondSites {
         let Some(record) = registry.follows()?.into_iter().find(|record| record.is_read_only(repository)) else {
             return Ok(None);
         };
-        // A record of level 7 does not name the caches.
+        // An old record does not name the caches until its worker has renewed it.
         let is_followed =
             record.knows_caches() || self.maintenance.documents().upstreams().of(registry, repository)?.is_none();
         Ok(is_followed.then_some(record))

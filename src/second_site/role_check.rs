@@ -80,7 +80,7 @@ impl RoleCheck {
                 if let Some(action) = self.action_for(other)? {
                     return Ok(action);
                 }
-                self.site.learn(&self.record, other.terms.as_ref()).await?;
+                self.site.learn(&self.record, &other.terms).await?;
             }
             self.store_error(&answer).await?;
             self.answers.send_replace(answer.ok());
@@ -111,7 +111,7 @@ impl RoleCheck {
             }
             Some(RoleChange::Succeeded(position)) => {
                 // The successor may lack an account that was changed here in the meantime.
-                let may_differ = other.terms.is_some() && self.here.accounts_revision()? > self.record.since;
+                let may_differ = self.here.accounts_revision()? > self.record.since;
                 let start = if may_differ { FollowStart::Comparing } else { FollowStart::At(position) };
                 Some(other.begin(start))
             }
@@ -193,7 +193,7 @@ impl RoleCheck {
         loop {
             let _ = answers.changed().await;
             let other = answers.borrow_and_update().clone().filter(|other| other.cluster != self.link.own);
-            let Some(terms) = other.and_then(|other| other.terms) else { continue };
+            let Some(SiteInfo { terms, .. }) = other else { continue };
             let copied = copier.copy(&self.site, &self.record, &self.link, terms.documents, Selection::Restrictions);
             if let Err(error) = copied.await {
                 let follow = &self.link.follow.name;

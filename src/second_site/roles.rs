@@ -48,7 +48,7 @@ impl OwnRoles<'_> {
     /// Ends a hand-over if the other site has begun to lead, and had all changes of this site by then.
     fn succession(&self, record: &FollowRecord, other: &SiteInfo) -> Option<RoleChange> {
         let has_everything = other.has_same_repositories && other.reached >= Some(record.since);
-        let is_later = other.terms.is_none() || other.lead().is_after(&self.lead(&record.scope));
+        let is_later = other.lead().is_after(&self.lead(&record.scope));
         if has_everything && is_later { other.took_over_at.map(RoleChange::Succeeded) } else { None }
     }
 
@@ -123,7 +123,7 @@ mod tests {
 
     fn answer(cluster: Uuid, role: ClaimedRole, lead: Lead) -> SiteInfo {
         let claims = vec![Claim { scope: scope("**"), role, lead, is_about_you: true }];
-        SiteInfo { cluster, terms: Some(SiteTerms { claims, ..SiteTerms::default() }), ..SiteInfo::default() }
+        SiteInfo { cluster, terms: SiteTerms { claims, ..SiteTerms::default() }, ..SiteInfo::default() }
     }
 
     fn change(cluster: Uuid, record: &FollowRecord, other: &SiteInfo) -> Option<RoleChange> {
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn a_site_only_gives_up_the_repositories_that_were_taken_over() {
         let mut other = answer(B, ClaimedRole::Leads, lead(1, true, B));
-        other.terms.as_mut().unwrap().claims[0].scope = scope("prod/**");
+        other.terms.claims[0].scope = scope("prod/**");
         let expected = RoleChange::Yield(scope("prod/**"), lead(1, true, B));
         assert_eq!(change(A, &record(FollowRole::Leading, Lead::default()), &other), Some(expected));
         let superseded = FollowRole::Superseded { scope: scope("prod/**"), by: lead(1, true, B) };
@@ -169,7 +169,7 @@ mod tests {
         let mut other = answer(B, ClaimedRole::Leads, lead(3, true, B));
         assert!(matches!(change(A, &joining, &other), Some(RoleChange::Yield(..))));
         assert!(change(A, &record(FollowRole::Joining(None), lead(3, true, B)), &other).is_some());
-        other.terms.as_mut().unwrap().claims[0].is_about_you = false;
+        other.terms.claims[0].is_about_you = false;
         assert_eq!(change(A, &joining, &other), None);
         other.follows_you = true;
         assert_eq!(change(A, &joining, &other), Some(RoleChange::KeepLeading));

@@ -60,7 +60,7 @@ impl SiteRole {
             FollowRole::Joining(_) | FollowRole::Released => return None,
         };
         let mut lead = record.lead();
-        // At level 7, a take-over does not store a lead.
+        // A record from release 0.14 has no lead for its take-over.
         if !record.knows_caches() && record.has_taken_over() {
             lead = Lead { is_take_over: true, time_ms: record.since_ms, ..lead };
         }
@@ -103,14 +103,11 @@ impl SecondSites {
     /// Takes the roles of a backup, unless this site knows of later ones.
     ///
     /// # Errors
-    /// 400 if a role is invalid, 409 before the upgrade is complete, 503 without a quorum.
+    /// 400 if a role is invalid, 503 without a quorum.
     pub(crate) async fn restore_roles(&self, SiteRoles { roles }: SiteRoles) -> Result<(), HttpError> {
         let roles = roles.into_iter().map(SiteRole::saved).collect::<Result<Vec<_>, _>>();
         let roles = roles.map_err(|reason| HttpError::bad_request(Code::Unsupported, reason))?;
         self.consensus.read_barrier().await?;
-        if !self.is_upgraded() {
-            return Err(HttpError::conflict("this needs the upgrade to be complete: run `flotilla cluster upgrade`"));
-        }
         for (name, saved) in roles {
             let since = self.consensus.registry().follow(&name)?.map_or(0, |record| record.since);
             self.propose(self.command(&name, since, FollowAction::Restore(saved))).await?;

@@ -65,7 +65,7 @@ pub(crate) struct FollowStatus {
     /// The number of all of them.
     #[serde(default)]
     pub(crate) missing_total: u64,
-    /// Whether the rules of release 0.14 apply, because the upgrade is not complete at one of the sites.
+    /// Always false.
     #[serde(default)]
     pub(crate) upgrade_pending: bool,
 }
@@ -135,7 +135,7 @@ impl FollowStatus {
             complete_until: complete_ms.map(rfc3339),
             missing_tags: missing.names,
             missing_total: missing.total,
-            upgrade_pending: !record.knows_caches() || record.standing.is_other_older,
+            upgrade_pending: false,
         }
     }
 
@@ -226,7 +226,7 @@ fn last_contact_ms(record: &FollowRecord, lag: &FollowLag) -> Option<u64> {
     if time_ms > 0 { Some(time_ms) } else { None }
 }
 
-/// The state to show. Several roles share a state, because earlier releases of the command line only know these five.
+/// The state to show. Several roles share a state.
 fn state_of(record: &FollowRecord, lag: &FollowLag) -> FollowState {
     match &record.role {
         FollowRole::Leading => FollowState::Leading,

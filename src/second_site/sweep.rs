@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use flotilla_raft::command::FollowAction;
-use flotilla_raft::second_site::{FollowRecord, FollowRole};
+use flotilla_raft::second_site::FollowRecord;
 use flotilla_raft::{PostponedManifest, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use tokio::time::{Instant, sleep, timeout};
@@ -63,10 +63,6 @@ impl SecondSites {
 
     /// Deletes postponed manifests once they no longer run. Only returns if the state cannot be read.
     pub(super) async fn keep_sweeping(&self, record: &FollowRecord) -> FollowError {
-        if record.role != FollowRole::Following && !record.knows_caches() {
-            return std::future::pending().await;
-        }
-
         let mut known = Vec::new();
         let mut backoff = Backoff::new(LOOK_EVERY, ASK_EVERY);
         let mut asked = Instant::now();

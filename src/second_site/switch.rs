@@ -140,7 +140,7 @@ impl SecondSites {
             let this = self.clone();
             let all = blocking_http(move || this.declared()).await.unwrap_or_default();
             let is_up_to_date = |declared: &Declared| {
-                declared.record.as_ref().is_none_or(|record| record.standing.caches == declared.caches)
+                declared.record.as_ref().is_none_or(|record| record.standing.caches.as_ref() == Some(&declared.caches))
             };
             if all.iter().all(is_up_to_date) {
                 return;
@@ -385,7 +385,7 @@ impl SecondSites {
         found.replaced_documents =
             [names(&documents.replaced), names(&documents.outdated), names(&documents.deleted_here)].concat();
         found.deleted_documents = names(&documents.deleted);
-        let level = source.common_level();
+        let level = source.terms.level;
         found.too_new_documents = names(&blocking_http(move || here.too_new_for(level)).await?);
         Ok(found)
     }
@@ -409,15 +409,14 @@ async fn check_caches(here: &Offer, other: &SiteInfo) -> Result<(), HttpError> {
 /// Refuses a hand-over to an older site that lacks some documents, or parts of them. Following it would remove those parts
 /// here as well.
 async fn check_level(here: &Offer, other: &SiteInfo) -> Result<(), HttpError> {
-    let copies_accounts = other.terms.as_ref().is_some_and(|terms| terms.copies_your_accounts);
-    let copied = Offer { has_accounts: here.has_accounts || copies_accounts, ..here.clone() };
-    let level = other.common_level();
+    let copied = Offer { has_accounts: here.has_accounts || other.terms.copies_your_accounts, ..here.clone() };
+    let level = other.terms.level;
     let too_new = blocking_http(move || copied.too_new_for(level)).await?;
     if too_new.is_empty() {
         return Ok(());
     }
     Err(HttpError::conflict(format!(
-        "the other site is too old for the owners and robots of teams, as in {}: upgrade it, and run \
+        "the other site is too old for {}: upgrade it, and run \
          `flotilla cluster upgrade` there",
         listed(&too_new, NAMED_DOCUMENTS_MAX)
     )))
@@ -425,8 +424,7 @@ async fn check_level(here: &Offer, other: &SiteInfo) -> Result<(), HttpError> {
 
 /// Refuses to follow a site that depends on this one, or that this one has replaced.
 fn check_direction(record: &FollowRecord, other: &SiteInfo, options: ResumeOptions) -> Result<(), HttpError> {
-    let has_led_later =
-        record.role == FollowRole::Leading && other.terms.is_some() && record.lead().is_after(&other.lead());
+    let has_led_later = record.role == FollowRole::Leading && record.lead().is_after(&other.lead());
     let later_switch = if has_led_later { SiteSwitch::of(&record.lead(), true) } else { None };
 
     if other.follows_you && !other.has_same_repositories {
@@ -448,7 +446,7 @@ fn check_direction(record: &FollowRecord, other: &SiteInfo, options: ResumeOptio
              `flotilla follow take-over` at one of them",
         ));
     }
-    if other.terms.as_ref().is_some_and(|terms| terms.has_stopped(&record.scope)) {
+    if other.terms.has_stopped(&record.scope) {
         return Err(HttpError::conflict(SOURCE_HAS_STOPPED));
     }
     if !options.is_forced

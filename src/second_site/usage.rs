@@ -46,7 +46,7 @@ struct SentReport {
 }
 
 impl SecondSites {
-    /// Reports every few minutes, and whenever the source asks for it. A source with release 0.14 takes no reports.
+    /// Reports every few minutes, and whenever the source asks for it.
     pub(super) async fn keep_reporting(&self, link: &SiteLink) -> Infallible {
         let mut last: Option<SentReport> = None;
         let mut last_error = String::new();

@@ -30,7 +30,7 @@ pub(super) struct RoleVersion {
     /// Whether the record says that accounts are copied. A restore can change this without changing the role.
     copies_accounts: bool,
     /// The paths of this site's upstreams within the document's scope.
-    caches: Option<FollowScope>,
+    caches: FollowScope,
     /// The level of this site's state, which decides in which form the source offers its documents.
     level: u32,
 }
@@ -81,7 +81,7 @@ impl SecondSites {
         let action = FollowAction::Define {
             document: declared.follow.revision,
             scope: link.follow.scope.clone(),
-            caches: declared.caches.clone().unwrap_or_default(),
+            caches: declared.caches.clone(),
             copies_accounts: link.follow.copies_accounts,
             first: if is_new { self.first_role(link).await? } else { FirstRole::Following },
         };
@@ -93,15 +93,13 @@ impl SecondSites {
     /// Chooses the role of a new document. The site that takes the pushes also gets a document, to prepare for a
     /// switch, and must not become read-only then, even for a moment.
     async fn first_role(&self, link: &SiteLink) -> Result<FirstRole, FollowError> {
-        if self.is_upgraded() {
-            let here = self.offer(&link.follow);
-            let mut records = here.registry.follows()?;
-            records.retain(|record| record.role == FollowRole::Released && record.scope.includes(&here.scope));
-            // What was here when an earlier document was deleted does not count as pushed.
-            let released_at = records.iter().map(|record| record.since).max().unwrap_or(0);
-            if blocking(move || here.has_pushes_after(released_at)).await?? {
-                return Ok(FirstRole::Joining);
-            }
+        let here = self.offer(&link.follow);
+        let mut records = here.registry.follows()?;
+        records.retain(|record| record.role == FollowRole::Released && record.scope.includes(&here.scope));
+        // What was here when an earlier document was deleted does not count as pushed.
+        let released_at = records.iter().map(|record| record.since).max().unwrap_or(0);
+        if blocking(move || here.has_pushes_after(released_at)).await?? {
+            return Ok(FirstRole::Joining);
         }
         match timeout(FIRST_ANSWER_WITHIN, link.site(None)).await {
             Ok(Ok(other)) if other.follows_or_is(link.own) => Ok(FirstRole::Leading),

@@ -437,6 +437,7 @@ async fn start(node: web::Data<Node>, task: Task) {
     consensus.recognised().await;
     founding::join_or_found(consensus, config, readiness, node.installation.as_ref()).await;
     consensus.name_cluster().await;
+    founding::wait_for_floor(consensus).await;
 
     let registry = consensus.registry().clone();
     let dir = config.data_dir.clone();

@@ -181,7 +181,6 @@ fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Serv
             // `/v2` comes first, because all other routes are compared with the path one by one.
             .service(web::scope("/v2").default_service(web::to(distribution)))
             .configure(api::configure)
-            .configure(api::legacy::configure)
             .configure(pages::configure)
             .default_service(web::to(distribution))
     };

@@ -6,8 +6,8 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 
 use super::text::bare;
 
-/// The path without spaces and quotes around it, unless there is data at the path with them: releases up to 0.12 created
-/// such directories. Does blocking I/O.
+/// The path without spaces and quotes around it, unless there is data at the path with them. [`check`] refuses that, so
+/// that no node starts empty beside its data. Does blocking I/O.
 pub(crate) fn parse(text: &str) -> &str {
     let literal = Path::new(text);
     let has_data = || literal.is_file() || literal.read_dir().is_ok_and(|mut entries| entries.next().is_some());

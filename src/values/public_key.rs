@@ -52,10 +52,6 @@ impl PublicKey {
         Ok(Self { kind, bytes: info.subject_public_key.data.to_vec() })
     }
 
-    pub(crate) fn is_ed25519(&self) -> bool {
-        self.kind == KeyKind::Ed25519
-    }
-
     /// Tells it from other keys.
     pub(crate) fn fingerprint(&self) -> Digest {
         Digest::of(Algorithm::Sha256, &self.bytes)

@@ -57,18 +57,6 @@ pub(crate) fn strict_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> 
     read_yaml(text, serde_saphyr::options! { emit_comments: false })
 }
 
-/// Whether releases up to 0.13 can read this valid YAML.
-pub(crate) fn is_strict_yaml(text: &str) -> bool {
-    parse_yaml::<IgnoredAny>(text, Options::default()).is_ok()
-}
-
-/// Whether releases up to 0.16 refuse this valid YAML, because it has more than 32 lines of comment in some places.
-pub(crate) fn has_long_comment(text: &str) -> bool {
-    let mut options = options();
-    options.emit_comments = true;
-    parse_yaml::<IgnoredAny>(text, options).is_err()
-}
-
 pub(super) fn options() -> Options {
     serde_saphyr::options! {
         // Otherwise, the parser keeps comments while it looks ahead, and only has room for a few.
@@ -169,7 +157,7 @@ pub(crate) fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>
     Option::deserialize(from).map(Option::unwrap_or_default)
 }
 
-/// Reads a field that may be missing, but not null. Earlier releases refuse the field whatever its value is.
+/// Reads a field that may be missing, but not null.
 pub(crate) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
     T::deserialize(from).map(Some)
 }

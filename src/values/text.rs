@@ -19,31 +19,17 @@ pub(crate) struct NotUtf8(usize);
 
 /// Decodes UTF-8, and UTF-16 with a byte order mark. The result has no such mark, and its lines end with `\n`.
 pub(crate) fn decode(bytes: &[u8]) -> Result<String, NotUtf8> {
-    let after = |valid: &[u8]| NotUtf8(valid.split(|byte| *byte == b'\n').count());
-    match utf16(bytes) {
-        Some(text) => match text.split_once([char::REPLACEMENT_CHARACTER, '\0']) {
-            Some((valid, _)) => Err(after(valid.as_bytes())),
-            None => Ok(uniform(&text)),
-        },
-        // UTF-16 without the mark is often valid UTF-8, with a zero beside each letter.
-        None if bytes.iter().take(2).any(|byte| *byte == 0) => Err(NotUtf8(1)),
-        None => std::str::from_utf8(bytes).map(uniform).map_err(|error| after(&bytes[..error.valid_up_to()])),
+    let (text, _, has_errors) = encoding_rs::UTF_8.decode(bytes);
+    // UTF-16 without the mark is often valid UTF-8, with a zero beside each letter.
+    match text.split_once(|letter| letter == '\0' || (has_errors && letter == char::REPLACEMENT_CHARACTER)) {
+        Some((valid, _)) => Err(NotUtf8(valid.split('\n').count())),
+        None => Ok(uniform(&text)),
     }
 }
 
 /// As [`decode`], for texts in which only the ASCII characters matter.
 pub(super) fn decode_lossy(bytes: &[u8]) -> String {
-    uniform(&utf16(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into_owned()))
-}
-
-fn utf16(bytes: &[u8]) -> Option<String> {
-    let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes {
-        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
-        _ => return None,
-    };
-    let units: Vec<_> = rest.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-    Some(String::from_utf16_lossy(&units))
+    uniform(&encoding_rs::UTF_8.decode(bytes).0)
 }
 
 /// Files that were joined have a mark where each of them began.

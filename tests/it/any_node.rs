@@ -9,7 +9,7 @@ use chaos_tests::client::{Client, Way, with_query};
 use chaos_tests::image::{Image, OCI_MANIFEST, random_bytes, sha256};
 use chaos_tests::raw::Connection;
 use chaos_tests::wait::until_ok;
-use rand::Rng;
+use rand::RngExt;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::task::JoinSet;

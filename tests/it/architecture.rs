@@ -243,7 +243,6 @@ fn handlers_and_pages_cannot_read_the_whole_state() -> Result<()> {
         "api/documents/owners",
         "api/documents/sync",
         "api/ended",
-        "api/legacy",
         "api/metrics",
         "api/restore",
         "registry/oci/shared_rows",

@@ -153,7 +153,7 @@ fn a_later_export_only_writes_what_is_new_and_keeps_local_changes() -> Result<()
         let revision = client.get("/v2/app/tags/list").await?.header("flotilla-revision").context("one")?.to_owned();
         let (new, _) = push_small(source, "app", "new").await?;
         let small = format!("{archive}-small");
-        export(source, &["--since", &revision, &small]).await?;
+        export(source, &["--after", &revision, &small]).await?;
         ensure!(blobs(&small)? == 3, "{} blobs", blobs(&small)?);
         let exports = std::fs::read_dir(format!("{small}/exports"))?.flatten().map(|export| export.file_name());
         let elsewhere = exports.filter(|name| name.to_string_lossy().ends_with("-elsewhere.json")).count();
@@ -162,7 +162,7 @@ fn a_later_export_only_writes_what_is_new_and_keeps_local_changes() -> Result<()
         ensure!(done && said.contains("0 missing"), "{said}");
         // The same disk again.
         let (newer, _) = push_small(source, "app", "newer").await?;
-        export(source, &["--since", &revision, &small]).await?;
+        export(source, &["--after", &revision, &small]).await?;
         ensure!(blobs(&small)? == 6, "{} blobs", blobs(&small)?);
         let layer = Path::new(&small).join("blobs").join(sha256(&newer.blobs[1]).replace(':', "/"));
         std::fs::rename(&layer, format!("{small}-layer"))?;
@@ -178,7 +178,7 @@ fn a_later_export_only_writes_what_is_new_and_keeps_local_changes() -> Result<()
         let (done, said) = import(target, &[&small]).await?;
         ensure!(done, "{said}");
         let shared = format!("{archive}-shared");
-        export(source, &["--since", &revision, "--repository", "prod/**", &shared]).await?;
+        export(source, &["--after", &revision, "--repository", "prod/**", &shared]).await?;
         ensure!(blobs(&shared)? == 1, "{} blobs", blobs(&shared)?);
         let (done, said) = import(target, &[&shared]).await?;
         ensure!(done, "{said}");

@@ -5,10 +5,8 @@ use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
 use chaos_tests::client::{Client, Method, Way};
-use chaos_tests::cluster::{Cluster, Options, binary};
+use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::{Image, sha256};
-use chaos_tests::signing::Key;
-use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use chaos_tests::webhooks::{Hook, pod};
 use flotilla_raft::DOCUMENTS_MAX;
@@ -319,40 +317,6 @@ fn a_tag_whose_upstream_is_away_is_denied_by_name_and_the_command_says_so() -> R
     })
 }
 
-#[test]
-#[ignore = "needs an earlier release"]
-fn blocks_and_signers_are_refused_while_a_node_runs_release_0_11() -> Result<()> {
-    let former = tools::release("0.11.0")?;
-    on_cluster_with(Options { binary: Some(former), ..Options::default() }, async |cluster| {
-        push_small(cluster, "app", "v1").await?;
-        let upgrade = async |number: usize| {
-            cluster.node(number).stop().await?;
-            cluster.node(number).set_program(&binary()?);
-            cluster.node(number).restart()?;
-            cluster.wait_ready(SOON).await
-        };
-        upgrade(0).await?;
-        let client = &each(cluster)[0];
-        let url = &cluster.node(0).url;
-        let signed = "{kind: policy, name: p, mode: warn, default: approve, rules: [{images: ['**'], verb: {require: {signed: [a]}}}]}";
-        let put = async |text: String| {
-            Ok(client.send(Method::PUT, "/api/v1/documents", &[], text.into()).await?.expect(&[503])?)
-        };
-        let arguments = ["block", "app:v1", "--reason", "CVE-1", "--yes", "--url", url];
-        let ((done, said), _, _) =
-            tokio::try_join!(flotilla(&arguments), put(Key::new()?.signer("a")), put(signed.to_owned()))?;
-        ensure!(!done && said.contains("earlier release"), "{said}");
-        upgrade(1).await?;
-        upgrade(2).await?;
-        until_ok(SOON, "the upgrade completes", async || succeeds(cluster, &["cluster", "upgrade"]).await).await?;
-        block(cluster, "app:v1").await?;
-        for client in each(cluster) {
-            is_blocked(&client, "/v2/app/manifests/v1").await?;
-        }
-        Ok(())
-    })
-}
-
 /// Applies as many users as there may be documents.
 async fn use_up_documents(client: &Client) -> Result<()> {
     let hash = "$argon2id$v=19$m=19456,t=2,p=1$c29tZXNhbHRzb21l$fLwZbvh2cp8bzSnTI8rTvdnS5Xe3FOTDwtXrfMoMzMk";
@@ -373,25 +337,6 @@ fn other_documents_leave_room_for_blocks() -> Result<()> {
         let (done, said) = command(cluster, &["user", "add", "another"]).await?;
         ensure!(!done && said.contains("delete some first") && !said.contains("upgrade"), "{said}");
         Ok(())
-    })
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn a_block_that_finds_no_room_during_an_upgrade_is_told_to_complete_it() -> Result<()> {
-    let former = tools::release("0.12.1")?;
-    on_cluster_with(Options { nodes: 1, binary: Some(former), ..Options::default() }, async |cluster| {
-        push_small(cluster, "app", "v1").await?;
-        use_up_documents(&cluster.client()).await?;
-        cluster.node(0).stop().await?;
-        cluster.node(0).set_program(&binary()?);
-        cluster.node(0).restart()?;
-        cluster.wait_ready(SOON).await?;
-        let (done, said) = command(cluster, &["block", "app:v1", "--reason", "CVE-1", "--yes"]).await?;
-        ensure!(!done && said.contains("flotilla cluster upgrade"), "{said}");
-        succeeds(cluster, &["cluster", "upgrade"]).await?;
-        block(cluster, "app:v1").await?;
-        is_blocked(&cluster.client(), "/v2/app/manifests/v1").await
     })
 }
 
@@ -461,33 +406,6 @@ fn the_export_of_a_repository_has_a_blocked_image_that_was_deleted_before() -> R
             let has = |bytes: &[u8]| folder.path().join("blobs").join(sha256(bytes).replace(':', "/")).exists();
             ensure!(has(&bad.manifest) == has_evidence && has(&bad.blobs[1]) == has_evidence, "{repositories}");
             ensure!(!has(&harmless.manifest), "{repositories}");
-        }
-        Ok(())
-    })
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn a_node_of_the_former_release_follows_the_block_of_a_digest_alone() -> Result<()> {
-    let former = tools::release("0.12.1")?;
-    on_cluster_with(Options { binary: Some(former), ..Options::default() }, async |cluster| {
-        let (image, _) = push_small(cluster, "app", "v1").await?;
-        cluster.node(0).stop().await?;
-        cluster.node(0).set_program(&binary()?);
-        cluster.node(0).restart()?;
-        cluster.wait_ready(SOON).await?;
-        let arguments = ["block", &image.digest, "--reason", "CVE-1", "--yes", "--url", &cluster.node(0).url];
-        until_ok(SOON, "all nodes confirm it", async || {
-            let (done, said) = flotilla(&arguments).await?;
-            ensure!(done, "{said}");
-            Ok(())
-        })
-        .await?;
-        for client in each(cluster) {
-            is_blocked(&client, "/v2/app/manifests/v1").await?;
-            let path = format!("/api/v1/admission/explain?namespace=a&image=quay.io/any@{}", image.digest);
-            let explanation = client.get(&path).await?.expect(&[200])?.json();
-            ensure!(explanation["blocked"].is_string(), "{explanation}");
         }
         Ok(())
     })

@@ -13,6 +13,7 @@ use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
 use crate::fixture::{SOON, add, command, flotilla, is_error, push_small, succeeds, want};
+use crate::old_data::on_old_data;
 use crate::signatures::POLICIES;
 use crate::stand_in::{Proxy, on_registries_with, status};
 use crate::upstreams::{pull, settings};
@@ -206,32 +207,29 @@ fn a_backup_that_does_not_record_what_the_cache_held_is_restored() -> Result<()>
 }
 
 #[test]
-#[ignore = "needs an earlier release"]
-fn a_cache_that_was_exported_from_an_older_node_can_be_evicted_after_its_restore() -> Result<()> {
-    let former = chaos_tests::tools::release("0.12.1")?;
-    on_registries_with(Options { binary: Some(former), ..single() }, async |origin, proxy, cluster| {
-        let origin = origin.client();
-        let client = cluster.client();
-        let (own, _) = push_small(cluster, "hub/own", "v1").await?;
+#[ignore = "slow"]
+fn a_cache_that_an_old_release_has_filled_can_be_evicted_after_its_restore() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let archive = folder.path().to_str().context("a path")?;
+    on_old_data("d6a7ecc", "stopped", Options::default(), async |cluster| {
+        succeeds(cluster, &["export", "--everything", archive]).await.map(drop)
+    })?;
+    on_registries_with(single(), async |origin, proxy, target| {
+        let client = target.client();
+        succeeds(target, &["import", "--everything", archive]).await?;
+        let has_old_image = async || {
+            let images = stored(&client).await?;
+            anyhow::Ok(images.iter().any(|row| row.contains("hub/app") && row.contains(OCI_MANIFEST)))
+        };
+        ensure!(has_old_image().await?, "the cache was not restored");
         client.apply(&settings(&proxy.url, "")).await?;
-        let [pulled, asked] = [(); 2].map(|()| Image::random(&mut rand::rng(), &[600_000]));
-        for image in [&pulled, &asked] {
-            origin.push("app", &image.digest, image, Way::Put).await?;
-        }
-        let index = index_of(OCI_MANIFEST, &[&pulled.manifest, &asked.manifest]);
-        origin.put_manifest("app", "multi", OCI_INDEX, index).await?.expect(&[201])?;
-        client.manifest("hub/app", "multi").await?.expect(&[200])?;
-        pull(&client, "hub/app", &pulled).await?;
-        for blob in &pulled.blobs {
-            has_stored(&client, blob).await?;
-        }
-        let folder = tempfile::tempdir()?;
-        let archive = folder.path().to_str().context("a path")?;
-        succeeds(cluster, &["export", "--everything", archive]).await?;
-        let cache = Cache { origin, proxy, cluster, archive, pulled, asked, own };
-        on_own_cluster(single(), async |target| {
-            succeeds(target, &["import", "--everything", archive]).await?;
-            cache.is_evicted_by(&target.client()).await
+        client.apply("kind: retention\nquotas: [{repositories: hub/**, limit: 1MiB}]").await?;
+        let new = Image::random(&mut rand::rng(), &[600_000]);
+        origin.client().push("new", "v1", &new, Way::Put).await?;
+        until_ok(SOON, "the restored image makes room", async || {
+            pull(&client, "hub/new", &new).await?;
+            ensure!(!has_old_image().await?);
+            Ok(())
         })
         .await
     })
@@ -272,7 +270,7 @@ fn a_site_gets_the_layers_that_the_cache_has_fetched_since() -> Result<()> {
         }
         let folder = tempfile::tempdir()?;
         let later = folder.path().to_str().context("a path")?;
-        succeeds(cache.cluster, &["export", "--since", &revision, later]).await?;
+        succeeds(cache.cluster, &["export", "--after", &revision, later]).await?;
         on_own_cluster(single(), async |site| {
             for archive in [cache.archive, later] {
                 succeeds(site, &["import", archive]).await?;

@@ -7,12 +7,11 @@ use bytes::Bytes;
 use chaos_tests::client::{Client, Method, Reply};
 use chaos_tests::cluster::{Options, binary};
 use chaos_tests::image::{OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
-use chaos_tests::tools;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::io::AsyncBufReadExt as _;
 
-use crate::fixture::{SOON, ZEROS, each, has, is_error, on_cluster, on_cluster_with, on_own_cluster, want};
+use crate::fixture::{ZEROS, each, has, is_error, on_cluster, on_cluster_with, on_own_cluster, want};
 
 const EXAMPLE: &str = "application/vnd.example";
 
@@ -141,22 +140,6 @@ async fn check_refused_rollbacks(client: &Client) -> Result<()> {
 fn a_refused_rollback_leaves_a_deleted_image_deleted() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         check_refused_rollbacks(&cluster.client()).await
-    })
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn a_refused_rollback_leaves_a_deleted_image_deleted_during_an_upgrade() -> Result<()> {
-    let former = tools::release("0.12.1")?;
-    on_cluster_with(Options { nodes: 1, binary: Some(former), ..Options::default() }, async |cluster| {
-        cluster.node(0).stop().await?;
-        cluster.node(0).set_program(&binary()?);
-        cluster.node(0).restart()?;
-        cluster.wait_ready(SOON).await?;
-        check_refused_rollbacks(&cluster.client()).await?;
-        let level = cluster.client().get("/api/v1/cluster").await?.json()["level"].as_u64().context("a level")?;
-        ensure!(level < u64::from(flotilla_raft::level::PRECONDITIONS), "the upgrade has completed too early");
-        Ok(())
     })
 }
 
@@ -342,7 +325,7 @@ fn flotilla_watch_ends_when_nobody_reads_its_output_any_more() -> Result<()> {
         let client = &each(cluster)[0];
         let since = revision(&put(client, repository, "v", "one", &[]).await?.expect(&[201])?)? - 1;
         let since = since.to_string();
-        let arguments = ["watch", "--repository", repository, "--since", &since, "--url", &cluster.node(0).url];
+        let arguments = ["watch", "--repository", repository, "--after", &since, "--url", &cluster.node(0).url];
         let mut watch = tokio::process::Command::new(binary()?)
             .args(arguments)
             .stdout(std::process::Stdio::piped())

@@ -166,7 +166,7 @@ async fn finds_the_keychain_and_the_variable(host: &str, secret: &str, token: &s
     robot.sees(&format!("$F whoami --url https://{host} --node-ca other.crt"), 4, "intermediate certificates").await?;
 
     let config = json!({"auths": {host: {"username": "ci", "password": token}}});
-    let whoami = format!("DOCKER_AUTH_CONFIG='{config}' $F whoami --url https://{host} --ca ca.crt");
+    let whoami = format!("DOCKER_AUTH_CONFIG='{config}' $F whoami --url https://{host} --node-ca ca.crt");
     robot.sees(&whoami, 0, "robot:ci").await?;
 
     // Which of them is the default depends on the programs of this machine.

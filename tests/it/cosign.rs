@@ -93,7 +93,7 @@ pub(crate) async fn call_node(kubernetes: &Kubernetes, cluster: &Cluster, node: 
     let (files, ports) = cluster.webhooks()?;
     let ca = files.authority.display().to_string();
     let url = format!("https://127.0.0.1:{}", ports[node]);
-    let printed = succeeds(cluster, &["policy", "webhooks", "--ca", &ca, "--webhook-url", &url]).await?;
+    let printed = succeeds(cluster, &["policy", "webhooks", "--webhook-ca", &ca, "--webhook-url", &url]).await?;
     let configurations = printed.lines().filter(|line| !line.starts_with("flotilla: ")).collect::<Vec<_>>().join("\n");
     let applied = kubernetes.kubectl_with(&["apply", "-f", "-"], &configurations).await?;
     ensure!(applied.done, "{}", applied.err);

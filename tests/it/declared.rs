@@ -1,7 +1,5 @@
 //! Documents that a ConfigMap declares, with a real API server.
 
-use std::path::PathBuf;
-
 use anyhow::{Result, ensure};
 use chaos_tests::client::Method;
 use chaos_tests::cluster::{Cluster, Options};
@@ -41,7 +39,7 @@ async fn is_refused(cluster: &Cluster, words: &str) -> Result<()> {
 }
 
 /// Starts an API server with a StatefulSet whose ConfigMap has this text, and a node of that set.
-async fn start(text: &str, binary: Option<PathBuf>) -> Result<(Kubernetes, Cluster)> {
+async fn start(text: &str) -> Result<(Kubernetes, Cluster)> {
     let kubernetes = Kubernetes::start(tools::find(["etcd", "kube-apiserver", "kubectl"])?).await?;
     let labels = json!({"a": "b"});
     let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
@@ -54,25 +52,16 @@ async fn start(text: &str, binary: Option<PathBuf>) -> Result<(Kubernetes, Clust
     declare(&kubernetes, text).await?;
     let kubeconfig = kubernetes.kubeconfig().display().to_string();
     let options = Options::with_args(["--kubeconfig", &kubeconfig, "--kubernetes-release", "flotilla"]);
-    let cluster = Cluster::start(Options { nodes: 1, binary, ..options }).await?;
+    let cluster = Cluster::start(Options { nodes: 1, ..options }).await?;
     Ok((kubernetes, cluster))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs test tools"]
 async fn a_config_map_is_applied_once_and_a_bad_one_changes_nothing() -> Result<()> {
-    let (kubernetes, cluster) = start("kind: settings\nhistory: 10d", None).await?;
+    let (kubernetes, cluster) = start("kind: settings\nhistory: 10d").await?;
     let result = follows_the_config_map(&kubernetes, &cluster).await;
     cluster.judged(result)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs an earlier release"]
-async fn the_job_waits_for_newer_nodes_if_older_ones_do_not_know_a_field() -> Result<()> {
-    let (_kubernetes, cluster) = start("kind: settings\npage_actions: false", Some(tools::release("0.15.0")?)).await?;
-    let (is_done, said) = command(&cluster, &["apply", "--config-map", "--wait=5s"]).await?;
-    ensure!(!is_done && said.contains("may not know all fields; trying again"), "{said}");
-    Ok(())
 }
 
 async fn follows_the_config_map(kubernetes: &Kubernetes, cluster: &Cluster) -> Result<()> {

@@ -171,7 +171,7 @@ fn names_an_earlier_release(line: &str) -> bool {
 fn user_pages_name_no_earlier_release() -> Result<()> {
     let docs = Path::new(ROOT).join("docs");
     let internals = ["adr", "ARCHITECTURE.md", "INVARIANTS.md", "SUMMARY.md"];
-    let about_releases = ["compatibility.md", "performance.md", "stability.md", "upgrade-notes.md", "upgrading.md"];
+    let about_releases = ["compatibility.md", "performance.md", "upgrading.md"];
     let mut found = Vec::new();
     for page in documents()? {
         let is_exempt = internals.iter().chain(&about_releases).any(|name| page.starts_with(docs.join(name)));
@@ -181,6 +181,6 @@ fn user_pages_name_no_earlier_release() -> Result<()> {
             found.extend(lines.map(|line| format!("{}: {line}", page.display())));
         }
     }
-    ensure!(found.is_empty(), "move these to docs/upgrade-notes.md: {found:#?}");
+    ensure!(found.is_empty(), "move these to docs/upgrading.md: {found:#?}");
     Ok(())
 }

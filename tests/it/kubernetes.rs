@@ -170,7 +170,7 @@ async fn configure(kubernetes: &Kubernetes, cluster: &Cluster, node: usize) -> R
     let url = format!("https://127.0.0.1:{port}");
     let place: &[&str] = if node == 0 { &["--port", &port] } else { &["--webhook-url", &url] };
     let excluded = ["--exclude-namespace", "storage-driver"];
-    let arguments = [&["policy", "webhooks", "--ca", &ca, "--url", asked], &excluded[..], place].concat();
+    let arguments = [&["policy", "webhooks", "--webhook-ca", &ca, "--url", asked], &excluded[..], place].concat();
     let (made, configurations) = flotilla(&arguments).await?;
     ensure!(made, "{configurations}");
     let namespace = format!("prod-{node}");

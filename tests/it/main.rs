@@ -61,6 +61,7 @@ mod node_setup;
 mod object_stores;
 mod oci_pull;
 mod oci_push;
+mod old_data;
 mod older_disk;
 mod other_registries;
 mod pages;

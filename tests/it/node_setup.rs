@@ -280,7 +280,7 @@ async fn pulls_from(cluster: &Cluster, program: &Path, programs: [PathBuf; 2], f
     let mirrors: Vec<String> = urls.iter().zip(&SERVICES).map(of_service).collect();
     let set_up = async |mirrors: &[String]| {
         let mut arguments = vec!["node-setup", "--root", root.to_str().context("a path")?];
-        arguments.extend(["--registry", REGISTRY, "--ca", &ca]);
+        arguments.extend(["--registry", REGISTRY, "--node-ca", &ca]);
         arguments.extend(mirrors.iter().flat_map(|mirror| ["--mirror", mirror]));
         let output = tokio::process::Command::new(program).args(arguments).output().await?;
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

@@ -356,7 +356,7 @@ fn expired_robots_logins_without_https_and_an_audit_log_that_fails() -> Result<(
         ensure!(!views.client.get("/metrics").await?.text().contains("robot:ci"), "everyone can read the robot's name");
         let (may, said) = views.run(&["access", "can", "robot:ci", "pull"]).await?;
         ensure!(!may && said.contains("expired"), "{said}");
-        let (_, said) = views.run(&["audit", "--who", "robot:ci"]).await?;
+        let (_, said) = views.run(&["audit", "--by", "robot:ci"]).await?;
         ensure!(said.contains("401"), "{said}");
         add(cluster, &["robot", "token", "ci", "--expires", "90d"]).await?;
         views.lose(cluster, "logins_refused").await?;
@@ -433,25 +433,14 @@ fn nodes_with_another_clock_and_another_secret_file() -> Result<()> {
 
 #[test]
 #[ignore = "needs an earlier release"]
-fn what_an_upgrade_leaves_to_do() -> Result<()> {
-    let former = chaos_tests::tools::release("0.12.1")?;
+fn an_upgrade_waits_to_be_completed() -> Result<()> {
+    let former = chaos_tests::tools::previous_release()?;
     on(Options { binary: Some(former), ..one_node() }, async |cluster, views| {
-        let policy = |max_age: &str| {
-            let rule = format!("{{images: ['**'], verb: {{require: {{digest: true, max_age: {max_age}}}}}}}");
-            format!("kind: policy\nname: fresh\nmode: warn\ndefault: approve\nrules: [{rule}]")
-        };
-        views.client.apply(&policy("null")).await?;
         cluster.node(0).set_program(&binary()?);
-        restart(cluster, &[("--audit-max-size", "10")])?;
-        views.show(cluster, "document_ineffective", "rules[0].verb.require.max_age").await?;
-        views.show(cluster, "setting_ineffective", "audit.max_size").await?;
+        restart(cluster, &[])?;
         views.show(cluster, "upgrade_waiting", "Warning upgrade_waiting").await?;
-        views.client.apply(&policy("30d")).await?;
         views.client.post("/api/v1/cluster/upgrade").await?.expect(&[204])?;
-        views.lose(cluster, "document_ineffective").await?;
-        views.lose(cluster, "upgrade_waiting").await?;
-        restart(cluster, &[("--audit-max-size", "10MiB")])?;
-        views.lose(cluster, "setting_ineffective").await
+        views.lose(cluster, "upgrade_waiting").await
     })
 }
 

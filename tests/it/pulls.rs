@@ -72,7 +72,7 @@ fn a_pull_counts_once_at_whichever_nodes_and_survives_a_restart() -> Result<()> 
         nodes[0].put_manifest(APP, "latest", OCI_INDEX, manifest).await?.expect(&[201])?;
         nodes[0].manifest(APP, "v1").await?.expect(&[200])?;
         let signature = push_signature(&nodes[0], &index).await?;
-        let as_follower = [("user-agent", "flotilla/0.15.0"), ("accept", "*/*")];
+        let as_follower = [("user-agent", concat!("flotilla/", env!("CARGO_PKG_VERSION"))), ("accept", "*/*")];
         want(&nodes[1], Method::GET, &manifest_path(&index), &as_follower, "", &[200]).await?;
         let answer = unused(&nodes[0]).await?;
         ensure!(

@@ -9,7 +9,7 @@ use chaos_tests::wait::until_ok;
 use chaos_tests::webhooks::{ApiServer, Hook, pod};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use crate::fixture::{SOON, add, flotilla, on_cluster_with, succeeds, want};
@@ -149,6 +149,16 @@ fn a_denial_begins_with_its_cause_and_its_advice_works_for_a_developer() -> Resu
         }
         let page = root.get("/ui/rules?namespace=prod&who=dev+&may=push&repository=prod/app").await?.text();
         ensure!(page.contains("strict (enforce)") && page.contains("Yes: taken as robot:dev"), "{page}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_developer_gets_a_verdict_on_the_page_of_a_registry_without_names() -> Result<()> {
+    in_company(async |_, Company { root, developer, .. }| {
+        root.apply("kind: settings").await?;
+        let page = developer.get("/ui/repositories/prod/app?image=v1&namespace=prod").await?.expect(&[200])?.text();
+        ensure!(page.contains("may run in namespace prod"), "{page}");
         Ok(())
     })
 }

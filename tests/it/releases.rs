@@ -1,13 +1,13 @@
-//! What was released lasts. `releases.toml` names the commit of each release, and the golden files there are still those
-//! of today. That they can still be read is tested beside the code that reads them (`raft/src/wire_tests.rs`).
-//! Configurations and documents that earlier releases accepted mean the same today, and old scripts still run.
+//! What was released lasts. The golden files of each commit in `releases.toml` are still those of today. That they can
+//! still be read is tested beside the code that reads them (`raft/src/wire_tests.rs`). Configurations and documents that
+//! the previous release accepted mean the same today.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST};
@@ -20,7 +20,7 @@ use futures::future::try_join_all;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::fixture::{ROOT, SOON, ZEROS, add, block_on, each, flotilla, on_own_cluster, want};
+use crate::fixture::{ROOT, SOON, ZEROS, add, block_on, each, on_own_cluster, want};
 
 const GOLDEN: [&str; 2] = ["raft/testdata/golden", "storage/testdata"];
 
@@ -31,6 +31,14 @@ const SENT: [&str; 2] = ["raft/testdata/golden/call-", "raft/testdata/golden/rep
 #[serde(deny_unknown_fields)]
 struct Releases {
     release: Vec<Release>,
+    fixture: Vec<Fixture>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Fixture {
+    commit: String,
+    level: u32,
 }
 
 #[derive(Deserialize)]
@@ -47,8 +55,8 @@ fn root() -> &'static Path {
     Path::new(ROOT)
 }
 
-fn releases() -> Result<Vec<Release>> {
-    Ok(toml::from_str::<Releases>(&fs::read_to_string(root().join("releases.toml"))?)?.release)
+fn releases() -> Result<Releases> {
+    Ok(toml::from_str(&fs::read_to_string(root().join("releases.toml"))?)?)
 }
 
 fn git(arguments: &[&str]) -> Result<Vec<u8>> {
@@ -60,23 +68,42 @@ fn git(arguments: &[&str]) -> Result<Vec<u8>> {
 #[test]
 #[ignore = "needs the history"]
 fn released_golden_files_never_change() -> Result<()> {
-    // Data lasts from 0.2.0 on.
-    for release in releases()?.iter().filter(|release| !release.version.starts_with("0.1.")) {
-        let version = &release.version;
-        git(&["cat-file", "-e", &release.commit]).with_context(|| format!("release {version} needs a full clone"))?;
-        let listed = git(&[&["ls-tree", "-r", "--name-only", &release.commit, "--"], &GOLDEN[..]].concat())?;
-        for path in std::str::from_utf8(&listed)?.lines() {
-            let is_sent = SENT.iter().any(|prefix| path.starts_with(prefix));
-            if is_sent && release.peer_protocol != network::PROTOCOL {
-                continue;
-            }
-            let today = fs::read(root().join(path)).with_context(|| format!("{path}, released with {version}"))?;
-            let released = git(&["show", &format!("{}:{path}", release.commit)])?;
-            ensure!(
-                today == released,
-                "{path} was released with {version}: add a new form instead of changing this one"
-            );
+    let releases = releases()?;
+    for release in &releases.release {
+        let skipped = if release.peer_protocol == network::PROTOCOL { &[] } else { &SENT[..] };
+        has_golden_files(&release.commit, skipped).with_context(|| format!("release {}", release.version))?;
+    }
+    releases.fixture.iter().try_for_each(|fixture| has_golden_files(&fixture.commit, &SENT))
+}
+
+/// Compares today's golden files with those of a commit, except the paths that begin with one of `skipped`.
+fn has_golden_files(commit: &str, skipped: &[&str]) -> Result<()> {
+    git(&["cat-file", "-e", commit]).with_context(|| format!("the commit {commit} needs a full clone"))?;
+    let listed = git(&[&["ls-tree", "-r", "--name-only", commit, "--"], &GOLDEN[..]].concat())?;
+    for path in std::str::from_utf8(&listed)?.lines() {
+        if skipped.iter().any(|prefix| path.starts_with(prefix)) {
+            continue;
         }
+        let today = fs::read(root().join(path)).with_context(|| format!("{path}, released in {commit}"))?;
+        let released = git(&["show", &format!("{commit}:{path}")])?;
+        ensure!(today == released, "{path} was released in {commit}: add a new form instead of changing this one");
+    }
+    Ok(())
+}
+
+#[test]
+fn every_fixture_is_tested_and_every_release_has_one() -> Result<()> {
+    let releases = releases()?;
+    let tests = fs::read_to_string(root().join("tests/it/old_data.rs"))?;
+    for fixture in &releases.fixture {
+        for state in ["stopped", "killed"] {
+            let call = format!("opens_whole(\"{}\", \"{state}\")", &fixture.commit[..7]);
+            ensure!(tests.contains(&call), "no test in tests/it/old_data.rs calls {call}");
+        }
+    }
+    for release in &releases.release {
+        let has_fixture = releases.fixture.iter().any(|fixture| fixture.level == release.level);
+        ensure!(has_fixture, "add a fixture of {}, as tests/it/old_data/README.md says", release.version);
     }
     Ok(())
 }
@@ -84,7 +111,7 @@ fn released_golden_files_never_change() -> Result<()> {
 #[test]
 fn the_last_release_is_not_newer_than_the_code() -> Result<()> {
     let releases = releases()?;
-    let last = releases.last().context("a release")?;
+    let last = releases.release.last().context("a release")?;
     let code = (Levels::SUPPORTED.highest, DATA_FORMAT, network::PROTOCOL);
     let listed = (last.level, last.data_format, last.peer_protocol);
     ensure!(
@@ -125,20 +152,11 @@ const ASKED: [&str; 4] = [
     "/v2/ghcr/team/app/manifests/v1",
 ];
 
+/// Each configuration and set of documents in `tests/surface/accepted`, first with the previous release, then with today's.
 #[test]
 #[ignore = "needs an earlier release"]
 fn what_the_last_release_accepted_means_the_same_today() -> Result<()> {
-    all_mean_the_same(&tools::previous_release()?)
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn what_release_0_11_accepted_means_the_same_today() -> Result<()> {
-    all_mean_the_same(&tools::release("0.11.0")?)
-}
-
-/// Each configuration and set of documents in `tests/surface/accepted`, first with an earlier release, then with today's.
-fn all_mean_the_same(former: &Path) -> Result<()> {
+    let former = &tools::previous_release()?;
     let cases: Vec<PathBuf> = fs::read_dir(root().join("tests/surface/accepted"))?
         .map(|entry| Ok(entry?.path()))
         .filter(|path| path.as_ref().is_ok_and(|path: &PathBuf| path.extension().is_some_and(|it| it == "toml")))
@@ -162,8 +180,6 @@ async fn means_the_same(case: &Path, former: &Path) -> Result<()> {
     let config = config.to_str().context("a path")?;
     let [before, now] = [settings(former, config)?, settings(&binary()?, config)?];
     for (key, value) in before {
-        // A higher default refuses nothing that was accepted.
-        let value = if key == "max_blob_size" && !text.contains(&key) { "\"2048GiB\"".to_owned() } else { value };
         ensure!(now.get(&key) == Some(&value), "{key} was {value}, and is {:?}", now.get(&key));
     }
 
@@ -204,7 +220,7 @@ async fn documents_mean_the_same(cluster: &Cluster, documents: &str) -> Result<(
         root.push(repository, tag, &image, Way::Put).await?;
     }
     let without = meaning(&root).await?;
-    // Later releases only take some values of 0.11.0 if they were stored before.
+    // Some of these values are only accepted from a backup, or if they are already stored.
     want(&root, Method::PUT, "/api/v1/documents?restore=true", &[], documents.to_owned(), &[200]).await?;
     let before = meaning(&root).await?;
     ensure!(before != without, "no response depends on these documents");
@@ -238,24 +254,7 @@ async fn meaning(client: &Client) -> Result<BTreeMap<String, String>> {
     let mut found = BTreeMap::new();
     for path in paths {
         let reply = client.get(&path).await?;
-        let mut body = if reply.status == 200 { steady(reply.json()) } else { json!(reply.codes()) };
-        if let Some(explanation) = body.as_object_mut().filter(|_| path.contains("/admission/")) {
-            // A field that 0.11.0 does not have.
-            explanation.retain(|name, _| name != "repository");
-        }
-        if let Some(explanation) = body.as_object_mut().filter(|_| path.contains("who=user:gitlab/")) {
-            // Earlier releases do not look at the groups of an issuer, and so give another reason for a refusal.
-            explanation.remove("allowed_for");
-            if explanation.get("allowed") == Some(&Value::Bool(false)) {
-                explanation.remove("reason");
-            }
-        }
-        if let Some(plan) = body.as_object_mut().filter(|_| path.contains("/retention/plan")) {
-            // Fields that releases before 0.14 do not have.
-            plan.retain(|name, _| !name.contains("scans"));
-            // And one that is new in 0.16.
-            plan.retain(|name, _| name != "coverage");
-        }
+        let body = if reply.status == 200 { steady(reply.json()) } else { json!(reply.codes()) };
         found.insert(path, format!("{} {body}", reply.status));
     }
     // Refused in any case: if not because the tag is immutable, then because it does not have this digest.
@@ -282,113 +281,4 @@ fn steady(mut value: Value) -> Value {
         list.iter_mut().for_each(|inner| *inner = steady(inner.take()));
     }
     value
-}
-
-/// Runs an old command. Returns what it printed.
-async fn script(url: &str, command: &str) -> Result<String> {
-    let arguments: Vec<&str> = command.split(' ').chain(["--url", url]).collect();
-    match flotilla(&arguments).await? {
-        (true, said) => Ok(said),
-        (false, said) => bail!("{command}: {said}"),
-    }
-}
-
-/// The revision in `done at revision N`.
-fn revision_in(said: &str) -> Result<&str> {
-    said.trim().rsplit_once("done at revision ").map(|(_, revision)| revision).with_context(|| said.to_owned())
-}
-
-#[test]
-fn scripts_from_before_release_0_2_still_change_settings() -> Result<()> {
-    on_own_cluster(async |cluster| {
-        let url = &*cluster.node(1).url;
-        let folder = tempfile::tempdir()?;
-        let file = folder.path().join("settings.json");
-        let apply = format!("settings apply -f {}", file.display());
-        ensure!(script(url, "settings get").await?.trim() == "{}");
-
-        // As `flotilla settings get | jq … | flotilla settings apply -f -` does.
-        let rule = json!({"repositories": "ci/**", "after_seconds": 1209600});
-        let first = json!({"history_seconds": 3600, "collect_untagged": [rule]});
-        fs::write(&file, first.to_string())?;
-        let said = script(url, &apply).await?;
-        let revision = revision_in(&said)?;
-        let mut settings: Value = serde_json::from_str(&script(url, "settings get").await?)?;
-        ensure!(settings == first, "{settings}");
-        settings["garbage_grace_seconds"] = json!(60);
-        fs::write(&file, settings.to_string())?;
-        script(url, &format!("{apply} --if-match {revision}")).await?;
-        ensure!(script(url, &format!("{apply} --if-match {revision}")).await.is_err(), "the settings are newer");
-
-        let client = &each(cluster)[0];
-        let shown = client.get("/api/v1/settings").await?.expect(&[200])?;
-        ensure!(shown.json() == settings, "{}", shown.text());
-        let etag = shown.header("etag").context("an ETag")?;
-        want(client, Method::PUT, "/api/v1/settings", &[("if-none-match", "*")], "{}", &[412]).await?;
-        want(client, Method::PUT, "/api/v1/settings", &[], r#"{"histroy_seconds": 1}"#, &[400]).await?;
-        want(client, Method::PUT, "/api/v1/settings", &[("if-match", etag)], "{}", &[204]).await?;
-        let today = client.get("/api/v1/documents/settings/default").await?.expect(&[200])?.text();
-        ensure!(today == "kind: settings\n", "{today}");
-        Ok(())
-    })
-}
-
-#[test]
-fn scripts_from_before_release_0_2_still_change_policies_and_list_nodes() -> Result<()> {
-    on_own_cluster(async |cluster| {
-        let url = &*cluster.node(1).url;
-        let folder = tempfile::tempdir()?;
-        let file = folder.path().join("policies.yaml");
-        let policy = |name: &str, mode: &str| format!("name: {name}\nmode: {mode}\ndefault: approve\n");
-        fs::write(&file, format!("{}---\n{}", policy("a", "warn"), policy("b", "audit")))?;
-        let apply = format!("policy apply -f {}", file.display());
-        let said = script(url, &apply).await?;
-        ensure!(said.starts_with("policy a: done at revision ") && said.contains("\npolicy b: done"), "{said}");
-        let first = revision_in(&said)?.to_owned();
-        fs::write(&file, policy("a", "enforce"))?;
-        script(url, &apply).await?;
-
-        let listed = script(url, "policy list").await?;
-        let rows: Vec<Vec<&str>> = listed.lines().map(|line| line.split_whitespace().collect()).collect();
-        ensure!(rows[0] == ["name", "mode", "revision", "since"] && rows[1][..2] == ["a", "enforce"], "{listed}");
-        ensure!(script(url, "policy get a").await? == policy("a", "enforce"));
-        ensure!(script(url, &format!("policy get a --at {first}")).await? == policy("a", "warn"));
-        let history = script(url, "policy history a").await?;
-        ensure!(
-            history.lines().count() == 3 && history.lines().nth(2).is_some_and(|line| line.contains(&first)),
-            "{history}"
-        );
-        let said = script(url, &format!("policy rollback a --to {first}")).await?;
-        ensure!(script(url, "policy get a").await? == policy("a", "warn"));
-        script(url, &format!("policy delete a --if-match {}", revision_in(&said)?)).await?;
-        ensure!(script(url, "policy get a").await.is_err(), "it is deleted");
-
-        let client = &each(cluster)[0];
-        let path = "/api/v1/policies/b";
-        let named = client.get("/api/v1/policies").await?.expect(&[200])?.json();
-        ensure!(named["policies"][0]["name"] == "b" && named["policies"][0]["mode"] == "audit", "{named}");
-        want(client, Method::PUT, path, &[], policy("c", "warn"), &[400]).await?;
-        let changed = want(client, Method::PUT, path, &[], policy("b", "warn"), &[204]).await?;
-        ensure!(client.get(path).await?.header("etag") == changed.header("etag"));
-        want(client, Method::POST, &format!("{path}/rollback"), &[], format!("{{\"revision\": {first}}}"), &[204])
-            .await?;
-        let history = client.get(&format!("{path}/history")).await?.expect(&[200])?.json();
-        ensure!(
-            history["history"][0]["document"] == policy("b", "audit") && history["history"][2].is_object(),
-            "{history}"
-        );
-        want(client, Method::DELETE, path, &[], "", &[204]).await?;
-        want(client, Method::DELETE, path, &[], "", &[404]).await?;
-
-        let nodes = script(url, "node list").await?;
-        let names: Vec<_> = nodes.lines().filter_map(|line| line.split_whitespace().next()).collect();
-        ensure!(names == ["name", "n1", "n2", "n3"] && nodes.contains(&cluster.node(2).url), "{nodes}");
-        for help in [vec!["--help"], vec!["policy", "--help"]] {
-            let (_, shown) = flotilla(&help).await?;
-            let is_old =
-                |line: &str| ["settings ", "list ", "rollback a"].iter().any(|name| line.trim().starts_with(name));
-            ensure!(!shown.lines().any(is_old), "{shown}");
-        }
-        Ok(())
-    })
 }

@@ -53,7 +53,7 @@ fn a_cluster_is_healthy_only_once_a_restarted_node_has_what_was_pushed_meanwhile
 #[test]
 #[ignore = "needs an earlier release"]
 fn status_waits_for_a_restarted_node_during_an_upgrade_and_on_the_way_back() -> Result<()> {
-    let former = tools::release("0.12.1")?;
+    let former = tools::previous_release()?;
     on_cluster_with(Options { binary: Some(former.clone()), ..slow_repair() }, async |cluster| {
         restart_last(cluster, &binary()?, 0).await?;
         restart_last(cluster, &former, 2).await?;

@@ -413,27 +413,6 @@ fn a_restored_tag_can_be_rolled_back_to_the_revision_that_is_listed() -> Result<
 }
 
 #[test]
-fn an_older_cli_can_sort_imported_tags_by_their_revisions() -> Result<()> {
-    with_backup(async |it| {
-        it.reinstall().await?;
-        it.succeeds("import --everything @archive", "").await?;
-        let current = it.cluster.client().get("/api/v1/images").await?.json()["tags"][0].take();
-        ensure!(current["rank"].is_u64() && current["rank"] != current["revision"], "{current}");
-
-        let url = format!("{}/api/v1/images", it.cluster.node(0).url);
-        for agent in [Some("flotilla/0.16.0"), Some("flotilla/0.15.0"), None] {
-            let mut request = reqwest::Client::builder().no_proxy().tls_certs_only([]).build()?.get(&url);
-            if let Some(agent) = agent {
-                request = request.header("user-agent", agent);
-            }
-            let listed: Value = serde_json::from_slice(&request.send().await?.bytes().await?)?;
-            ensure!(listed["tags"][0]["revision"] == current["rank"], "{agent:?}: {listed}");
-        }
-        Ok(())
-    })
-}
-
-#[test]
 fn a_rehearsal_needs_a_new_cluster_and_makes_no_backups() -> Result<()> {
     with_backup(async |it| {
         it.succeeds("block app:v1 --reason bad --yes", "").await?;

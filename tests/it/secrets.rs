@@ -51,8 +51,11 @@ const WAYS: [(&str, &[&str]); 10] = [
         ],
     ),
     ("serve", &["serve", "--tls-enabled=true", "--tls-cert", "CERT", "--tls-key", "FILE"]),
-    ("node-setup", &["node-setup", "--registry=a.example", "--mirror=http://127.0.0.1:1", "--root=DIR", "--ca=FILE"]),
-    ("policy webhooks", &["policy", "webhooks", "--ca", "FILE", "--url", "http://127.0.0.1:1"]),
+    (
+        "node-setup",
+        &["node-setup", "--registry=a.example", "--mirror=http://127.0.0.1:1", "--root=DIR", "--node-ca=FILE"],
+    ),
+    ("policy webhooks", &["policy", "webhooks", "--webhook-ca", "FILE", "--url", "http://127.0.0.1:1"]),
     ("the client", &["get", "settings", "--url", "https://127.0.0.1:1", "--node-ca", "FILE"]),
     ("the cluster secret", &["check-config", "--secret-file", "FILE"]),
     ("the secret of a client", &["get", "settings", "--url", "https://127.0.0.1:1", "--secret-file", "FILE"]),
@@ -273,7 +276,8 @@ fn certificates_and_keys_that_lost_their_line_ends_are_read() -> Result<()> {
     }
     // Only certificates reach the machines.
     fs::write(place.file("FILE"), format!("{key}{}", certificate.replace('\n', "\r\n")))?;
-    let arguments = ["node-setup", "--registry=a.example", "--mirror=http://127.0.0.1:1", "--root=DIR", "--ca=FILE"];
+    let arguments =
+        ["node-setup", "--registry=a.example", "--mirror=http://127.0.0.1:1", "--root=DIR", "--node-ca=FILE"];
     let output = place.run(&arguments, &[])?;
     ensure!(output.status.success(), "{}", complaints(&output));
     let written = fs::read_to_string(place.file("DIR").join("etc/containerd/certs.d/a.example/ca.crt"))?;

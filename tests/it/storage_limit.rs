@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use chaos_tests::client::{Client, Method, Way};
-use chaos_tests::cluster::{Cluster, Node, Options, binary};
+use chaos_tests::cluster::{Cluster, Node, Options};
 use chaos_tests::fixture::on_own_cluster;
 use chaos_tests::image::{Image, random_bytes, sha256};
 use chaos_tests::kubernetes::Kubernetes;
@@ -11,6 +11,7 @@ use chaos_tests::wait::until_ok;
 use serde_json::json;
 
 use crate::fixture::{SOON, block_on, files_beside_metadata, on_cluster_with, succeeds};
+use crate::old_data::{on_old_data, replay_log};
 use crate::problems::Views;
 use crate::stand_in::on_registries_with;
 use crate::upstreams::settings;
@@ -93,10 +94,9 @@ fn copies_and_repair_stay_within_the_limit() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs an earlier release"]
+#[ignore = "slow"]
 fn the_size_of_its_volume_limits_a_new_installation_and_warns_an_upgraded_one() -> Result<()> {
     let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
-    let former = tools::release("0.12.1")?;
     let kubernetes = block_on(Kubernetes::start(programs))?;
     let kubeconfig = kubernetes.kubeconfig().display().to_string();
     let options =
@@ -119,19 +119,14 @@ fn the_size_of_its_volume_limits_a_new_installation_and_warns_an_upgraded_one() 
         ))?;
     }
 
-    block_on(on_own_cluster(Options { binary: Some(former), ..options("upgraded") }, async |cluster| {
-        cluster.node(0).kill();
-        cluster.node(0).set_program(&binary()?);
-        cluster.node(0).restart()?;
+    on_old_data("d6a7ecc", "stopped", options("upgraded"), async |cluster| {
         // Its empty disk must not make it a new installation.
-        cluster.prepare(&[])?.set_program(&binary()?);
-        cluster.node(1).restart()?;
-        cluster.wait_ready(SOON).await?;
+        replay_log(cluster, cluster.node(1), &cluster.client()).await?;
         for node in [0, 1, 1, 1, 1] {
             ensure!(push(&cluster.client_of(cluster.node(node)), "app").await? == 201);
         }
         Views::of(cluster).show(cluster, "storage_nearly_full", "does not enforce it").await
-    }))?;
+    })?;
 
     on_cluster_with(options("new"), async |cluster: &Cluster| {
         let client = cluster.client();

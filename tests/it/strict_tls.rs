@@ -1,28 +1,16 @@
 //! OpenSSL's strict mode, which Python uses since 3.13, accepts the certificates that nodes issue.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use chaos_tests::cluster::{Cluster, Options, binary};
-use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use tokio::process::Command;
 
 use crate::fixture::{SOON, block_on};
-
-#[test]
-#[ignore = "needs test tools"]
-fn a_strict_client_trusts_two_clusters_at_once() -> Result<()> {
-    trusts_a_new_authority_and_one_of(binary()?)
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn a_strict_client_trusts_the_authority_of_an_earlier_release() -> Result<()> {
-    trusts_a_new_authority_and_one_of(tools::release("0.12.1")?)
-}
+use crate::old_data;
 
 #[test]
 #[ignore = "needs test tools"]
@@ -45,18 +33,23 @@ fn a_client_gets_the_key_exchange_that_it_prefers() -> Result<()> {
     })
 }
 
-fn trusts_a_new_authority_and_one_of(program: PathBuf) -> Result<()> {
+#[test]
+#[ignore = "needs test tools"]
+fn a_strict_client_trusts_two_new_authorities_and_an_old_one_at_once() -> Result<()> {
     block_on(async {
         let options = Options { nodes: 1, ..Options::with_args(["--tls-enabled=true"]) };
-        let new = Cluster::launch(&options)?;
-        let upgraded = Cluster::launch(&Options { binary: Some(program), ..options })?;
-        upgraded.node(0).kill();
-        upgraded.node(0).set_program(&binary()?);
-        upgraded.node(0).restart()?;
+        let old = Cluster::stopped(&options)?;
+        old_data::unpack("d6a7ecc", old.folder())?;
+        old.node(0).restart()?;
+        let clusters = [Cluster::launch(&options)?, Cluster::launch(&options)?, old];
 
+        let mut certificates = Vec::new();
+        for cluster in &clusters {
+            certificates.extend(authority_of(cluster).await?);
+        }
         let authorities = tempfile::NamedTempFile::new()?;
-        fs::write(&authorities, [authority_of(&new).await?, authority_of(&upgraded).await?].concat())?;
-        for cluster in [&new, &upgraded] {
+        fs::write(&authorities, certificates)?;
+        for cluster in &clusters {
             until_ok(SOON, "OpenSSL trusts the node", async || connect(cluster, authorities.path()).await).await?;
         }
         Ok(())

@@ -2,9 +2,8 @@
 
 use anyhow::{Context as _, Result, ensure};
 use chaos_tests::cluster::{Cluster, Options};
-use chaos_tests::tools;
 
-use crate::fixture::{command, on_cluster_with, succeeds};
+use crate::fixture::{on_cluster_with, succeeds};
 
 const TEAM: &str = "{kind: access, delegations: [{name: pay, path: pay, owners: ['user:ann']}]}";
 
@@ -59,19 +58,5 @@ fn more_documents_than_fit_into_one_change_are_restored_without_warnings() -> Re
         ensure!(!said.contains("warning"), "{said}");
         ensure!(succeeds(restored, &["get"]).await? == succeeds(cluster, &["get"]).await?);
         restored.judged(Ok(()))
-    })
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn a_release_without_teams_refuses_them_with_the_way_out() -> Result<()> {
-    let former = Options { binary: Some(tools::release("0.15.0")?), ..single() };
-    on_cluster_with(single(), async |cluster| {
-        cluster.client().apply(TEAM).await?;
-        let archive = exported(cluster).await?;
-        let older = &Cluster::start(former).await?;
-        let (is_done, said) = command(older, &["import", "--everything", "--yes", &archive]).await?;
-        ensure!(!is_done && said.contains("upgrade all nodes to 0.16"), "{said}");
-        Ok(())
     })
 }

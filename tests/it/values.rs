@@ -9,48 +9,21 @@ use anyhow::{Context, Result, ensure};
 use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::image::Image;
-use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use flotilla_raft::network::Dialer;
 use flotilla_raft::{Consensus, DocumentChange, Levels, NodeRecord};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
-use crate::fixture::{ROOT, SOON, block_on, flotilla, on_cluster_with, push_small, want};
+use crate::fixture::{ROOT, SOON, flotilla, on_cluster_with, push_small, want};
+use crate::old_data::on_old_data;
 
 const PROTECTED: &str = "kind: settings\nimmutable_tags: [{name: releases, repositories: prod/**, tags: v*}]\n";
 
-/// Release 0.11.0 accepts all of this.
-const FLAWED: &str = "# ours
----
-kind: settings
-registry_names: [reg.example]
-immutable_tags:
-- {name: works, repositories: prod/**, tags: v*}
-- {name: a, repositories: Prod/**, tags: 'rel, v*'}
-- {name: b, repositories: reg.example/prod/**, tags: 'app:r*'}
-- {name: c, repositories: prod/**, tags: 'r* '}
-- {name: d, repositories: '', tags: ''}
-collect_untagged: [{repositories: /prod/**, after: 1M}]
-missing_content: [{repositories: prod/, mode: all}, {repositories: 'https://a/b', mode: all}]
-replicas: [{repositories: prod//app, replicas: 1}, {repositories: 'prod/app:v1', replicas: 1}]
-workloads: {argoproj.io/Rollout: /spec/template}
-upstreams: [{images: quay.io/**, repositories: quay/**, url: 'http://127.0.0.1:1', fresh_for: 5M, credentials: config.json}]
----
-kind: retention
-rules: [{repositories: 'shop/.*', keep_tags: ['v*, latest', ' v*', '^v.*$']}]
-quotas: [{repositories: tiny/**, limit: 50}, {repositories: closed, limit: 0}]
----
-kind: access
-rules: [{who: [anonymous], may: pull, repositories: [/public/**, prod/**]}]
----
-kind: policy
-name: evil
-mode: enforce
-default: approve
-namespaces: ['a,b', prod]
-rules: [{images: [ghcr.io/evil/, ghcr.io//evil/**, 'ghcr.io/evil/app:v1 ', 'ghcr.io/a:v1,v2', ghcr.io/bad/**], verb: deny}]
-";
+/// Only the fixture [`FLAWED_FIXTURE`] has these documents: today, they are refused unless they are already stored.
+const FLAWED: &str = include_str!("old_data/flawed.yaml");
+
+const FLAWED_FIXTURE: &str = "9d7da45";
 
 const FLAWED_NAMES: [&str; 4] = ["settings/default", "retention/default", "access/default", "policy/evil"];
 
@@ -58,20 +31,16 @@ fn one_node() -> Options {
     Options { nodes: 1, ..Options::default() }
 }
 
-/// Runs a command of this program as an administrator. Returns what it said, as an error if it failed.
-async fn run_with(program: &Path, cluster: &Cluster, command: &str, input: &str) -> Result<String> {
+/// Runs a command as an administrator. Returns what it said, as an error if it failed.
+async fn run(cluster: &Cluster, command: &str, input: &str) -> Result<String> {
     let file = cluster.folder().join("input");
     fs::write(&file, input)?;
-    let mut process = Command::new(program);
+    let mut process = Command::new(binary()?);
     process.args(command.split(' ')).args(["--url", &cluster.node(0).url, "--secret-file"]).arg(cluster.secret_file());
     let output = process.stdin(fs::File::open(file)?).output().await?;
     let said = String::from_utf8([output.stdout, output.stderr].concat())?;
     ensure!(output.status.success(), "{said}");
     Ok(said)
-}
-
-async fn run(cluster: &Cluster, command: &str, input: &str) -> Result<String> {
-    run_with(&binary()?, cluster, command, input).await
 }
 
 async fn refusal(cluster: &Cluster, command: &str, input: &str) -> Result<String> {
@@ -89,64 +58,26 @@ async fn may_run(client: &Client, image: &str, namespace: &str) -> Result<bool> 
 }
 
 #[test]
-#[ignore = "needs an earlier release"]
-fn what_release_0_11_accepted_works_after_an_upgrade_a_rollback_and_a_restore() -> Result<()> {
-    let former = tools::release("0.11.0")?;
-    block_on(async {
-        let flawed = [
-            "--audit-max-size=10",
-            "--upload-ttl=5M",
-            "--tls-names=a.example:5000, ä.example",
-            "--cors-origins=https://*.example",
-        ];
-        let options = Options { nodes: 1, auth: true, binary: Some(former.clone()), ..Options::with_args(flawed) };
-        let mut cluster = Cluster::start(options).await?;
-        let result = upgrade_roll_back_and_restore(&mut cluster, &former).await;
-        cluster.judged(result)
+#[ignore = "slow"]
+fn flawed_documents_of_an_old_release_work_after_an_upgrade_a_rollback_and_a_restore() -> Result<()> {
+    let with_logins = Options { auth: true, ..Options::default() };
+    on_old_data(FLAWED_FIXTURE, "stopped", with_logins, async |cluster| {
+        flawed_documents_work(cluster).await.context("after the upgrade")?;
+        let root = cluster.client().logged_in("root", DECOMPOSED);
+        says(&root.get("/api/v1/cluster").await?.text(), &["document_ineffective"])?;
+        let revision = root.get("/api/v1/documents").await?.expect(&[200])?.json()["revision"].to_string();
+        says(&run(cluster, "apply -f -", FLAWED).await?, &["warning: settings/default", "policy/evil unchanged"])?;
+        says(&refusal(cluster, "apply -f -", &FLAWED.replace("works", "other")).await?, &["matches nothing"])?;
+        for name in FLAWED_NAMES {
+            run(cluster, &format!("delete {name}"), "").await?;
+            run(cluster, &format!("rollback {name} --to {revision}"), "").await?;
+        }
+        flawed_documents_work(cluster).await.context("after the rollback")?;
+
+        let restored = Cluster::start(Options { auth: true, ..one_node() }).await?;
+        run(&restored, &format!("import --everything {}", cluster.folder().join("backup").display()), "").await?;
+        restored.judged(flawed_documents_work(&restored).await.context("after the restore"))
     })
-}
-
-async fn upgrade_roll_back_and_restore(cluster: &mut Cluster, former: &Path) -> Result<()> {
-    // The data is in a directory whose name ends with a space.
-    cluster.node(0).stop().await?;
-    let literal = format!("{} ", cluster.node(0).data_dir.display());
-    fs::rename(&cluster.node(0).data_dir, &literal)?;
-    cluster.node_mut(0).set_argument("--data-dir", &literal);
-    cluster.node(0).restart()?;
-    cluster.wait_ready(SOON).await?;
-    run_with(former, cluster, "user add root --admin --password-stdin", DECOMPOSED).await?;
-    let said = run_with(former, cluster, "apply -f -", FLAWED).await?;
-    let revision = said.rsplit([' ', ')']).nth(1).context("a revision")?;
-    cluster.client().logged_in("root", DECOMPOSED).push("prod/app", "v1", &image(), Way::Put).await?;
-    works_as_in_0_11(cluster).await?;
-    let backup = cluster.folder().join("backup");
-    run_with(former, cluster, &format!("export --everything {}", backup.display()), "").await?;
-
-    cluster.node(0).stop().await?;
-    cluster.node(0).set_program(&binary()?);
-    cluster.node(0).restart()?;
-    cluster.wait_ready(SOON).await?;
-    works_as_in_0_11(cluster).await.context("after the upgrade")?;
-    says(&run(cluster, "apply -f -", FLAWED).await?, &["warning: settings/default", "policy/evil unchanged"])?;
-    says(&refusal(cluster, "apply -f -", &FLAWED.replace("works", "other")).await?, &["matches nothing"])?;
-    for name in FLAWED_NAMES {
-        run(cluster, &format!("delete {name}"), "").await?;
-        run(cluster, &format!("rollback {name} --to {revision}"), "").await?;
-    }
-    works_as_in_0_11(cluster).await.context("after the rollback")?;
-
-    // Several documents at once need no new command before the upgrade is complete, so the way back stays open.
-    let policy = |name| format!("---\nkind: policy\nname: {name}\nmode: warn\ndefault: approve\n");
-    run(cluster, "apply -f -", &["a", "b"].map(policy).concat()).await?;
-    cluster.node(0).stop().await?;
-    cluster.node(0).set_program(former);
-    cluster.node(0).restart()?;
-    cluster.wait_ready(SOON).await?;
-    works_as_in_0_11(cluster).await.context("back at 0.11")?;
-
-    let restored = Cluster::start(Options { auth: true, ..one_node() }).await?;
-    run(&restored, &format!("import --everything {}", backup.display()), "").await?;
-    restored.judged(works_as_in_0_11(&restored).await.context("after the restore"))
 }
 
 /// A password with a letter and its accent as two characters.
@@ -156,7 +87,7 @@ fn image() -> Image {
     Image::random(&mut rand::rng(), &[2_000])
 }
 
-async fn works_as_in_0_11(cluster: &Cluster) -> Result<()> {
+async fn flawed_documents_work(cluster: &Cluster) -> Result<()> {
     let root = cluster.client().logged_in("root", DECOMPOSED);
     cluster.client().manifest("prod/app", "v1").await?.expect(&[200])?;
     root.push("prod/app", "r1", &image(), Way::Put).await?;
@@ -164,7 +95,6 @@ async fn works_as_in_0_11(cluster: &Cluster) -> Result<()> {
         let refused = root.push(repository, "v1", &image(), Way::Put).await.err().context(reason)?;
         says(&format!("{refused:#}"), &[reason])?;
     }
-    ensure!(!may_run(&root, "ghcr.io/bad/app", "prod").await? && may_run(&root, "ghcr.io/evil/app", "prod").await?);
     Ok(())
 }
 
@@ -361,7 +291,7 @@ async fn store_unchecked(cluster: &Cluster, documents: &[(&str, &str)]) -> Resul
 }
 
 /// Stops the only node, writes a command into its log, and starts it again.
-pub(crate) async fn propose_unchecked(cluster: &Cluster, command: flotilla_raft::Command) -> Result<()> {
+async fn propose_unchecked(cluster: &Cluster, command: flotilla_raft::Command) -> Result<()> {
     let node = cluster.node(0);
     node.stop().await?;
     let options = flotilla_raft::Options {

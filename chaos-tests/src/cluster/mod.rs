@@ -3,6 +3,7 @@
 mod node;
 mod status;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -169,6 +170,13 @@ impl Cluster {
 
     /// Starts the nodes without waiting for anything.
     pub fn launch(options: &Options) -> anyhow::Result<Self> {
+        let cluster = Self::stopped(options)?;
+        cluster.nodes.iter().try_for_each(Node::restart)?;
+        Ok(cluster)
+    }
+
+    /// Creates the folder and the secret, but starts no node: [`Node::restart`] does that.
+    pub fn stopped(options: &Options) -> anyhow::Result<Self> {
         let program = options.binary.clone().map_or_else(binary, Ok)?;
         if options.clocks {
             check_clocks_can_be_set()?;
@@ -209,11 +217,7 @@ impl Cluster {
             .collect();
         let webhooks = webhooks.map(|files| (files, webhook_listen.to_vec()));
         let http = plain_http(Duration::from_secs(10));
-        let cluster = Self { nodes, folder, plan, webhooks, keep: AtomicBool::new(false), http };
-        for node in &cluster.nodes {
-            node.restart()?;
-        }
-        Ok(cluster)
+        Ok(Self { nodes, folder, plan, webhooks, keep: AtomicBool::new(false), http })
     }
 
     /// Starts one more node with these further arguments, which knows the first ones as its peers.
@@ -346,6 +350,32 @@ impl Cluster {
                 ensure!(member.blobs.as_ref().is_some_and(Held::is_settled), "{member:?}");
             }
             Ok(status)
+        })
+        .await
+    }
+
+    /// Waits until all nodes have applied the same entries, and each has then compared its checksum with those of the
+    /// others. A node whose checksum differs stops or reports an error. `client` must be allowed to read the status.
+    pub async fn checksums_agree(&self, client: &Client, within: Duration) -> anyhow::Result<()> {
+        until_ok(within, "all nodes have applied the same entries", async || {
+            let status: Status = serde_json::from_slice(&client.get("/api/v1/cluster").await?.expect(&[200])?.body)?;
+            let indexes: BTreeSet<_> = status.nodes.iter().map(|node| node.applied_index).collect();
+            ensure!(indexes.len() == 1 && !indexes.contains(&None), "{indexes:?}");
+            Ok(())
+        })
+        .await?;
+        let mut successes = BTreeSet::new();
+        until_ok(within, "all nodes compare their checksums", async || {
+            let status = client.get("/api/v1/cluster?tasks=true").await?.expect(&[200])?.json();
+            let tasks = status["tasks"].as_array().context("a list of tasks")?;
+            for task in tasks.iter().filter(|task| task["name"] == "state comparison") {
+                ensure!(task["last_error"].is_null(), "{task}");
+                successes.insert((task["node"].to_string(), task["last_success"].to_string()));
+            }
+            // The first one is older, and the second one may have begun earlier.
+            let rounds = |name: &str| successes.iter().filter(|(node, _)| node.trim_matches('"') == name).count();
+            ensure!(self.nodes.iter().all(|node| node.alive() && rounds(&node.name) >= 3), "{successes:?}");
+            Ok(())
         })
         .await
     }

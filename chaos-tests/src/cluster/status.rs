@@ -13,7 +13,7 @@ pub struct Status {
     pub leader: Option<Named>,
     /// Every member.
     pub nodes: Vec<Member>,
-    /// The level of the state. Releases before 0.12 do not report it.
+    /// The level of the state.
     #[serde(default)]
     pub level: u32,
 }

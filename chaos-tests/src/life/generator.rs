@@ -5,7 +5,7 @@
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::documents::{Clause, Policy, Retention, Switch};
 use super::names::{Architecture, FAMILIES, Layout, Manifest, RELEASES, Reference, Repository, Shape, Tag};

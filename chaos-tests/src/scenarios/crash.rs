@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use futures::future::join_all;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::client::{Client, Pushed, Way};
 use crate::cluster::{Cluster, Options};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{all, median, names};
 use crate::checkers::{lost_pushes, none_of};

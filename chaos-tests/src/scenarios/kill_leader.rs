@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use rand::Rng;
+use rand::RngExt;
 
 use super::load::Load;
 use super::median;

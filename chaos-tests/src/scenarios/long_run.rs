@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -383,7 +383,7 @@ async fn lose_disk(cluster: &Cluster, lost: &Node) -> anyhow::Result<()> {
 /// which is deleted instead.
 async fn flip_bits(cluster: &Cluster, node: &Node, pushed: &[Operation], random: &mut StdRng) -> anyhow::Result<()> {
     let mut damaged = Vec::new();
-    for push in pushed.choose_multiple(random, 5) {
+    for push in pushed.sample(random, 5) {
         let digest = push.digest.as_deref().context("a digest")?;
         let manifest = cluster.client().manifest(&push.repository, digest).await?.expect(&[200])?.json();
         // The first layer is in the log, and has no file.

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 
 use super::load::Load;
 use crate::checkers::Outage;
 use crate::cluster::{Cluster, Options, binary};
 use crate::history::longest_gap;
-use crate::wait::{until, until_ok};
+use crate::wait::until;
 use crate::workload::Pushes;
 
 const WORKERS: usize = 2;
@@ -62,7 +62,8 @@ async fn run(cluster: &Cluster, other: &Path, seed: u64) -> anyhow::Result<()> {
         kinds.insert(kind);
     }
     load.end(cluster, &outages).await?;
-    checksums_agree(cluster).await?;
+    cluster.checksums_agree(&cluster.client(), WITHIN).await?;
+    println!("all nodes agree on the checksum of the state");
     // At its start, a node adds up the checksum of all rows, and compares it with the stored one.
     switch(cluster, &binary()?).await?;
     println!("this machine's program finds the same checksum in the data of the other one");
@@ -76,31 +77,4 @@ async fn switch(cluster: &Cluster, program: &Path) -> anyhow::Result<()> {
     node.set_program(program);
     node.restart()?;
     cluster.wait_ready(WITHIN).await
-}
-
-/// Nodes compare their checksums by themselves, and stop or report an error if they differ. Waits until each has done a whole
-/// comparison with all nodes at the same log index.
-async fn checksums_agree(cluster: &Cluster) -> anyhow::Result<()> {
-    let index = until_ok(WITHIN, "all nodes have applied the same entries", async || {
-        let status = cluster.status(cluster.node(0)).await?;
-        let indexes: BTreeSet<_> = status.nodes.iter().map(|node| node.applied_index).collect();
-        indexes.first().copied().flatten().filter(|_| indexes.len() == 1).with_context(|| format!("{indexes:?}"))
-    })
-    .await?;
-    let mut successes = BTreeSet::new();
-    until_ok(WITHIN, "all nodes compare their checksums", async || {
-        let status = cluster.client().get("/api/v1/cluster?tasks=true").await?.expect(&[200])?.json();
-        let tasks = status["tasks"].as_array().context("a list of tasks")?;
-        for task in tasks.iter().filter(|task| task["name"] == "state comparison") {
-            ensure!(task["last_error"].is_null(), "{task}");
-            successes.insert((task["node"].to_string(), task["last_success"].to_string()));
-        }
-        // The first one is older, and the second one may have begun earlier.
-        let rounds = |name: &str| successes.iter().filter(|(node, _)| node.trim_matches('"') == name).count();
-        ensure!(cluster.nodes().iter().all(|node| node.alive() && rounds(&node.name) >= 3), "{successes:?}");
-        Ok(())
-    })
-    .await?;
-    println!("all nodes agree on the checksum of the state at log index {index}");
-    Ok(())
 }

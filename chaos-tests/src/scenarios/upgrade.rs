@@ -27,9 +27,9 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 /// The longest time without an acknowledged push.
 const GAP_MAX: Duration = Duration::from_secs(5);
 
-/// Upgrades nodes of the release `from`, or else of the previous one, and goes back, before the upgrade is completed.
-pub async fn upgrade(from: Option<&str>, seed: u64) -> anyhow::Result<()> {
-    let former = from.map_or_else(tools::previous_release, tools::release)?;
+/// Upgrades nodes of the previous release, and goes back, before the upgrade is completed.
+pub async fn upgrade(seed: u64) -> anyhow::Result<()> {
+    let former = tools::previous_release()?;
     let cluster = Cluster::start(Options { nodes: NODES, binary: Some(former.clone()), ..Options::default() }).await?;
     let result = run(&cluster, &former, seed).await;
     cluster.judged(result)

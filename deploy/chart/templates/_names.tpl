@@ -16,10 +16,9 @@
 {{- if and (ne (toString $rbac.create) "false") (ne (toString (get $rbac (last .))) "false") }}true{{ end -}}
 {{- end }}
 
-{{/* Not empty if the nodes read the documents from a ConfigMap. Releases before 0.15 cannot. */}}
+{{/* Not empty if the nodes read the documents from a ConfigMap. */}}
 {{- define "flotilla.nodesReadDocuments" -}}
-{{- $is_older := regexMatch "^v?0\\.([0-9]|1[0-4])\\.[0-9]" (toString .Values.image.tag) -}}
-{{- if and (not (kindIs "invalid" .Values.documents)) (include "flotilla.grants" (list . "create")) (not $is_older) }}true{{ end -}}
+{{- if and (not (kindIs "invalid" .Values.documents)) (include "flotilla.grants" (list . "create")) }}true{{ end -}}
 {{- end }}
 
 {{/* Not empty if machines and clients use the nodes in their own zone first. Reused values of an older release lack the value. */}}

@@ -36,7 +36,7 @@
 {{- if include "flotilla.nodesReadDocuments" . -}}
 {{- $_ := set $pod "args" (list "apply" "--config-map" "--if-changed" "--wait=10m") -}}
 {{- else -}}
-{{- if not $has_job }}{{ fail "documentsJob.enabled: only the job can apply the documents without rbac.create, or with an image before 0.15" }}{{ end -}}
+{{- if not $has_job }}{{ fail "documentsJob.enabled: only the job can apply the documents without rbac.create" }}{{ end -}}
 {{- /* A kubelet may have cached an earlier version of a ConfigMap with the same name. */ -}}
 {{- $files = printf "%s-%s" $files (sha256sum $text | trunc 8) -}}
 {{- $_ := set $pod "volume" (dict "name" "documents" "path" "/etc/flotilla/documents" "source" (dict "configMap" (dict "name" $files))) -}}

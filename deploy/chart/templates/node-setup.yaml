@@ -3,8 +3,6 @@
 {{- $scheme := include "flotilla.scheme" . -}}
 {{- $values := .Values.nodeSetup -}}
 {{- $namespace := include "flotilla.nodeSetupNamespace" . -}}
-{{- /* An image of another release ignores the variables below, but may not have the probe. */ -}}
-{{- $has_probe := hasPrefix .Chart.AppVersion (toString (.Values.image.tag | default .Chart.AppVersion)) -}}
 # Configures containerd on every machine. Machines cannot resolve the names of Services, so they use the addresses of the
 # Services below, one for each node. If a node is down, containerd uses the next one.
 apiVersion: apps/v1
@@ -61,7 +59,7 @@ spec:
             - --mirror={{ $scheme }}://{{ $name }}-{{ . }}.{{ $.Release.Namespace }}.svc:5000
             {{- end }}
             {{- if eq $scheme "https" }}
-            - --ca=/etc/flotilla/ca/ca.crt
+            - --node-ca=/etc/flotilla/ca/ca.crt
             {{- end }}
           env:
             - name: FLOTILLA_MACHINE
@@ -85,7 +83,6 @@ spec:
             - name: FLOTILLA_BEFORE
               value: {{ join "," . | replace "$(NODE_IP)" "[$(NODE_IP)]" | quote }}
             {{- end }}
-          {{- if $has_probe }}
           # Ready means that containerd pulls from the nodes. The command waits for that, and otherwise prints the reason.
           readinessProbe:
             exec:
@@ -93,7 +90,6 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 15
             failureThreshold: 1
-          {{- end }}
           resources:
             {{- $values.resources | default (dict "requests" (dict "cpu" "5m" "memory" "16Mi")) | toYaml | nindent 12 }}
           securityContext:

@@ -7,11 +7,6 @@
 {{- if include "flotilla.nodeSetup" . }}{{ $hosts = append $hosts "$(POD_NAME).$(POD_NAMESPACE).svc" }}{{ end -}}
 {{- $own_host := and $certificate ((include "flotilla.hostNames" . | fromJson).names | first) -}}
 {{- $selector := dict "matchLabels" (include "flotilla.selector" . | fromYaml) -}}
-{{- /* The pods of earlier charts lack this label. */ -}}
-{{- $live := (lookup "apps/v1" "StatefulSet" .Release.Namespace $name).spec | default dict -}}
-{{- if and (gt (int $live.replicas) (int .Values.replicas)) (not (dig "template" "metadata" "labels" "app.kubernetes.io/version" "" $live)) -}}
-{{- fail (printf "replicas: nodes before 0.15 do not give up their votes. Upgrade with replicas=%d first, and lower it afterwards" (int $live.replicas)) -}}
-{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{AccountsChange, ManifestPut};
-use crate::level;
 use crate::names::{DocumentName, RepositoryName};
 use crate::provenance::CopyOrigin;
 use crate::second_site::{
@@ -26,8 +25,7 @@ pub struct FollowCommand {
 
 /// What a [`FollowCommand`] does.
 ///
-/// `Define` and all variants after it need [`level::SITES`]. Below that level, [`FollowAction::for_level_7`] gives the
-/// older action for the same purpose.
+/// The variants before `Define` have the rules of level 7. Old logs contain them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FollowAction {
     /// Puts a version of the document into effect, by the rules of level 7. It never turns a leading site into a
@@ -216,46 +214,6 @@ pub enum FollowStart {
 }
 
 impl FollowAction {
-    /// The lowest level at which the action may be proposed.
-    pub fn level(&self) -> u32 {
-        match self {
-            Self::Declare { .. }
-            | Self::Bind(_)
-            | Self::Stop(_)
-            | Self::Lead
-            | Self::HandOver(_)
-            | Self::Resume { .. }
-            | Self::Store { .. }
-            | Self::Advance { .. }
-            | Self::Sweep(_)
-            | Self::Note { .. }
-            | Self::Copied(_) => level::FOLLOWS,
-            _ => level::SITES,
-        }
-    }
-
-    /// The action that release 0.14 has for the same purpose; the action itself if there is none.
-    pub fn for_level_7(self) -> Self {
-        match self {
-            Self::Define { document, scope, first, .. } => {
-                Self::Declare { document, scope, leads: first == FirstRole::Leading }
-            }
-            Self::TakeOver { .. } | Self::Succeed { .. } | Self::KeepLeading => Self::Lead,
-            Self::Begin { source, start: FollowStart::At(position), .. } => {
-                Self::Resume { source, position: Some(position) }
-            }
-            Self::Begin { source, .. } => Self::Resume { source, position: None },
-            Self::StoreCopy { put, time_ms, is_partial, .. } => Self::Store { put, time_ms, is_partial },
-            Self::Repeat { base, changes, position, .. } => {
-                let postpones = changes.iter().any(|change| change.is_running);
-                let changes = changes.into_iter().map(|copied| (copied.repository, copied.change)).collect();
-                Self::Advance { base, changes, postpones, position }
-            }
-            Self::Progress { lag, coming, .. } => Self::Note { lag, coming },
-            other => other,
-        }
-    }
-
     /// The manifest that the action stores, if any.
     pub(super) fn manifest(&self) -> Option<&ManifestPut> {
         match self {

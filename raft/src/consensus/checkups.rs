@@ -58,7 +58,7 @@ impl Heard {
 }
 
 impl Consensus {
-    /// How fit a member is; `None` if nothing is known, because it is silent or runs a release before 0.17.
+    /// How fit a member is; `None` if nothing is known, because it is silent.
     pub fn diagnosis_of(&self, id: NodeId) -> Option<Diagnosis> {
         let reported = if id == self.node_id() {
             Some(self.own_diagnosis())

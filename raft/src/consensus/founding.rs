@@ -12,26 +12,17 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
-use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::command::{Command, RestoreAction};
 use crate::consensus::{Consensus, ProposeError};
-use crate::level;
 use crate::member::{NodeId, NodeRecord};
 use crate::network::{Call, CallError, Identity, JoinReply, JoinRequest, Pong};
 
 /// How long a peer may take to respond.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a new cluster waits for all its nodes to say which levels they support.
-const LEVEL_RAISED_WITHIN: Duration = Duration::from_secs(10);
-
-/// The shortest time that a leader waits for the nodes to report their levels. Its pings need that time, however long
-/// earlier leaders have waited.
-const LEVEL_WAIT_MIN: Duration = Duration::from_secs(3);
-
-/// The pause between two checks whether the level is raised, or the cluster has an id.
+/// The pause between two checks whether the cluster has an id.
 const CHECKED_EVERY: Duration = Duration::from_millis(50);
 
 /// How often a node checks whether it has to ask again to be added.
@@ -111,8 +102,7 @@ impl Consensus {
         let asked = known.iter().filter(|other| other.id != own).map(async |other| {
             let at = &other.record.peer_address;
             let name = &other.record.name;
-            // Releases before 0.14 refuse this call. If a node does not answer for another reason, a later check
-            // reports that.
+            // If the node does not answer, a later check reports that.
             let found: Result<Identity, String> =
                 self.client().call(at, Some(other.id), Call::Reach, address, ASK_TIMEOUT).await.ok()?;
             let failure = match found {
@@ -158,18 +148,11 @@ impl Consensus {
     /// Returns once the cluster has an id. Whichever node is the leader of a new cluster gives it one, so that it gets
     /// an id even if the node that created it fails before that.
     pub async fn name_cluster(&self) {
-        // The wait for a node that is lost must not begin again with each new leader.
-        let mut first_leader_seen = None;
         loop {
-            if first_leader_seen.is_none() && self.leader().is_some() {
-                first_leader_seen = Some(Instant::now());
-            }
             match self.inner.registry.cluster_id() {
                 Ok(Some(cluster_id)) => return tracing::info!(%cluster_id, "this node belongs to a cluster"),
-                Ok(None) if self.leader() == Some(self.node_id()) => {
-                    let waited = first_leader_seen.map_or(Duration::ZERO, |seen| seen.elapsed());
-                    let max_wait = LEVEL_RAISED_WITHIN.saturating_sub(waited).max(LEVEL_WAIT_MIN);
-                    if let Err(problem) = self.propose_id(max_wait).await {
+                Ok(None) if self.leader() == Some(self.node_id()) && self.raise_to_floor().await => {
+                    if let Err(problem) = self.propose_id().await {
                         tracing::debug!(error = %problem, "cannot give the cluster an id yet");
                     }
                 }
@@ -180,27 +163,18 @@ impl Consensus {
         }
     }
 
-    /// Proposes an id for the cluster. First tries for up to `max_wait` to raise the level of the state, so that a new
-    /// cluster does not begin at an old level.
-    async fn propose_id(&self, max_wait: Duration) -> Result<(), ProposeError> {
-        let began = Instant::now();
-        while self.level() < self.options().levels.highest && began.elapsed() < max_wait {
-            // There is no quorum until the other nodes have answered the first pings.
-            let _ = self.upgrade().await;
-            tokio::time::sleep(CHECKED_EVERY).await;
-        }
+    /// Proposes an id for the cluster.
+    async fn propose_id(&self) -> Result<(), ProposeError> {
+        // If a founder is silent, the cluster begins at the floor, and completes this like any upgrade.
+        let _ = self.upgrade().await;
 
         // A recovered cluster is as old as its data.
         let is_old = self.options().former_cluster.is_some_and(|former| former.get_version_num() != MARKED_VERSION);
         let random = Uuid::new_v4();
         let cluster_id = if is_old { random } else { Uuid::new_v8(random.into_bytes()) };
         let is_new = self.options().former_cluster.is_none();
-        let awaits = is_new && self.options().awaits_restore;
-        let command = if is_new && self.level() >= level::RESTORES {
-            Command::Restore(Box::new(RestoreAction::Found { cluster_id, awaits }))
-        } else if awaits {
-            // At this level, the cluster would be open to the tokens that its backup knows as revoked.
-            return Err(ProposeError::NoQuorum);
+        let command = if is_new {
+            Command::Restore(Box::new(RestoreAction::Found { cluster_id, awaits: self.options().awaits_restore }))
         } else {
             Command::Found { cluster_id }
         };

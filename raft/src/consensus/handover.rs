@@ -137,10 +137,7 @@ impl Consensus {
             let matched = |id: &NodeId| replication.get(id).copied().flatten().map(|log_id| log_id.index);
             let voters: Vec<NodeId> = metrics.membership_config.membership().voter_ids().collect();
             let others = voters.into_iter().filter(|id| *id != self.node_id() && self.reachable(*id));
-            // Under a leader that sends no vitals, a sick node could not withdraw.
-            best = others.max_by_key(|id| {
-                (self.suitability(*id), self.vitals_of(*id).is_some(), Reverse(self.fitness_of(*id)), matched(id))
-            });
+            best = others.max_by_key(|id| (self.suitability(*id), Reverse(self.fitness_of(*id)), matched(id)));
             if best.as_ref().is_none_or(|best| matched(best) == metrics.last_log_index) {
                 break;
             }

@@ -17,7 +17,6 @@ use parking_lot::Mutex;
 use reqwest::StatusCode;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use uuid::Uuid;
 
 use super::absence::FailedPing;
 use super::{Consensus, recognition};
@@ -62,8 +61,6 @@ struct LivenessState {
     confirmed: Confirmed,
     started: Instant,
     contacts: Mutex<BTreeMap<NodeId, Contact>>,
-    /// For each member, its last process that did not know [`Call::Vitals`].
-    old_processes: Mutex<BTreeMap<NodeId, Uuid>>,
     /// When the next pings are due. Only locked while `contacts` is locked.
     pings_due: Mutex<Instant>,
     quorum: watch::Sender<bool>,
@@ -135,7 +132,6 @@ impl Liveness {
                 confirmed,
                 started: Instant::now(),
                 contacts: Mutex::default(),
-                old_processes: Mutex::default(),
                 pings_due: Mutex::new(Instant::now()),
                 quorum: watch::channel(false).0,
                 quorum_at: Mutex::new(Instant::now()),
@@ -306,16 +302,13 @@ impl Liveness {
         if self.reachable(id) { Some(median) } else { None }
     }
 
-    /// Sends a ping. It carries vitals in both directions, unless the member runs a release before 0.17.
+    /// Sends a ping. It carries vitals in both directions.
     async fn exchange(&self, node: &Consensus, client: &RaftClient, member: &Member) -> Result<Pong, CallError> {
         let address = &member.record.peer_address;
         let own_id = self.shared.own_id;
-        let known_process = self.pong(member.id).map(|pong| pong.process);
-        let is_old =
-            known_process.is_some_and(|known| self.shared.old_processes.lock().get(&member.id) == Some(&known));
         let plain = || client.call::<_, Pong>(address, Some(member.id), Call::Ping, &own_id, PING_TIMEOUT);
         // A node that is held may be a copy, which must not speak for its original.
-        if is_old || member.id == own_id || node.is_held() {
+        if member.id == own_id || node.is_held() {
             return plain().await;
         }
         match client.call(address, Some(member.id), Call::Vitals, &(own_id, node.own_vitals()), PING_TIMEOUT).await {
@@ -323,11 +316,8 @@ impl Liveness {
                 node.note_vitals(member.id, vitals);
                 Ok(pong)
             }
-            Err(error) if error.is_unknown_call() => {
-                let pong = plain().await?;
-                self.shared.old_processes.lock().insert(member.id, pong.process);
-                Ok(pong)
-            }
+            // A node that is too old to know this call must still be heard, so that the state is not raised to the floor.
+            Err(CallError::Refused { status: 404, .. }) => plain().await,
             Err(error) => Err(error),
         }
     }
@@ -443,7 +433,7 @@ impl Liveness {
             ticks.tick().await;
             task.succeeded();
             self.record_pings_sent();
-            // Only pings with vitals would do this, and releases before 0.17 get none.
+            // Pings with vitals do this too, but a node that is held or alone sends none.
             node.own_diagnosis();
             let members = progress.borrow().members.clone();
             for member in members.iter() {

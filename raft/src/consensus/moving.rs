@@ -59,14 +59,8 @@ pub(super) async fn members_with(
     addresses: impl IntoIterator<Item = &String>,
 ) -> Option<MembersReply> {
     let asked = addresses.into_iter().map(|address| client.call(address, None, Call::Members, &(), ANSWER_TIMEOUT));
-    // Releases before 0.14 refuse this call.
     let answers = join_all(asked).await.into_iter().filter_map(Result::<MembersReply, _>::ok);
     answers.filter(|(_, members)| members.iter().any(|member| member.id == id)).max_by_key(|(revision, _)| *revision)
-}
-
-/// The message for a node whose release does not know the calls about moves.
-fn too_old(node: &str) -> String {
-    format!("{node} runs a release before 0.14, which cannot follow a move. Upgrade it, or go back to the old address")
 }
 
 impl Consensus {
@@ -142,14 +136,6 @@ impl Consensus {
                  and check that each answers at its `peer_advertise`",
                 names.join(", ")
             ));
-        }
-
-        for record in running.values().filter(|record| *record != self.record()) {
-            let address = &record.peer_address;
-            let members = self.client().call::<_, MembersReply>(address, None, Call::Members, &(), ANSWER_TIMEOUT);
-            if members.await.is_err_and(|error| error.is_unknown_call()) {
-                return Err(too_old(&record.name));
-            }
         }
 
         let confirmed = running.into_iter().map(async |(id, record)| {
@@ -322,14 +308,7 @@ impl Consensus {
         let call = async |address: &String| {
             self.client().call(address, None, Call::Announce, announcement, DECISION_TIMEOUT).await
         };
-        let replies = join_all(addresses.iter().map(call)).await.into_iter().zip(addresses);
-        let replies = replies.filter_map(|(reply, address)| match reply {
-            Err(error) if error.is_unknown_call() && announcement.state == MoveState::Held => {
-                Some(AnnounceReply::NotYet(too_old(address)))
-            }
-            reply => reply.ok(),
-        });
-        replies.collect()
+        join_all(addresses.iter().map(call)).await.into_iter().flatten().collect()
     }
 
     /// The addresses at which other members, or the original of this node, may be. They come from the membership, from

@@ -31,7 +31,6 @@ async fn report(client: &RaftClient, others: &[(NodeId, String)], report: LogRep
     let asked = others
         .iter()
         .map(|(id, address)| client.call::<_, u64>(address, Some(*id), Call::LogReport, &report, ANSWER_TIMEOUT));
-    // Releases before 0.12 refuse this call.
     join_all(asked).await.into_iter().flatten().max().unwrap_or(0)
 }
 

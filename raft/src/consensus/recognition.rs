@@ -82,7 +82,6 @@ pub(super) async fn introduce(
 
     let introduction = Introduction { id, address: address.to_owned(), process: this_process() };
     let calls = others.into_iter().map(|other| client.call(other, None, Call::Introduce, &introduction, limit));
-    // Releases before 0.14 refuse this call.
     let mut answers = join_all(calls).await.into_iter().filter_map(|answer: Result<Option<Pong>, _>| answer.ok()?);
     match answers.find_map(|pong| twin(id, address, &pong)) {
         Some(reason) => Err(reason),

@@ -7,7 +7,6 @@ use super::{Consensus, ProposeError};
 use crate::answer::Outcome;
 use crate::clock::{ClockAction, ClockGap, Timeline};
 use crate::command::Command;
-use crate::level;
 
 /// The leader of an idle cluster writes an entry this often, in milliseconds. Otherwise, idle days would look like a
 /// gap.
@@ -32,7 +31,7 @@ impl Consensus {
         Ok(Timeline::new(self.agreed_now_ms(), state_ms, registry.is_resetting_clock()?, history))
     }
 
-    /// The gaps that this process has seen below [`level::CLOCKS`], except those that a reset has made void.
+    /// The gaps that this process has seen below [`crate::level::CLOCKS`], except those that a reset has made void.
     fn unrecorded_gaps(&self, state_ms: u64) -> Vec<ClockGap> {
         let seen = self.inner.watches.unrecorded_gaps.lock();
         seen.gaps().iter().copied().filter(|gap| gap.until_ms <= state_ms).collect()
@@ -46,20 +45,19 @@ impl Consensus {
         let is_idle = timeline.now_ms.saturating_sub(timeline.state_ms) >= SIGN_OF_LIFE_EVERY_MS;
         if timeline.is_resetting {
             self.change_clock(ClockAction::Resume).await?;
-        } else if is_idle && self.level() >= level::RETENTION {
-            // Nodes of earlier releases can read this command, too.
+        } else if is_idle {
             self.propose(Uuid::new_v4(), Command::RecordPulls(Vec::new())).await?;
         }
 
         let gaps = self.unrecorded_gaps(timeline.state_ms);
-        if !gaps.is_empty() && self.level() >= level::CLOCKS {
+        if !gaps.is_empty() {
             self.change_clock(ClockAction::RecordGaps(gaps)).await?;
         }
         Ok(())
     }
 
     /// Sets the clock of the state back to the clocks of the nodes, and corrects all rows with later times. Returns the
-    /// revision of the last entry. The state must have [`level::CLOCKS`].
+    /// revision of the last entry.
     ///
     /// # Errors
     /// Fails without a quorum. If the reset has begun, the next leader finishes it.

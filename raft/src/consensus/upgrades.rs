@@ -1,4 +1,5 @@
-//! Upgrades to a new release: the leader raises the level of the state once all members support it.
+//! Upgrades to a new release: the leader raises the level of the state once all members support it. Below the
+//! floor, no node serves clients, so a majority is enough there.
 
 use std::time::Duration;
 
@@ -7,9 +8,9 @@ use flotilla_storage::planted::Bug;
 use uuid::Uuid;
 
 use super::Consensus;
-use super::liveness::ReleaseTimes;
+use super::liveness::{ReleaseTimes, SILENCE_MAX};
 use crate::command::Command;
-use crate::level::unsupported;
+use crate::level::{FLOOR, unsupported};
 use crate::member::Member;
 
 /// A member that has been away for longer than this does not hold up an upgrade.
@@ -18,6 +19,7 @@ const AWAY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// What a member's release supports.
 struct LevelSupport {
     name: String,
+    is_voter: bool,
     /// The highest level that the member supports; `None` if the member does not answer.
     highest: Option<u32>,
     /// How long the member has run its release.
@@ -55,16 +57,72 @@ fn next(level: u32, members: &[LevelSupport], stable_for: Duration) -> Option<Re
     Some(Ok(members().filter_map(|member| member.highest).min().unwrap_or(highest)))
 }
 
+/// Whether a state below the floor can be raised to it. A silent member stops itself if it returns with an older release.
+fn may_raise_to_floor(members: &[LevelSupport]) -> bool {
+    // A member that has only just failed to answer, as after a start, may have an older release and serve clients.
+    let is_in_the_way = |member: &LevelSupport| match member.highest {
+        Some(highest) => highest < FLOOR,
+        None => member.silent_for < SILENCE_MAX,
+    };
+    let voters = members.iter().filter(|member| member.is_voter);
+    let answering = voters.clone().filter(|member| member.highest.is_some());
+    answering.count() > voters.count() / 2 && !members.iter().any(is_in_the_way)
+}
+
 impl Consensus {
-    /// The level to which the state can be raised, or what the upgrade waits for; `None` if no member supports a higher
-    /// one.
-    fn next_level(&self, stable_for: Duration) -> Option<Result<u32, String>> {
+    fn level_support(&self) -> Vec<LevelSupport> {
         let support = |member: &Member| {
             let ReleaseTimes { run_for, silent_for } = self.release_times(member.id);
             let highest = self.pong_of(member.id).map(|pong| pong.levels.highest);
-            LevelSupport { name: member.record.name.clone(), highest, run_for, silent_for }
+            LevelSupport { name: member.record.name.clone(), is_voter: member.voter, highest, run_for, silent_for }
         };
-        next(self.level(), &self.members().iter().map(support).collect::<Vec<_>>(), stable_for)
+        self.members().iter().map(support).collect()
+    }
+
+    /// Raises a state below the floor to it, if the members allow that. Returns whether the state has that level.
+    pub(super) async fn raise_to_floor(&self) -> bool {
+        if self.level() >= FLOOR {
+            return true;
+        }
+        may_raise_to_floor(&self.level_support())
+            && self.propose(Uuid::new_v4(), Command::RaiseLevel { level: FLOOR }).await.is_ok()
+            && self.reaches_level(FLOOR).await
+    }
+
+    /// What an operator has to do so that the state reaches the floor; `None` if it has, or will by itself.
+    pub fn why_below_floor(&self) -> Option<String> {
+        let members = self.members();
+        let pongs = members.iter().filter_map(|member| self.pong_of(member.id));
+        let level = pongs.map(|pong| pong.level).fold(self.level(), u32::max);
+        if level >= FLOOR {
+            return None;
+        }
+
+        let mut older = self.level_support();
+        older.retain(|member| member.highest.is_some_and(|highest| highest < FLOOR));
+        if !older.is_empty() {
+            let mut names = Vec::from_iter(older.into_iter().map(|member| member.name));
+            names.sort_unstable();
+            return Some(format!(
+                "the release on {} is too old for an upgrade node by node: stop all nodes, and start them with this release. \
+                 Or go back to their release on this node",
+                names.join(", ")
+            ));
+        }
+        let leader = self.pong_of(self.leader()?)?;
+        if leader.levels.highest > FLOOR {
+            return None;
+        }
+        Some(format!(
+            "the upgrade to {} is not complete: run `flotilla cluster upgrade` with the URL of a node that runs it",
+            leader.version
+        ))
+    }
+
+    /// The level to which the state can be raised, or what the upgrade waits for; `None` if no member supports a higher
+    /// one.
+    fn next_level(&self, stable_for: Duration) -> Option<Result<u32, String>> {
+        next(self.level(), &self.level_support(), stable_for)
     }
 
     /// What the upgrade to a new release waits for, while older releases can still be used; `None` if there is no
@@ -114,8 +172,11 @@ impl Consensus {
         }
     }
 
-    /// Completes an upgrade if all members have run the new release for long enough.
+    /// Reaches the floor, and completes an upgrade if all members have run the new release for long enough.
     pub(crate) async fn upgrade_if_stable(&self) {
+        if !self.raise_to_floor().await {
+            return;
+        }
         let Some(stable_for) = self.options().upgrade_after else { return };
         let is_due = matches!(self.next_level(stable_for), Some(Ok(_)));
         if !is_due || self.upgrade_hold().is_some() {
@@ -144,6 +205,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_majority_raises_the_state_to_the_floor_unless_an_older_release_may_run() {
+        let member = |highest, is_voter, silent_for| LevelSupport {
+            name: String::new(),
+            is_voter,
+            highest,
+            run_for: Duration::ZERO,
+            silent_for,
+        };
+        let new = || member(Some(FLOOR + 1), true, Duration::ZERO);
+        let silent = || member(None, true, SILENCE_MAX);
+        assert!(may_raise_to_floor(&[new(), member(Some(FLOOR), true, Duration::ZERO), silent()]));
+        assert!(!may_raise_to_floor(&[new(), new(), member(Some(FLOOR - 1), false, Duration::ZERO)]));
+        assert!(!may_raise_to_floor(&[new(), new(), member(None, true, Duration::ZERO)]), "not asked yet");
+        assert!(!may_raise_to_floor(&[new(), silent(), silent(), member(Some(FLOOR), false, Duration::ZERO)]));
+    }
+
+    #[test]
     fn the_level_is_raised_once_every_member_supports_a_higher_one() {
         const HOUR: Duration = Duration::from_secs(60 * 60);
         // The highest level of each member, or 0 if it does not answer; for how long; and how long it has been silent.
@@ -151,6 +229,7 @@ mod tests {
             let support =
                 |(number, (highest, run_for, silent_for)): (usize, &(u32, Duration, Duration))| LevelSupport {
                     name: format!("n{}", number + 1),
+                    is_voter: true,
                     highest: Some(*highest).filter(|highest| *highest > 0),
                     run_for: *run_for,
                     silent_for: *silent_for,

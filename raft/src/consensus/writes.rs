@@ -13,6 +13,7 @@ use super::{Consensus, ELECTION_TIMEOUT, ProposeError, RETRY_EVERY};
 use crate::actor;
 use crate::answer::Answer;
 use crate::command::{Command, Proposal};
+use crate::level;
 use crate::member::NodeId;
 use crate::network::{Call, CallError, ProposeReply};
 use crate::receipts::{OpenReceipt, Receipt, ReceiptObserver};
@@ -35,6 +36,10 @@ impl Consensus {
     /// Proposes a command to the leader, which may be this node. Retries under the same request id until the command is
     /// applied, for up to ten seconds. Gives up after two seconds without a quorum.
     pub async fn propose(&self, request_id: Uuid, command: Command) -> Result<Answer, ProposeError> {
+        let level = command.level().min(level::FLOOR);
+        if self.level() < level && !self.reaches_level(level).await {
+            return Err(ProposeError::NoQuorum);
+        }
         let proposal = Arc::new(Proposal {
             request_id,
             base_index: self.applied_index(),

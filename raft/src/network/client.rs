@@ -51,11 +51,6 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Whether the node runs an earlier release, which does not have this call.
-    pub(crate) fn is_unknown_call(&self) -> bool {
-        matches!(self, Self::Refused { status: 404, .. })
-    }
-
     /// What an operator can do if the calls to a node keep failing like this.
     pub(crate) fn remedy(&self) -> &'static str {
         match self {

@@ -73,7 +73,7 @@ pub enum Call {
     /// Asks whether the node runs, how far it has applied the log, and whether the caller is a member.
     Ping,
     /// Reports how far the caller has confirmed the log, and asks for the highest index that the called node remembers
-    /// for the caller. Since 0.12.0.
+    /// for the caller.
     LogReport,
     /// Asks for the last checksums of the state.
     Checksums,
@@ -91,17 +91,17 @@ pub enum Call {
     CopyRows,
     /// Ends a copy of the state: the follower installs the rows.
     CopyEnd,
-    /// Shows the caller's IP address, and asks who answers at the address that it advertises. Since 0.14.0.
+    /// Shows the caller's IP address, and asks who answers at the address that it advertises.
     Introduce,
-    /// Asks for the applied members, and their revision. Since 0.14.0.
+    /// Asks for the applied members, and their revision.
     Members,
-    /// Asks for the identity of the node that the called node reaches at an address. Since 0.14.0.
+    /// Asks for the identity of the node that the called node reaches at an address.
     Reach,
-    /// Announces the caller's name and addresses, which the cluster may not have. Since 0.14.0.
+    /// Announces the caller's name and addresses, which the cluster may not have.
     Announce,
-    /// Passes on an operator's confirmation that the called node has moved. Since 0.14.0.
+    /// Passes on an operator's confirmation that the called node has moved.
     ConfirmMove,
-    /// A [`Call::Ping`] with which both nodes also tell each other how fit they are. Since 0.17.0.
+    /// A [`Call::Ping`] with which both nodes also tell each other how fit they are.
     Vitals,
 }
 

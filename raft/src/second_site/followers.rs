@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::FollowScope;
-use crate::level;
 use crate::other_clusters::ReportedImage;
 
 /// A follower as its source sees it: one `follow` document of another site.
@@ -58,14 +57,4 @@ pub enum FollowersAction {
         /// Whether images may be missing.
         is_unsure: bool,
     },
-}
-
-impl FollowersAction {
-    /// The lowest level at which the action may be proposed.
-    pub(crate) fn level(&self) -> u32 {
-        match self {
-            Self::Report { .. } | Self::Forget(_) | Self::Ask => level::SITES,
-            Self::SetUnsure { .. } => level::PULL_COUNTS,
-        }
-    }
 }

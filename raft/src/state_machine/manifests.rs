@@ -330,7 +330,8 @@ pub(super) fn remove(
     if is_kept {
         uses::keep_former(state, repository, digest, record, remains)
     } else {
-        uses::release(state, repository, digest, &record)
+        uses::release(state, repository, digest, &record)?;
+        state.forget_visibility_if_gone(repository)
     }
 }
 

@@ -394,7 +394,11 @@ impl<'a> State<'a> {
     pub(super) fn count_blobs(&mut self, repository: &RepositoryName, change: i64) -> Result<(), StorageError> {
         let mut record = self.repository(repository)?;
         record.blobs = record.blobs.saturating_add_signed(change);
-        self.store_counts(repository, &record)
+        self.store_counts(repository, &record)?;
+        if change < 0 {
+            self.forget_visibility_if_gone(repository)?;
+        }
+        Ok(())
     }
 
     /// Changes the number of manifests in a repository.
@@ -416,7 +420,7 @@ impl<'a> State<'a> {
             return self.put(key, record);
         }
         self.delete(key);
-        self.forget_visibility_if_gone(repository)
+        Ok(())
     }
 
     /// Deletes the visibility of a repository that has neither content nor deleted manifests.

@@ -17,8 +17,9 @@ pub(super) fn record(state: &mut State<'_>, repository: &RepositoryName, visibil
     Ok(Ok(Outcome::Done))
 }
 
-/// Stores what is only assumed, or comes from a backup. That replaces no answer of the same upstream, and never makes a
-/// private repository public. The repository need not exist yet, so that its images are private from the start.
+/// Stores what is only assumed, or comes from a backup. That never makes a private repository public. It does make a
+/// public one private, because the images of a backup may be newer than the stored answer. The repository need not exist
+/// yet, so that its images are private from the start.
 pub(super) fn assume(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -26,7 +27,7 @@ pub(super) fn assume(
 ) -> Result<(), StorageError> {
     let key = keys::visibility(repository);
     match state.get::<UpstreamVisibility>(&key)? {
-        Some(stored) if stored.source == assumed.source || !stored.is_public => Ok(()),
+        Some(stored) if !stored.is_public => Ok(()),
         _ => state.put(key, assumed),
     }
 }

@@ -319,7 +319,7 @@ pub(super) fn set_hardware(machine: &Machine, kind: Kind, amount: i64) {
 }
 
 /// What a snapshot of the machine's volume contains.
-fn copy_of(machine: &Machine, random: &mut impl rand::Rng) -> Disk {
+fn copy_of(machine: &Machine, random: &mut impl rand::RngExt) -> Disk {
     let mut copy = machine.disk.lock().clone();
     copy.lose_power(random);
     copy

@@ -24,8 +24,6 @@ pub(crate) struct AuditFilter {
     pub(crate) only_changes: bool,
     /// What the client may see, if it is an owner without the permission `audit`.
     pub(crate) scope: Option<AuditScope>,
-    /// Whether the changes of other nodes are left out. A release before 0.17 would show them twice.
-    pub(crate) without_copies: bool,
 }
 
 /// A kind of request.

@@ -1,7 +1,7 @@
 //! Cuts the records that a search finds into pages.
 //!
-//! A page **never** ends between two records with the same time. So a time is enough to ask for the next page: every node
-//! and every release understands `until`, and no record is lost or repeated.
+//! A page **never** ends between two records with the same time. So a time is enough to ask for the next page, and no
+//! record is lost or repeated.
 
 use std::collections::BTreeMap;
 
@@ -21,25 +21,8 @@ pub(crate) struct AuditPage {
     pub(crate) records: Vec<AuditRecord<'static>>,
     /// If records were left out: they are all before this time, and those of the page are not.
     pub(crate) next_until: Option<String>,
-    /// `None` if the node keeps no records of changes, as releases before 0.17.
+    /// `None` if the node keeps no audit log.
     pub(crate) coverage: Option<LogCoverage>,
-}
-
-impl AuditPage {
-    /// The page for the answer of a release before 0.16. If that `is_cut`, it may have only some of the records with its
-    /// oldest time, so these are left to the next page.
-    pub(crate) fn of_earlier_release(mut records: Vec<AuditRecord<'static>>, is_cut: bool) -> Self {
-        let oldest = records.iter().map(|record| &*record.time).min();
-        let newest = records.iter().map(|record| &*record.time).max();
-        let next_until = match oldest {
-            // Otherwise, the next page would be the same.
-            Some(time) if is_cut && oldest == newest => time.to_owned(),
-            Some(time) if is_cut => just_after(time),
-            _ => return Self { records, next_until: None, coverage: None },
-        };
-        records.retain(|record| *record.time >= *next_until);
-        Self { records, next_until: Some(next_until), coverage: None }
-    }
 }
 
 /// Keeps the newest of the records that it gets, in whatever order they come, and only one copy of each change.
@@ -67,7 +50,7 @@ impl NewestRecords {
         }
         let same_time = self.by_time.entry(record.time.to_string()).or_default();
         if let Some(position) = same_time.iter().position(|known| known.is_copy_of(&record)) {
-            // A node that has gone back to an earlier release drops the effects.
+            // The log of requests may have the change without its effects.
             if same_time[position].effects.len() >= record.effects.len() {
                 return;
             }
@@ -130,9 +113,6 @@ mod tests {
 
     use super::*;
 
-    /// The most records that the node of the earlier release returns. It never has as many with the same time.
-    const EARLIER_LIMIT: usize = 5;
-
     fn log(node: &str, counts: &[usize]) -> Vec<AuditRecord<'static>> {
         let mut records = Vec::new();
         for (time_ms, count) in (0..).zip(counts) {
@@ -150,12 +130,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_pages_of_a_mixed_cluster_have_each_record_once(
-            counts in prop::collection::vec(prop::collection::vec(0..EARLIER_LIMIT, 0..12), 3),
+        fn the_pages_of_all_nodes_have_each_record_once(
+            counts in prop::collection::vec(prop::collection::vec(0..5_usize, 0..12), 3),
             limit in 1..8_usize,
         ) {
-            let current = [log("n1", &counts[0]), log("n2", &counts[1])];
-            let earlier = log("n3", &counts[2]);
+            let current = [log("n1", &counts[0]), log("n2", &counts[1]), log("n3", &counts[2])];
             let mut found = Vec::new();
             let mut next_until = Some(rfc3339(1000));
             while let Some(until) = next_until {
@@ -165,10 +144,6 @@ mod tests {
                     before(log, &until).into_iter().for_each(|record| own.add(record));
                     newest.add_page(own.into_page());
                 }
-                let mut answer = before(&earlier, &until);
-                answer.drain(..answer.len().saturating_sub(EARLIER_LIMIT));
-                let is_cut = answer.len() == EARLIER_LIMIT;
-                newest.add_page(AuditPage::of_earlier_release(answer, is_cut));
 
                 let page = newest.into_page();
                 prop_assert!(page.records.len() <= limit || page.records.iter().all(|it| it.time == page.records[0].time));
@@ -176,7 +151,7 @@ mod tests {
                 found.extend(page.records.into_iter().map(|record| record.request_id));
                 next_until = page.next_until;
             }
-            let mut expected = Vec::from_iter(current.into_iter().flatten().chain(earlier).map(|it| it.request_id));
+            let mut expected = Vec::from_iter(current.into_iter().flatten().map(|it| it.request_id));
             found.sort();
             expected.sort();
             prop_assert_eq!(found, expected);

@@ -222,100 +222,17 @@ pub(super) struct Lines {
 }
 
 impl Lines {
-    /// Adds a record as JSON. `serde_json` takes several times as long, which clients that pull small blobs would notice, so
-    /// it only writes records with rare fields, or with characters that need escapes.
+    /// Adds a record as JSON.
     pub(super) fn push(&mut self, record: &AuditRecord<'_>) {
-        let AuditRecord { time, node, request_id, who, groups, authenticated_by, login, address, user_agent, .. } =
-            record;
-        let AuditRecord { method, path, repository, tags, also, digest, manifests, allowed_by, .. } = record;
-        let AuditRecord { status, received_bytes, sent_bytes, duration_ms, revision, quorum_lost_s, lost, .. } = record;
-        let texts = [
-            ("{\"time\":\"", Some(time)),
-            (",\"node\":\"", Some(node)),
-            (",\"request_id\":\"", Some(request_id)),
-            (",\"who\":\"", Some(who)),
-            (",\"address\":\"", Some(address)),
-            (",\"method\":\"", Some(method)),
-            (",\"path\":\"", Some(path)),
-            (",\"authenticated_by\":\"", authenticated_by.as_ref()),
-            (",\"login\":\"", login.as_ref()),
-            (",\"user_agent\":\"", user_agent.as_ref()),
-            (",\"repository\":\"", repository.as_ref()),
-            (",\"digest\":\"", digest.as_ref()),
-            (",\"allowed_by\":\"", allowed_by.as_ref()),
-        ];
-        let lists =
-            [(",\"groups\":[", groups), (",\"tags\":[", tags), (",\"also\":[", also), (",\"manifests\":[", manifests)];
-        let start = self.text.len();
-        let mut quotes = 0;
-        for (name, value) in texts {
-            if let Some(value) = value {
-                self.text.extend_from_slice(name.as_bytes());
-                self.text.extend_from_slice(value.as_bytes());
-                self.text.push(b'"');
-                quotes += 4;
-            }
-        }
-        for (name, list) in lists.iter().filter(|(_, list)| !list.is_empty()) {
-            self.text.extend_from_slice(name.as_bytes());
-            for (number, value) in list.iter().enumerate() {
-                self.text.extend_from_slice(if number == 0 { "\"" } else { ",\"" }.as_bytes());
-                self.text.extend_from_slice(value.as_bytes());
-                self.text.push(b'"');
-            }
-            self.text.push(b']');
-            quotes += 2 + 2 * list.len();
-        }
-        let has_rare_fields = record.rule.is_some()
-            || record.reason.is_some()
-            || !record.operations.is_empty()
-            || !record.effects.is_empty()
-            || record.dry_run;
-        if has_rare_fields || needs_escapes(&self.text[start..], quotes) {
-            self.text.truncate(start);
-            let json = serde_json::to_string(record).expect("a record is always JSON");
-            self.text.extend_from_slice(crate::values::escape::line(&json).as_bytes());
-        } else {
-            for (name, number) in [
-                (",\"status\":", Some(u64::from(*status))),
-                (",\"received_bytes\":", Some(*received_bytes)),
-                (",\"sent_bytes\":", Some(*sent_bytes)),
-                (",\"duration_ms\":", Some(*duration_ms)),
-                (",\"revision\":", *revision),
-                (",\"quorum_lost_s\":", *quorum_lost_s),
-                (",\"lost\":", Some(*lost).filter(|lost| *lost > 0)),
-            ] {
-                if let Some(number) = number {
-                    self.text.extend_from_slice(name.as_bytes());
-                    self.text.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-                }
-            }
-            self.text.push(b'}');
-        }
+        let json = serde_json::to_string(record).expect("a record is always JSON");
+        self.text.extend_from_slice(crate::values::escape::line(&json).as_bytes());
         self.text.push(b'\n');
         self.number += 1;
     }
 }
 
-/// Whether texts that were added between `quotes` quotes may contain characters to escape. Looks at every byte, in
-/// pieces whose quotes a `u8` can count, because the compiler vectorizes that.
-fn needs_escapes(added: &[u8], quotes: usize) -> bool {
-    let mut found = 0;
-    let mut is_odd = false;
-    for piece in added.chunks(128) {
-        let mut in_piece = 0u8;
-        for byte in piece {
-            in_piece += u8::from(*byte == b'"');
-            is_odd |= (*byte < b' ') | (*byte > b'~') | (*byte == b'\\');
-        }
-        found += usize::from(in_piece);
-    }
-    is_odd || found != quotes
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::operation::AuditVerb;
     use super::*;
 
     #[test]
@@ -323,21 +240,6 @@ mod tests {
         let mut lines = Lines::default();
         lines.push(&AuditRecord { user_agent: Some("a\u{202e}\u{9b}ü".into()), ..AuditRecord::default() });
         assert!(String::from_utf8_lossy(&lines.text).contains(r"a\u202e\u009bü"));
-    }
-
-    #[test]
-    fn a_line_has_what_a_handler_has_stated() {
-        let operations = vec![AuditOperation::new(AuditVerb::DeleteTag, "team/app:v1")];
-        for record in [
-            AuditRecord { operations, omitted_operations: 1, ..AuditRecord::default() },
-            AuditRecord { reason: Some("a quota".to_owned()), ..AuditRecord::default() },
-            AuditRecord { dry_run: true, ..AuditRecord::default() },
-            AuditRecord { rule: Some("a rule".to_owned()), ..AuditRecord::default() },
-        ] {
-            let mut lines = Lines::default();
-            lines.push(&record);
-            assert_eq!(serde_json::from_slice::<AuditRecord>(&lines.text).expect("a record"), record);
-        }
     }
 
     #[test]

@@ -45,8 +45,7 @@ impl AuditLog {
         let mut coverage = self.0.changes.coverage()?;
         let is_adopting = self.0.changes.adopt_after_ms()?.is_some();
         let digests = wanted.digests.iter().map(|digest| abbreviated(digest)).collect();
-        let only_node = wanted.without_copies.then(|| self.node());
-        self.0.changes.read(&mut ChangeSearch { wanted, digests, only_node, newest: &mut newest })?;
+        self.0.changes.read(&mut ChangeSearch { wanted, digests, newest: &mut newest })?;
         if !wanted.only_changes || is_adopting {
             self.0.known.search(wanted, &mut newest)?;
             self.0.anonymous.search(wanted, &mut newest)?;
@@ -60,7 +59,6 @@ struct ChangeSearch<'a> {
     wanted: &'a AuditFilter,
     /// The abbreviated digests of the filter.
     digests: HashSet<&'a str>,
-    only_node: Option<&'a str>,
     newest: &'a mut NewestRecords,
 }
 
@@ -76,9 +74,7 @@ impl ChangeReader for ChangeSearch<'_> {
             return true;
         }
         let Ok(found) = self.wanted.record_in(json, &self.digests) else { return false };
-        if let Some(record) = found
-            && self.only_node.is_none_or(|node| record.node == node)
-        {
+        if let Some(record) = found {
             self.newest.add(record);
         }
         true

@@ -10,7 +10,7 @@ mod versions;
 use std::collections::BTreeSet;
 
 use actix_web::{HttpRequest, HttpResponse, get, web};
-use flotilla_raft::{Registry, RepositoryName, level};
+use flotilla_raft::{Registry, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
 
 use super::documents::refused;
@@ -68,7 +68,6 @@ struct BlockRequest {
 #[get("/api/v1/blocks/plan")]
 pub(super) async fn plan_block(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let asked = BlockRequest::of(&request)?;
-    super::require_level(&node, level::BLOCKS).await?;
     node.consensus.read_barrier().await?;
     let rules = node.admission.image_rules().await?;
     let registry = View::of(&request)?.everything()?;
@@ -217,9 +216,8 @@ impl<'a> Planner<'a> {
         })
         .await?;
 
-        // Without a digest, a block stops its tag at any level.
-        plan.unresolved =
-            !is_resolved && !plan.digests.is_empty() && self.node.consensus.level() >= level::UNRESOLVED_BLOCKS;
+        // Without a digest, a block stops its tag anyway.
+        plan.unresolved = !is_resolved && !plan.digests.is_empty();
         plan.add_written_digests(&users);
         self.explain(&mut plan, is_known, search.failure).await?;
         Ok(plan)

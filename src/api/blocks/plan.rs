@@ -30,7 +30,7 @@ pub(crate) struct BlockPlan {
     /// Whether the document has to stop the tag whatever it names, because its upstream has not said what that is.
     #[serde(default)]
     pub(crate) unresolved: bool,
-    /// Whether only some versions or platforms were asked for. Releases before 0.14 ignore such a request.
+    /// Whether only some versions or platforms were asked for.
     #[serde(default)]
     pub(crate) narrowed: bool,
     /// The images that the tag has named, the newest first.
@@ -46,19 +46,12 @@ pub(crate) struct BlockPlan {
     #[serde(default)]
     pub(crate) pods: Vec<String>,
     /// Why new pods may start on worker nodes that have the image; null if the webhooks deny them.
-    #[serde(default = "of_earlier_release")]
-    #[cfg_attr(test, schema(default = json!(null)))]
     pub(crate) pods_not_stopped: Option<String>,
     /// What a block cannot stop.
     pub(crate) gaps: Vec<String>,
     /// What else the block leads to.
     #[serde(default)]
     pub(crate) warnings: Vec<String>,
-}
-
-/// Releases before 0.14 do not say whether pods are stopped.
-fn of_earlier_release() -> Option<String> {
-    Some("this node runs an earlier release, which admits tags that have moved or were deleted".to_owned())
 }
 
 impl BlockPlan {

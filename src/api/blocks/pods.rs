@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_raft::level;
 use flotilla_storage::Digest;
 
 use super::plan::BlockPlan;
@@ -203,9 +202,6 @@ impl BlockPlan {
 fn unchecked(node: &Node, cluster: &KubernetesState, users: &[(&String, &Usage)]) -> Option<String> {
     match cluster {
         _ if node.config.admission.listen.is_none() => Some("this node does not serve the webhooks".to_owned()),
-        _ if node.consensus.level() < level::FORMER_TAGS => Some(
-            "the upgrade is not complete, and earlier releases admit tags that have moved or were deleted".to_owned(),
-        ),
         KubernetesState::Unknown => None,
         KubernetesState::Failed(_) => Some("it is not known which images pods run".to_owned()),
         KubernetesState::Listed(Survey { webhook: WebhookReach::None, .. }) => {

@@ -8,9 +8,7 @@ use actix_web::http::StatusCode;
 use flotilla_raft::command::{DocumentBatch, RestoreAction};
 use flotilla_raft::second_site::FollowRole;
 use flotilla_raft::secrets::{AccountOrigin, EndedRecords, SecretIndex as _, SecretTerms};
-use flotilla_raft::{
-    Command, DocumentCondition, DocumentKind, DocumentName, Refusal, Registry, WholeState as _, level,
-};
+use flotilla_raft::{Command, DocumentCondition, DocumentKind, DocumentName, Refusal, Registry, WholeState as _};
 use flotilla_storage::StorageError;
 use tokio::sync::Mutex;
 
@@ -33,7 +31,7 @@ use crate::documents::team_review::{TeamReview, keep_teams};
 use crate::documents::teams::Teams;
 use crate::documents::{self, Document, SpaceChange, account_changes, retention_copy};
 use crate::events::hooks::{filter_warning, receiver_warnings};
-use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::error::{HttpError, blocking_http};
 use crate::node::Node;
 
 /// How often a change of retention rules is tried while other nodes change other documents with such rules.
@@ -94,8 +92,7 @@ pub(super) async fn commit(
     };
     let bears_on_retention = |name: &DocumentName| is_retention(name) || has_teams(name);
     let has_retention = put.iter().map(|document| &document.name).chain(&deleted).any(bears_on_retention);
-    // The callers have passed a read barrier. Waiting for the level would delay every change during an upgrade.
-    if !has_retention || node.consensus.level() < level::DELEGATIONS {
+    if !has_retention {
         return propose_batch(documents::batch(put, deleted, condition, None)).await;
     }
     let _turn = CHANGING_RETENTION.lock().await;
@@ -124,10 +121,9 @@ pub(super) async fn space_change(
 ) -> Result<Option<SpaceChange>, HttpError> {
     let registry = node.consensus.registry().clone();
     let in_force = node.documents.clone();
-    let level = node.consensus.level();
     let put = put.to_vec();
     let deleted = deleted.to_vec();
-    blocking_http(move || in_force.space_change(&registry, level, &put, &deleted).map_err(unknown_retention)).await
+    blocking_http(move || in_force.space_change(&registry, &put, &deleted).map_err(unknown_retention)).await
 }
 
 /// The retention rules after a change.
@@ -146,18 +142,6 @@ fn unknown_retention(error: DocumentError) -> HttpError {
         DocumentError::Storage(error) => error.into(),
         unreadable => HttpError::conflict(format!("{unreadable}: correct or delete it first")),
     }
-}
-
-/// The response to a refusal, with the upgrade as a way out where it is one.
-pub(in crate::api) fn explained(node: &Node, refusal: Refusal) -> HttpError {
-    if !matches!(refusal, Refusal::DocumentsFull { .. }) || node.consensus.level() >= level::BLOCK_ROOM {
-        return refusal.into();
-    }
-    let message = format!(
-        "{refusal}. Blocks get room of their own when the upgrade is complete: upgrade all nodes, and run \
-         `flotilla cluster upgrade`"
-    );
-    HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message)
 }
 
 /// Applies the documents that differ from the versions in force.
@@ -418,10 +402,7 @@ async fn put_once(
     let condition = match (terms.expected, terms.unchanged_since, made.as_slice()) {
         (Some(expected), ..) => Some(DocumentCondition::At(expected)),
         (_, Some(_), [only]) if deleted.is_empty() => Some(DocumentCondition::At(only.revision)),
-        // Below that level, a change since `compare` goes unnoticed.
-        (_, Some(since), _) if node.consensus.level() >= level::UNCHANGED_SINCE => {
-            Some(DocumentCondition::UnchangedSince(since))
-        }
+        (_, Some(since), _) => Some(DocumentCondition::UnchangedSince(since)),
         _ => None,
     };
     let revision = commit(node, differing, deleted, condition, terms).await?;
@@ -488,7 +469,7 @@ fn check_follows(registry: &Registry, documents: &[Document], deleted: &[Documen
     Ok(())
 }
 
-/// Refuses to delete documents that were put after a revision. Below [`level::UNCHANGED_SINCE`], apply cannot. Does blocking I/O.
+/// Refuses to delete documents that were put after a revision. Does blocking I/O.
 fn check_unchanged(registry: &Registry, deleted: &[DocumentName], since: Option<u64>) -> Result<(), HttpError> {
     for name in deleted {
         let current = registry.document_version(name, None)?.map_or(0, |(began, _)| began);
@@ -505,7 +486,7 @@ fn compare(registry: &Registry, document: &Document, terms: Terms) -> Result<(u6
     let (last_change, text) =
         registry.document_version(name, None)?.map_or((0, None), |(began, version)| (began, version.text));
     let current = if text.is_some() { last_change } else { 0 };
-    // Earlier releases did not tell apply about the rules for retention.
+    // Old data may have retention documents whose rules apply was never told.
     let is_complete = name.kind() != DocumentKind::Retention || registry.has_space_rules()?;
     let disabled = if terms.revives_secrets { registry.disabled_secrets()? } else { BTreeSet::new() };
     let revives = !disabled.is_empty() && registry.held_by(name)?.iter().any(|secret| disabled.contains(&secret.named));

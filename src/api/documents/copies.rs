@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::secrets::{Fingerprint, SecretIndex as _};
-use flotilla_raft::{DocumentKind, DocumentName, Refusal, Registry, WholeState as _, level};
+use flotilla_raft::{DocumentKind, DocumentName, Refusal, Registry, WholeState as _};
 use flotilla_storage::StorageError;
 
 use super::{ChangedDocument, DocumentResult};
@@ -46,7 +46,7 @@ impl CopyChanges {
         handling: CopyHandling,
     ) -> Result<Self, HttpError> {
         let has_accounts = put.iter().map(|document| &document.name).chain(deleted.iter()).any(is_account_document);
-        if node.consensus.level() < level::SITES || !has_accounts {
+        if !has_accounts {
             return Ok(Self::default());
         }
         let follows = node.second_sites.clone();

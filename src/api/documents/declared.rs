@@ -1,15 +1,15 @@
 //! Applies the documents that a ConfigMap declares, whenever it changes (docs/adr/0031).
 //!
-//! Every node does this, so it also works while the leader runs an earlier release or cannot reach the API server. They cannot
-//! get in each other's way: a change is refused if one of its documents has changed since the node began to read.
+//! Every node does this, so it also works while the leader cannot reach the API server. They cannot get in each other's
+//! way: a change is refused if one of its documents has changed since the node began to read.
 
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, post, web};
 use flotilla_raft::restore::RestoreStage;
-use flotilla_raft::{Command, DocumentName, Registry, WholeState as _, actor, level};
-use flotilla_storage::{Algorithm, Digest, StorageError};
+use flotilla_raft::{Command, WholeState as _, actor, level};
+use flotilla_storage::{Algorithm, Digest};
 
 #[cfg(test)]
 use super::DocumentChanges;
@@ -22,7 +22,7 @@ use crate::documents::source::{CHART_SOURCE, DocumentSource, SyncWarning, is_emp
 use crate::documents::{CHANGE_MAX, Document};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::query;
-use crate::kubernetes::{AppliedNote, DOCUMENTS_ANNOTATION, Declaration, Installation};
+use crate::kubernetes::{DOCUMENTS_ANNOTATION, Declaration};
 use crate::node::Node;
 use crate::process::problems::{Problem, ProblemKind};
 use crate::values::text;
@@ -90,7 +90,7 @@ async fn follow(node: &Node, forced: bool) -> Result<Option<Synced>, HttpError> 
             node.declared.set_problems(Vec::new());
             return Ok(None);
         };
-        let applied = apply(node, installation, &declaration, since, forced);
+        let applied = apply(node, &declaration, since, forced);
         match actor::on_behalf_of(format!("configmap:{}", declaration.name).into(), Box::pin(applied)).await {
             Ok(synced) => {
                 node.declared.set_problems(not_in_force(&synced));
@@ -109,22 +109,17 @@ async fn follow(node: &Node, forced: bool) -> Result<Option<Synced>, HttpError> 
 }
 
 /// Applies the documents. If that was done before and is not `forced`, only compares them with those in force.
-async fn apply(
-    node: &Node,
-    installation: &Installation,
-    declaration: &Declaration,
-    since: u64,
-    forced: bool,
-) -> Result<Synced, HttpError> {
+async fn apply(node: &Node, declaration: &Declaration, since: u64, forced: bool) -> Result<Synced, HttpError> {
     let text = declaration.text.clone().map_err(|it| refused(format_args!("ConfigMap {}: {it}", declaration.name)))?;
     let content = format!("{}\n{text}", declaration.uid);
     let documents = blocking_http(move || parse(&text)).await?;
-    let needed = documents.iter().map(|document| document.level).max().unwrap_or(level::FIRST);
+    let needed = documents.iter().map(|document| document.level).max().unwrap_or(level::FLOOR);
     // A new cluster reaches the highest level within seconds.
     node.consensus.reaches_level(needed).await;
     // With the level, what has waited counts as a change once it can be applied.
     let level = needed.min(node.consensus.level());
-    let digest = Digest::of(Algorithm::Sha256, format!("{level}\n{content}").as_bytes());
+    let digest_at = |level: u32| Digest::of(Algorithm::Sha256, format!("{level}\n{content}").as_bytes());
+    let digest = digest_at(level);
     let source = DocumentSource::new(CHART_SOURCE).map_err(refused)?;
     let terms = |is_dry_run| SyncTerms {
         source: source.clone(),
@@ -136,16 +131,20 @@ async fn apply(
         can_force: false,
     };
     let planned = sync(node, documents.clone(), terms(true)).await?;
-    let last = last_applied(node, installation).await?;
-    if !forced && last == Some(digest) {
+    let registry = node.consensus.registry().clone();
+    let last = blocking_http(move || registry.declared()).await?;
+    // A stored digest may have any level up to the floor, which all mean that nothing has waited.
+    let is_applied =
+        last == Some(digest) || (level == level::FLOOR && (1..level).any(|it| last == Some(digest_at(it))));
+    if !forced && is_applied {
         return Ok(planned);
     }
     // If this node fails after the change, and Git returns to the earlier content, that must not count as applied.
-    if last.is_some_and(|last| last != digest) && planned.changes.iter().any(|change| change.result.is_made()) {
-        record(node, installation, nothing()).await?;
+    if last.is_some() && !is_applied && planned.changes.iter().any(|change| change.result.is_made()) {
+        propose(node, Command::RecordDeclared(nothing())).await?;
     }
     let synced = sync(node, documents, terms(false)).await?;
-    record(node, installation, digest).await?;
+    propose(node, Command::RecordDeclared(digest)).await?;
     let changed = synced.changes.iter().filter(|change| change.result.is_made()).count();
     tracing::info!(config_map = declaration.name, changed, "applied the declared documents");
     Ok(synced)
@@ -153,8 +152,8 @@ async fn apply(
 
 /// Lets the nodes apply the declared documents again, because a restore has brought earlier ones.
 pub(super) async fn forget(node: &Node) {
-    if let Some(installation) = &node.installation
-        && let Err(error) = record(node, installation, nothing()).await
+    if node.installation.is_some()
+        && let Err(error) = propose(node, Command::RecordDeclared(nothing())).await
     {
         tracing::warn!(%error, "restored documents may stay active: run `flotilla apply --config-map`");
     }
@@ -163,25 +162,6 @@ pub(super) async fn forget(node: &Node) {
 /// A digest that no declared documents have.
 fn nothing() -> Digest {
     Digest::of(Algorithm::Sha256, b"")
-}
-
-async fn record(node: &Node, installation: &Installation, digest: Digest) -> Result<(), HttpError> {
-    if node.consensus.level() >= level::DECLARED_DOCUMENTS {
-        return propose(node, Command::RecordDeclared(digest)).await.map(drop);
-    }
-    node.consensus.read_barrier().await?;
-    let registry = node.consensus.registry().clone();
-    let newest = blocking_http(move || newest_version(&registry)).await?;
-    installation.note_applied(&AppliedNote { digest, newest }).await.map_err(unavailable)
-}
-
-/// The document that has changed last, and that revision. Does blocking I/O.
-fn newest_version(registry: &Registry) -> Result<Option<(DocumentName, u64)>, StorageError> {
-    let mut versions = Vec::new();
-    for name in registry.document_names()? {
-        versions.extend(registry.document_version(&name, None)?.map(|(revision, _)| (name, revision)));
-    }
-    Ok(versions.into_iter().max_by_key(|(_, revision)| *revision))
 }
 
 /// Does blocking I/O.
@@ -197,22 +177,6 @@ fn parse(text: &str) -> Result<Vec<Document>, HttpError> {
         none if none.is_empty() => Err(refused("there is no document: write [] to delete all that were declared")),
         documents => Ok(documents),
     }
-}
-
-async fn last_applied(node: &Node, installation: &Installation) -> Result<Option<Digest>, HttpError> {
-    let registry = node.consensus.registry().clone();
-    if let Some(digest) = blocking_http(move || registry.declared()).await? {
-        return Ok(Some(digest));
-    }
-    let Some(AppliedNote { digest, newest }) = installation.noted_applied().await.map_err(unavailable)? else {
-        return Ok(None);
-    };
-    let Some((name, revision)) = newest else { return Ok(Some(digest)) };
-    // The note may be newer than what this node had applied when it began.
-    node.consensus.read_barrier().await?;
-    let registry = node.consensus.registry().clone();
-    let version = blocking_http(move || registry.document_version(&name, revision.checked_add(1))).await?;
-    Ok(version.is_some_and(|(began, _)| began == revision).then_some(digest))
 }
 
 /// Whether only a person can resolve an error.

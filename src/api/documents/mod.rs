@@ -18,7 +18,7 @@ use std::time::Duration;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, delete, get, post, put, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{DocumentCondition, DocumentKind, DocumentName, DocumentVersion, WholeState as _, level};
+use flotilla_raft::{DocumentCondition, DocumentKind, DocumentName, DocumentVersion, WholeState as _};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
@@ -42,15 +42,15 @@ use crate::registry::other_clusters::followers::FollowerStatus;
 use crate::values::text;
 use crate::values::timestamp::rfc3339;
 pub(crate) use applying::Terms;
-pub(super) use applying::{change, explained, put_all, retention_with, unavailable};
+pub(super) use applying::{change, put_all, retention_with, unavailable};
 use applying::{commit, end_copies, replanning};
 use copies::{CopyChanges, CopyHandling};
 
 /// The maximum size of the body of a rollback, in bytes.
 pub(super) const ROLLBACK_MAX: u64 = 4096;
 
-/// The header with which the dry run of a source says that this release looks for the documents of another pipeline.
-pub(crate) const FLOTILLA_PRUNE_CHECK: &str = "flotilla-prune-check";
+/// Tells the CLI of the previous release that a dry run has checked whether another pipeline uses the source.
+const FLOTILLA_PRUNE_CHECK: &str = "flotilla-prune-check";
 
 /// How long a change of a block waits for the sites that follow this one.
 const FOLLOWERS_WITHIN: Duration = Duration::from_secs(4);
@@ -386,7 +386,7 @@ async fn delete_document(
             "without this document, no scan would count: use `flotilla scanner retire-key`, or edit it",
         ));
     }
-    if document.kind() == DocumentKind::Revocations && node.consensus.level() >= level::ENDED_SECRETS {
+    if document.kind() == DocumentKind::Revocations {
         node.consensus.read_barrier().await?;
         let stored = text_at(&node, &document, node.consensus.applied_index()).await?;
         let (revision, _) = stored.ok_or_else(|| unknown(&document))?;

@@ -5,13 +5,13 @@ use actix_web::{HttpRequest, ResponseError as _};
 use flotilla_raft::command::OwnerChange;
 use flotilla_raft::second_site::{FollowRecord, is_account_document};
 use flotilla_raft::secrets::{SecretTerms, affects_secrets};
-use flotilla_raft::{Command, DocumentKind, DocumentName, Refusal, WholeState as _, level};
+use flotilla_raft::{Command, DocumentKind, DocumentName, Refusal, WholeState as _};
 use tokio::sync::Mutex;
 
 use super::applying::{ATTEMPTS_MAX, Terms, end_copies, plan, space_change, unavailable};
 use super::copies::{CopyChanges, CopyHandling};
 use super::{ChangedDocument, DocumentResult, ListedVersion};
-use crate::api::{propose, require_level};
+use crate::api::propose;
 use crate::documents::access::Permission;
 use crate::documents::ownership::{Ownership, OwnershipError};
 use crate::documents::teams::Teams;
@@ -112,7 +112,6 @@ pub(super) async fn change(
     if terms.is_restored || terms.revives_secrets {
         return Err(denied("only administrators can restore a backup or revive tokens"));
     }
-    require_level(node, level::TEAMS).await?;
     let turn = CHANGING.lock().await;
     for _ in 0..ATTEMPTS_MAX {
         let attempt = Box::pin(attempt(node, request, put.clone(), deleted.clone(), terms));

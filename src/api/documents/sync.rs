@@ -3,14 +3,14 @@
 use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, post, web};
 use flotilla_raft::restore::RestoreStage;
-use flotilla_raft::{DocumentKind, DocumentName, Refusal, WholeState as _, level};
+use flotilla_raft::{DocumentKind, DocumentName, Refusal, WholeState as _};
 
 #[cfg(test)]
 use super::DocumentChanges;
 use super::applying::{Terms, put_on_terms};
 use super::{ChangedDocument, FLOTILLA_PRUNE_CHECK, audit_notes, changed, documents_or_none, refused, unchanged_since};
 use crate::documents::pipelines::{Pipeline, PipelineRun};
-use crate::documents::source::{DocumentSource, SyncError, SyncPlan, SyncWarning, declaring};
+use crate::documents::source::{DocumentSource, SyncError, SyncPlan, SyncWarning};
 use crate::documents::{Document, former_sources};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::operations::OperationNotes;
@@ -117,10 +117,6 @@ pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms
         let mut postponed = Vec::new();
         if postpones {
             postponed = plan.postpone(level, |documents| in_force.defined_with(&registry, documents, &[]))?;
-        }
-        if (level::SIGN_ON..level::ENDED_SECRETS).contains(&level) {
-            let revocations = declaring(&registry, &plan.put)?;
-            plan.put.extend(revocations);
         }
         Ok::<_, SyncError>((plan, postponed))
     };

@@ -52,7 +52,7 @@ pub(crate) struct Promotions {
     /// Refuse unless new pods in each of these namespaces could run the promoted images.
     #[serde(default)]
     pub(crate) admitted_in: Vec<String>,
-    /// Only check the promotion, except against quotas. Nothing is fetched or copied. Earlier releases refuse this field.
+    /// Only check the promotion, except against quotas. Nothing is fetched or copied.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) dry_run: bool,
 }
@@ -170,7 +170,7 @@ pub(crate) async fn promote_images(
         plan.check_as_shown(node, shown)?;
     }
     if dry_run {
-        // Earlier releases know no `dry_run` in the audit log, and would take these images for promoted.
+        // A dry run changes nothing, so its record names nothing as affected.
         request.extensions_mut().remove::<HandlerNotes>();
         let images = plans.iter().map(PromotionPlan::result).collect::<Result<_, _>>()?;
         let revision = node.consensus.applied_index();

@@ -68,7 +68,7 @@ async fn search(
     let mut seen = BTreeSet::new();
     for _ in 0..PAGES_MAX {
         let page = search_within(node, teams, &asked).await?;
-        is_complete &= page.completeness.is_some_and(|completeness| completeness.gaps.is_empty());
+        is_complete &= page.completeness.gaps.is_empty();
         for record in &page.records {
             for leftover in record.operations().iter().filter_map(|operation| leftover(operation, &since)) {
                 if seen.insert((leftover.name.clone(), leftover.reason.clone())) {

@@ -46,18 +46,10 @@ impl Fetch {
             if range.is_empty() {
                 return;
             }
-            // The readers then ask this holder themselves, which keeps them in their zone.
-            let outdated_holders = &self.blobs.passing().outdated_holders;
-            if outdated_holders.contains(holder.id) {
-                break;
-            }
             let length = range.end - range.start;
             let asked = self.blobs.ask_holder(&holder, &self.digest, range, Checks::ByBoth, Traffic::Pull).await;
             let Ok(response) = asked else { continue };
-            let Some(sums) = response.checksums() else {
-                outdated_holders.record(holder.id);
-                break;
-            };
+            let Some(sums) = response.checksums() else { continue };
             let mut response = CheckedResponse { response, sums, length, checked: 0, unchecked: BytesMut::new() };
             let Some(first) = response.next(&self.digest).await else { continue };
             let written = self.write(response.length, response.sums.clone());

@@ -28,7 +28,6 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::Blobs;
-use super::holders::RecentNodes;
 use crate::process::request_id;
 use fetch::Fetch;
 use part::PassingPart;
@@ -63,8 +62,6 @@ pub(super) struct PassingCopies {
     unwritten_bytes: AtomicU64,
     /// The planned size of the parts that have readers.
     bytes_in_use: AtomicU64,
-    /// The holders that have sent no checksums, because they run an earlier release.
-    outdated_holders: RecentNodes,
 }
 
 /// The parts of one blob, by their offsets. They do not overlap.
@@ -77,7 +74,6 @@ impl Default for PassingCopies {
             fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
             unwritten_bytes: AtomicU64::new(0),
             bytes_in_use: AtomicU64::new(0),
-            outdated_holders: RecentNodes::default(),
         }
     }
 }

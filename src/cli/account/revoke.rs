@@ -1,8 +1,7 @@
 //! `flotilla user revoke`: ends the personal tokens and sessions of a user.
 
-use anyhow::{Context as _, ensure};
 use flotilla_raft::Actor;
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 
 use super::{current, tell_unconfirmed};
 use crate::access::Login;
@@ -39,14 +38,12 @@ pub(in crate::cli) struct Revoke {
 impl Revoke {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let Self { name, query, .. } = self;
-        // Nodes before 0.14 have no profile.
-        let profile = query.node.get::<Profile>("/api/v1/account").await.map(|(profile, _)| profile);
-        let Some(name) = name else { return end_own(&query, &profile?).await };
-        let account = as_user(&name).to_string();
-        match profile {
-            Ok(profile) if profile.name.eq_ignore_ascii_case(&account) => end_own(&query, &profile).await,
-            Ok(profile) => end_those_of(&query, &name, &profile.name).await,
-            Err(_) => end_those_of(&query, &name, "").await,
+        let (profile, _) = query.node.get::<Profile>("/api/v1/account").await?;
+        match name {
+            Some(name) if !profile.name.eq_ignore_ascii_case(&as_user(&name).to_string()) => {
+                end_those_of(&query, &name, &profile.name).await
+            }
+            _ => end_own(&query, &profile).await,
         }
     }
 }
@@ -62,16 +59,10 @@ async fn end_own(query: &Query, profile: &Profile) -> anyhow::Result<()> {
     let name = user.unwrap_or(&profile.name);
     let response =
         node.open(Method::POST, "/api/v1/account/revoke", |request| request.timeout(api::RETRY_TIMEOUT)).await?;
-    if response.status() == StatusCode::NOT_FOUND {
-        ensure!(user.is_some(), "{name} has no personal tokens or sessions: name a user");
-        let done = end_those_of(query, name, &profile.name).await;
-        done.context("this node runs an earlier release, in which only administrators can revoke tokens")?;
-    } else {
-        let done: OwnRevocation = api::accepted(response).await?.json().await?;
-        query.show(&done, |_| format!("revoked all tokens and sessions of {name}"))?;
-        tell_unconfirmed(&done.unconfirmed, "them");
-        done.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
-    }
+    let done: OwnRevocation = api::accepted(response).await?.json().await?;
+    query.show(&done, |_| format!("revoked all tokens and sessions of {name}"))?;
+    tell_unconfirmed(&done.unconfirmed, "them");
+    done.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
     if profile.login.as_deref() == Login::PersonalToken.name() {
         let url = node.url().map(|url| url.origin().ascii_serialization()).unwrap_or_default();
         complain(format_args!(

@@ -181,16 +181,11 @@ impl AddRobot {
     }
 }
 
-/// Explains that the name of a new robot is taken, or the refusal of a release before 0.16.
+/// Explains that the name of a new robot is taken.
 fn explain_refusal(error: anyhow::Error, name: &str) -> anyhow::Error {
     if error.is::<AccountExists>() {
         return anyhow::anyhow!(
             "the robot {name} already exists: choose another name, or give it a new token with `flotilla robot token {name}`"
-        );
-    }
-    if error.to_string().contains("unknown field `team`") {
-        return anyhow::anyhow!(
-            "this node runs an earlier release, which has no teams: upgrade it, or leave out --team"
         );
     }
     error

@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use flotilla_raft::DocumentName;
 use flotilla_raft::secrets::{AccountSecret, has_tokens};
 use reqwest::header::IF_MATCH;
-use reqwest::{Method, RequestBuilder, StatusCode};
+use reqwest::{Method, RequestBuilder};
 
 use super::layout::{Descriptor, ENDED};
 use crate::api::documents::DocumentVersions;
@@ -30,10 +30,6 @@ pub(super) async fn fetch(node: &Node) -> anyhow::Result<Vec<EndedAccount>> {
         let after = all.last().map(|last| last.account.clone()).unwrap_or_default();
         let fill = |request: RequestBuilder| request.query(&[("after", &after)]).timeout(api::RETRY_TIMEOUT);
         let response = node.open(Method::GET, PATH, fill).await?;
-        // Earlier releases only have the document `revocations`.
-        if all.is_empty() && is_unknown(response.status()) {
-            return Ok(all);
-        }
         let EndedAccounts { accounts } = api::accepted(response).await?.json().await?;
         let Some(last) = accounts.last() else { return Ok(all) };
         ensure!(last.account > after, "the registry has repeated a page of its revocations");
@@ -112,20 +108,9 @@ pub(super) async fn restore(node: &Node, accounts: Vec<EndedAccount>) -> anyhow:
     for accounts in in_parts(accounts, |account| account.fingerprints.len()) {
         let part = EndedAccounts { accounts };
         let response = node.open(Method::PUT, PATH, |request| request.json(&part).timeout(api::RETRY_TIMEOUT)).await?;
-        if is_unknown(response.status()) || response.status() == StatusCode::CONFLICT {
-            complain(
-                "warning: this registry cannot store which passwords and tokens have been revoked: complete its upgrade, and \
-                 import again",
-            );
-            return Ok(());
-        }
         api::accepted(response).await?;
     }
     Ok(())
-}
-
-fn is_unknown(status: StatusCode) -> bool {
-    matches!(status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED)
 }
 
 /// A secret may have ended while the backup was written. The account in the backup has no other, so it must not count as ended,

@@ -67,7 +67,7 @@ pub(in crate::cli) struct Export {
     archive: Option<String>,
 
     /// Leave out blobs and manifests that already existed at this revision, for a site that has them
-    #[arg(long = "after", alias = "since", value_name = "REVISION", value_parser = input::revision)]
+    #[arg(long = "after", value_name = "REVISION", value_parser = input::revision)]
     since: Option<u64>,
 
     /// Only include repositories that match this glob, such as team/**
@@ -297,13 +297,7 @@ impl Export {
     }
 
     async fn blocked_tags(&self) -> anyhow::Result<BlockedTags> {
-        let answer =
-            self.node.open(Method::GET, "/api/v1/blocks/tags", |request| request.timeout(api::RETRY_TIMEOUT)).await?;
-        // Releases before 0.14 do not know them.
-        if answer.status() == StatusCode::NOT_FOUND {
-            return Ok(BlockedTags::default());
-        }
-        Ok(api::accepted(answer).await?.json().await?)
+        Ok(self.node.get("/api/v1/blocks/tags").await?.0)
     }
 
     /// Checks that the images may take the place of the previous export.

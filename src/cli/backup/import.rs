@@ -106,7 +106,6 @@ impl Import {
     ) -> anyhow::Result<(usize, Changed)> {
         let mut registry = self.compare(&mut plan).await?;
         let lineage = lineage::ask(&self.node, plan.source.annotation(MARK)).await?;
-        plan.source.keeps_times = lineage.keeps_times;
         let is_own_history = lineage.has_mark == Some(true);
         if self.everything && !is_own_history && (last.is_some() || self.restore) {
             plan.documents.withdrawn = self.find_withdrawn(&plan).await?;

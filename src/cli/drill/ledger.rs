@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rand::Rng;
+use rand::RngExt;
 use registry_client::Outcome;
 use registry_client::image::{Image, Payload};
 
@@ -46,7 +46,7 @@ impl Ledger {
     }
 
     /// A random acknowledged push.
-    pub(super) fn any(&self, random: &mut impl Rng) -> Option<Pushed> {
+    pub(super) fn any(&self, random: &mut impl RngExt) -> Option<Pushed> {
         let count = self.acknowledged.len();
         (count > 0).then(|| self.acknowledged[random.random_range(0..count)].clone())
     }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use parking_lot::Mutex;
+use rand::RngExt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng as _};
 use registry_client::Outcome;
 use registry_client::image::{Image, random_bytes, sha256};
 use tokio::task::JoinSet;
@@ -272,7 +272,7 @@ impl LoadClient {
     }
 
     async fn work(self, rehearsal: &Rehearsal, over: &AtomicBool) -> anyhow::Result<()> {
-        let mut random = StdRng::from_os_rng();
+        let mut random = rand::make_rng::<StdRng>();
         let base = new_image(&mut random);
         let mut number = 0;
         while !over.load(Ordering::Relaxed) {
@@ -289,7 +289,7 @@ impl LoadClient {
     /// Starts operations on time even while earlier ones hang, as independent users do. A client that waited would send
     /// the fewest requests during an outage, and miss its end.
     async fn work_at_fixed_pace(self, rehearsal: &Arc<Rehearsal>, over: &AtomicBool) -> anyhow::Result<()> {
-        let mut random = StdRng::from_os_rng();
+        let mut random = rand::make_rng::<StdRng>();
         let base = new_image(&mut random);
         let (every, in_progress_max) = self.fixed_pace();
         let mut ticks = tokio::time::interval(every);

@@ -87,23 +87,20 @@ impl CheckSites {
         let (answer, _) = here.get::<FollowList>(&format!("{PATH}?ask={}", status.name)).await?;
         let mut obstacles = own_obstacles(&status, &answer);
         obstacles.extend(uncopied_signatures(here).await?);
-        let mut differences = Vec::new();
-        // Release 0.14 does not list its secret files.
-        if !status.upgrade_pending {
-            let other = async {
-                check_sees_all_documents(&there).await?;
-                let (ClusterStatus { cluster_id, .. }, _) = there.get("/api/v1/cluster").await?;
-                let mut more = obstacles_there(&there, &follow).await?;
-                more.extend(scanner_obstacles(here, &there, status.takes_pushes).await?);
-                anyhow::Ok((cluster_id, setup(&there, &follow).await?, more))
-            };
-            let advice = "cannot read the other site. If it runs, log in there as well, or see --other-url and --other-secret-file";
-            let (cluster_id, theirs, more) = other.await.context(advice)?;
-            let is_other_site = answer.source_cluster.is_none_or(|expected| expected == cluster_id);
-            ensure!(is_other_site, "--other-url does not lead to the site of follow/{}", status.name);
-            obstacles.extend(more);
-            differences = differences_between(&setup(here, &follow).await?, &theirs);
-        }
+        let other = async {
+            check_sees_all_documents(&there).await?;
+            let (ClusterStatus { cluster_id, .. }, _) = there.get("/api/v1/cluster").await?;
+            let mut more = obstacles_there(&there, &follow).await?;
+            more.extend(scanner_obstacles(here, &there, status.takes_pushes).await?);
+            anyhow::Ok((cluster_id, setup(&there, &follow).await?, more))
+        };
+        let advice =
+            "cannot read the other site. If it runs, log in there as well, or see --other-url and --other-secret-file";
+        let (cluster_id, theirs, more) = other.await.context(advice)?;
+        let is_other_site = answer.source_cluster.is_none_or(|expected| expected == cluster_id);
+        ensure!(is_other_site, "--other-url does not lead to the site of follow/{}", status.name);
+        obstacles.extend(more);
+        let differences = differences_between(&setup(here, &follow).await?, &theirs);
         let check = SiteCheck { is_ready: obstacles.is_empty() && differences.is_empty(), obstacles, differences };
         self.site.query.show(&check, |check| check.text(status.takes_pushes))?;
         Ok(if check.is_ready { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -134,9 +131,6 @@ impl SiteCheck {
 /// `answer` has the result of asking the other site.
 fn own_obstacles(status: &FollowStatus, answer: &FollowList) -> Vec<String> {
     let mut found = Vec::from_iter(obstacle_in(status, "this site"));
-    if status.upgrade_pending {
-        found.push("the upgrade to 0.15 is not complete at both sites, so nothing was compared".to_owned());
-    }
     if status.error.is_none()
         && let Some(reason) = why_unanswered(answer)
     {

@@ -11,7 +11,6 @@ use reqwest::Method;
 
 use super::api::{self, Failure, Query};
 use super::confirm::{self, Consent, NoQuestion};
-use super::image_names::if_earlier_release;
 use super::input;
 use super::output::{complain, say, say_answer};
 use crate::api::follows::FollowList;
@@ -69,7 +68,7 @@ pub(super) struct WaitForRevision {
     revision: Option<u64>,
 
     /// How long to wait
-    #[arg(long, alias = "timeout", value_name = "DURATION", value_parser = input::duration, default_value = "10m")]
+    #[arg(long, value_name = "DURATION", value_parser = input::duration, default_value = "10m")]
     wait: Duration,
 
     #[command(flatten)]
@@ -112,7 +111,7 @@ pub(super) struct Resume {
 
 impl SiteCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        let done = api::run(async {
+        api::run(async {
             let done = match self {
                 Self::Status(query) => query.print(Method::GET, PATH, sites).await.map(drop),
                 Self::Check(check) => return check.run().await,
@@ -125,8 +124,7 @@ impl SiteCommand {
                 Self::Resume(resume) => resume.run().await,
             };
             done.map(|()| ExitCode::SUCCESS)
-        });
-        done.map_err(if_earlier_release)
+        })
     }
 }
 

@@ -55,9 +55,6 @@ pub(in crate::cli) fn overview(follows: &[FollowStatus]) -> String {
         if status.takes_pushes && status.state != FollowState::Leading {
             lines.push(format!("{name}: this site takes pushes until the comparison is accepted."));
         }
-        if status.upgrade_pending {
-            lines.push(format!("{name}: the rules of release 0.14 apply until the upgrade is complete at both sites."));
-        }
         if status.state == FollowState::Stopped {
             lines.push(format!("{} docs/second-site.md says how to continue.", completeness(status)));
         }
@@ -71,9 +68,6 @@ fn followers(followers: &[FollowerStatus]) -> String {
         let lag = duration(Duration::from_secs(follower.lag_seconds));
         let note = match follower {
             FollowerStatus { silent: true, last_contact, .. } => format!("silent since {}", time(last_contact)),
-            FollowerStatus { upgrade_pending: true, .. } => {
-                "by the rules of release 0.14, it reports nothing".to_owned()
-            }
             FollowerStatus { revision: None, .. } => "comparing, or stopped: see its own status".to_owned(),
             _ => String::new(),
         };
@@ -85,14 +79,7 @@ fn followers(followers: &[FollowerStatus]) -> String {
             note,
         ]);
     }
-    let mut lines = vec![table.trim_fmt()];
-    for follower in followers.iter().filter(|follower| follower.lacks_teams) {
-        lines.push(format!(
-            "{}: owners and robots of teams are left out until the upgrade to 0.16 is complete there.",
-            follower.name()
-        ));
-    }
-    lines.join("\n")
+    table.trim_fmt()
 }
 
 /// Up to which revision of the other site everything has arrived.

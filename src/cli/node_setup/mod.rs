@@ -67,7 +67,7 @@ pub(super) struct NodeSetup {
     any_zone: bool,
 
     /// The CA certificate of the nodes, as `flotilla ca` prints it; default: the system's CAs
-    #[arg(long = "node-ca", alias = "ca", value_name = "FILE")]
+    #[arg(long = "node-ca", value_name = "FILE")]
     ca: Option<PathBuf>,
 
     /// Never ask a mirrored registry itself. Blocks then also stop pulls by digest, but nothing can be pulled while no node answers

@@ -1,21 +1,24 @@
 //! `flotilla policy`: which images may run, and why.
 
 mod explain;
+mod list;
 mod test;
 mod webhooks;
 
 use std::process::ExitCode;
 
-use crate::cli::{api, legacy};
+use crate::cli::api::{self, Query};
 
 /// Explain and test image policies. Use `flotilla apply` to apply them.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum PolicyCommand {
+    /// List the policies and their modes
+    ///
+    /// Example: `flotilla policy list`
+    List(Query),
     Explain(explain::Explain),
     Test(test::Test),
     Webhooks(webhooks::Webhooks),
-    #[command(flatten)]
-    Former(legacy::Policy),
 }
 
 impl PolicyCommand {
@@ -24,7 +27,7 @@ impl PolicyCommand {
             Self::Test(test) => return test.run(),
             Self::Explain(explain) => api::run(explain.run())?,
             Self::Webhooks(webhooks) => api::run(webhooks.run())?,
-            Self::Former(former) => api::run(former.run())?,
+            Self::List(query) => api::run(list::print(&query))?,
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -9,7 +9,6 @@ use crate::admission::configuration::{Target, configurations};
 use crate::api::admission::WebhookKey;
 use crate::cli::api::Node;
 use crate::cli::documents::texts;
-use crate::cli::image_names::if_earlier_release;
 use crate::cli::output::{Format, say_lines};
 use crate::documents::settings::Settings;
 use crate::documents::yaml;
@@ -23,11 +22,9 @@ use crate::values::pem;
 ///
 /// Example: `flotilla policy webhooks --webhook-ca ca.crt --exclude-namespace calico-system > webhooks.yaml`
 #[derive(Debug, clap::Args)]
-// Here, scripts use --ca for the authority of the webhooks.
-#[command(mut_arg("node_ca", |option| option.alias(None::<&str>)))]
 pub(in crate::cli) struct Webhooks {
     /// The certificate authority of the webhooks' certificates (PEM)
-    #[arg(long = "webhook-ca", alias = "ca", value_name = "FILE")]
+    #[arg(long = "webhook-ca", value_name = "FILE")]
     ca: PathBuf,
 
     /// The namespace of the registry. It is always excluded, like kube-system
@@ -78,7 +75,7 @@ impl Webhooks {
         }
         let settings = texts(&self.node, Some("settings"), None).await?.pop();
         let settings: Settings = settings.map_or_else(|| Ok(Settings::default()), |text| yaml(&text))?;
-        let (WebhookKey { key }, _) = self.node.get("/api/v1/admission/key").await.map_err(if_earlier_release)?;
+        let (WebhookKey { key }, _) = self.node.get("/api/v1/admission/key").await?;
         let url = self.webhook_url.map(String::from);
         let Self { namespace, excluded, excludes_aks, service, port, format, .. } = self;
         let target = Target { namespace, excluded, excludes_aks, service, port, url, authority, key };

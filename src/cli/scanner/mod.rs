@@ -17,7 +17,6 @@ pub(super) use keys::registered;
 use std::process::ExitCode;
 
 use super::api::{self, Query};
-use super::image_names::if_earlier_release;
 
 /// Scan images for vulnerabilities with Trivy
 #[derive(Debug, clap::Subcommand)]
@@ -35,7 +34,7 @@ pub(super) enum ScannerCommand {
 
 impl ScannerCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        let done = api::run(async {
+        api::run(async {
             match self {
                 Self::Status(query) => return results::status(&query).await,
                 Self::Wait(wait) => return wait.run().await,
@@ -45,7 +44,6 @@ impl ScannerCommand {
                 Self::Trivy(trivy) => trivy.run().await?,
             }
             Ok(ExitCode::SUCCESS)
-        });
-        done.map_err(if_earlier_release)
+        })
     }
 }

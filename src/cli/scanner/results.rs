@@ -29,7 +29,7 @@ pub(in crate::cli) struct WaitForScan {
     namespace: Option<String>,
 
     /// How long to wait
-    #[arg(long, alias = "timeout", value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
     wait: Duration,
 
     #[command(flatten)]

@@ -12,7 +12,6 @@ use super::keys::KeyFile;
 use super::scan::{JobResult, ScanAttempt, ScanOptions};
 use super::socket::{Frames, RELEASE, TrivyRequest, TrivyState};
 use crate::cli::api::{self, Node};
-use crate::cli::image_names::if_earlier_release;
 use crate::cli::output::{complain, progress};
 use crate::documents::scan_limit::DeniedSeverity;
 use crate::process::backoff::Backoff;
@@ -200,7 +199,7 @@ impl RunningScanner<'_> {
                     self.is_accepted.set(false);
                     let text = match trivy.trouble.clone() {
                         Some(trouble) if trivy.database_ms.is_none() => trouble,
-                        _ => format!("{:#}", if_earlier_release(error)),
+                        _ => format!("{:#}", error),
                     };
                     if text != last_error {
                         complain(format_args!("{text}; trying again"));

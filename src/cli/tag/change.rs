@@ -13,7 +13,7 @@ use crate::api::image_names::unknown_host;
 use crate::api::transaction::{Change as TagChange, TagsChanged, Transaction};
 use crate::cli::api::Node;
 use crate::cli::confirm::{self, Consent};
-use crate::cli::image_names::{self, has_host, if_earlier_release};
+use crate::cli::image_names::{self, has_host};
 use crate::cli::input;
 use crate::cli::output::Format;
 use crate::cli::preview::warn_of_deletions;
@@ -144,7 +144,7 @@ pub(super) async fn send(node: &Node, body: &Transaction) -> anyhow::Result<Tags
         Ok(response) => Ok(response.json().await?),
         Err(error) => match explained(body, &error.to_string()) {
             Some(reason) => Err(anyhow::Error::msg(reason)),
-            None => Err(if_earlier_release(error)),
+            None => Err(error),
         },
     }
 }

@@ -10,7 +10,6 @@ use super::change;
 use super::name::TagName;
 use crate::api::transaction::{Change as TagChange, Transaction};
 use crate::cli::api::Node;
-use crate::cli::image_names::if_earlier_release;
 
 /// How many tags one dry run checks.
 const CHECKED_TOGETHER: usize = 500;
@@ -52,7 +51,7 @@ async fn check_one(node: &Node, change: TagChange) -> anyhow::Result<bool> {
     match text.strip_prefix("changes[0]: ") {
         Some(reason) if reason.ends_with("(MANIFEST_UNKNOWN)") || reason.ends_with("(NAME_UNKNOWN)") => Ok(false),
         Some(reason) => bail!("{reason}"),
-        None => Err(if_earlier_release(error)),
+        None => Err(error),
     }
 }
 

@@ -13,7 +13,6 @@ use reqwest::{Method, RequestBuilder};
 use super::api::{self, Failure, Node, Query};
 use super::confirm::{self, Consent};
 use super::documents::tell_changes;
-use super::image_names::if_earlier_release;
 use super::output::{Format, complain, counted, say, say_answer, time};
 use super::{block, input};
 use crate::api::undo::UndoRequest;
@@ -30,7 +29,7 @@ use crate::values::escape;
 #[derive(Debug, clap::Args)]
 pub(super) struct Undo {
     /// The account, such as alice or robot:ci; anonymous for clients without a login, or retention for the rules
-    #[arg(long, alias = "who", value_name = "ACCOUNT")]
+    #[arg(long, value_name = "ACCOUNT")]
     by: String,
 
     /// Changes from this date or time (UTC) on, or within a duration such as 2h
@@ -216,5 +215,5 @@ async fn post(
         let response = api::succeeded(response.map_err(Failure::Temporary)?).await?;
         response.json().await.map_err(|error| Failure::Temporary(error.without_url().into()))
     });
-    Ok((report.await.map_err(if_earlier_release)?, attempts > 1))
+    Ok((report.await?, attempts > 1))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_raft::{DocumentKind, DocumentName, Registry, level};
+use flotilla_raft::{DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 
 use super::{DocumentError, InForce, NOW, StoredDocument, UnreadableDocument, Versioned};
@@ -61,16 +61,15 @@ impl InForce {
     pub(crate) fn space_change(
         &self,
         registry: &Registry,
-        level: u32,
         new: &[Document],
         deleted: &[DocumentName],
     ) -> Result<Option<SpaceChange>, DocumentError> {
         let names = || new.iter().map(|document| &document.name).chain(deleted);
         let revision = registry.kind_revision(DocumentKind::Retention)?;
-        if level >= level::DELEGATIONS && names().any(is_retention) {
+        if names().any(is_retention) {
             return Ok(Some(SpaceChange { rules: Some(self.retention_with(registry, new, deleted)?.space), revision }));
         }
-        if level < level::TEAMS || !names().any(has_teams) {
+        if !names().any(has_teams) {
             return Ok(None);
         }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use flotilla_raft::{Consensus, Search};
+use flotilla_raft::{Consensus, Search, level};
 
 use super::spreading;
 use crate::http::readiness::Readiness;
@@ -22,6 +22,19 @@ pub(crate) async fn wait_while_held(consensus: &Consensus) {
     }
     while consensus.is_held() {
         tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
+/// Returns once the state has a level at which this release can serve clients.
+pub(crate) async fn wait_for_floor(consensus: &Consensus) {
+    let mut logged = None;
+    while consensus.level() < level::FLOOR {
+        let reason = consensus.why_below_floor();
+        if let Some(reason) = reason.as_ref().filter(|_| reason != logged) {
+            tracing::error!("this node serves no clients, because {reason}");
+        }
+        logged = reason;
+        let _ = tokio::time::timeout(ASK_EVERY, consensus.reaches_level(level::FLOOR)).await;
     }
 }
 

@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use flotilla_raft::{Consensus, Member, NodeId, level};
+use flotilla_raft::{Consensus, Member, NodeId};
 use futures::future::join_all;
-use reqwest::StatusCode;
 
-use crate::peers::client::{PeerClient, PeerError};
+use crate::peers::client::PeerClient;
 
 /// The shortest pause between two checks of the other nodes. The longest is twice that.
 const LOOK_EVERY: Duration = Duration::from_millis(150);
@@ -93,12 +92,7 @@ impl Departure {
 
 /// Whether a node says that it is not leaving.
 async fn stays(peers: &PeerClient, member: &Member) -> bool {
-    match peers.is_leaving(member, ANSWER_TIMEOUT).await {
-        Ok(is_leaving) => !is_leaving,
-        // Releases before 0.15 cannot say, and an upgrade must not wait for them.
-        Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => true,
-        Err(_) => false,
-    }
+    matches!(peers.is_leaving(member, ANSWER_TIMEOUT).await, Ok(false))
 }
 
 /// The other voters that answer pings, and do their work.
@@ -126,7 +120,7 @@ fn needs_this_node(consensus: &Consensus, complete: &mut BTreeSet<NodeId>) -> Op
             return Some("it is surplus, and could not give up its vote".to_owned());
         }
         // Until then, the others do not know that they lack its blobs.
-        if !own.seat.draining && consensus.level() >= level::SURPLUS_NODES {
+        if !own.seat.draining {
             return Some("it is surplus, and the others have not begun to copy its blobs".to_owned());
         }
     }

@@ -7,10 +7,9 @@ use clap::ValueEnum;
 use flotilla_raft::{Consensus, Member, NodeId};
 use futures::future::join_all;
 use parking_lot::Mutex;
-use reqwest::StatusCode;
 use uuid::Uuid;
 
-use crate::peers::client::{PeerClient, PeerError};
+use crate::peers::client::PeerClient;
 use crate::process::config::Config;
 use crate::process::problems::{Problem, ProblemKind};
 use crate::values::timestamp::duration;
@@ -71,12 +70,7 @@ impl MemberSettings {
         } else {
             peers.settings(member, REPORT_TIMEOUT).await
         };
-        let settings = match reported {
-            Ok(settings) => settings,
-            // Releases before 0.14.
-            Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => SharedSettings::new(),
-            Err(_) => return,
-        };
+        let Ok(settings) = reported else { return };
         self.0.lock().insert(member.id, (pong.process, settings));
     }
 

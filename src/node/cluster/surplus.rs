@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_raft::WholeState as _;
 use flotilla_raft::{Command, Consensus, Member, NodeId, Removal, RemoveError, SurplusRecords, Tasks};
-use flotilla_raft::{WholeState as _, level};
 use parking_lot::Mutex;
 use uuid::Uuid;
 
@@ -43,16 +43,15 @@ impl Shrinking {
     }
 
     async fn look(self) -> anyhow::Result<()> {
-        let is_upgraded = self.consensus.level() >= level::SURPLUS_NODES;
         let size = self.installation.size().await;
         let registry = self.consensus.registry().clone();
         let recorded = blocking(move || registry.surplus()).await??;
-        if size.is_err() && is_upgraded {
+        if size.is_err() {
             self.consensus.set_surplus(recorded.keys().copied().collect());
         }
         let Some(size) = size? else { return Ok(()) };
         let Some(surplus) = note_size(&self.consensus, &self.installation, size.replicas) else { return Ok(()) };
-        if is_upgraded && !recorded.keys().eq(&surplus) {
+        if !recorded.keys().eq(&surplus) {
             return self.record(size.replicas).await;
         }
         if self.consensus.leader() != Some(self.consensus.node_id()) {
@@ -139,20 +138,14 @@ pub(crate) fn problem(consensus: &Consensus) -> Option<Problem> {
     names.sort_unstable();
     let pongs = members.iter().filter_map(|member| consensus.pong_of(member.id));
     let nowhere = pongs.map(|pong| pong.blobs.nowhere).max().unwrap_or(0);
-    let (reason, remedy) = if consensus.level() < level::SURPLUS_NODES {
-        (
-            "blobs are only copied from surplus nodes once the upgrade is complete".to_owned(),
-            "Raise `replicas` again, complete the upgrade with `flotilla cluster upgrade`, and then lower it",
-        )
-    } else if nowhere > 0 {
-        (
-            format!("their volumes may have the only copy of {nowhere} or more blobs"),
-            "Keep the volumes, and raise `replicas` again. Then lower it by two at a time, with `flotilla status --wait 1h` in \
-             between. If blobs have fewer than three copies, use `flotilla cluster resize` instead",
-        )
-    } else {
+    if nowhere == 0 {
         return None;
-    };
-    let message = format!("`replicas` no longer includes {}, but {reason}", names.join(", "));
+    }
+    let message = format!(
+        "`replicas` no longer includes {}, but their volumes may have the only copy of {nowhere} or more blobs",
+        names.join(", ")
+    );
+    let remedy = "Keep the volumes, and raise `replicas` again. Then lower it by two at a time, with `flotilla status --wait 1h` in \
+                  between. If blobs have fewer than three copies, use `flotilla cluster resize` instead";
     Some(Problem::new(ProblemKind::SurplusNodeNeeded, "", message, remedy).degrading())
 }

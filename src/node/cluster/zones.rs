@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
-use flotilla_raft::{Command, Consensus, Member, NodeId, Task, WholeState as _, level};
+use flotilla_raft::{Command, Consensus, Member, NodeId, Task, WholeState as _};
 use flotilla_storage::StorageError;
 use futures::future::{join, join_all};
 use parking_lot::Mutex;
@@ -172,10 +172,7 @@ impl Zones {
                 self.obstacles.lock().clear();
                 backoff.reset();
                 next_attempt = Instant::now();
-            } else if next_attempt <= Instant::now()
-                && self.blobs.consensus().level() >= level::LEARNT_ZONES
-                && self.readiness.has_caught_up()
-            {
+            } else if next_attempt <= Instant::now() && self.readiness.has_caught_up() {
                 match self.attempt(learnt).await {
                     Ok(Attempt::Idle) => {}
                     Ok(Attempt::Hindered(problems)) => {

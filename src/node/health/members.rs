@@ -15,7 +15,7 @@ pub(crate) struct NodeStatus {
     pub(crate) name: String,
     /// Its URL for clients.
     pub(crate) url: String,
-    /// The address at which other nodes look for it. Missing before release 0.14.
+    /// The address at which other nodes look for it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) peer_address: String,
     /// Its role in Raft.
@@ -153,13 +153,6 @@ impl NodeStatus {
     /// Whether it is surplus, has given up its vote and has stopped.
     pub(crate) fn has_left(&self) -> bool {
         self.is_surplus && self.role == Role::Learner && !self.reachable
-    }
-
-    /// Records that its count of missing blobs proves nothing.
-    pub(crate) fn distrust_counts(&mut self) {
-        if let Some(blobs) = &mut self.blobs {
-            blobs.compared = false;
-        }
     }
 }
 

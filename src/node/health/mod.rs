@@ -20,12 +20,10 @@ use actix_web::web::Data;
 use flotilla_raft::{Ailment, Member};
 use flotilla_storage::StorageError;
 use futures::future::{join, join_all};
-use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
 use crate::node::cluster::spreading;
-use crate::peers::client::PeerError;
 use crate::peers::node_id::node_id_text;
 use crate::process::blocking::blocking;
 use crate::process::problems::{Problem, ProblemKind};
@@ -46,7 +44,7 @@ const EXPIRES_SOON: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 pub(crate) struct Health {
     pub(crate) problems: Vec<Problem>,
     pub(crate) tasks: Vec<TaskStatus>,
-    /// The blobs of one node, counted for this request. Releases before 0.13 do not send this.
+    /// The blobs of one node, counted for this request.
     #[serde(default)]
     pub(crate) blobs: Option<Blobs>,
     /// Whether this stands in for a report that did not arrive in time.
@@ -74,9 +72,7 @@ pub(crate) async fn own(node: Data<Node>, counts: bool) -> Result<Health, Storag
     let blobs = if counts { own_blobs(&node).await } else { None };
     node.file_problems.forget();
     blocking(move || {
-        let mut problems = of_node::of_node(&node);
-        // A caller of release 0.12.1 only reads the problems.
-        problems.extend(blobs.and_then(|blobs| of_members::copies(&node.config.name, blobs)));
+        let problems = of_node::of_node(&node);
         Health { problems: node.problems.dated(problems), tasks: tasks::statuses(&node), blobs, is_missed: false }
     })
     .await
@@ -103,9 +99,6 @@ pub(crate) async fn of_cluster(node: &Data<Node>, nodes: &mut [NodeStatus]) -> R
             {
                 status.blobs = report.blobs.or(status.blobs);
                 status.has_missed_report = report.is_missed;
-                if report.blobs.is_none() && tasks::has_just_started(&report.tasks, &status.name) {
-                    status.distrust_counts();
-                }
             }
         }
     }
@@ -157,8 +150,6 @@ async fn look(node: &Data<Node>, nodes: &[NodeStatus]) -> Result<Vec<Problem>, S
 async fn ask(node: &Node, member: &Member, counts: bool) -> Health {
     match node.peers.health(member, counts, NODE_TIMEOUT).await {
         Ok(health) => health,
-        // Releases before 0.12.1.
-        Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => Health::default(),
         Err(_) => {
             let name = &member.record.name;
             let remedy = "Try again. If this persists, check its disk and its log";

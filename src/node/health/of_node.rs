@@ -43,11 +43,7 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     found.extend(node.audit.iter().flat_map(|audit| audit.shortage().problems()));
     let remedy = "Correct it, check with `flotilla check-config`, and restart the node";
     found.extend(
-        node.config
-            .flaws
-            .iter()
-            .chain(&node.config.doubts)
-            .map(|flaw| Problem::new(ProblemKind::SettingIneffective, &flaw.key, flaw, remedy)),
+        node.config.doubts.iter().map(|flaw| Problem::new(ProblemKind::SettingIneffective, &flaw.key, flaw, remedy)),
     );
     found.extend(upstreams(node));
     found.extend(of_files(node));

@@ -51,7 +51,7 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
         let remedy = format!("Correct what `flotilla get {name}` prints, and apply it again");
         found.push(Problem::new(ProblemKind::DocumentIneffective, &name, format!("{name}: {flaw}"), remedy));
     }
-    found.extend(document_limits(&node.documents.names(node.consensus.registry())?, node.consensus.level()));
+    found.extend(document_limits(&node.documents.names(node.consensus.registry())?));
     if let Some(reason) = node.consensus.upgrade_waits_for() {
         let remedy = "Once all nodes run the new release, `flotilla cluster upgrade` completes it. After that, no node can be downgraded";
         found.push(Problem::new(ProblemKind::UpgradeWaiting, "", format!("an upgrade is under way: {reason}"), remedy));
@@ -98,19 +98,16 @@ fn outdated_roots(node: &Node) -> Result<Vec<Problem>, StorageError> {
 }
 
 /// The limits of which these documents use more than 90 %.
-fn document_limits(names: &[DocumentName], level: u32) -> Vec<Problem> {
-    let mut delete = "Delete documents that are no longer needed: `flotilla get` lists them".to_owned();
-    if level < level::BLOCK_ROOM {
-        delete.push_str(". Until the upgrade is complete, this limit can also keep you from blocking an image");
-    }
+fn document_limits(names: &[DocumentName]) -> Vec<Problem> {
+    let delete = "Delete documents that are no longer needed: `flotilla get` lists them";
     let unblock = "Lift blocks that are no longer needed with `flotilla unblock`";
     let mut found = Vec::new();
     for (room, subject, limit, remedy) in [
-        (DocumentRoom::General, "documents", DOCUMENTS_MAX, delete.as_str()),
+        (DocumentRoom::General, "documents", DOCUMENTS_MAX, delete),
         (DocumentRoom::Blocks, "blocks", BLOCKS_MAX, unblock),
-        (DocumentRoom::Delegable, "robots and documents of teams", OWNED_MAX, delete.as_str()),
+        (DocumentRoom::Delegable, "robots and documents of teams", OWNED_MAX, delete),
     ] {
-        let count = names.iter().filter(|name| DocumentRoom::of(name, level) == Some(room)).count();
+        let count = names.iter().filter(|name| DocumentRoom::of(name, level::FLOOR) == Some(room)).count();
         if count > limit - limit / 10 {
             let message = format!("there are {count} {subject}; beyond {limit}, new ones are refused");
             found.push(Problem::new(ProblemKind::DocumentsNearlyFull, subject, message, remedy));
@@ -145,15 +142,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_count_apart_from_other_documents_once_they_have_room_of_their_own() {
-        let subjects = |others, blocks, level| -> Vec<String> {
+    fn blocks_count_apart_from_other_documents() {
+        let subjects = |others, blocks| -> Vec<String> {
             let names = |name: &str, count| vec![name.parse::<DocumentName>().unwrap(); count];
-            let names = [names("robot/a", others), names("block/a", blocks)].concat();
-            document_limits(&names, level).into_iter().map(|problem| problem.subject).collect()
+            let names = [names("user/a", others), names("block/a", blocks)].concat();
+            document_limits(&names).into_iter().map(|problem| problem.subject).collect()
         };
-        assert_eq!(subjects(500, 401, level::BLOCK_ROOM - 1), ["documents"]);
-        assert!(subjects(900, 900, level::BLOCK_ROOM).is_empty());
-        assert_eq!(subjects(901, 901, level::BLOCK_ROOM), ["documents", "blocks"]);
-        assert_eq!(subjects(901, 901, level::TEAMS), ["blocks"]);
+        assert!(subjects(900, 900).is_empty());
+        assert_eq!(subjects(901, 900), ["documents"]);
+        assert_eq!(subjects(900, 901), ["blocks"]);
     }
 }

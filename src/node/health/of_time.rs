@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla_raft::{Consensus, level};
+use flotilla_raft::Consensus;
 use flotilla_storage::StorageError;
 
 use crate::process::problems::{Problem, ProblemKind};
@@ -22,11 +22,7 @@ pub(super) fn of_time(consensus: &Consensus) -> Result<Option<Problem>, StorageE
             "the registry's time is {}, which is in the future. Changes get that date, and nothing is deleted automatically",
             to_second(timeline.state_ms / 1000)
         );
-        let mut remedy =
-            "Check the date on the nodes. If it is right now, run `flotilla cluster reset-time`".to_owned();
-        if consensus.level() < level::CLOCKS {
-            remedy.push_str(" once the upgrade is complete");
-        }
+        let remedy = "Check the date on the nodes. If it is right now, run `flotilla cluster reset-time`";
         return Ok(Some(Problem::new(ProblemKind::TimeAhead, "", message, remedy)));
     }
 

@@ -13,9 +13,6 @@ use crate::values::timestamp::duration;
 /// A task is a problem once its rounds have failed for this long. A single round fails in every election.
 const FAILING_FOR: Duration = Duration::from_secs(5);
 
-/// How long after it is ready a node of release 0.12.1 has counted the blobs that it caught up with, and reported that.
-const COUNTED_AFTER: Duration = Duration::from_secs(2);
-
 /// A background task of a node. Times are in RFC 3339 format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -40,17 +37,6 @@ pub(super) fn statuses(node: &Node) -> Vec<TaskStatus> {
         TaskStatus { node: node.config.name.clone(), name: name.to_owned(), last_success, last_failure, last_error }
     };
     records(node).map(status).collect()
-}
-
-/// Whether a node is not ready, or became so a moment ago. Release 0.12.1 reports no missing blobs then, whatever it lacks, and
-/// only its tasks show this. Older releases list no tasks.
-pub(crate) fn has_just_started(tasks: &[TaskStatus], node: &str) -> bool {
-    let task = |name: &str| tasks.iter().find(|task| task.node == node && task.name == name);
-    let succeeded = |name: &str| humantime::parse_rfc3339(task(name)?.last_success.as_ref()?).ok();
-    let Some((ready, counted)) = succeeded("start").zip(succeeded("repair")) else { return task("start").is_some() };
-    // If its clock was set back, the start is not recent.
-    counted.duration_since(ready).is_ok_and(|since| since < COUNTED_AFTER)
-        || ready.duration_since(counted).is_ok_and(|before| before <= COUNTED_AFTER)
 }
 
 /// The tasks that keep failing or hang. Without a quorum many do, which tells nothing new.

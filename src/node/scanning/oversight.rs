@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use actix_web::web::Data;
-use anyhow::{Context as _, ensure};
-use flotilla_raft::{
-    Actor, DocumentCondition, DocumentKind, DocumentName, LONG_ROUND, Task, WholeState as _, actor, level,
-};
+use anyhow::Context as _;
+use flotilla_raft::{Actor, DocumentCondition, DocumentKind, DocumentName, LONG_ROUND, Task, WholeState as _, actor};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
 
@@ -198,7 +196,6 @@ async fn provide_key(node: &Node, keys: &Versioned<ScannerKeys>) -> anyhow::Resu
     if restore.is_locked() || revision != keys.revision {
         return Ok(());
     }
-    ensure!(node.consensus.level() >= level::SCANNER, "the scanner starts once the upgrade is complete");
     let registration = async {
         let Some(pem) = installation.scanner_key(name).await? else {
             installation.store_scanner_key(name, ScannerKey::generate(&keys.content)?).await?;

@@ -53,7 +53,7 @@ pub(super) fn configure(routes: &mut web::ServiceConfig) {
 
 /// `GET /ui/actions/…`
 async fn show(kind: ActionKind, node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    check_enabled(&node, &request).await?;
+    check_enabled(&request).await?;
     node.consensus.read_barrier().await?;
     let mut fields = HashMap::from_iter(form_urlencoded::parse(request.query_string().as_bytes()).into_owned());
     // Each box that was ticked has this name.
@@ -97,7 +97,7 @@ async fn submit(
     // Once this node has caught up, it may know that the session has ended, or that the actions are off.
     node.consensus.read_barrier().await?;
     check_again(&request).await?;
-    check_enabled(&node, &request).await?;
+    check_enabled(&request).await?;
     let seen = fields.get("seen").and_then(|text| text.parse::<u64>().ok());
     let seen = seen.ok_or_else(|| invalid("this form does not say when it was shown: load the page again"))?;
     let step = ActionStep::new(kind, &node, &request, fields, seen)?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, ResponseError as _};
 use flotilla_raft::rules::Rules;
-use flotilla_raft::{DocumentKind, DocumentName, RepositoryName, Tag, level};
+use flotilla_raft::{DocumentKind, DocumentName, RepositoryName, Tag};
 use flotilla_storage::Digest;
 use maud::{Markup, html};
 
@@ -44,7 +44,7 @@ pub(in crate::pages) struct Offers {
 impl Offers {
     /// The offers for the client of a request.
     pub(in crate::pages) async fn of(node: &Node, request: &HttpRequest) -> Result<Self, HttpError> {
-        let is_enabled = match check_enabled(node, request).await {
+        let is_enabled = match check_enabled(request).await {
             Ok(()) => true,
             Err(error) if error.status_code().is_client_error() => false,
             Err(error) => return Err(error),
@@ -162,7 +162,7 @@ impl Offers {
 ///
 /// # Errors
 /// 401 for an anonymous client, 403 for other refusals, and a server error if the state cannot be read.
-pub(super) async fn check_enabled(node: &Node, request: &HttpRequest) -> Result<(), HttpError> {
+pub(super) async fn check_enabled(request: &HttpRequest) -> Result<(), HttpError> {
     let denied = |message: &str| HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message);
     let client = client(request)?;
     if client.is_anonymous() {
@@ -171,13 +171,6 @@ pub(super) async fn check_enabled(node: &Node, request: &HttpRequest) -> Result<
     // A browser sends a password for Basic authentication by itself, whichever site has made it send the request.
     if !client.has_session() && !client.is_unrestricted() {
         return Err(denied("changes in the web UI need a session: log in on the login page, or use the CLI"));
-    }
-    // Until then, the settings cannot turn the actions off.
-    if node.consensus.level() < level::PAGE_ACTIONS {
-        return Err(denied(
-            "the web UI cannot change anything until the upgrade is complete: an administrator must upgrade all nodes \
-             and run `flotilla cluster upgrade`",
-        ));
     }
     let view = View::of(request)?;
     match blocking(move || view.allows_page_actions()).await?? {

@@ -85,7 +85,7 @@ pub(super) async fn respond(step: &ActionStep<'_>, mut result: ActionResult) -> 
 
 /// `GET /ui/actions/result`
 pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    check_enabled(&node, &request).await?;
+    check_enabled(&request).await?;
     let account = client(&request)?.name().to_string();
     let cluster = node.guard.access().cluster()?;
     match node.secret.get().unseal::<ActionResult>(KeyPurpose::Forms, cluster, request.query_string()) {

@@ -111,8 +111,6 @@ fn follower_row(follower: &FollowerStatus, now_ms: u64) -> Markup {
         }
         td.wrap {
             (ui::badge(tone, None, state))
-            @if follower.upgrade_pending { small { "It does not report what it uses until its upgrade is complete." } }
-            @if follower.lacks_teams { small { "It does not copy the owners and robots of teams until its upgrade is complete." } }
         }
         td.wrap { (repositories(&follower.repositories)) }
         td.nowrap data-label="Lag" { (lag(follower.lag_seconds)) }

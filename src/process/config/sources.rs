@@ -176,11 +176,14 @@ impl Given {
         self.0.get(key).map_or(ValueOrigin::Default, |given| given.origin.clone())
     }
 
-    pub(super) fn flaws(&self) -> Vec<Refused> {
-        self.0
-            .iter()
-            .filter_map(|(key, given)| Some(Refused::new(key, given.origin.clone(), given.flaw.as_ref()?)))
-            .collect()
+    /// Refuses the first value that can be read, but is probably not what its author meant.
+    pub(super) fn check(&self) -> Result<(), Refused> {
+        for (key, given) in &self.0 {
+            if let Some(flaw) = &given.flaw {
+                return Err(Refused::new(key, given.origin.clone(), flaw));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn origins(self) -> BTreeMap<String, ValueOrigin> {

@@ -249,7 +249,6 @@ fn values_mean_the_same_in_every_source_and_spelling() {
         ("log_level", "WARNING, flotilla=INFO", "warn,flotilla=info"),
     ] {
         let wanted = load(&format!("{key} = '{meant}'"), &[], &[]).expect(key).config;
-        assert_eq!(wanted.flaws, []);
         let variable = key.replace('.', "_").to_uppercase();
         let flag = key.replace(['.', '_'], "-");
         for value in [format!("{written} "), format!("\"{written}\"\r"), format!("\u{feff}'{written}'\n")] {
@@ -267,7 +266,7 @@ fn values_mean_the_same_in_every_source_and_spelling() {
 }
 
 #[test]
-fn what_earlier_releases_started_with_is_a_flaw() {
+fn values_that_were_not_meant_are_refused() {
     for (line, said) in [
         ("audit.max_size = 10", "add a unit"),
         ("upload_ttl = '5M'", "M means months"),
@@ -278,10 +277,10 @@ fn what_earlier_releases_started_with_is_a_flaw() {
         ("data_dir = '~/flotilla'", "write the full path"),
         ("data_dir = '$HOME/flotilla'", "write the full path"),
     ] {
-        let flaws = load(line, &[], &[]).expect(line).config.flaws;
-        assert!(flaws.len() == 1 && flaws[0].reason.contains(said), "{line}: {flaws:?}");
+        let refusal = load(line, &[], &[]).expect_err(line);
+        assert!(refusal.reason.contains(said), "{line}: {refusal}");
     }
-    assert_eq!(load("min_free = 10", &[], &["--min-free=1GiB"]).expect("overridden").config.flaws, []);
+    load("min_free = 10", &[], &["--min-free=1GiB"]).expect("overridden");
 }
 
 #[test]

@@ -60,7 +60,6 @@ impl BlindSpot {
     fn of_follower(follower: &FollowerState) -> Option<Self> {
         let (what, remedy) = match follower.doubt? {
             FollowerDoubt::Silent => ("is silent", "start it, or take the permission follow from its account"),
-            FollowerDoubt::Older => ("runs a release that does not report", "complete its upgrade"),
             FollowerDoubt::Unreported => ("has not reported lately", "try again, or read its log"),
             FollowerDoubt::Unsure => (
                 "has not finished its report, does not know what runs there, or has a release that does not say",

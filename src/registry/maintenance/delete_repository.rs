@@ -2,7 +2,7 @@
 
 use flotilla_raft::{
     Answer, Command, Outcome, ProposeError, Refusal, RepositoryName, UnchangedRepository, UndoAction, UndoStep,
-    WholeState as _, level,
+    WholeState as _,
 };
 use uuid::Uuid;
 
@@ -13,9 +13,8 @@ use crate::process::blocking::blocking;
 const PAGE: usize = 200;
 
 impl Maintenance {
-    /// Deletes a repository with everything in it. The repository can be restored, unless `erases` is set or an upgrade
-    /// is under way. With `unchanged_since`, which needs [`level::PAGE_ACTIONS`] and has no effect on an erasure, the
-    /// deletion is refused if the repository has changed after that revision.
+    /// Deletes a repository with everything in it. The repository can be restored, unless `erases` is set. With
+    /// `unchanged_since`, which has no effect on an erasure, the deletion is refused if the repository has changed after that revision.
     ///
     /// # Errors
     /// Fails without a quorum. If the deletion has begun, the leader continues it.
@@ -26,25 +25,12 @@ impl Maintenance {
         unchanged_since: Option<u64>,
     ) -> Result<Answer, ProposeError> {
         let repository = name.clone();
-        let is_kept = !erases && self.consensus.level() >= level::UNDO;
         let first = match unchanged_since {
-            _ if !is_kept => Command::DeleteRepository { repository },
+            _ if erases => Command::DeleteRepository { repository },
             Some(since) => Command::ShelveIfUnchanged(UnchangedRepository { repository, since }),
             None => Command::ShelveRepository { repository },
         };
         self.delete_from(first, name).await
-    }
-
-    /// The command that continues the deletion of a repository.
-    fn resume_command(&self, repository: &RepositoryName) -> Command {
-        let repository = repository.clone();
-        // The level that the consensus reports may be behind the rows.
-        let is_shelved = !matches!(self.consensus.registry().deletion(&repository), Ok(None));
-        if is_shelved || self.consensus.level() >= level::UNDO {
-            Command::ResumeDeletion { repository }
-        } else {
-            Command::DeleteRepository { repository }
-        }
     }
 
     /// Proposes `command`, and then continues the deletion until it is finished or refused.
@@ -54,7 +40,7 @@ impl Maintenance {
             let answer = self.consensus.propose(Uuid::new_v4(), command).await?;
             match answer.result {
                 Ok(Outcome::Unfinished) => {
-                    command = self.resume_command(repository);
+                    command = Command::ResumeDeletion { repository: repository.clone() };
                     has_begun = true;
                 }
                 // The leader, or a repeated request, has deleted the rest.
@@ -101,7 +87,7 @@ impl Maintenance {
     /// Continues the deletion of one repository.
     pub(crate) async fn finish_deletion(&self, repository: &RepositoryName) -> Result<(), CollectError> {
         let name = repository.to_string();
-        match self.delete_from(self.resume_command(repository), repository).await?.result {
+        match self.delete_from(Command::ResumeDeletion { repository: repository.clone() }, repository).await?.result {
             Ok(_) => tracing::info!(repository = name, "finished the deletion of a repository"),
             // The node that began the deletion has finished it first.
             Err(Refusal::RepositoryUnknown) => {}

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use flotilla_raft::pull_counts::{ManifestRequests, PullReport, RequestedManifest};
-use flotilla_raft::{Command, Consensus, Registry, RepositoryName, WholeState as _, level};
+use flotilla_raft::{Command, Consensus, Registry, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
 use uuid::Uuid;
@@ -130,10 +130,6 @@ impl PullTally {
     /// Fails without a quorum, or if this node's disk fails.
     pub(super) async fn report(&self, consensus: &Consensus) -> anyhow::Result<()> {
         let mut unconfirmed = self.unconfirmed.lock().await;
-        if consensus.level() < level::PULL_COUNTS {
-            self.manifests.lock().clear();
-            return Ok(());
-        }
         self.propose(consensus, &mut unconfirmed).await?;
         *unconfirmed = self.next_entries(consensus.agreed_now_ms());
         self.propose(consensus, &mut unconfirmed).await
@@ -155,10 +151,7 @@ impl PullTally {
     async fn propose(&self, consensus: &Consensus, entries: &mut Vec<TallyEntry>) -> anyhow::Result<()> {
         while let Some(entry) = entries.last() {
             let registry = consensus.registry().clone();
-            let mut requested = entry.manifests.clone();
-            if consensus.level() < level::UNCOUNTED_PULLS {
-                requested.retain(|manifest| manifest.requests.pulls() > 0);
-            }
+            let requested = entry.manifests.clone();
             let manifests = blocking(move || without_attachments(&registry, requested)).await??;
             if !manifests.is_empty() {
                 let report = PullReport::Node { time_ms: entry.time_ms, manifests };

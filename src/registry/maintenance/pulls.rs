@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{Command, Consensus, Pulled, RepositoryName, WholeState as _, level};
+use flotilla_raft::{Command, Consensus, Pulled, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
 use uuid::Uuid;
@@ -54,10 +54,6 @@ impl Pulls {
     /// # Errors
     /// Fails without a quorum, or if this node's disk fails.
     pub(crate) async fn report(&self, consensus: &Consensus) -> anyhow::Result<()> {
-        // Nodes with an earlier release could not read the entry.
-        if !consensus.reaches_level(level::RETENTION).await {
-            return Ok(());
-        }
         let _guard = self.reporting.lock().await;
         let registry = consensus.registry().clone();
         let now_ms = consensus.agreed_now_ms();

@@ -7,9 +7,7 @@ use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::Bytes;
 use flotilla_raft::command::{INLINE_BODY_MAX, RestoreAction};
-use flotilla_raft::{
-    Answer, Body, Command, Condition, ManifestPut, ManifestRecord, Referrer, RepositoryName, Tag, level,
-};
+use flotilla_raft::{Answer, Body, Command, Condition, ManifestPut, ManifestRecord, Referrer, RepositoryName, Tag};
 use flotilla_storage::{Algorithm, Digest};
 use uuid::Uuid;
 
@@ -169,7 +167,7 @@ pub(crate) async fn put(
     let is_known = target.manifest(&digest)?.is_some();
     let read_before = counting::read_for_push(&target, &put)?;
     let requester = counting::requester(request)?;
-    let stored = propose(oci, put, &bytes, |put| store_command(oci, put, restore)).await?;
+    let stored = propose(oci, put, &bytes, |put| store_command(put, restore)).await?;
     stored.result.map_err(|refusal| HttpError::from(refusal).revision(stored.revision))?;
     oci.body_cache.put(digest, bytes);
     oci.maintenance.pulls().tally().take_back(&repository, &read_before, &requester);
@@ -258,7 +256,7 @@ pub(crate) async fn store(
     }
 
     let restore = Restore { is_fetched: origin == ManifestOrigin::Upstream, ..Restore::default() };
-    let stored = propose(oci, put, &bytes, |put| store_command(oci, put, restore)).await?;
+    let stored = propose(oci, put, &bytes, |put| store_command(put, restore)).await?;
     // Until the manifest is applied here, the next client would make this node fetch it again.
     oci.consensus.wait_applied(stored.revision, APPLY_TIMEOUT).await;
     stored.result.map(drop).map_err(|refusal| HttpError::from(refusal).revision(stored.revision))
@@ -354,18 +352,14 @@ fn invalid(reason: impl std::fmt::Display) -> HttpError {
     HttpError::bad_request(Code::ManifestInvalid, format!("the manifest is not valid: {reason}"))
 }
 
-/// Chooses the command that stores a manifest. If the cluster's level cannot record that the manifest is fetched or
-/// partial, the manifest counts as pushed.
-fn store_command(oci: &Oci, put: Box<ManifestPut>, restore: Restore) -> Command {
+/// Chooses the command that stores a manifest.
+fn store_command(put: Box<ManifestPut>, restore: Restore) -> Command {
     let Restore { is_fetched, is_partial, time_ms } = restore;
-    let level = oci.consensus.level();
-    if let Some(time_ms) = time_ms
-        && level >= level::RESTORES
-    {
+    if let Some(time_ms) = time_ms {
         Command::Restore(Box::new(RestoreAction::Manifest { put, time_ms, is_fetched, is_partial }))
-    } else if is_partial && level >= level::PARTIAL_RESTORE {
+    } else if is_partial {
         Command::RestorePartialManifest { put, is_fetched }
-    } else if is_fetched && level >= level::EVICTION {
+    } else if is_fetched {
         Command::FetchManifest(put)
     } else {
         Command::PutManifest(put)

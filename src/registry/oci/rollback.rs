@@ -2,14 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_raft::{
-    Command, Condition, FormerManifest, Referrer, Refusal, Tag, TagChange, TagRollback, UndoAction, UndoStep, level,
-};
+use flotilla_raft::{Command, Condition, FormerManifest, Referrer, Tag, TagRollback};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::manifest_document::DESCRIPTORS_MAX;
-use super::manifests::{self, APPLY_TIMEOUT, ManifestOrigin};
+use super::manifests::{self};
 use super::past::PastTag;
 use super::{Oci, past};
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -67,28 +65,18 @@ pub(crate) async fn roll_back(
         return Err(HttpError::manifest_unknown(digest).revision(oci.consensus.applied_index()));
     }
 
-    let name = repository.name().clone();
-    let command = if oci.consensus.level() >= level::PRECONDITIONS {
-        if deleted.len() > MANIFESTS_MAX {
-            return Err(HttpError::conflict(format!(
-                "this image has {} deleted manifests, and a rollback brings back up to {MANIFESTS_MAX}: \
-                 push the image again, or ask an owner or administrator to undo that",
-                deleted.len()
-            )));
-        }
-        let referrers = lost_referrers(oci, &deleted).await?;
-        let deleted = deleted.into_iter().map(|(part, _)| part).collect();
-        Command::RollBackTag(Box::new(TagRollback { repository: name, tag, digest, condition, deleted, referrers }))
-    } else {
-        if let Some(refusal) = expected_refusal(oci, repository, &tag, digest, condition)? {
-            return Err(HttpError::from(refusal).revision(oci.consensus.applied_index()));
-        }
-        for (part, former) in deleted {
-            restore(oci, repository, part, former).await?;
-        }
-        Command::MoveTags(vec![TagChange { repository: name, tag, digest: Some(digest), condition }])
-    };
+    if deleted.len() > MANIFESTS_MAX {
+        return Err(HttpError::conflict(format!(
+            "this image has {} deleted manifests, and a rollback brings back up to {MANIFESTS_MAX}: \
+             push the image again, or ask an owner or administrator to undo that",
+            deleted.len()
+        )));
+    }
 
+    let referrers = lost_referrers(oci, &deleted).await?;
+    let deleted = deleted.into_iter().map(|(part, _)| part).collect();
+    let rollback = TagRollback { repository: repository.name().clone(), tag, digest, condition, deleted, referrers };
+    let command = Command::RollBackTag(Box::new(rollback));
     let answer = oci.consensus.propose(Uuid::new_v4(), command).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
     Ok(MovedTag { revision: answer.revision, digest })
@@ -147,42 +135,4 @@ async fn lost_referrers(oci: &Oci, deleted: &[(Digest, FormerManifest)]) -> Resu
         referrers.push((*digest, manifests::as_referrer(oci, digest, &former.record).await?));
     }
     Ok(referrers)
-}
-
-/// Why apply would refuse to move the tag in the current state. Below [`level::PRECONDITIONS`], a rollback takes
-/// several log entries. Only the last entry checks the tag, and by then the image has already been brought back.
-fn expected_refusal(
-    oci: &Oci,
-    repository: &Repository,
-    tag: &Tag,
-    digest: Digest,
-    condition: Option<Condition>,
-) -> Result<Option<Refusal>, StorageError> {
-    let name = repository.name();
-    let current = repository.tag(tag)?.map(|record| record.digest);
-    if condition.is_some_and(|condition| !condition.is_met_by(current)) {
-        return Ok(Some(Refusal::ConditionFailed { repository: name.clone(), tag: tag.clone(), current }));
-    }
-    if current.is_some_and(|current| current != digest)
-        && let Some(rule) = oci.consensus.rules().forbids_move(name, tag)
-    {
-        return Ok(Some(Refusal::TagImmutable { repository: name.clone(), tag: tag.clone(), rule: rule.to_owned() }));
-    }
-    Ok(None)
-}
-
-/// Stores one deleted manifest again.
-async fn restore(oci: &Oci, repository: &Repository, digest: Digest, former: FormerManifest) -> Result<(), HttpError> {
-    // Only an undo step brings back blobs that were deleted as well.
-    if oci.consensus.level() >= level::UNDO {
-        let step = UndoStep { repository: repository.name().clone(), action: UndoAction::Revive(digest) };
-        let answer = oci.consensus.propose(Uuid::new_v4(), Command::Undo(vec![step])).await?;
-        oci.consensus.wait_applied(answer.revision, APPLY_TIMEOUT).await;
-        if repository.manifest(&digest)?.is_some() {
-            return Ok(());
-        }
-    }
-    let bytes = manifests::bytes(oci, &digest, &former.record).await?;
-    let media_type = Some(former.record.media_type);
-    manifests::store(oci, repository.name(), None, digest, media_type, bytes, ManifestOrigin::Registry).await
 }

@@ -71,11 +71,9 @@ pub(crate) struct FollowerContact {
     pub(crate) blocks_revision: u64,
     /// The revision of the last request for a report that the follower has answered.
     pub(crate) reported: u64,
-    /// Whether the follower asks by the rules of release 0.14, and therefore sends no reports.
-    pub(crate) is_older: bool,
-    /// Whether the follower copies the accounts, but at a level without teams.
+    /// Always false. Nodes of the previous release require the field.
     #[serde(default)]
-    pub(crate) lacks_teams: bool,
+    pub(crate) is_older: bool,
 }
 
 /// A contact, and how long ago it was.

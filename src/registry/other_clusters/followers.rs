@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use flotilla_raft::pull_counts::{DAY_MS, DailyPulls, PullReport};
 use flotilla_raft::second_site::{FollowScope, FollowerIdentity, FollowerRecord, FollowersAction};
-use flotilla_raft::{
-    Actor, Command, Consensus, Pulled, Registry, ReportedImage, RepositoryName, Tag, WholeState as _, level,
-};
+use flotilla_raft::{Actor, Command, Consensus, Pulled, Registry, ReportedImage, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Algorithm, Digest, StorageError};
 use serde::{Deserialize, Serialize};
@@ -52,17 +50,11 @@ pub(crate) struct FollowerReport {
     /// Up to 50,000 manifests that were pulled there.
     #[serde(deserialize_with = "at_most::<ENTRIES_MAX, _, _>")]
     pub(crate) pulls: Vec<FollowerPull>,
-    /// Up to 20,000 counts of pulls there. Releases before 0.16 send none.
+    /// Up to 20,000 counts of pulls there.
     #[serde(default, deserialize_with = "at_most::<COUNTS_MAX, _, _>")]
     pub(crate) counts: Vec<FollowerCount>,
-    /// Whether `images` may be incomplete, for example because a Kubernetes cluster is silent. Releases before 0.16 do
-    /// not say.
-    #[serde(default = "assumed_unsure")]
+    /// Whether `images` may be incomplete, for example because a Kubernetes cluster is silent.
     pub(crate) is_unsure: bool,
-}
-
-fn assumed_unsure() -> bool {
-    true
 }
 
 /// The last pull of a manifest at a follower.
@@ -94,9 +86,9 @@ pub(crate) struct FollowerStatus {
     pub(crate) last_contact: String,
     /// Whether it has not asked for 20 seconds.
     pub(crate) silent: bool,
-    /// Whether the rules of release 0.14 apply, because its upgrade is not complete. It then reports nothing.
+    /// Always false.
     pub(crate) upgrade_pending: bool,
-    /// Whether it copies the accounts without the owners and robots of teams, because its upgrade is not complete.
+    /// Always false.
     #[serde(default)]
     pub(crate) lacks_teams: bool,
 }
@@ -122,8 +114,6 @@ pub(crate) struct FollowerState {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum FollowerDoubt {
     Silent,
-    /// It asks by the rules of release 0.14.
-    Older,
     /// It asks for changes, but its reports do not arrive.
     Unreported,
     /// It has said that its report may be incomplete, or only a part of that report is stored.
@@ -181,8 +171,8 @@ impl KnownFollower {
             lag_seconds: if silent { own_lag.saturating_add(age_ms / 1000) } else { own_lag },
             last_contact: rfc3339(now_ms.saturating_sub(age_ms)),
             silent,
-            upgrade_pending: contact.is_some_and(|contact| contact.is_older),
-            lacks_teams: contact.is_some_and(|contact| contact.lacks_teams),
+            upgrade_pending: false,
+            lacks_teams: false,
         }
     }
 }
@@ -323,7 +313,6 @@ impl Followers {
                 let key = Self::key(&known.follower);
                 let doubt = match known.active() {
                     None => Some(FollowerDoubt::Silent),
-                    Some(contact) if contact.is_older => Some(FollowerDoubt::Older),
                     Some(_) if !reports.get(&key).is_some_and(is_renewed) => Some(FollowerDoubt::Unreported),
                     Some(_) if registry.is_follower_unsure(&key)? => Some(FollowerDoubt::Unsure),
                     Some(_) => None,
@@ -360,12 +349,11 @@ impl Followers {
     /// Fails without a quorum, or if stored data is damaged.
     pub(crate) async fn renew_reports(&self, max_wait: Duration) -> anyhow::Result<bool> {
         let known = self.current().await?;
-        let can_report = known.iter().filter_map(KnownFollower::active).any(|contact| !contact.is_older);
-        if !can_report || self.consensus.level() < level::SITES {
+        if known.iter().all(|follower| follower.active().is_none()) {
             return Ok(false);
         }
         let asked = self.consensus.propose(Uuid::new_v4(), command(FollowersAction::Ask)).await?.revision;
-        self.await_all(max_wait, |contact| contact.is_older || contact.reported >= asked).await?;
+        self.await_all(max_wait, |contact| contact.reported >= asked).await?;
         Ok(true)
     }
 
@@ -473,12 +461,10 @@ impl Followers {
                 plan.pulls.push(Pulled { repository, digest, time_ms });
             }
         }
-        if self.consensus.level() >= level::PULL_COUNTS {
-            let is_unsure = report.is_unsure || !report.has_images;
-            let has_new_uses = !plan.pulls.is_empty() || !plan.added.is_empty();
-            plan.unsure = UnsureSteps::of(registry.is_follower_unsure(&key)?, is_unsure, has_new_uses);
-            plan.totals = new_totals(registry, follower, report.counts, now_ms)?;
-        }
+        let is_unsure = report.is_unsure || !report.has_images;
+        let has_new_uses = !plan.pulls.is_empty() || !plan.added.is_empty();
+        plan.unsure = UnsureSteps::of(registry.is_follower_unsure(&key)?, is_unsure, has_new_uses);
+        plan.totals = new_totals(registry, follower, report.counts, now_ms)?;
         Ok(plan)
     }
 }

@@ -176,11 +176,6 @@ impl Uploads {
         table.values().any(|session| session.idle() < PAUSE_MAX)
     }
 
-    /// Whether a session with this id is open here.
-    pub(crate) fn has_session(&self, id: Uuid) -> bool {
-        self.sessions.table.lock().contains_key(&id)
-    }
-
     /// Removes a session that was finished or cancelled.
     pub(super) fn close_session(&self, id: Uuid) {
         self.sessions.table.lock().remove(&id);

@@ -20,7 +20,7 @@ impl CopyRound<'_> {
         listed: &SourceDocuments,
         selection: Selection,
     ) -> Result<KeyDifferences, FollowError> {
-        let (true, Some(mut their_keys)) = (self.here.offers_scanner_keys(), listed.scanner_keys.clone()) else {
+        let Some(mut their_keys) = listed.scanner_keys.clone() else {
             return Ok(KeyDifferences::default());
         };
         if is_led(&self.record) {

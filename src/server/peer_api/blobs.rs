@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::blobs::{BodyError, CopyError};
 use crate::node::Node;
-use crate::peers::client::{CHECKSUMS_HEADER, Checks, OFFSET_HEADER, PROMISED_HEADER, Seal};
+use crate::peers::client::{CHECKSUMS_HEADER, Checks, PROMISED_HEADER, Seal};
 use crate::process::blocking::blocking;
 use crate::process::problems::disk_errors;
 
@@ -130,7 +130,6 @@ pub(super) async fn put_blob(node: web::Data<Node>, path: web::Path<String>, pay
 
 #[derive(Deserialize)]
 pub(super) struct CopyQuery {
-    offset: u64,
     /// The ids of the nodes that get the bytes from this one, separated by commas.
     #[serde(default)]
     next: String,
@@ -142,13 +141,9 @@ pub(super) async fn receive_copy(
     query: web::Query<CopyQuery>,
     payload: web::Payload,
 ) -> HttpResponse {
-    // Releases before 0.12.1 continue a copy with each chunk of a client. If that is refused, they send the whole blob.
-    if query.offset != 0 {
-        return HttpResponse::Conflict().finish();
-    }
     let next: Vec<_> = query.next.split(',').filter_map(|id| id.parse().ok()).collect();
     match node.blobs.receive_copy(*path, &next, payload.into_inner()).await {
-        Ok(length) => HttpResponse::Ok().insert_header((OFFSET_HEADER, length)).finish(),
+        Ok(_) => HttpResponse::Ok().finish(),
         Err(error) => refused(&error),
     }
 }
@@ -160,11 +155,6 @@ pub(super) async fn seal_copy(node: web::Data<Node>, path: web::Path<Uuid>, seal
         Ok(()) => HttpResponse::Ok().insert_header((PROMISED_HEADER, promised)).finish(),
         Err(error) => refused(&error),
     }
-}
-
-pub(super) async fn delete_copy(node: web::Data<Node>, path: web::Path<Uuid>) -> HttpResponse {
-    let was_removed = node.blobs.copies().remove(*path);
-    if was_removed { HttpResponse::NoContent().finish() } else { HttpResponse::NotFound().finish() }
 }
 
 fn refused(error: &CopyError) -> HttpResponse {

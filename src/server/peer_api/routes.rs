@@ -3,10 +3,9 @@
 //! During an upgrade, nodes of two releases call each other. So a route, with its parameters and statuses, stays as it
 //! is, and the caller of a new route must expect 404.
 
-use actix_web::web::{Data, Json, Path, ServiceConfig, delete, get, head, post, put, route};
+use actix_web::web::{Data, Json, Path, ServiceConfig, get, head, post, put, route};
 use actix_web::{HttpRequest, HttpResponse, Responder};
 use flotilla_storage::Digest;
-use uuid::Uuid;
 
 use super::{blobs, raft};
 use crate::access::audit::{AuditScope, ChangeOffer};
@@ -38,12 +37,10 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         .route("/peer/v1/blobs/{digest}", head().to(blobs::head_blob))
         .route("/peer/v1/blobs/{digest}", put().to(blobs::put_blob))
         .route("/peer/v1/blobs/{digest}/check", post().to(blobs::check_blob))
-        // Copies of the caller's uploads, while they arrive there. Only releases before 0.12.1 delete one.
+        // Copies of the caller's uploads, while they arrive there.
         .route("/peer/v1/copies/{upload}", post().to(blobs::receive_copy))
-        .route("/peer/v1/copies/{upload}", delete().to(blobs::delete_copy))
         .route("/peer/v1/copies/{upload}/seal", post().to(blobs::seal_copy))
-        // This node's upload sessions. Only releases before 0.12.1 ask whether one exists.
-        .route("/peer/v1/sessions/{upload}", head().to(has_session))
+        // This node's upload sessions.
         .route("/peer/v1/uploads/{repository:.+}/{upload}", route().to(upload))
         // Images of other registries, which one node fetches for all.
         .route("/peer/v1/upstream/manifests/{reference}", get().to(upstream_manifest))
@@ -62,7 +59,6 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         .route("/peer/v1/scrub", post().to(start_scrub))
         .route("/peer/v1/orphans", post().to(collect_orphans))
         .route("/peer/v1/pulls", post().to(report_pulls))
-        .route("/peer/v1/audit", get().to(audit))
         .route("/peer/v1/audit/page", post().to(audit_page))
         .route("/peer/v1/health", get().to(own_health))
         .route("/peer/v1/unusable-files/{revision}", get().to(unusable_files))
@@ -72,10 +68,6 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         .route("/peer/v1/contacts", get().to(contacts))
         .route("/peer/v1/worker-failures", get().to(worker_failures))
         .route("/peer/v1/report", get().to(report));
-}
-
-async fn has_session(node: Data<Node>, upload: Path<Uuid>) -> impl Responder {
-    if node.uploads.has_session(*upload) { HttpResponse::Ok() } else { HttpResponse::NotFound() }
 }
 
 async fn is_leaving(node: Data<Node>) -> impl Responder {
@@ -108,10 +100,6 @@ async fn report_pulls(node: Data<Node>) -> impl Responder {
         Ok(()) => Ok(HttpResponse::Ok().finish()),
         Err(error) => Err(HttpError::unavailable(error.to_string())),
     }
-}
-
-async fn audit(node: Data<Node>, request: HttpRequest) -> impl Responder {
-    api::audit::for_earlier_peer(&node, &request).await.map(Json)
 }
 
 async fn accept_changes(node: Data<Node>, body: actix_web::web::Payload) -> Result<HttpResponse, HttpError> {

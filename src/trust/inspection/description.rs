@@ -47,10 +47,10 @@ pub(crate) struct Inspection {
     pub(crate) blocked: Option<String>,
     /// When it was last pulled, to the minute, in RFC 3339 format; null if no pull is recorded.
     pub(crate) last_pulled: Option<String>,
-    /// About how often it was pulled in the last `counted_days`; null until the upgrade to 0.16 is complete.
+    /// About how often it was pulled in the last `counted_days`.
     #[serde(default)]
     pub(crate) pulls: Option<u64>,
-    /// For how many days pulls have been counted, up to 30; null until the upgrade to 0.16 is complete.
+    /// For how many days pulls have been counted, up to 30.
     #[serde(default)]
     pub(crate) counted_days: Option<u64>,
     /// The workloads and pods that use it. Null without the permission `audit`, or if that is not known.

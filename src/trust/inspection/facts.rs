@@ -301,7 +301,6 @@ impl Inspection {
         }
         let has_scans = !facts.is_empty();
 
-        // A node of an earlier release sends only `unread`, and no `findings_gap`.
         if let Some(reason) = self.findings_gap.as_ref().or(self.unread.as_ref()) {
             if has_findings {
                 let text = format!("there may be more: {reason}");

@@ -5,10 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{
-    Actor, Command, DocumentKind, LONG_ROUND, RepositoryName, Tasks, UndoAction, UndoStep, WholeState as _, actor,
-    level,
-};
+use flotilla_raft::{Actor, Command, DocumentKind, LONG_ROUND, RepositoryName, Tasks, WholeState as _, actor};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
@@ -85,22 +82,14 @@ impl Inspector {
 
     async fn delete_scans_by(&self, rules: Versioned<RetentionRules>) -> Result<u64, HttpError> {
         let consensus = &self.0.consensus;
-        let blocks_revision = consensus.registry().kind_revision(DocumentKind::Block)?;
         let mut deleted = 0;
         for (repository, digest) in self.old_scans(Some(rules.content)).await?.manifests {
             if consensus.registry().kind_revision(DocumentKind::Retention)? != rules.revision {
                 break;
             }
-            let command = if consensus.level() >= level::PRECONDITIONS {
-                let repository = repository.clone();
-                Command::DeleteUnneededManifest { repository, digest, retention_revision: rules.revision }
-            } else if consensus.registry().kind_revision(DocumentKind::Block)? == blocks_revision {
-                // This command spares a scan that has been tagged in the meantime, but does not notice a block of its
-                // image.
-                Command::Undo(vec![UndoStep { repository: repository.clone(), action: UndoAction::Withdraw(digest) }])
-            } else {
-                break;
-            };
+            let retention_revision = rules.revision;
+            let command =
+                Command::DeleteUnneededManifest { repository: repository.clone(), digest, retention_revision };
             let proposal = consensus.propose(Uuid::new_v4(), command);
             let answer = actor::on_behalf_of(Actor::Retention.into(), proposal).await?;
             consensus.wait_applied(answer.revision, APPLIED_WITHIN).await;

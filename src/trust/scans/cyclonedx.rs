@@ -243,7 +243,7 @@ pub(super) fn read_xml(xml: &str, report: &mut Report) {
     let is_whole = loop {
         match reader.read_event() {
             Ok(Event::Start(element)) => {
-                let name = String::from_utf8_lossy(element.local_name().as_ref()).into_owned();
+                let name = element.local_name().as_ref().to_owned();
                 if path.len() == ELEMENTS_DEPTH || (path.is_empty() && name != "bom") {
                     break false;
                 }
@@ -254,10 +254,10 @@ pub(super) fn read_xml(xml: &str, report: &mut Report) {
                 path.push(name);
                 text.clear();
             }
-            Ok(Event::Text(part)) if text.len() < TEXT_MAX => text += &part.decode().unwrap_or_default(),
-            Ok(Event::CData(part)) if text.len() < TEXT_MAX => text += &part.decode().unwrap_or_default(),
+            Ok(Event::Text(part)) if text.len() < TEXT_MAX => text += &part,
+            Ok(Event::CData(part)) if text.len() < TEXT_MAX => text += &part,
             Ok(Event::GeneralRef(name)) if text.len() < TEXT_MAX => {
-                let entity = format!("&{};", name.decode().unwrap_or_default());
+                let entity = format!("&{};", &*name);
                 text += &quick_xml::escape::unescape(&entity).unwrap_or_default();
             }
             Ok(Event::End(_)) => {
@@ -327,5 +327,5 @@ impl OpenElements {
 
 fn attribute(element: &BytesStart<'_>, name: &str) -> String {
     let value = element.try_get_attribute(name).ok().flatten().map(|attribute| attribute.value).unwrap_or_default();
-    quick_xml::escape::unescape(&String::from_utf8_lossy(&value)).unwrap_or_default().into_owned()
+    quick_xml::escape::unescape(&value).unwrap_or_default().into_owned()
 }

@@ -5,15 +5,10 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use chaos_tests::client::{Client, Method};
-use chaos_tests::cluster::{Cluster, Options, binary};
-use chaos_tests::fixture::GROWN;
-use chaos_tests::tools;
+use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::wait::until_ok;
-use flotilla_raft::{Command, DocumentChange, level};
 
-use super::visitor::Visitor;
-use crate::fixture::{SOON, add, on_cluster_with, succeeds, want};
-use crate::values::propose_unchecked;
+use crate::fixture::{SOON, on_cluster_with, succeeds, want};
 
 fn single() -> Options {
     Options { nodes: 1, ..Options::default() }
@@ -211,87 +206,6 @@ fn an_old_backup_is_restored_and_its_shared_token_is_reported() -> Result<()> {
         ensure!(status().await?.contains("robot:copy has a token that has been revoked"));
         client.apply(&robot("copy", "d")).await?;
         ensure!(!status().await?.contains("secret_reused"));
-        Ok(())
-    })
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn what_has_ended_before_or_during_an_upgrade_stays_ended() -> Result<()> {
-    let former = tools::release("0.12.1")?;
-    on_cluster_with(Options { auth: true, binary: Some(former), ..single() }, async |cluster| {
-        let password = add(cluster, &["user", "add", "root", "--admin"]).await?;
-        let root = cluster.client().logged_in("root", &password);
-        for digit in ["a", "b"] {
-            root.apply(&robot("ci", digit)).await?;
-        }
-        let node = cluster.node(0);
-        node.stop().await?;
-        node.set_program(&binary()?);
-        node.restart()?;
-        cluster.wait_ready(GROWN).await?;
-        let stays_ended = async |digit: &str| {
-            let reply = want(&root, Method::PUT, "/api/v1/documents", &[], robot("renamed", digit), &[200]).await?;
-            ensure!(reply.json()["changes"][0]["result"] == "skipped", "{}", reply.text());
-            Ok(())
-        };
-        stays_ended("a").await?;
-        root.apply(&robot("ci", "c")).await?;
-
-        propose_unchecked(cluster, Command::RaiseLevel { level: level::ENDED_SECRETS - 1 }).await?;
-        root.apply("{kind: issuer, name: corp, url: 'https://sso.example', audience: flotilla, login: {}}").await?;
-        root.delete("/api/v1/documents/issuer/corp").await?.expect(&[200])?;
-        for login in [", login: {}", ""] {
-            root.apply(&format!("{{kind: issuer, name: jobs, url: 'https://ci.example', audience: flotilla{login}}}"))
-                .await?;
-        }
-        let mut browser = Visitor::logged_in(&node.url, "root", &password).await?;
-        want(&root, Method::POST, "/api/v1/revocations", &[], r#"{"user": "root"}"#, &[200]).await?;
-        ensure!(!browser.has_session(&node.url).await?);
-        stays_ended("b").await?;
-        let records = async || anyhow::Ok(root.get("/api/v1/revocations").await?.expect(&[200])?.text());
-        let before = records().await?;
-        let accounts = ["issuer/corp", "issuer/jobs", "robot/ci", "user/root"];
-        ensure!(accounts.iter().all(|name| before.contains(name)), "{before}");
-        ensure!(root.get("/api/v1/cluster").await?.json()["level"] == level::ENDED_SECRETS - 1);
-
-        until_ok(GROWN, "the level is raised", async || {
-            Ok(root.post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
-        })
-        .await?;
-        root.apply(&user("ann", "a")).await?;
-        ensure!(records().await? == before);
-        want(&root, Method::POST, "/api/v1/revocations", &[], r#"{"user": "ann"}"#, &[200]).await?;
-        root.apply(&robot("ci", "d")).await?;
-        for digit in ["a", "b", "c"] {
-            stays_ended(digit).await?;
-        }
-        ensure!(!browser.has_session(&node.url).await?);
-        Ok(())
-    })
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn an_upgrade_loses_no_revocation_although_their_document_is_unreadable() -> Result<()> {
-    on_cluster_with(Options { binary: Some(tools::release("0.14.0")?), ..single() }, async |cluster| {
-        let client = cluster.client();
-        client.apply(&user("ann", "a")).await?;
-        want(&client, Method::POST, "/api/v1/revocations", &[], r#"{"user": "ann"}"#, &[200]).await?;
-        cluster.node(0).set_program(&binary()?);
-        let unreadable = "{kind: revocations, users: [{name: bob, time: soon}]}";
-        let changes = vec![DocumentChange { name: "revocations".parse()?, text: Some(unreadable.to_owned()) }];
-        propose_unchecked(cluster, Command::ChangeDocuments { changes, condition: None, rules: None }).await?;
-        until_ok(GROWN, "the level is raised", async || {
-            Ok(client.post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
-        })
-        .await?;
-
-        client.apply(&user("carl", "c")).await?;
-        let records = client.get("/api/v1/revocations").await?.expect(&[200])?.text();
-        ensure!(records.contains("user/ann"), "{records}");
-        let shown = client.get("/api/v1/documents/revocations/default").await?.expect(&[200])?.text();
-        ensure!(shown.contains("bob"), "{shown}");
         Ok(())
     })
 }

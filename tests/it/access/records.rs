@@ -48,7 +48,7 @@ fn every_request_is_recorded_with_its_client_and_the_rule() -> Result<()> {
         ensure!(pushed["allowed_by"] == "rules[2]" && pushed["digest"] == image.digest.as_str(), "{pushed}");
         ensure!(pushed["authenticated_by"] == "robot token" && pushed["tags"][0] == "v1", "{pushed}");
         ensure!(pushed["revision"].is_u64() && pushed["address"] == "127.0.0.1", "{pushed}");
-        let (_, said) = audit(&["--who", "anonymous"]).await?;
+        let (_, said) = audit(&["--by", "anonymous"]).await?;
         ensure!(!said.contains("robot:ci") && !said.contains(&token), "{said}");
         // Also what no route supports, and a secret in the place of the name.
         cluster.client().logged_in(&token, "").get("/v2/team/app/nonsense").await?.expect(&[404])?;

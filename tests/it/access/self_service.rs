@@ -4,16 +4,13 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::client::{Method, Way};
-use chaos_tests::cluster::{Cluster, Options, binary};
-use chaos_tests::fixture::{GROWN, on_own_cluster};
+use chaos_tests::cluster::Cluster;
 use chaos_tests::image::Image;
-use chaos_tests::tools;
-use chaos_tests::wait::until_ok;
 use serde_json::json;
 
 use super::on_protected;
 use super::visitor::Visitor;
-use crate::fixture::{add, block_on, command, want};
+use crate::fixture::{command, want};
 
 /// `htpasswd -nbB Dora_M wonderland`, as Windows saves it.
 const HTPASSWD: &str =
@@ -66,47 +63,4 @@ fn users_change_their_password_and_nothing_else() -> Result<()> {
         ensure!(!browser.has_session(node).await?);
         Ok(())
     })
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn what_older_nodes_would_not_understand_waits_for_the_upgrade() -> Result<()> {
-    let former = tools::release("0.12.1")?;
-    block_on(on_own_cluster(Options { auth: true, binary: Some(former), ..Options::default() }, async |cluster| {
-        let password = add(cluster, &["user", "add", "root", "--admin"]).await?;
-        let upgrade = async |node: usize| {
-            cluster.node(node).stop().await?;
-            cluster.node(node).set_program(&binary()?);
-            cluster.node(node).restart()?;
-            cluster.wait_ready(GROWN).await
-        };
-        upgrade(0).await?;
-        let root = cluster.client().only(0).logged_in("root", &password);
-        let node = &cluster.node(0).url;
-        let mut browser = Visitor::logged_in(node, "root", &password).await?;
-        let issuer = "{kind: issuer, name: corp, url: 'https://sso.example', audience: flotilla, login: {}}";
-        let mut attempts = async || {
-            let replies = [
-                browser.ask_for_token(node).await?,
-                root.send(Method::PUT, "/api/v1/documents", &[], issuer.into()).await?,
-                root.send(Method::POST, "/api/v1/revocations", &[], r#"{"user": "root"}"#.into()).await?,
-            ];
-            let mut results = replies.map(|reply| (reply.status == 200, reply.text())).to_vec();
-            results.push(import_dora(cluster).await?);
-            anyhow::Ok(results)
-        };
-        for (done, said) in attempts().await? {
-            ensure!(!done && said.contains("upgrade"), "{said}");
-        }
-        upgrade(1).await?;
-        upgrade(2).await?;
-        until_ok(GROWN, "the level is raised", async || {
-            Ok(root.post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
-        })
-        .await?;
-        for (done, said) in attempts().await? {
-            ensure!(done, "{said}");
-        }
-        Ok(())
-    }))
 }

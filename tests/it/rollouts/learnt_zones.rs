@@ -6,10 +6,8 @@ use std::sync::Arc;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use chaos_tests::cluster::{Cluster, Options, binary};
-use chaos_tests::tools;
+use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::wait::{until, with_retries};
-use flotilla_raft::{Command, level};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
@@ -17,7 +15,6 @@ use tempfile::NamedTempFile;
 use super::{Blob, PATIENCE, Reader, has_zones, holders, problems, restart_with, status_at, store};
 use crate::fixture::block_on;
 use crate::stand_in::Proxy;
-use crate::values::propose_unchecked;
 
 const PODS: &str = "/api/v1/namespaces/default/pods/flotilla-";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -233,26 +230,5 @@ fn zones_wait_until_every_node_has_room_for_its_new_share() -> Result<()> {
         })
         .await?;
         shows("zones_waiting", false).await
-    })
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn zones_are_not_recorded_while_a_node_can_go_back_to_a_release_that_would_erase_them() -> Result<()> {
-    let options = Options { nodes: 1, binary: Some(tools::release("0.14.0")?), ..Options::default() };
-    on_installation(options, &["a"], async |cluster, api_server| {
-        cluster.node(0).set_program(&binary()?);
-        propose_unchecked(cluster, Command::RaiseLevel { level: level::LEARNT_ZONES - 1 }).await?;
-        api_server.has_published(0, "a").await?;
-        // Three tasks read the StatefulSet, each every few seconds.
-        api_server.has_requests("/statefulsets/", api_server.requests("/statefulsets/") + 4).await?;
-        has_zones(cluster, &[""]).await?;
-
-        let client = cluster.client();
-        with_retries(PATIENCE, "the level is raised", async || {
-            Ok(client.post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
-        })
-        .await?;
-        has_zones(cluster, &["a"]).await
     })
 }

@@ -296,7 +296,7 @@ fn the_source_lists_its_follower_and_neither_writes_while_nothing_changes() -> R
 #[test]
 #[ignore = "needs an earlier release"]
 fn sites_are_upgraded_one_after_the_other_in_either_order() -> Result<()> {
-    let former = Options { binary: Some(tools::release("0.14.0")?), ..single() };
+    let former = Options { binary: Some(tools::previous_release()?), ..single() };
     let upgrade = async |site: &Cluster| {
         site.node(0).stop().await?;
         site.node(0).set_program(&binary()?);
@@ -314,7 +314,6 @@ fn sites_are_upgraded_one_after_the_other_in_either_order() -> Result<()> {
             pair(a, b, "accounts: true").await?;
             let (first, second) = if is_source_first { (a, b) } else { (b, a) };
             upgrade(first).await?;
-            status_when(first, |status| status["upgrade_pending"] == true).await?;
             for (leader, next, robot) in [(a, b, "one"), (b, a, "two")] {
                 let (_, pushed) = push_small(leader, APP, "v1").await?;
                 add(leader, &["robot", "add", robot]).await?;
@@ -324,9 +323,6 @@ fn sites_are_upgraded_one_after_the_other_in_either_order() -> Result<()> {
             }
 
             upgrade(second).await?;
-            for site in [a, b] {
-                status_when(site, |status| status["upgrade_pending"] == false).await?;
-            }
             let (_, pushed) = push_small(a, APP, "v2").await?;
             catch_up(b, &a.client()).await?;
             b.client().verify(&pushed).await?;

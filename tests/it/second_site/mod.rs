@@ -51,7 +51,7 @@ async fn status_when(site: &Cluster, holds: impl Fn(&Value) -> bool) -> Result<V
 pub(crate) async fn catch_up(follower: &Cluster, source: &Client) -> Result<()> {
     let reply = source.get("/api/v1/follows").await?;
     let revision = reply.header("flotilla-revision").context("a revision")?;
-    succeeds(follower, &["follow", "wait", "--revision", revision, "--timeout", "60s"]).await.map(drop)
+    succeeds(follower, &["follow", "wait", "--revision", revision, "--wait", "60s"]).await.map(drop)
 }
 
 async fn history(site: &Cluster, tag: &str) -> Result<Value> {
@@ -69,7 +69,7 @@ fn transactions_stay_atomic_and_an_erased_repository_stays_in_the_history() -> R
         follow(follower, follower, "").await?;
         here.delete("/api/v1/documents/follow/other").await?.expect(&[200])?;
         follow(follower, source, "repositories: [team/**]").await?;
-        succeeds(follower, &["follow", "wait", "--timeout", "60s"]).await?;
+        succeeds(follower, &["follow", "wait", "--wait", "60s"]).await?;
         here.verify(&first).await?;
         here.manifest("other", "v1").await?.expect(&[404])?;
         push_small(follower, "other", "own").await?;

@@ -2,15 +2,14 @@
 
 use anyhow::{Context as _, Result, ensure};
 use chaos_tests::client::{Client, Method};
-use chaos_tests::cluster::{Cluster, Options, binary};
-use chaos_tests::tools;
+use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::wait::until_ok;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::bad_days::pair;
 use super::scanner_keys::pair_with_scanner_key;
-use super::{catch_up, follow, on_sites, single, status_when};
+use super::{catch_up, follow, on_sites, status_when};
 use crate::fixture::{SOON, add, command, on_cluster_with, push_small, succeeds, tags_of, want};
 use crate::stand_in::{Proxy, status};
 
@@ -396,58 +395,5 @@ fn retention_waits_for_an_hour_after_a_switch() -> Result<()> {
         succeeds(b, &["follow", "take-over", "--yes"]).await?;
         ensure!(deletes_from().await? > after_narrowing);
         Ok(())
-    })
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn an_older_follower_gets_the_rules_at_once_and_the_owners_with_its_upgrade() -> Result<()> {
-    let former = Options { binary: Some(tools::release("0.15.0")?), ..single() };
-    on_cluster_with(single(), async |a| {
-        let b = &Cluster::start(former).await?;
-        let there = a.client();
-        let here = b.client();
-        there.apply(TEAMS).await?;
-        there.apply(&robot("pay.ci", Some("pay"), "1")).await?;
-        pair(a, b, "accounts: true").await?;
-        there.apply(&robot("global", None, "2")).await?;
-        document_when(&here, "robot/global", 200).await?;
-        document_when(&here, "robot/pay.ci", 404).await?;
-        let reduced = document_when(&here, "access/default", 200).await?;
-        ensure!(reduced.contains("pay") && !reduced.contains("lead"), "{reduced}");
-        let history = here.get("/api/v1/documents/access/default/history").await?.json();
-        ensure!(history["versions"][1].is_null(), "it was copied again: {history}");
-
-        let said = succeeds(a, &["follow", "status"]).await?;
-        ensure!(said.contains("owners and robots of teams are left out"), "{said}");
-        let (is_done, said) = command(a, &["follow", "hand-over"]).await?;
-        ensure!(!is_done && said.contains("access/default, robot/pay.ci"), "{said}");
-        succeeds(b, &["follow", "take-over", "--yes"]).await?;
-        status_when(a, |status| status["takes_pushes"] == false).await?;
-        let said = succeeds(a, &["follow", "resume", "--dry-run"]).await?;
-        ensure!(said.contains("removes their owners here"), "{said}");
-        succeeds(a, &["follow", "take-over", "--yes"]).await?;
-        status_when(b, |status| status["takes_pushes"] == false).await?;
-        succeeds(b, &["follow", "resume", "--yes"]).await?;
-
-        b.node(0).stop().await?;
-        b.node(0).set_program(&binary()?);
-        b.node(0).restart()?;
-        b.wait_ready(SOON).await?;
-        // The worker has to begin at the former level.
-        there.apply(&robot("another", None, "3")).await?;
-        document_when(&here, "robot/another", 200).await?;
-        until_ok(SOON, "the level is raised", async || {
-            Ok(here.post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
-        })
-        .await?;
-        document_when(&here, "robot/pay.ci", 200).await?;
-        catch_up(b, &there).await?;
-        succeeds(a, &["follow", "hand-over"]).await?;
-        catch_up(a, &here).await?;
-        for site in [&there, &here] {
-            ensure!(document_when(site, "access/default", 200).await?.trim() == TEAMS);
-        }
-        b.judged(Ok(()))
     })
 }

@@ -106,6 +106,14 @@ async fn mirror(origin: &Cluster, origin_token: &str, cache: &Cluster, token: &s
     configure(true).await?;
     pull(&anonymous, "hub/closed", &image).await?;
 
+    // Another registry has a public repository of the same name.
+    let (public, public_token) = start(Vec::new()).await?;
+    let stranger = public.client().logged_in("root", &public_token);
+    stranger.apply(&rules("closed")).await?;
+    stranger.push("closed", "v1", &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
+    root.apply(&super::settings(&public.node(0).url, "")).await?;
+    public.judged(is_withheld(&anonymous, &image).await)?;
+
     let elsewhere = json!([{"images": "hub.example/**", "repositories": "hub/**", "url": "http://127.0.0.1:1"}]);
     for upstreams in [elsewhere, json!([])] {
         root.apply(&json!({"kind": "settings", "upstreams": upstreams}).to_string()).await?;
@@ -167,8 +175,28 @@ async fn stays_private(cache: &Cluster, token: &str, image: &Image) -> Result<()
 
     let follow = json!({"kind": "follow", "name": "main", "urls": cache.urls(), "credentials_file": "login"});
     admin.apply(&follow.to_string()).await?;
-    command(&other, &other_token, &["follow", "wait", "--timeout", "60s"]).await?;
+    command(&other, &other_token, &["follow", "wait", "--wait", "60s"]).await?;
     other.judged(check(&other, &other_token).await)
+}
+
+#[test]
+fn the_upstream_is_asked_although_no_rule_covers_anonymous_clients() -> Result<()> {
+    on_registries_with(Options { nodes: 1, auth: true, ..Options::default() }, async |origin, proxy, cache| {
+        let root = cache.client().logged_in("root", &add(cache, &["robot", "add", "root", "--group", "admins"]).await?);
+        let credentials = cache.folder().join("config.json");
+        fs::write(&credentials, json!({"auths": {&proxy.url: {"username": "a", "password": "b"}}}).to_string())?;
+        let upstream =
+            json!({"images": "hub.example/**", "repositories": "hub/**", "url": proxy.url, "credentials": credentials});
+        root.apply(&json!({"kind": "settings", "upstreams": [upstream]}).to_string()).await?;
+        push_small(origin, "open", "v1").await?;
+        root.manifest("hub/open", "v1").await?.expect(&[200])?;
+        until_ok(SOON, "the answer is stored", async || {
+            let stored = &root.get("/api/v1/cache-notes").await?.json()["notes"]["visibilities"];
+            ensure!(stored["hub/open"]["is_public"] == true, "{stored}");
+            Ok(())
+        })
+        .await
+    })
 }
 
 #[test]
@@ -184,6 +212,8 @@ fn the_way_in_which_an_image_was_fetched_outlasts_a_change_of_the_credentials() 
             }
             root.apply(&json!({"kind": "settings", "upstreams": [upstream]}).to_string()).await
         };
+        // Pulls work, but the upstream does not say which repositories are public.
+        proxy.now(|request| if request.method() == actix_web::http::Method::HEAD { status(503) } else { None });
         for (repository, has_credentials) in [("open", false), ("closed", true)] {
             let configured_at = configure(has_credentials).await?;
             push_small(origin, repository, "v1").await?;
@@ -219,7 +249,11 @@ fn the_layers_of_a_blocked_image_are_not_fetched_unless_another_image_has_them()
         let block = json!({"kind": "block", "name": "b", "image": "hub.example/app:bad", "reason": "x", "digests": [bad.digest]});
         root.apply(&block.to_string()).await?;
         pull(&cache.client(), "hub/app", &fixed).await?;
-        cache.client().get(&format!("/v2/hub/app/blobs/{}", sha256(&bad.blobs[2]))).await?.expect(&[404])?;
+        let layer = format!("/v2/hub/app/blobs/{}", sha256(&bad.blobs[2]));
+        proxy.now(|request| if request.path().contains("/manifests/") { status(503) } else { None });
+        cache.client().get(&layer).await?.expect(&[503])?;
+        proxy.now(|_| None);
+        until_ok(SOON, "the upstream is back", async || Ok(cache.client().get(&layer).await?.expect(&[404])?)).await?;
         Ok(())
     })
 }

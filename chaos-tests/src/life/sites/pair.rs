@@ -76,7 +76,7 @@ impl Pair {
         self.apply(SiteName::A, ACCESS).await?;
         self.push_to(SiteName::A, Release::Live).await?;
         self.declare(SiteName::B).await?;
-        self[SiteName::B].run("follow wait --timeout 30s").await?;
+        self[SiteName::B].run("follow wait --wait 30s").await?;
         self.declare(SiteName::A).await?;
         until_ok(TIMEOUT, "A leads, and B follows", async || {
             ensure!(self.leader().await? == Some(SiteName::A), "{:?}", self[SiteName::A].role().await?);

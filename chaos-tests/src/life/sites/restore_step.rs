@@ -1,6 +1,6 @@
 //! The steps around the loss of a site, and how a seed chooses them.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::step::pick;
 use crate::life::names::words;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use anyhow::{Error, Result};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom as _;
 
 use crate::life::names::words;
@@ -137,7 +137,7 @@ pub(super) fn generate(seed: u64) -> Vec<SiteStep> {
 }
 
 /// A few steps that belong together. Single random steps would hardly ever add up to a bad week.
-fn episode(random: &mut impl Rng) -> Vec<SiteStep> {
+fn episode(random: &mut impl RngExt) -> Vec<SiteStep> {
     let site = pick(random, SiteName::ALL);
     let here = |action| SiteStep::Site(action, site);
     let there = |action| SiteStep::Site(action, site.other());
@@ -166,7 +166,7 @@ fn episode(random: &mut impl Rng) -> Vec<SiteStep> {
     steps
 }
 
-fn any_step(random: &mut impl Rng) -> SiteStep {
+fn any_step(random: &mut impl RngExt) -> SiteStep {
     match random.random_range(0..10) {
         0..3 => SiteStep::Tag(pick(random, TagAction::ALL), pick(random, Release::ALL)),
         3..8 => SiteStep::Site(pick(random, SiteAction::ALL), pick(random, SiteName::ALL)),
@@ -174,11 +174,11 @@ fn any_step(random: &mut impl Rng) -> SiteStep {
     }
 }
 
-fn push(random: &mut impl Rng) -> SiteStep {
+fn push(random: &mut impl RngExt) -> SiteStep {
     SiteStep::Tag(TagAction::Push, pick(random, Release::ALL))
 }
 
-pub(super) fn pick<T: Copy>(random: &mut impl Rng, all: &[T]) -> T {
+pub(super) fn pick<T: Copy>(random: &mut impl RngExt, all: &[T]) -> T {
     *all.choose(random).expect("there is a choice")
 }
 

@@ -5,9 +5,10 @@ use serde_json::{Value, json};
 
 use super::installation::{Installation, Login, is_healthy};
 use super::load::Load;
-use super::operations::install_release;
+use super::operations::{NEW_DOCUMENT, install_release, new_document};
 use super::robots::Robot;
 use crate::scenarios::say;
+use crate::tools;
 
 /// Upgrades or installs the chart with these documents, and waits as Flux does by default.
 async fn release(on: &Installation, documents: &Value) -> anyhow::Result<()> {
@@ -39,7 +40,7 @@ fn settings(history: &str) -> Value {
 }
 
 pub(super) async fn documents(on: &Installation) -> anyhow::Result<()> {
-    install_release(on, "0.12.1").await?;
+    install_release(on, &tools::previous_folder()?).await?;
     let login = on.first_administrator().await?;
     let load = Load::start(on, &login).await?;
     load.during("declare documents during an upgrade", during_an_upgrade(on, &login)).await?;
@@ -52,29 +53,24 @@ pub(super) async fn documents(on: &Installation) -> anyhow::Result<()> {
     on.uninstall().await?;
     on.kubectl(&["delete", "pvc", "data-flotilla-0", "data-flotilla-1", "data-flotilla-2"]).await?;
     on.kubectl(&["delete", "configmap/flotilla-cluster", "secret/flotilla-secret"]).await?;
-    let newest = json!([{"kind": "hook", "name": "a", "url_file": "a"}]);
-    say("install with documents of the newest level", release(on, &newest)).await?;
-    has_exactly(&on.first_administrator().await?, &["hook/a"]).await
+    say("install with documents of the newest level", release(on, &json!([new_document()]))).await?;
+    has_exactly(&on.first_administrator().await?, &[NEW_DOCUMENT]).await
 }
 
-/// An issuer that needs the upgrade to be complete replaces a robot.
+/// A policy that needs the upgrade to be complete replaces another one.
 async fn during_an_upgrade(on: &Installation, login: &Login) -> anyhow::Result<()> {
-    let robot = Robot::new("old").await?;
-    release(on, &json!([settings("30d"), robot.document])).await?;
-    has_exactly(login, &["robot/old", "settings/default"]).await?;
-    let sign_on = json!({"registry_url": "https://registry.invalid", "secret": "corp"});
-    let issuer =
-        json!({"kind": "issuer", "name": "corp", "url": "https://sso.invalid", "audience": "a", "login": sign_on});
-    release(on, &json!([settings("20d"), issuer])).await?;
+    let old = json!({"kind": "policy", "name": "old", "mode": "audit", "default": "approve"});
+    release(on, &json!([settings("30d"), old])).await?;
+    has_exactly(login, &["policy/old", "settings/default"]).await?;
+    release(on, &json!([settings("20d"), new_document()])).await?;
     has_history(login, "20d").await?;
-    login.has_problem("document_waiting", "issuer/corp").await?;
-    login.has_problem("document_waiting", "robot/old").await?;
+    login.has_problem("document_waiting", NEW_DOCUMENT).await?;
+    login.has_problem("document_waiting", "policy/old").await?;
     change_by_hand(on, login, "20d").await?;
-    robot.is_accepted(login).await?;
+    has_exactly(login, &["policy/old", "settings/default"]).await?;
     on.flotilla(&["cluster", "upgrade"]).await?;
-    robot.is_refused(login).await?;
     login.has_no_problem("document_waiting").await?;
-    has_exactly(login, &["issuer/corp", "settings/default"]).await
+    has_exactly(login, &[NEW_DOCUMENT, "settings/default"]).await
 }
 
 async fn mistake(on: &Installation, login: &Login) -> anyhow::Result<()> {

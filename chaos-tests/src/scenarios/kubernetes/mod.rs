@@ -25,6 +25,7 @@ mod second_site;
 mod shrinking;
 mod sick_node;
 mod spreading;
+mod stop_all;
 mod traefik;
 mod webhooks;
 mod zones;
@@ -32,6 +33,7 @@ mod zones;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use clap::{Args, ValueEnum};
 
 use crate::machines::{Machines, Options};
@@ -51,9 +53,10 @@ pub struct Choice {
     /// The archive of `make image`. Default: an image with the program that the other scenarios run.
     #[arg(long, env = "FLOTILLA_IMAGE")]
     image: Option<PathBuf>,
-    /// The release that `upgrade` begins with, by its version. `last` is the previous release, and `former` is 0.12.1.
-    #[arg(long, default_value = "last")]
-    from: String,
+    /// The older release that `stop-all` begins with: a folder with the program `flotilla` and its `chart`, as
+    /// `tests/tools/build-release` makes it.
+    #[arg(long, value_name = "FOLDER", required_if_eq("scenario", "stop-all"))]
+    from: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -66,8 +69,10 @@ enum Scenario {
     SickNode,
     /// Machines in three zones pull from the node in their own zone, and from another one when that node fails.
     Zones,
-    /// Upgrades from an earlier release under load, rolls back, and upgrades again.
+    /// Upgrades from the previous release under load, rolls back, and upgrades again.
     Upgrade,
+    /// A rolling upgrade from an older release halts without harm, and stopping all pods completes it.
+    StopAll,
     /// From three nodes to five, three, one and three.
     Scaling,
     /// `replicas` is lowered under load: from seven to three, with the first node down, by mistake, and with an only copy.
@@ -123,11 +128,6 @@ enum Scenario {
 /// Runs a scenario. Needs the programs of `make tools`, and must be [enclosed](super::enclosed_for_machines).
 pub async fn kubernetes(Choice { scenario, machines, image, from }: Choice, seed: u64) -> anyhow::Result<()> {
     let [helm] = tools::find(["helm"])?;
-    let from = match from.as_str() {
-        "last" => tools::previous_version()?,
-        "former" => "0.12.1".to_owned(),
-        _ => from,
-    };
     // The short scenario checks an order of events, which must not depend on the speed of this computer.
     // After a long hang of the API server, Kubernetes may declare all machines dead, which empties every Service.
     let keeps_machines = matches!(scenario, Scenario::Short | Scenario::ApiServer);
@@ -139,11 +139,16 @@ pub async fn kubernetes(Choice { scenario, machines, image, from }: Choice, seed
     let cluster = Machines::start(options).await?;
     println!("start a cluster of {machines} machines ({:.1} s)", began.elapsed().as_secs_f64());
     let mut on = Installation::new(cluster, helm, seed);
-    let result = run(scenario, &mut on, image, &from).await;
+    let result = run(scenario, &mut on, image, from).await;
     on.cluster.judged(result).await
 }
 
-async fn run(scenario: Scenario, on: &mut Installation, image: Option<PathBuf>, from: &str) -> anyhow::Result<()> {
+async fn run(
+    scenario: Scenario,
+    on: &mut Installation,
+    image: Option<PathBuf>,
+    from: Option<PathBuf>,
+) -> anyhow::Result<()> {
     if scenario != Scenario::Published {
         super::say("load the image", on.load_image(image)).await?;
     }
@@ -152,7 +157,8 @@ async fn run(scenario: Scenario, on: &mut Installation, image: Option<PathBuf>, 
         Scenario::DeadMachine => dead_machine::measure(on).await,
         Scenario::SickNode => sick_node::sick_node(on).await,
         Scenario::Zones => zones::zones(on).await,
-        Scenario::Upgrade => operations::upgrade(on, from).await,
+        Scenario::Upgrade => operations::upgrade(on).await,
+        Scenario::StopAll => stop_all::stop_all(on, &from.context("--from is missing")?).await,
         Scenario::Scaling => operations::scaling(on).await,
         Scenario::LostVolume => faults::lost_volume(on).await,
         Scenario::Drain => operations::drain(on).await,

@@ -1,9 +1,11 @@
 //! What operators do on purpose: upgrade, scale, drain and uninstall.
 
 use std::fs;
+use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use futures::TryFutureExt as _;
+use serde_json::{Value, json};
 
 use super::installation::{CHART, HOSTS_FILE, IMAGE, Installation, is_healthy};
 use super::load::Load;
@@ -15,16 +17,20 @@ use crate::scenarios::say;
 use crate::tools;
 use crate::wait::with_retries;
 
-const ADMISSION: &str = "admission.enabled=true";
+pub(super) const ADMISSION: &str = "admission.enabled=true";
 
-/// Earlier releases would ignore it, so it must be refused for as long as they can return.
-const NEW_DOCUMENT: &str = "kind: cluster\nname: prod-eu";
+/// The name of [`new_document`].
+pub(super) const NEW_DOCUMENT: &str = "policy/new";
 
-/// The first level at which every node knows [`NEW_DOCUMENT`].
-const NEW_DOCUMENT_LEVEL: u32 = 7;
+/// A document that the previous release cannot read, so it must wait for as long as that release can return.
+pub(super) fn new_document() -> Value {
+    let exception = json!({"findings": ["end-of-life"], "images": ["**/a"], "reason": "a test", "until": "2099-01-01"});
+    let rule = json!({"images": ["**/a"], "verb": {"require": {"scanned": {"deny": "high"}}}, "except": [exception]});
+    json!({"kind": "policy", "name": "new", "mode": "audit", "default": "approve", "rules": [rule]})
+}
 
-pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()> {
-    let earlier = install_release(on, from).await?;
+pub(super) async fn upgrade(on: &Installation) -> anyhow::Result<()> {
+    let earlier = install_release(on, &tools::previous_folder()?).await?;
     let login = on.first_administrator().await?;
     webhooks::enforce(on, &login).await?;
     let level = is_healthy(&login.client, 3).await?.level;
@@ -47,9 +53,8 @@ pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()>
     })
     .await?;
     on.runs_pushed_image(&login, "upgraded", &[&on.cluster.all[0]]).await?;
-    if level < NEW_DOCUMENT_LEVEL {
-        ensure!(login.client.apply(NEW_DOCUMENT).await.is_err(), "a new kind of document is accepted too early");
-    }
+    let document = new_document().to_string();
+    ensure!(login.client.apply(&document).await.is_err(), "{NEW_DOCUMENT} is accepted too early");
     // Meanwhile, pods of this release only have the permissions of the earlier one.
     let mut rollback = permissions::position(on)?..0;
     load.during("go back to the earlier release", async {
@@ -61,7 +66,7 @@ pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()>
     webhooks::are_trusted(on).await?;
     on.run_pod("default", &on.cluster.all[1], "public/app:upgraded").await?.map_err(anyhow::Error::msg)?;
     has_kept_quorum(on, &lost).await?;
-    // Pods before 0.15 count on each other if they stop together, so this step may lose the quorum.
+    // Two pods may be down at once, so this step may lose the quorum.
     load.during("upgrade while the leader's pod is deleted", async {
         let leader = is_healthy(&login.client, 3).await?.leader.context("no leader")?;
         on.apply(&CHART, ADMISSION).await?;
@@ -74,7 +79,7 @@ pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()>
     load.during("complete the upgrade", on.flotilla(&["cluster", "upgrade"]).map_ok(drop)).await?;
     webhooks::are_trusted(on).await?;
     println!("the level went from {level} to {}", is_healthy(&login.client, 3).await?.level);
-    login.client.apply(NEW_DOCUMENT).await?;
+    login.client.apply(&document).await?;
     load.during("roll all pods", async {
         on.kubectl(&["rollout", "restart", "statefulset/flotilla"]).await?;
         settled(on).await
@@ -105,7 +110,7 @@ async fn has_kept_quorum(on: &Installation, earlier: &[String]) -> anyhow::Resul
     none_of("quorum lost", &lost)
 }
 
-async fn settled(on: &Installation) -> anyhow::Result<()> {
+pub(super) async fn settled(on: &Installation) -> anyhow::Result<()> {
     on.rolled_out().await?;
     on.machines_are_set_up().await?;
     on.none_restarted().await
@@ -210,9 +215,8 @@ async fn leaves_nothing(on: &Installation) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Installs the chart and the image of a release in `target/tools`, with the webhooks. Returns the name of the image.
-pub(super) async fn install_release(on: &Installation, release: &str) -> anyhow::Result<String> {
-    let folder = tools::release_folder(release)?;
+/// Installs the chart and the image of a release from its folder, with the webhooks. Returns the name of the image.
+pub(super) async fn install_release(on: &Installation, folder: &Path) -> anyhow::Result<String> {
     let chart = folder.join("chart").display().to_string();
     let description = fs::read_to_string(folder.join("chart/Chart.yaml"))?;
     let version = description.lines().find_map(|line| line.strip_prefix("appVersion: ")).context("no version")?;
@@ -223,6 +227,6 @@ pub(super) async fn install_release(on: &Installation, release: &str) -> anyhow:
     images::write_archive(&images::flotilla(&folder.join("flotilla"))?, &name, &archive)?;
     on.cluster.load(&archive, &name).await?;
     on.apply(&chart, &format!("{ADMISSION},image.tag={tag}")).await?;
-    say(&format!("install release {release}"), settled(on)).await?;
+    say(&format!("install {name}"), settled(on)).await?;
     Ok(name)
 }

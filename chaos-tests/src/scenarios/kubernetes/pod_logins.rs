@@ -137,7 +137,7 @@ async fn every_namespace(on: &Installation, machine: &Machine) -> anyhow::Result
     let is_ours = |name: &str| name == "secret/flotilla-secret" || name.starts_with("secret/sh.helm.release.");
     ensure!(names.lines().all(is_ours), "{names}");
     with_retries(SOON, "the audit log names the pod's ServiceAccount", async || {
-        let audit = on.flotilla(&["audit", "--who", "serviceaccount:new/default"]).await?;
+        let audit = on.flotilla(&["audit", "--by", "serviceaccount:new/default"]).await?;
         ensure!(audit.contains("team/app"), "{audit}");
         Ok(())
     })

@@ -63,6 +63,22 @@ fn a_cursor_begins_and_ends_with_its_hook_and_never_moves_back() {
 }
 
 #[test]
+fn a_backup_makes_a_public_cache_private_but_never_the_reverse() {
+    use crate::{CacheNotes, RepositoryName, UpstreamVisibility};
+    let mut memory = Memory::default();
+    memory.one(command("level 11")).result.expect("done");
+    let repository: RepositoryName = "app".parse().expect("a name");
+    for (is_public, expected) in [(true, true), (false, false), (true, false)] {
+        let visibility = UpstreamVisibility { source: digest("source"), is_public };
+        let notes = CacheNotes::for_repository(repository.clone(), visibility);
+        memory.one(Command::AddCacheNotes(notes)).result.expect("done");
+        let row = &memory.rows[&keys::visibility(&repository)];
+        let stored: UpstreamVisibility = wire::decode(Kind::Row, row).expect("a visibility");
+        assert_eq!(stored.is_public, expected);
+    }
+}
+
+#[test]
 fn a_backup_brings_back_partial_images() {
     check("restore");
 }
@@ -70,6 +86,20 @@ fn a_backup_brings_back_partial_images() {
 #[test]
 fn a_full_quota_does_not_prevent_signing() {
     check("signatures");
+}
+
+#[test]
+fn a_cache_without_layers_stays_private_while_it_can_be_restored() {
+    use crate::{CacheNotes, RepositoryName, UpstreamVisibility};
+    let mut memory = Memory::default();
+    for line in ["level 11", "fetch app m v1 -"] {
+        memory.one(command(line)).result.expect(line);
+    }
+    let repository: RepositoryName = "app".parse().expect("a name");
+    let notes = CacheNotes::for_repository(repository.clone(), UpstreamVisibility::assumed_private());
+    memory.one(Command::AddCacheNotes(notes)).result.expect("done");
+    memory.one(command("delete-manifest app m")).result.expect("done");
+    assert!(memory.rows.contains_key(&keys::visibility(&repository)));
 }
 
 #[test]

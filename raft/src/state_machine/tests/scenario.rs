@@ -1,23 +1,28 @@
 //! Reads and plays scenarios, which contain commands and their expected output.
 //!
 //! The files are `testdata/*.scenario`. A line that begins with `>` is a command, and the lines below it are the
-//! expected result. `UPDATE_SCENARIOS=1` rewrites the files; review the difference.
+//! expected result, in a state that begins at the first level: old logs are still applied by those rules. Each scenario is
+//! also played at the highest level, and `testdata/*.today` has the lines that differ there.
+//! `UPDATE_SCENARIOS=1` rewrites the files; review the difference.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::path::Path;
 
 use bytes::Bytes;
-use flotilla_storage::{Algorithm, Digest};
+use flotilla_storage::{Algorithm, Digest, StorageError};
+use uuid::Uuid;
 
 use super::memory::Memory;
-use crate::answer::Refusal;
+use crate::answer::{Answer, Refusal};
 use crate::command::{
-    Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Pulled, TagChange, TagRollback,
+    Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange, TagRollback,
     UndoAction, UndoStep,
 };
 use crate::document_kind::DocumentKind;
+use crate::level::Levels;
 use crate::records::{Candidate, DocumentVersion, RepositoryRecord, RepositorySize, TagRecord};
-use crate::state_machine::{ClusterLayout, Reader, keys};
+use crate::state_machine::{ClusterLayout, Reader, State, decide, keys};
 use crate::wire::{self, Kind};
 
 pub(super) fn digest(name: &str) -> Digest {
@@ -219,8 +224,22 @@ pub(super) fn command(line: &str) -> Command {
     }
 }
 
-fn transcript(scenario: &str) -> String {
+/// An empty state at the highest level. Raising the level takes no log index, so revisions are those of the scenario.
+fn at_highest_level() -> Memory {
+    fn without_bookkeeping(state: &mut State<'_>, proposal: &Proposal) -> Result<Answer, StorageError> {
+        state.begin(proposal);
+        Ok(Answer { revision: 0, result: decide(state, proposal)? })
+    }
+
+    let command = Command::RaiseLevel { level: Levels::SUPPORTED.highest };
+    let raise = Proposal { request_id: Uuid::nil(), base_index: 0, time_ms: 0, actor: String::new(), command };
     let mut memory = Memory::default();
+    memory.apply_by(without_bookkeeping, &[raise]);
+    memory.index = 0;
+    memory
+}
+
+fn transcript(mut memory: Memory, scenario: &str) -> String {
     let mut names = BTreeMap::new();
     let mut out = String::new();
     for line in scenario.lines().filter(|line| line.starts_with('>') || line.starts_with('#') || line.is_empty()) {
@@ -305,12 +324,52 @@ fn listing(memory: &Memory, names: &BTreeMap<String, String>) -> String {
     out
 }
 
+/// Each command whose output differs between two transcripts, with the old lines (`-`) and the new ones (`+`).
+fn differences(old: &str, new: &str) -> String {
+    // Sizes would make nearly every line differ from one of the first level, which has none.
+    let has_sizes = old.contains(" bytes, ");
+    let mut out = String::new();
+    for (old_step, new_step) in old.split("\n>").zip(new.split("\n>")) {
+        let old_lines: Vec<String> = old_step.lines().map(str::to_owned).collect();
+        let new_lines: Vec<String> =
+            new_step.lines().map(|line| if has_sizes { line.to_owned() } else { without_size(line) }).collect();
+        if old_lines == new_lines {
+            continue;
+        }
+        let _ = writeln!(out, ">{}", old_lines[0]);
+        for line in old_lines.iter().filter(|line| !new_lines.contains(line)) {
+            let _ = writeln!(out, "-{line}");
+        }
+        for line in new_lines.iter().filter(|line| !old_lines.contains(line)) {
+            let _ = writeln!(out, "+{line}");
+        }
+    }
+    out
+}
+
+fn without_size(line: &str) -> String {
+    match (line.split_once(" manifests ("), line.split_once(" shared)")) {
+        (Some((before, _)), Some((_, after))) => format!("{before} manifests{after}"),
+        _ => line.to_owned(),
+    }
+}
+
 pub(super) fn check(name: &str) {
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(format!("{name}.scenario"));
-    let written = std::fs::read_to_string(&path).expect("a scenario");
-    let played = transcript(&written);
-    if std::env::var_os("UPDATE_SCENARIOS").is_some() {
-        std::fs::write(&path, &played).expect("written");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(format!("{name}.scenario"));
+    let scenario = std::fs::read_to_string(&path).expect("a scenario");
+    let by_old_rules = transcript(Memory::default(), &scenario);
+    let by_todays_rules = transcript(at_highest_level(), &scenario);
+    compare(&path, &by_old_rules);
+    compare(&path.with_extension("today"), &differences(&by_old_rules, &by_todays_rules));
+}
+
+/// Compares a file with what was played. A file that would be empty does not exist.
+fn compare(path: &Path, played: &str) {
+    let written = std::fs::read_to_string(path).unwrap_or_default();
+    if written != played && std::env::var_os("UPDATE_SCENARIOS").is_some() {
+        let updated = if played.is_empty() { std::fs::remove_file(path) } else { std::fs::write(path, played) };
+        updated.expect("the file can be changed");
+        return;
     }
     assert_eq!(played, written, "{}", path.display());
 }

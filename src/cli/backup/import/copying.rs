@@ -248,11 +248,8 @@ registry.incomplete.lock().insert(repository.clone());
         };
         let fill = |request: RequestBuilder| request.header(CONTENT_TYPE, media_type).body(manifest.clone());
         let put = api::with_retries(async || self.request(Method::PUT, &path, fill).await).await;
-        let advice = if restore.is_partial {
-            ", which was only partly stored (that needs an administrator; during an upgrade to 0.13, run the import again once the settings are applied)"
-        } else {
-            ""
-        };
+        let advice =
+            if restore.is_partial { ", which was only partly stored (that needs an administrator)" } else { "" };
         put.map(drop).with_context(|| format!("cannot push {repository}@{digest}{advice}"))
     }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use anyhow::{Context as _, bail, ensure};
 use flotilla_raft::rules::glob;
 use flotilla_raft::second_site::is_account_document;
-use flotilla_raft::{DocumentKind, DocumentName, level};
+use flotilla_raft::{DocumentKind, DocumentName};
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Algorithm, Digest};
 use reqwest::{Method, RequestBuilder, StatusCode};
@@ -15,7 +15,6 @@ use super::options::Import;
 use super::source::{ImportSource, WantedImage};
 use crate::api::blocks::BlockedTags;
 use crate::api::documents::{DocumentChanges, DocumentResult, ListedVersion};
-use crate::api::status::ClusterStatus;
 use crate::cli::api::{self, Failure, GaveUp};
 use crate::cli::backup::layout::{BLOCK_TIMES, BLOCKED_TAGS, BLOCKS, DOCUMENTS, Descriptor, INDEX, Index, time_ms};
 use crate::cli::backup::store::Archive;
@@ -45,7 +44,7 @@ enum ApplyOrder {
 impl ApplyOrder {
     fn of(document: &Document) -> Self {
         match document.name.kind() {
-            DocumentKind::Robot if document.level >= level::TEAMS => Self::TeamRobots,
+            DocumentKind::Robot if document.is_team_robot() => Self::TeamRobots,
             DocumentKind::Access | DocumentKind::Retention if document.name.is_default() => Self::DefaultRules,
             DocumentKind::Access | DocumentKind::Retention => Self::NamedRules,
             DocumentKind::Robot | DocumentKind::User | DocumentKind::Issuer | DocumentKind::Revocations => Self::Logins,
@@ -222,17 +221,10 @@ impl Import {
 
     /// Applies documents other than blocks, in as few changes as possible.
     async fn put_documents(&self, source: &ImportSource, mut documents: Vec<Document>) -> anyhow::Result<()> {
-        let has_teams = documents.iter().any(|document| document.level >= level::TEAMS);
         documents.sort_by_key(ApplyOrder::of);
         for (number, part) in in_changes(documents, usize::MAX).into_iter().enumerate() {
             let Err(error) = self.put_part(source, part).await else { continue };
             let what = if number == 0 { "the documents" } else { "the rest of the documents" };
-            if has_teams && self.lacks_teams().await {
-                return Err(error.context(format!(
-                    "cannot apply {what}, because they have teams with owners or robots: upgrade all nodes to 0.16 or \
-                     later, run `flotilla cluster upgrade`, and import again"
-                )));
-            }
             return Err(error.context(format!("cannot apply {what}")));
         }
         Ok(())
@@ -267,12 +259,6 @@ impl Import {
             }
         }
         Ok(())
-    }
-
-    /// Whether the registry is known to be too old for teams.
-    async fn lacks_teams(&self) -> bool {
-        let status = self.node.get::<ClusterStatus>("/api/v1/cluster").await;
-        status.is_ok_and(|(status, _)| status.level < level::TEAMS)
     }
 
     /// Creates a block, or adds its digests to the one with its name. If one block cannot stop what both do, it gets
@@ -321,9 +307,7 @@ impl Import {
         if tags.is_empty() {
             return Ok(());
         }
-        let known = self.node.get("/api/v1/blocks/tags").await;
-        let (BlockedTags { mut blocks }, _) =
-            known.context("if the registry runs a release before 0.14, upgrade it and import again")?;
+        let (BlockedTags { mut blocks }, _) = self.node.get("/api/v1/blocks/tags").await?;
         let tags = &tags - &blocks.remove(name).unwrap_or_default();
         let left = RefCell::new(Vec::new());
         let widened = |current: Option<Block>| {

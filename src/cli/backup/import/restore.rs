@@ -192,7 +192,7 @@ impl Import {
         plan: &mut ImportPlan,
         last: Option<&RestoreStatus>,
     ) -> anyhow::Result<Option<u64>> {
-        let is_possible = last.is_some() && plan.source.keeps_times && (plan.is_whole || self.must_restore());
+        let is_possible = last.is_some() && (plan.is_whole || self.must_restore());
         let export = match &plan.source.export {
             Some(export) if is_possible => export,
             _ if self.dry_run || !self.must_restore() => return Ok(None),

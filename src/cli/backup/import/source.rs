@@ -44,8 +44,6 @@ pub(super) struct ImportSource {
     pub(super) is_restore: bool,
     /// Whether it only brings back lost bytes.
     pub(super) is_repair: bool,
-    /// Whether the registry can keep the places of tags in the order of pushes.
-    pub(super) keeps_times: bool,
     /// The images of the exports up to this one, by name, once they are needed.
     pub(super) earlier: OnceCell<EarlierTags>,
     /// Limits the pushes of all repositories together.
@@ -102,7 +100,6 @@ impl ImportSource {
             made_ms: now().as_millis() as u64,
             is_restore: false,
             is_repair: false,
-            keeps_times: false,
             earlier: OnceCell::new(),
             pushes: Semaphore::new(PUSHES),
         }

@@ -1,7 +1,4 @@
 //! Gives imported tags their places in the order of pushes, by which retention rules keep the newest.
-//!
-//! From level 10 on, each tag carries its original time. Below that, tags are changed in the order in which they were
-//! pushed, and newer ones are put again.
 
 use std::time::{Duration, SystemTime};
 
@@ -16,9 +13,7 @@ pub(super) struct PresentTag {
     pub(super) digest: Digest,
     /// The revision at which it last moved.
     pub(super) revision: u64,
-    /// Its place among the tags that have the same time.
-    pub(super) rank: u64,
-    /// When it was last pushed or moved. Releases before 0.12 do not say it.
+    /// When it was last pushed or moved.
     pub(super) pushed: Option<SystemTime>,
 }
 
@@ -34,18 +29,9 @@ pub(super) struct TagPut {
 }
 
 impl TagPut {
-    /// Whether it already points at the image, and only has to stay newer than others.
+    /// Whether it already points at the image.
     pub(super) fn is_again(&self) -> bool {
         self.present.as_ref().is_some_and(|present| present.digest == self.digest)
-    }
-
-    /// Its place among tags that are put by the same log entry, and so have the same time.
-    pub(super) fn place(&self) -> (u64, &Tag) {
-        let rank = match &self.present {
-            Some(present) if self.is_again() => present.rank,
-            _ => u64::MAX,
-        };
-        (rank, &self.tag)
     }
 
     pub(super) fn change(&self, repository: &RepositoryName) -> Change {
@@ -91,27 +77,6 @@ pub(super) fn with_times(mut imported: Vec<TagPut>, others: &[TagPut], made_ms: 
     imported
 }
 
-/// The tags of a repository that have to be put, from the oldest to the newest. `tags` are all that it has or will have;
-/// those with the same time are in order.
-pub(super) fn in_order(mut tags: Vec<TagPut>) -> Vec<TagPut> {
-    let is_dated = |tags: &[TagPut]| tags.iter().all(|put| put.pushed.is_some());
-    if !is_dated(&tags) {
-        // Nobody knows which of the others are newer.
-        tags.retain(|put| !put.is_again());
-    }
-    match is_dated(&tags) {
-        true => tags.sort_by_key(|put| put.pushed),
-        false => tags.sort_by_cached_key(|put| by_number(put.tag.as_str())),
-    }
-    let first = tags.iter().position(|put| !put.is_again()).unwrap_or(tags.len());
-    tags.split_off(first)
-}
-
-/// Whether a tag can be put by the same log entry as the previous one, and still counts as newer.
-pub(super) fn shares_entry(previous: &TagPut, next: &TagPut) -> bool {
-    next.original.is_some() || previous.place() < next.place()
-}
-
 /// Sorts 1.9.0 before 1.10.0, and 2.0-rc1 before 2.0.
 pub(super) fn by_number(tag: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(2 * tag.len());
@@ -140,14 +105,8 @@ mod tests {
     fn tag(name: &str, pushed_s: Option<u64>, revision: Option<u64>) -> TagPut {
         let digest = Digest::of(Algorithm::Sha256, name.as_bytes());
         let pushed = pushed_s.map(|seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
-        let present = revision.map(|revision| PresentTag { digest, revision, rank: revision, pushed });
+        let present = revision.map(|revision| PresentTag { digest, revision, pushed });
         TagPut { tag: name.parse().unwrap(), digest, pushed, present, original: None }
-    }
-
-    /// The names of the tags that are put, with a `|` between log entries.
-    fn entries(tags: Vec<TagPut>) -> String {
-        let names = |puts: &[TagPut]| puts.iter().map(|put| put.tag.to_string()).collect::<Vec<_>>().join(" ");
-        in_order(tags).chunk_by(shares_entry).map(names).collect::<Vec<_>>().join(" | ")
     }
 
     #[test]
@@ -162,28 +121,10 @@ mod tests {
     }
 
     #[test]
-    fn tags_share_a_log_entry_if_their_names_are_in_order() {
-        let pushed = [("1.9.0", 2), ("1.11.0", 4), ("1.8.0", 1), ("1.10.0", 3), ("1.12.0", 5)];
-        let tags = pushed.map(|(name, pushed_s)| tag(name, Some(pushed_s), None));
-        assert_eq!(entries(tags.into()), "1.8.0 1.9.0 | 1.10.0 1.11.0 1.12.0");
-    }
-
-    #[test]
     fn tags_without_times_are_put_in_the_order_of_their_numbers() {
         let names = ["v1.10", "latest", "v1.9", "v1.9-rc2", "v1.010", "v2"];
-        let tags = names.map(|name| tag(name, None, None)).into_iter().chain([tag("local", Some(9), Some(7))]);
-        assert_eq!(entries(tags.collect()), "latest v1.9-rc2 | v1.9 | v1.10 | v1.010 v2");
-    }
-
-    #[test]
-    fn what_was_pushed_after_a_restored_tag_is_put_again() {
-        let tags = |restored_s| {
-            let here = [("1.8.0", 1, 3), ("1.10.0", 3, 9), ("1.11.0", 4, 10), ("refreshed", 5, 4)];
-            let here = here.map(|(name, pushed_s, revision)| tag(name, Some(pushed_s), Some(revision)));
-            here.into_iter().chain([tag("1.9.0", Some(restored_s), None)]).collect()
-        };
-        assert_eq!(entries(tags(2)), "1.9.0 | 1.10.0 1.11.0 | refreshed");
-        assert_eq!(entries(tags(6)), "1.9.0");
-        assert_eq!(entries(vec![tag("here", Some(1), Some(1))]), "");
+        let tags = with_times(names.map(|name| tag(name, None, None)).into(), &[], 0, false);
+        let order = Vec::from_iter(tags.iter().map(|put| put.tag.as_str()));
+        assert_eq!(order, ["latest", "v1.9-rc2", "v1.9", "v1.10", "v1.010", "v2"]);
     }
 }

@@ -14,7 +14,7 @@ use super::options::Import;
 use super::present::Present;
 use super::provider::Provider;
 use super::source::{EarlierTags, ImportSource};
-use super::tag_order::{PresentTag, TagPut, in_order, shares_entry, with_times};
+use super::tag_order::{PresentTag, TagPut, with_times};
 use crate::api::images::ListedContent;
 use crate::api::images::TagOfImage;
 use crate::api::tags::{TagHistory, TagVersion};
@@ -32,12 +32,6 @@ const TRANSACTIONS: &str = "/api/v1/transactions";
 
 /// How many tags are changed together, in one log entry.
 const TOGETHER: usize = 500;
-
-/// The registry only records that a tag was put again if the last time was at least this long ago.
-const AGAIN: Duration = Duration::from_secs(60);
-
-/// The registry compares the times of tags in milliseconds.
-const TICK: Duration = Duration::from_millis(2);
 
 /// The tags that were changed, and the reason for each that was not.
 #[derive(Default)]
@@ -90,9 +84,9 @@ impl Import {
             puts.entry(repository).or_default().push(put);
         }
 
-        let in_order = puts.into_iter().map(|(repository, mut puts)| {
+        let in_order = puts.into_iter().map(|(repository, puts)| {
             let others = present.remove(&repository).unwrap_or_default().into_iter();
-            let mut others: Vec<_> = others
+            let others: Vec<_> = others
                 .map(|(tag, here)| TagPut {
                     tag,
                     digest: here.digest,
@@ -101,12 +95,7 @@ impl Import {
                     original: None,
                 })
                 .collect();
-            if source.keeps_times {
-                return (repository, with_times(puts, &others, source.made_ms, source.is_restore));
-            }
-            others.sort_by(|one, other| one.place().cmp(&other.place()));
-            puts.extend(others);
-            (repository, in_order(puts))
+            (repository, with_times(puts, &others, source.made_ms, source.is_restore))
         });
         let mut is_guessed = false;
         let in_order: Vec<(RepositoryName, Vec<TagPut>)> = in_order
@@ -196,10 +185,9 @@ impl Import {
         let pattern = self.into.as_ref().map_or(self.repository.as_str(), RepositoryName::as_str);
         list_images(&self.node, None, pattern, ListedContent::Tags, async |page| {
             for listed in page.tags {
-                let rank = listed.rank();
                 let TagOfImage { repository, tag, digest, revision, pushed, .. } = listed;
                 let pushed = pushed.and_then(|time| humantime::parse_rfc3339(&time).ok());
-                present.entry(repository).or_default().insert(tag, PresentTag { digest, revision, rank, pushed });
+                present.entry(repository).or_default().insert(tag, PresentTag { digest, revision, pushed });
             }
             Ok(())
         })
@@ -297,34 +285,15 @@ impl Import {
         cached: &HashSet<RepositoryName>,
         changed: &mut Changed,
     ) -> anyhow::Result<()> {
-        let again = puts.iter().flat_map(|(_, puts)| puts).filter(|put| put.is_again());
-        let newest = again.filter_map(|put| put.present.as_ref()?.pushed).max();
-        let pause = newest.map_or(Duration::ZERO, |newest| AGAIN.saturating_sub(newest.elapsed().unwrap_or_default()));
-        if !pause.is_zero() {
-            complain(format_args!(
-                "waiting for {} s, so that tags that were pushed a moment ago remain the newest",
-                pause.as_secs() + 1
-            ));
-            tokio::time::sleep(pause + TICK).await;
-        }
-        let mut steps: Vec<_> = puts.iter().map(|(name, puts)| (name, puts.chunk_by(shares_entry))).collect();
-        loop {
-            let step = steps.iter_mut().filter_map(|(name, steps)| Some((*name, steps.next()?)));
-            let step: Vec<_> = step.flat_map(|(name, puts)| puts.iter().map(move |put| (name, put))).collect();
-            if step.is_empty() {
-                return Ok(());
-            }
-            let (fetched, pushed): (Vec<_>, Vec<_>) = step.into_iter().partition(|(name, _)| cached.contains(*name));
-            for (step, is_fetched) in [(pushed, false), (fetched, true)] {
-                let path = source.path(TRANSACTIONS.to_owned(), Restore { is_fetched, ..source.terms(None) });
-                for together in step.chunks(TOGETHER) {
-                    if together.iter().any(|(_, put)| put.is_again()) {
-                        tokio::time::sleep(TICK).await;
-                    }
-                    self.put(&path, together, changed).await?;
-                }
+        let all = puts.iter().flat_map(|(name, puts)| puts.iter().map(move |put| (name, put)));
+        let (fetched, pushed): (Vec<_>, Vec<_>) = all.partition(|(name, _)| cached.contains(*name));
+        for (puts, is_fetched) in [(pushed, false), (fetched, true)] {
+            let path = source.path(TRANSACTIONS.to_owned(), Restore { is_fetched, ..source.terms(None) });
+            for together in puts.chunks(TOGETHER) {
+                self.put(&path, together, changed).await?;
             }
         }
+        Ok(())
     }
 
     /// Puts tags in one log entry, or in several if some are refused.

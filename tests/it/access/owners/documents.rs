@@ -2,13 +2,9 @@
 
 use anyhow::{Result, ensure};
 use chaos_tests::client::Method;
-use chaos_tests::cluster::{Options, binary};
-use chaos_tests::fixture::GROWN;
-use chaos_tests::tools;
-use chaos_tests::wait::until_ok;
 
-use super::{Staff, TEAMS, Token, is_refused, on_teams, push_tags, roll_back, team_robot};
-use crate::fixture::{on_cluster_with, want};
+use super::{Staff, TEAMS, is_refused, on_teams, push_tags, roll_back};
+use crate::fixture::want;
 
 #[test]
 fn owners_only_make_a_repository_public_if_the_delegation_allows_it() -> Result<()> {
@@ -98,41 +94,6 @@ fn a_team_with_owners_cannot_have_other_paths_for_retention_whichever_document_c
 
         root.apply(&format!("{TEAMS}---\n{{kind: retention}}")).await?;
         lead.get("/api/v1/documents/retention/pay").await?.expect(&[200])?;
-        Ok(())
-    })
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn owners_and_the_robots_of_teams_wait_for_the_upgrade() -> Result<()> {
-    let former = Options { nodes: 1, binary: Some(tools::release("0.15.0")?), ..Options::default() };
-    on_cluster_with(former, async |cluster| {
-        let node = cluster.node(0);
-        node.stop().await?;
-        node.set_program(&binary()?);
-        node.restart()?;
-        cluster.wait_ready(GROWN).await?;
-
-        let client = cluster.client();
-        let delegation = |fields: &str| format!("{{kind: access, delegations: [{{name: pay, path: pay{fields}}}]}}");
-        client.apply(&delegation("")).await?;
-        let new = [
-            delegation(", owners: []"),
-            delegation(", owners: ['group:leads']"),
-            delegation(", owners: ['group:leads'], public: true"),
-            team_robot("pay.ci", "pay", &Token::random()).to_string(),
-        ];
-        for document in &new {
-            is_refused(&client, document, 503, "flotilla cluster upgrade").await?;
-        }
-
-        until_ok(GROWN, "the level is raised", async || {
-            Ok(client.post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
-        })
-        .await?;
-        for document in &new {
-            client.apply(document).await?;
-        }
         Ok(())
     })
 }

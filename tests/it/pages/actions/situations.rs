@@ -4,13 +4,12 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use chaos_tests::cluster::{Cluster, Options, binary};
-use chaos_tests::tools;
+use chaos_tests::cluster::Cluster;
 use chaos_tests::wait::until_ok;
 
 use super::browser::{FormBrowser, PostForm};
 use super::{on_teams, points_at, push};
-use crate::fixture::{SOON, add, on_cluster_with, tags_of};
+use crate::fixture::{SOON, tags_of};
 use crate::second_site::{catch_up, follow, on_sites};
 
 #[test]
@@ -112,31 +111,6 @@ fn a_following_site_offers_and_allows_no_change_of_its_copies() -> Result<()> {
             let page = browser.page(&format!("/ui/actions/{action}"), 403).await?;
             ensure!(page.contains("Nothing was changed"), "{page}");
         }
-        Ok(())
-    })
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn during_an_upgrade_there_are_no_actions_and_the_pages_say_why_records_are_missing() -> Result<()> {
-    let options = Options { binary: Some(tools::release("0.15.0")?), auth: true, ..Options::default() };
-    on_cluster_with(options, async |cluster| {
-        let token = add(cluster, &["robot", "add", "root", "--group", "admins"]).await?;
-        let root = cluster.client().logged_in("root", &token);
-        root.apply("{kind: access, delegations: [{name: pay, path: pay}]}").await?;
-        push(&root, "pay/app", "v1").await?;
-        let node = cluster.node(0);
-        node.stop().await?;
-        node.set_program(&binary()?);
-        start_again(cluster).await?;
-
-        let admin = FormBrowser::logged_in(cluster.client_of(node), "root", &token).await?;
-        let page = admin.page("/ui/repositories/pay/app", 200).await?;
-        ensure!(!page.contains("/ui/actions/"), "{page}");
-        let page = admin.page("/ui/actions/delete-tags/pay/app?tags=v1", 403).await?;
-        ensure!(page.contains("until the upgrade is complete"), "{page}");
-        let page = admin.page("/ui/teams/pay?tab=changes", 200).await?;
-        ensure!(page.contains("n2 ran an earlier release") && !page.contains("did not answer"), "{page}");
         Ok(())
     })
 }

@@ -184,7 +184,7 @@ impl Disaster {
 
     async fn await_second(&self) -> Result<()> {
         let Some(second) = &self.second else { return Ok(()) };
-        second.run("follow wait --timeout 45s").await.map(drop)
+        second.run("follow wait --wait 45s").await.map(drop)
     }
 
     async fn wipe(&mut self) -> Result<()> {

@@ -175,7 +175,7 @@ impl<'a> Run<'a> {
             let reply = self.sites[0].admin.get("/api/v1/follows").await?.expect(&[200])?;
             let revision = reply.header("flotilla-revision").context("a revision")?;
             let secret_file = site.cluster.secret_file().display().to_string();
-            let wait = ["follow", "wait", "--revision", revision, "--timeout", "60s"];
+            let wait = ["follow", "wait", "--revision", revision, "--wait", "60s"];
             succeeds(site.cluster, &[&wait[..], &["--secret-file", secret_file.as_str()]].concat()).await?;
         }
         Ok(())

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use chaos_tests::client::Method;
 use chaos_tests::image::{Image, sha256};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use super::attempt::Attempt;
