@@ -221,7 +221,6 @@ async fn change_password(
     responses(
         (status = 200, body = OwnRevocation),
         (status = 400, description = "The client is no person"),
-        (status = 409, description = "An upgrade is not complete"),
         (status = 429, description = "The user has asked for this within the last 10 seconds"),
     )
 ))]

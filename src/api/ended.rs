@@ -97,7 +97,6 @@ pub(super) async fn list_revocations(node: web::Data<Node>, request: HttpRequest
     responses(
         (status = 200, body = AccountChanged),
         (status = 400, description = "An entry is invalid"),
-        (status = 409, description = "An upgrade is not complete"),
     )
 ))]
 #[put("/api/v1/revocations")]

@@ -141,7 +141,7 @@ async fn list_roles(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
 /// Takes the roles of a backup, unless this site knows of a later switch.
 #[cfg_attr(test, utoipa::path(
     request_body = SiteRoles,
-    responses((status = 204, description = "Done"), (status = 409, description = "An upgrade is not complete")),
+    responses((status = 204, description = "Done"), (status = 409, description = "A role has changed meanwhile")),
 ))]
 #[put("/api/v1/follow-roles")]
 async fn restore_roles(

@@ -63,8 +63,7 @@ pub(crate) struct Repositories {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) paths: Vec<SizedPath>,
     /// For how many days pulls have been counted, up to 30.
-    #[serde(default)]
-    pub(crate) counted_days: Option<u64>,
+    pub(crate) counted_days: u64,
 }
 
 /// The size of all repositories in a path.
@@ -164,19 +163,13 @@ pub(crate) struct SizedRepository {
     pub(crate) pulls: Option<u64>,
 }
 
-/// Adds the pulls to repositories, with one read for each. Returns how many days the counts cover; `None` if pulls are
-/// not counted yet.
-pub(crate) fn add_pulls(
-    view: &View,
-    repositories: &mut [SizedRepository],
-    now_ms: u64,
-) -> Result<Option<u64>, StorageError> {
-    let Some(days) = view.counted_days(now_ms)? else { return Ok(None) };
+/// Adds the pulls to repositories, with one read for each. Returns how many days the counts cover.
+pub(crate) fn add_pulls(view: &View, repositories: &mut [SizedRepository], now_ms: u64) -> Result<u64, StorageError> {
     for one in repositories {
         let Ok(name) = one.repository.parse::<RepositoryName>() else { continue };
         one.pulls = view.pull_counts(&name)?.map(|counts| counts.total(now_ms));
     }
-    Ok(Some(days))
+    view.counted_days(now_ms)
 }
 
 /// The order of a list. Everything but names begins with the largest or the newest.

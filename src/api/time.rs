@@ -45,7 +45,7 @@ pub(crate) fn configure(routes: &mut impl Routes) {
     responses(
         (status = 200, body = TimeReset),
         (status = 400, description = "`now` is missing, or is not a time"),
-        (status = 409, description = "The clocks of the nodes look wrong, or an upgrade is not complete"),
+        (status = 409, description = "The clocks of the nodes look wrong"),
     ),
 ))]
 #[post("/api/v1/cluster/reset-time")]

@@ -110,7 +110,7 @@ impl UndoRequest {
     request_body = UndoRequest,
     responses(
         (status = 200, body = UndoReport),
-        (status = 409, description = "Retention would delete the tags again, an owner would exceed a quota, or an upgrade is not complete"),
+        (status = 409, description = "Retention would delete the tags again, or an owner would exceed a quota"),
     )
 ))]
 #[post("/api/v1/undo")]

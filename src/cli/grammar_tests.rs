@@ -20,7 +20,7 @@ const WITHOUT_DRY_RUN: [(&str, &str); 5] = [
         "whoami, registry list, check-config, secret new, ca, status, cluster status, node list, scrub status, get, history, \
          repository list, tag list, tag history, inspect, watch, hook list, retention plan, gc plan, gc explain, user list, \
          robot list, access can, audit, export list, export verify, follow status, follow check, follow wait, \
-         policy explain, policy webhooks, reporter list, scanner status, scanner wait, credential-provider",
+         policy list, policy explain, policy webhooks, reporter list, scanner status, scanner wait, credential-provider",
     ),
     (
         "It changes the one thing that it names",

@@ -200,14 +200,12 @@ mod tests {
             "cluster status",
             "hook list",
             "policy list",
-            "policy delete production --if-match 3",
-            "policy get production --at 3",
-            "settings get",
-            "settings apply -f settings.json",
         ] {
             assert_eq!(meant(line).as_deref(), Ok(line));
         }
         for (typed, wanted) in [
+            ("policy delete production --if-match 3", "delete policy/production --if-match 3"),
+            ("policy get production --at 3", "get policy/production --at 3"),
             ("follows", "follow status"),
             ("list hooks", "hook list"),
             ("hook ls", "hook list"),

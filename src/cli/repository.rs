@@ -65,8 +65,6 @@ pub(super) struct List {
 
 /// Delete a repository with all its images. It can be restored within `history`
 ///
-/// While a pending upgrade keeps `flotilla undo` unavailable, it is erased for good.
-///
 /// Example: `flotilla repository delete shop/api`
 #[derive(Debug, clap::Args)]
 pub(super) struct Delete {
@@ -368,10 +366,9 @@ fn sizes(all: &Repositories, is_filtered: bool) -> String {
     let is_sum = all.hides_sharing && !is_filtered && all.total > 1;
     let sharing = if is_sum { " What repositories share counts in each of them." } else { "" };
     let period = match all.counted_days {
-        Some(COUNTED_DAYS) => String::new(),
+        COUNTED_DAYS => String::new(),
         // The node counts a day that has begun.
-        Some(days) => format!(" Pulls are only known for {}.", whole_days(days.saturating_sub(1))),
-        None => " Pulls are not counted until the upgrade is complete.".to_owned(),
+        days => format!(" Pulls are only known for {}.", whole_days(days.saturating_sub(1))),
     };
     format!("{}{more}\n{count}{total}.{sharing}{partial}{period}", table.trim_fmt())
 }
@@ -390,7 +387,7 @@ mod tests {
 
     #[test]
     fn a_list_says_what_its_figures_leave_out() {
-        let mut all = Repositories { total: 2, is_complete: true, counted_days: Some(1), ..Repositories::default() };
+        let mut all = Repositories { total: 2, is_complete: true, counted_days: 1, ..Repositories::default() };
         let text = sizes(&all, false);
         assert!(text.contains("shared") && !text.contains("in each of them"), "{text}");
         assert!(text.ends_with("Pulls are only known for less than a day."), "{text}");

@@ -49,8 +49,6 @@ pub(crate) struct PipelineRun<'a> {
     pub(crate) pipeline: &'a Pipeline,
     /// Whether its deletions have been confirmed.
     pub(crate) is_forced: bool,
-    /// Whether its client has `--force-prune`.
-    pub(crate) can_force: bool,
     /// Whether it declares `[]`, which says that everything is to be deleted.
     pub(crate) declares_none: bool,
 }
@@ -109,9 +107,7 @@ impl PipelineRun<'_> {
             return Ok(());
         }
         let Some(reason) = self.objection(registry, plan, is_copy)? else { return Ok(()) };
-        let confirmation = if !self.can_force {
-            "upgrade the CLI, which cannot confirm it yet, or use `flotilla delete` first"
-        } else if self.pipeline.path.is_none() {
+        let confirmation = if self.pipeline.path.is_none() {
             "run this with --force-prune, or use `flotilla delete` first. Each rename needs this option, unless the files \
              are in a directory"
         } else {

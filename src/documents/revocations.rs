@@ -4,8 +4,7 @@
 //! Each personal token contains the time of the last revocation of its user, as the node that made it knew it. It ends when there
 //! is a later one. So the clocks of different nodes are never compared.
 //!
-//! Until an upgrade is complete, the stored text is all there is. After that, rows of the state count (docs/adr/0028): reading the
-//! document shows them, and applying it adds to them.
+//! Revocations are rows of the state (docs/adr/0028): reading the document shows them, and applying it adds to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

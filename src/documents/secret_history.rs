@@ -1,5 +1,5 @@
 //! What the documents and their earlier versions say about passwords and tokens. This stands in for the rows of the state until
-//! an upgrade is complete, and then fills them.
+//! the first change of an account, which then fills them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -183,7 +183,6 @@ impl Supervisor {
             let Some(leader) = members.iter().find(|member| Some(member.id) == leader) else { continue };
             match self.peers.worker_failures(leader, ASK_EVERY).await {
                 Ok(failures) => *self.failures.lock() = failures,
-                Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => self.failures.lock().clear(),
                 // What it said last still counts.
                 Err(error) => {
                     tracing::debug!(%error, kind = kind.as_str(), "cannot ask the leader for failing workers")

@@ -304,8 +304,6 @@ fn handlers_and_pages_only_get_content_from_the_view() -> Result<()> {
         "registry/oci/nesting",
         // It only reads which platforms a deleted index had.
         "registry/oci/platforms",
-        // It stores a manifest again where it was.
-        "registry/oci/rollback",
         "registry/oci/shared_rows",
     ];
     let mut found = Vec::new();

@@ -276,9 +276,11 @@ impl Expected {
         }
         for (name, text) in &self.documents {
             let today = admin.get(&format!("/api/v1/documents/{name}")).await?.expect(&[200])?.text();
-            // An import adds the tags that the blocked image has had.
-            let today = today.split("former_tags:").next().unwrap_or_default();
-            ensure!(today == text, "{name} was\n{text}\nand is\n{today}");
+            // An import adds the tags that a blocked image has had, and the revocations also list the secrets in old versions.
+            let added = today.strip_prefix(text.as_str());
+            let is_same =
+                added.is_some_and(|added| matches!(added.lines().next(), None | Some("former_tags:" | "declared:")));
+            ensure!(is_same, "{name} was\n{text}\nand is\n{today}");
         }
         for (path, is_allowed) in &self.decisions {
             let today = admin.get(path).await?.expect(&[200])?.json();

@@ -32,18 +32,15 @@ impl Registry {
         self.row(&keys::pulls_recorded())
     }
 
-    /// Since when pulls are counted, in milliseconds since the Unix epoch; `None` below [`level::PULL_COUNTS`].
-    pub fn pulls_counted_since_ms(&self) -> Result<Option<u64>, StorageError> {
-        if self.level()? < level::PULL_COUNTS {
-            return Ok(None);
-        }
-        self.row(&keys::pulls_counted())
+    /// Since when pulls are counted, in milliseconds since the Unix epoch.
+    pub fn pulls_counted_since_ms(&self) -> Result<u64, StorageError> {
+        // Raising the level to the floor writes the row.
+        Ok(self.row(&keys::pulls_counted())?.unwrap_or_else(crate::machine::now_ms))
     }
 
-    /// How many days the counts of pulls cover, from 1 to [`COUNTED_DAYS`]; `None` if pulls are not counted yet.
-    pub fn counted_days(&self, now_ms: u64) -> Result<Option<u64>, StorageError> {
-        let days = |since_ms| now_ms.saturating_sub(since_ms).div_ceil(DAY_MS).clamp(1, COUNTED_DAYS);
-        Ok(self.pulls_counted_since_ms()?.map(days))
+    /// How many days the counts of pulls cover, from 1 to [`COUNTED_DAYS`].
+    pub fn counted_days(&self, now_ms: u64) -> Result<u64, StorageError> {
+        Ok(now_ms.saturating_sub(self.pulls_counted_since_ms()?).div_ceil(DAY_MS).clamp(1, COUNTED_DAYS))
     }
 
     /// The pulls of a manifest. Unlike [`Self::pulled_ms`], they include no pushes and no copies.

@@ -128,7 +128,6 @@ async fn apply(node: &Node, declaration: &Declaration, since: u64, forced: bool)
         is_dry_run,
         postpones: true,
         is_forced: false,
-        can_force: false,
     };
     let planned = sync(node, documents.clone(), terms(true)).await?;
     let registry = node.consensus.registry().clone();

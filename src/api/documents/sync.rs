@@ -54,12 +54,10 @@ pub(super) async fn sync_documents(
     let documents = documents_or_none(&node, &request, payload, true).await?;
     audit_notes::sent(&request, &documents, &[]);
     let is_forced = query(&request, "force").is_some_and(|value| value == "true");
-    // The command line always sends this parameter, unless it is too old to have the option.
-    let can_force = query(&request, "force").is_some();
     let repository = query(&request, "repository");
     let path = query(&request, "path");
     let pipeline = Pipeline::new(client(&request)?.name(), repository.as_deref(), path.as_deref());
-    let terms = SyncTerms { source, pipeline, since, is_dry_run, postpones: false, is_forced, can_force };
+    let terms = SyncTerms { source, pipeline, since, is_dry_run, postpones: false, is_forced };
     let changes = sync(&node, documents, terms).await?.changes;
     if is_dry_run {
         let mut response = changed(&node, &request, changes).await;
@@ -80,8 +78,6 @@ pub(super) struct SyncTerms {
     pub(super) postpones: bool,
     /// Whether it also deletes what looks like the documents of another pipeline.
     pub(super) is_forced: bool,
-    /// Whether the client has a way to set `is_forced`.
-    pub(super) can_force: bool,
 }
 
 /// What was done with the documents of a source, or would be.
@@ -95,7 +91,7 @@ pub(super) struct Synced {
 
 /// Makes the documents of a source equal to these, in one change.
 pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms) -> Result<Synced, HttpError> {
-    let SyncTerms { source, pipeline, since, is_dry_run, postpones, is_forced, can_force } = terms;
+    let SyncTerms { source, pipeline, since, is_dry_run, postpones, is_forced } = terms;
     node.consensus.read_barrier().await?;
     let registry = node.consensus.registry().clone();
     if registry.restore()?.stage == RestoreStage::Documents {
@@ -109,7 +105,7 @@ pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms
         let copies = follows.copies()?;
         let is_copy = |name: &DocumentName| copies.contains_key(name);
         let declares_none = documents.is_empty();
-        let run = PipelineRun { source: source.name(), pipeline: &pipeline, is_forced, can_force, declares_none };
+        let run = PipelineRun { source: source.name(), pipeline: &pipeline, is_forced, declares_none };
         let mut plan = source.plan(&registry, documents, is_copy)?;
         plan.warnings.extend(former_sources::warnings(&registry, source.name(), &plan.put, is_copy)?);
         run.check_deletions(&registry, &plan, is_copy)?;

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashSet};
 
+use anyhow::Context as _;
 use anyhow::bail;
 use flotilla_raft::restore::BackupId;
 use reqwest::{Method, RequestBuilder, StatusCode};
@@ -26,9 +27,9 @@ pub(super) struct Branch {
     pub(super) previous: Option<ExportSummary>,
 }
 
-/// Asks the cluster about its history, and whether that has a mark. Releases before 0.17 know nothing.
+/// Asks the cluster about its history, and whether that has a mark.
 pub(super) async fn ask(node: &Node, mark: Option<&str>) -> anyhow::Result<ClusterLineage> {
-    Ok(get_if_found(node, "/api/v1/lineage", ("mark", mark)).await?.unwrap_or_default())
+    get_if_found(node, "/api/v1/lineage", ("mark", mark)).await?.context("this is no node of Flotilla 0.17 or later")
 }
 
 async fn get_if_found<T: DeserializeOwned>(
@@ -57,7 +58,7 @@ pub(super) async fn ask_for_backup(node: &Node) -> anyhow::Result<ClusterLineage
 }
 
 /// Whether a tag was pushed after an export, but at a revision that the export covers. That reveals older disks if the
-/// export or the cluster is from before 0.17, and has no marks.
+/// export is from before 0.17, and has no marks.
 async fn has_reused_revisions(node: &Node, archive: &Archive, export: &ExportSummary) -> anyhow::Result<bool> {
     let index = archive.index(&export.path).await?;
     let Some(made_ms) = index.created_ms() else { return Ok(false) };

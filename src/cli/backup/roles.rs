@@ -10,15 +10,12 @@ use crate::second_site::saved::{BackedUpRole, SiteRole, SiteRoles};
 
 const PATH: &str = "/api/v1/follow-roles";
 
-/// The roles of a registry; none if its release does not tell them.
+/// The roles of a registry.
 ///
 /// # Errors
 /// The registry does not answer, or refuses the login.
 pub(super) async fn fetch(node: &Node) -> anyhow::Result<SiteRoles> {
     let response = node.open(Method::GET, PATH, |request| request.timeout(api::RETRY_TIMEOUT)).await?;
-    if response.status() == StatusCode::NOT_FOUND {
-        return Ok(SiteRoles::default());
-    }
     Ok(api::accepted(response).await?.json().await?)
 }
 
@@ -30,7 +27,7 @@ pub(super) async fn restore(node: &Node, entry: &Descriptor) -> anyhow::Result<(
     let Some(text) = entry.annotations.get(ROLES) else { return Ok(()) };
     let roles: SiteRoles = serde_json::from_str(text).context("the archive is damaged")?;
     let response = node.open(Method::PUT, PATH, |request| request.json(&roles).timeout(api::RETRY_TIMEOUT)).await?;
-    let is_conflict = [StatusCode::NOT_FOUND, StatusCode::CONFLICT].contains(&response.status());
+    let is_conflict = response.status() == StatusCode::CONFLICT;
     match api::accepted(response).await {
         // The accounts matter more, and a new document never deletes anything.
         Err(error) if is_conflict => {

@@ -30,7 +30,9 @@ pub(crate) async fn wait_for_floor(consensus: &Consensus) {
     let mut logged = None;
     while consensus.level() < level::FLOOR {
         let reason = consensus.why_below_floor();
-        if let Some(reason) = reason.as_ref().filter(|_| reason != logged) {
+        if reason != logged
+            && let Some(reason) = &reason
+        {
             tracing::error!("this node serves no clients, because {reason}");
         }
         logged = reason;

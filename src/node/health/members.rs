@@ -31,7 +31,7 @@ pub(crate) struct NodeStatus {
     /// Why it cannot be reached, and what to do about it. Clients find that in the problem.
     #[serde(skip)]
     pub(crate) absence: Option<Absence>,
-    /// How well it works. Missing if it is silent, or runs a release before 0.17.
+    /// How well it works. Missing if it is silent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fitness: Option<NodeFitness>,
     /// Why it is not fit. Clients find that in the problem.

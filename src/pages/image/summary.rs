@@ -139,13 +139,9 @@ fn size(inspection: &Inspection) -> Markup {
 fn pulls(inspection: &Inspection, now_ms: u64) -> Markup {
     let remark = html! { @match &inspection.last_pulled {
         Some(time) => { "Last pulled " (ago_at(now_ms, time)) }
-        None if inspection.pulls.is_some() => "No pull is recorded",
-        None => "Counted once the upgrade is complete",
+        None => "No pull is recorded",
     } };
-    match (inspection.pulls, inspection.counted_days) {
-        (Some(pulls), Some(days)) => ui::stat(&format!("Pulls in {}", last_days(days)), ui::number(pulls), remark),
-        _ => ui::stat("Pulls", "Unknown", remark),
-    }
+    ui::stat(&format!("Pulls in {}", last_days(inspection.counted_days)), ui::number(inspection.pulls), remark)
 }
 
 /// Where the image runs; nothing unless it is known to run.

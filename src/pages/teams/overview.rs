@@ -21,7 +21,7 @@ pub(super) struct TeamOverview {
     pub(super) team: Team,
     pub(super) storage: TeamStorage,
     /// `None` if pulls are not counted yet.
-    pub(super) pulls: Option<TeamPulls>,
+    pub(super) pulls: TeamPulls,
     /// The rules for each client; `None` if this release cannot read the access document.
     pub(super) members: Option<BTreeMap<String, Vec<TeamMember>>>,
     pub(super) members_from: Option<ManagedElsewhere>,

@@ -126,7 +126,7 @@ fn figures(overview: &TeamOverview) -> Markup {
 }
 
 fn pulls(overview: &TeamOverview) -> Markup {
-    let Some(pulls) = &overview.pulls else { return ui::stat("Pulls", "–", "Counted once the upgrade is complete") };
+    let pulls = &overview.pulls;
     let count = ui::number(pulls.count);
     let days = last_days(pulls.days.max(1));
     if pulls.is_cut {

@@ -112,10 +112,7 @@ impl Maintenance {
 
     fn read_blind_spots_of_counts(&self) -> Result<Vec<BlindSpot>, StorageError> {
         let registry = self.consensus.registry();
-        let Some(counted_ms) = registry.pulls_counted_since_ms()? else {
-            let reason = "pulls are not counted until the upgrade of this registry is complete";
-            return Ok(vec![BlindSpot::everywhere(reason, "run `flotilla cluster upgrade`")]);
-        };
+        let counted_ms = registry.pulls_counted_since_ms()?;
         let timeline = self.consensus.timeline()?;
         if timeline.is_ahead() || timeline.is_resetting {
             return Ok(vec![BlindSpot::everywhere("the time of this registry is wrong", "see `flotilla status`")]);

@@ -99,18 +99,15 @@ impl PullTally {
         }
     }
 
-    /// The pulls of the image with these manifests, including the latest ones from this node; `None` if pulls are not
-    /// counted yet. A platform can be pulled without its index, so the manifest with the most pulls decides.
+    /// The pulls of the image with these manifests, including the latest ones from this node. A platform can be pulled
+    /// without its index, so the manifest with the most pulls decides.
     pub(crate) fn of_image(
         &self,
         registry: &Registry,
         repository: &RepositoryName,
         parts: &[Digest],
         now_ms: u64,
-    ) -> Result<Option<ImagePulls>, StorageError> {
-        if registry.pulls_counted_since_ms()?.is_none() {
-            return Ok(None);
-        }
+    ) -> Result<ImagePulls, StorageError> {
         let mut pulls = ImagePulls::default();
         for part in parts {
             let unreported = self.manifests.lock().get(&(repository.clone(), *part)).map(|known| known.all);
@@ -121,7 +118,7 @@ impl PullTally {
             pulls.count = pulls.count.max(counts.total(now_ms));
             pulls.last_ms = pulls.last_ms.max(counts.last_ms());
         }
-        Ok(Some(pulls))
+        Ok(pulls)
     }
 
     /// Adds the requests to the state. Writes nothing if there were none. A report may fail or be dropped at any time.

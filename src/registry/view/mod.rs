@@ -270,8 +270,8 @@ impl View {
         self.registry.path_size(path).map(Some)
     }
 
-    /// How many days the counts of pulls cover; `None` if pulls are not counted yet.
-    pub(crate) fn counted_days(&self, now_ms: u64) -> Result<Option<u64>, StorageError> {
+    /// How many days the counts of pulls cover.
+    pub(crate) fn counted_days(&self, now_ms: u64) -> Result<u64, StorageError> {
         self.registry.counted_days(now_ms)
     }
 

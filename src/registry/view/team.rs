@@ -147,15 +147,15 @@ impl TeamView {
         Ok(Some(rules.in_words(&self.team.paths)))
     }
 
-    /// The pulls of its repositories; `None` if pulls are not counted yet.
-    pub(crate) fn pulls(&self, now_ms: u64) -> Result<Option<TeamPulls>, StorageError> {
-        let Some(days) = self.registry.counted_days(now_ms)? else { return Ok(None) };
+    /// The pulls of its repositories.
+    pub(crate) fn pulls(&self, now_ms: u64) -> Result<TeamPulls, StorageError> {
+        let days = self.registry.counted_days(now_ms)?;
         let names = self.repositories()?;
         let mut count = 0;
         for name in names.iter().take(COUNTED_MAX) {
             count += self.registry.repository_pull_counts(name)?.total(now_ms);
         }
-        Ok(Some(TeamPulls { count, days, is_cut: names.len() > COUNTED_MAX }))
+        Ok(TeamPulls { count, days, is_cut: names.len() > COUNTED_MAX })
     }
 
     /// Its paths and the repositories below them. This stops once it has more than [`COUNTED_MAX`].

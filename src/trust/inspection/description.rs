@@ -48,11 +48,9 @@ pub(crate) struct Inspection {
     /// When it was last pulled, to the minute, in RFC 3339 format; null if no pull is recorded.
     pub(crate) last_pulled: Option<String>,
     /// About how often it was pulled in the last `counted_days`.
-    #[serde(default)]
-    pub(crate) pulls: Option<u64>,
+    pub(crate) pulls: u64,
     /// For how many days pulls have been counted, up to 30.
-    #[serde(default)]
-    pub(crate) counted_days: Option<u64>,
+    pub(crate) counted_days: u64,
     /// The workloads and pods that use it. Null without the permission `audit`, or if that is not known.
     pub(crate) used_by: Option<Vec<String>>,
     /// Why it is not known what uses it.
@@ -211,8 +209,8 @@ impl Examiner {
             pushed: rfc3339(pushed_ms),
             pushed_by,
             blocked,
-            last_pulled: pulls.and_then(|pulls| pulls.last_ms).map(rfc3339),
-            pulls: pulls.map(|pulls| pulls.count),
+            last_pulled: pulls.last_ms.map(rfc3339),
+            pulls: pulls.count,
             counted_days: self.registry().counted_days(now_ms)?,
             used_by: None,
             use_unknown: None,

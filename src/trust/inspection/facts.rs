@@ -163,18 +163,14 @@ impl Inspection {
     /// When the image was last pulled, and how often.
     fn pulled(&self) -> Vec<Fact> {
         let Some(time) = &self.last_pulled else {
-            let fact = match self.pulls {
-                Some(_) => Fact::new(Topic::LastPulled, "no pull is recorded", "not pulled", Assurance::Missing),
-                None => Fact::new(Topic::LastPulled, "unknown until the upgrade is complete", "", Assurance::Missing),
-            };
-            return vec![fact];
+            return vec![Fact::new(Topic::LastPulled, "no pull is recorded", "not pulled", Assurance::Missing)];
         };
-        let mut facts = vec![Fact::new(Topic::LastPulled, "", "pulled", Assurance::Known).at(time)];
-        if let (Some(pulls), Some(days)) = (self.pulls, self.counted_days) {
-            let brief = if pulls == 1 { "1 pull".to_owned() } else { format!("{pulls} pulls") };
-            facts.push(Fact::new(Topic::Pulls, format!("{pulls} in {}", last_days(days)), brief, Assurance::Known));
-        }
-        facts
+        let pulls = self.pulls;
+        let brief = if pulls == 1 { "1 pull".to_owned() } else { format!("{pulls} pulls") };
+        vec![
+            Fact::new(Topic::LastPulled, "", "pulled", Assurance::Known).at(time),
+            Fact::new(Topic::Pulls, format!("{pulls} in {}", last_days(self.counted_days)), brief, Assurance::Known),
+        ]
     }
 
     /// Where the image runs; `None` if that was not looked up.

@@ -117,8 +117,9 @@ async fn work_in_two_teams(root: &Client, follower: &Client) -> Result<String> {
     root.apply(&robots).await?;
     root.delete("/api/v1/documents/robot/builder").await?.expect(&[200])?;
 
-    let asked =
-        |scope: &str| format!("repositories={scope}&accounts=false&follower=00000000-0000-4000-8000-000000000001");
+    let asked = |scope: &str| {
+        format!("repositories={scope}&accounts=false&level=10&follower=00000000-0000-4000-8000-000000000001")
+    };
     follower.get(&format!("/api/v1/source/site?{}", asked("team/**"))).await?.expect(&[200])?;
     follower.get(&format!("/api/v1/source/site?{}", asked("hidden/**"))).await?.expect(&[403])?;
     root.push("team/app", "v2", &image, Way::Put).await?;

@@ -103,7 +103,7 @@ impl Scene {
             let mut usual = vec![("repository", repository), ("repositories", repository)];
             if route.queries.contains("follower") {
                 // For these routes, a revision is a part of the follower's position.
-                usual.extend([("follower", FOLLOWER_ID), ("accounts", "false")]);
+                usual.extend([("follower", FOLLOWER_ID), ("accounts", "false"), ("level", "10")]);
             } else {
                 usual.push(("revision", self.revision.as_str()));
             }

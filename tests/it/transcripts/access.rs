@@ -64,5 +64,5 @@ fn permissions_are_explained() -> Result<()> {
 #[test]
 fn a_search_of_the_audit_log_needs_valid_filters() -> Result<()> {
     Transcript::with_logins()
-        .record(&["flotilla audit --who user:nobody --user $ADMIN", "flotilla audit --since soon --user $ADMIN"])
+        .record(&["flotilla audit --by user:nobody --user $ADMIN", "flotilla audit --since soon --user $ADMIN"])
 }

@@ -56,7 +56,7 @@ fn the_setup_of_a_machine_needs_a_registry_unless_it_is_a_check() -> Result<()> 
 fn files_for_kubernetes_must_exist() -> Result<()> {
     Transcript::offline().record(&[
         "flotilla policy test cases",
-        "flotilla policy webhooks --ca ca.crt",
+        "flotilla policy webhooks --webhook-ca ca.crt",
         "flotilla reporter run --cluster prod-eu --kubeconfig config --once",
         "echo '{}' | flotilla credential-provider",
     ])

@@ -81,5 +81,5 @@ fn hooks_must_exist_and_have_a_url() -> Result<()> {
 
 #[test]
 fn a_watch_needs_a_revision_that_exists() -> Result<()> {
-    Transcript::with_node().record(&["flotilla watch --since yesterday", "flotilla watch --since 999999"])
+    Transcript::with_node().record(&["flotilla watch --after yesterday", "flotilla watch --after 999999"])
 }

@@ -68,7 +68,7 @@ fn images_and_options_have_the_same_spellings_everywhere() -> Result<()> {
         "flotilla repository delete ${FLOTILLA_URL#http://}/team/app --erase -y",
         "flotilla repository list --deleted --json",
         "flotilla audit --by alice",
-        "flotilla undo --who alice --since 1h --dry-run",
+        "flotilla undo --by alice --since 1h --dry-run",
         "flotilla node remove nobody --yes",
         "flotilla gc run --dry-run -y >/dev/null",
         "flotilla retention run -y >/dev/null",

@@ -70,7 +70,7 @@ fn a_flood_only_displaces_its_own_changes_and_the_gap_is_copied() {
     let store = start(dir.path(), "n1");
     for days_ago in (1..=70).rev() {
         let time = rfc3339(now_ms() - days_ago * 24 * 60 * 60 * 1000).into();
-        store.add(&vec![AuditRecord { time, who: "user:ann".into(), ..AuditRecord::default() }; 5]).unwrap();
+        store.add(&vec![AuditRecord { time, who: "user:ann".into(), ..AuditRecord::default() }; 4]).unwrap();
     }
     for _ in 0..10 {
         add(&store, "robot:loop", 200);
@@ -85,7 +85,7 @@ fn a_flood_only_displaces_its_own_changes_and_the_gap_is_copied() {
     let other = start(dir.path(), "n2");
     copy(&store, &other);
     for store in [start(dir.path(), "n1"), other] {
-        assert_eq!([count(&store, "user:ann"), count(&store, "user:bob")], [350, 60]);
+        assert_eq!([count(&store, "user:ann"), count(&store, "user:bob")], [280, 60]);
         assert_eq!(causes(&store, "user:ann"), []);
         assert_eq!(causes(&store, "robot:loop"), [GapCause::Displaced]);
     }

@@ -122,7 +122,7 @@ impl Import {
                 time_ms: None,
             };
             let asked = AbsentImages { cluster: None, backup: None, images: part.iter().map(image).collect() };
-            let Some(answers) = self.ask_deleted(&asked).await? else { break };
+            let answers = self.ask_deleted(&asked).await?;
             deleted.extend(part.iter().zip(answers.deleted).filter(|(_, is)| *is).map(|(tag, _)| tag.clone()));
         }
         Ok(deleted)

@@ -72,10 +72,7 @@ impl Import {
         for part in absent.chunks(ASKED_MAX) {
             let backup = plan.source.export.as_ref().map(|export| export.id.clone());
             let asked = AbsentImages { cluster, backup, images: part.iter().map(|(_, image)| image.clone()).collect() };
-            let Some(answers) = self.ask_deleted(&asked).await? else {
-                ensure!(!self.skip_deleted, "--skip-deleted needs release 0.17 or later on the nodes");
-                break;
-            };
+            let answers = self.ask_deleted(&asked).await?;
             deleted.extend(part.iter().zip(answers.deleted).filter(|(_, is)| *is).map(|((position, _), _)| *position));
         }
         // Another tag would bring a deleted manifest back with it.
@@ -86,15 +83,12 @@ impl Import {
         Ok(deleted)
     }
 
-    /// `None` if the release of the node cannot tell.
-    pub(super) async fn ask_deleted(&self, asked: &AbsentImages) -> anyhow::Result<Option<DeletedAnswers>> {
+    /// Asks the registry which of these images were deleted there.
+    pub(super) async fn ask_deleted(&self, asked: &AbsentImages) -> anyhow::Result<DeletedAnswers> {
         let fill = |request: RequestBuilder| request.json(asked).timeout(api::RETRY_TIMEOUT);
         api::with_retries(async || {
             let response = self.node.open(Method::POST, "/api/v1/images/deleted", fill).await;
             let response = response.map_err(Failure::Temporary)?;
-            if response.status() == StatusCode::NOT_FOUND {
-                return Ok(None);
-            }
             api::succeeded(response).await?.json().await.map_err(|error| Failure::Temporary(error.into()))
         })
         .await

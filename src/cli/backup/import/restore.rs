@@ -173,7 +173,7 @@ impl Import {
         api::with_retries(async || {
             let response = self.node.open(Method::GET, PATH, |request| request.timeout(api::RETRY_TIMEOUT)).await;
             let response = response.map_err(Failure::Temporary)?;
-            if response.status() == StatusCode::NOT_FOUND || self.is_only_forbidden(response.status()) {
+            if self.is_only_forbidden(response.status()) {
                 return Ok(None);
             }
             api::succeeded(response).await?.json().await.map_err(|error| Failure::Temporary(error.into()))
@@ -196,8 +196,7 @@ impl Import {
         let export = match &plan.source.export {
             Some(export) if is_possible => export,
             _ if self.dry_run || !self.must_restore() => return Ok(None),
-            None => bail!("only what `flotilla export` has written can be restored: import this without that option"),
-            Some(_) => bail!("a restore needs 0.17 or later: upgrade all nodes, and run `flotilla cluster upgrade`"),
+            _ => bail!("only what `flotilla export` has written can be restored: import this without that option"),
         };
         let is_unfinished = last.is_some_and(|last| last.is_incomplete && last.backup.as_ref() == Some(&export.id));
         let key = format!("{RESTORE_KEY_PREFIX}{:032x}", rand::random::<u128>());
